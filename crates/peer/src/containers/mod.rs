@@ -29,10 +29,11 @@ use weft_dns::{Client, Domain, Name};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_wire::PeerName;
 
-use self::declared::{ADDRESSES_LABEL, Allocator, Declared, Running};
-use self::projects::{Membership, Projects};
-use self::scoping::{Described, Scoping};
-pub(crate) use self::selectors::{Selectors, Wanted};
+use self::declared::{ADDRESSES_LABEL, Allocator, DeclaredServices, RunningServices};
+use self::projects::{ProjectMembership, Projects};
+use self::scoping::{PublishedContainer, Scoping};
+use self::selectors::LabelFilter;
+pub(crate) use self::selectors::{DryRunLabels, Selectors};
 use crate::counted::Counted;
 use crate::endpoints::{self, Endpoints, Interface};
 use crate::mesh::Mesh;
@@ -40,49 +41,49 @@ use crate::state::Sections;
 use crate::warning::Warning;
 use crate::{Config, Now};
 
-/// How many containers are named in warnings of one kind.
-const MAX_WARNINGS: usize = 8;
+/// The most containers that are named in warnings of one kind, so that the status stays short.
+const MAX_CONTAINER_WARNINGS: usize = 8;
 
 /// Local and remote containers.
 #[derive(Debug)]
 pub(crate) struct Containers {
     pub(crate) endpoints: Endpoints,
-    pub(crate) wanted: Wanted,
-    pub(crate) declared: Declared,
+    pub(crate) wanted: DryRunLabels,
+    pub(crate) declared: DeclaredServices,
     projects: Projects,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
     other_links: BTreeMap<String, Vec<OtherLink>>,
-    /// One for each interface, by container id.
+    /// The containers of this host by id, with one entry for each interface.
     local: BTreeMap<String, Vec<Arc<Container>>>,
-    /// As their hosts describe them.
+    /// The containers of other hosts as those publish them, by host and id.
     remote: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
     pub(crate) scoping: Scoping,
-    /// What takes the place of remote containers because of scopes.
+    /// The reduced versions of the remote containers whose labels or addresses are limited by scopes.
     restricted: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
-    /// The local containers that declare a service whose name this host does not get.
+    /// The local containers that declare a service whose name is refused to this host because of its scope.
     refused_declarers: BTreeSet<String>,
     /// The local containers that have to be rebuilt for a reason other than their records.
     changed: BTreeSet<String>,
-    /// How often local containers were rebuilt.
+    /// The number of times that local containers were rebuilt.
     rebuilds: u64,
-    /// How often the declared services or their addresses have changed.
+    /// The number of times that the declared services or their addresses have changed.
     declarations: u64,
 }
 
-/// How often each subject of [`Containers`] has changed.
+/// The change counts of the parts of [`Containers`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Changes {
-    /// Anything that links and rules read of local containers, as of the last [`Containers::rebuild`].
+    /// Changes of the local containers, as of the last [`Containers::rebuild`].
     pub(crate) local: u64,
-    /// The containers of other hosts, as those describe them.
+    /// Changes of the containers of other hosts, as those publish them.
     pub(crate) described: u64,
-    /// The containers of other hosts, as they count.
+    /// Changes of the containers of other hosts, after scopes are applied.
     pub(crate) remote: u64,
-    /// The services that containers declare.
+    /// Changes of the services that containers declare.
     pub(crate) declared: u64,
-    /// The services of which Docker has containers, running or not.
+    /// Changes of the set of services of which Docker has containers, running or not.
     pub(crate) stopped: u64,
-    /// Anything that [`Containers::save`] writes.
+    /// Changes of anything that [`Containers::save`] writes.
     pub(crate) saved: u64,
 }
 
@@ -91,8 +92,8 @@ impl Containers {
     pub(crate) fn new(state: &Sections, ports: Option<&BTreeSet<String>>, mesh: &Mesh, now: Instant) -> Self {
         Self {
             endpoints: Endpoints::new(state, ports, mesh, now),
-            wanted: Wanted::default(),
-            declared: Declared::new(state),
+            wanted: DryRunLabels::default(),
+            declared: DeclaredServices::new(state),
             projects: Projects::default(),
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
@@ -129,13 +130,16 @@ impl Containers {
             self.endpoints.docker_services.iter().filter(|name| records.contains_key(*name)).cloned().collect();
     }
 
-    /// The labels of a local container; `None` while they are not known.
+    /// Returns the labels of a local container; `None` while they are not known.
     pub(crate) fn labels(&self, container: &ContainerId) -> Option<Labels> {
         self.endpoints.labels(container.as_str())
     }
 
     pub(crate) fn set_other_links(&mut self, links: BTreeMap<String, Vec<OtherLink>>) {
-        let changed = self.endpoints.interfaces().filter(|one| links.get(&one.port) != self.other_links.get(&one.port));
+        let changed = self
+            .endpoints
+            .interfaces()
+            .filter(|interface| links.get(&interface.port) != self.other_links.get(&interface.port));
         self.changed.extend(changed.map(|interface| interface.container.to_string()));
         self.other_links = links;
     }
@@ -150,9 +154,9 @@ impl Containers {
         };
     }
 
-    /// A peer is gone, and its containers with it.
+    /// Forgets the containers and service records of a departed peer.
     pub(crate) fn forget(&mut self, peer: PeerName) {
-        self.remote.retain(|(of, _), _| *of != peer);
+        self.remote.retain(|(host, _), _| *host != peer);
         self.declared.records.forget(peer);
     }
 
@@ -175,62 +179,73 @@ impl Containers {
 
     /// Applies the scopes of all hosts. Call [`Self::rebuild`] afterwards.
     pub(crate) fn review_scopes(&mut self, mesh: &Mesh, config: &Config, now: Instant) {
-        let (us, scopes) = (mesh.name(), mesh.scopes());
+        let us = mesh.name();
+        let scopes = mesh.scopes();
         if self.endpoints.scope.as_ref() != scopes.of(us) {
             self.endpoints.scope = scopes.of(us).cloned();
             self.changed.extend(self.local.keys().cloned());
         }
-        let mut own = Vec::new();
-        let mut described = Vec::new();
-        if scopes.are_in_use() {
-            own.extend(
-                self.endpoints.interfaces().filter_map(|interface| {
-                    Some((interface, self.endpoints.given_labels(interface.container.as_str())?))
-                }),
-            );
-            described.extend(own.iter().map(|(one, labels)| Described { host: us, labels, addresses: &one.addresses }));
-            described.extend(self.remote.iter().filter_map(|((host, _), one)| {
-                Some(Described { host: *host, labels: one.labels.as_ref()?, addresses: &one.addresses })
-            }));
-        }
-        self.scoping.review(&described, mesh, config, now);
 
-        let refused = own.iter().filter(|(_, labels)| self.scoping.refuses_service(us, labels, config));
-        let refused: BTreeSet<String> = refused.map(|(interface, _)| interface.container.to_string()).collect();
+        let mut own = Vec::new();
+        let mut published = Vec::new();
+        if scopes.are_in_use() {
+            for interface in self.endpoints.interfaces() {
+                if let Some(labels) = self.endpoints.given_labels(interface.container.as_str()) {
+                    own.push((interface, labels));
+                }
+            }
+            for (interface, labels) in &own {
+                published.push(PublishedContainer { host: us, labels, addresses: &interface.addresses });
+            }
+            for ((host, _), container) in self.remote.iter() {
+                if let Some(labels) = &container.labels {
+                    published.push(PublishedContainer { host: *host, labels, addresses: &container.addresses });
+                }
+            }
+        }
+        self.scoping.update(&published, mesh, config, now);
+
+        let refused: BTreeSet<String> = own
+            .iter()
+            .filter(|(_, labels)| self.scoping.refuses_service(us, labels, config))
+            .map(|(interface, _)| interface.container.to_string())
+            .collect();
         self.changed.extend(refused.symmetric_difference(&self.refused_declarers).cloned());
         self.refused_declarers = refused;
 
         let mut restricted = BTreeMap::new();
-        for (key, container) in self.remote.iter().take_while(|_| scopes.are_in_use()) {
-            if let Some(container) = self.scoping.restrict(key.0, container, mesh, config) {
-                let unchanged = self.restricted.get(key).filter(|before| ***before == container);
-                restricted.insert(key.clone(), unchanged.cloned().unwrap_or_else(|| Arc::new(container)));
+        if scopes.are_in_use() {
+            for (key, container) in self.remote.iter() {
+                if let Some(container) = self.scoping.restrict(key.0, container, mesh, config) {
+                    let unchanged = self.restricted.get(key).filter(|before| ***before == container);
+                    restricted.insert(key.clone(), unchanged.cloned().unwrap_or_else(|| Arc::new(container)));
+                }
             }
         }
         self.restricted.update(restricted);
     }
 
-    /// As [`Declared::find_running`].
+    /// Derives the services that the running containers of all hosts declare. See [`DeclaredServices::find_running`].
     pub(crate) fn find_running_services(
         &mut self,
         us: PeerName,
-        added: impl Fn(&str) -> bool,
+        is_added: impl Fn(&str) -> bool,
         allocator: &mut impl Allocator,
-    ) -> Running {
+    ) -> RunningServices {
         let mut declared = std::mem::take(&mut self.declared);
         let before = declared.local().clone();
         let all = self.local().map(|container| (us, container)).chain(self.remote());
-        let running = declared.find_running(us, all, added, allocator);
+        let running = declared.find_running(us, all, is_added, allocator);
         self.declared = declared;
         self.declarations += u64::from(before != *self.declared.local());
         running
     }
 
-    /// As [`Declared::review`].
+    /// Updates the records and the list of declared services. See [`DeclaredServices::update`].
     pub(crate) fn review_declared(
         &mut self,
-        running: Running,
-        added: impl Fn(&str) -> bool,
+        running: RunningServices,
+        is_added: impl Fn(&str) -> bool,
         knows_others: bool,
         mesh: &mut Mesh,
         now: Now,
@@ -238,10 +253,11 @@ impl Containers {
         let unplugged = self.endpoints.iter().filter(|record| record.interfaces.is_empty());
         let mut stopped: BTreeSet<&str> = unplugged.filter_map(|record| record.labels.get(NAME_LABEL)).collect();
         stopped.extend(self.endpoints.docker_services.iter().map(String::as_str));
-        self.declarations += u64::from(self.declared.review(running, &stopped, added, knows_others, mesh, now));
+        self.declarations += u64::from(self.declared.update(running, &stopped, is_added, knows_others, mesh, now));
     }
 
-    /// Publishes these local containers, or `all` if the selectors have changed.
+    /// Publishes or withdraws the local containers with these `ids`, or every one if `all` is true because the
+    /// selectors have changed.
     pub(crate) fn publish(
         &self,
         mut ids: BTreeSet<String>,
@@ -253,34 +269,40 @@ impl Containers {
         if all {
             ids.extend(self.local.keys().cloned());
         }
-        let filter = (!ids.is_empty()).then(|| selectors.filter(&self.wanted)).flatten();
+        if ids.is_empty() {
+            return;
+        }
+        let filter = selectors.filter(&self.wanted);
         for id in ids {
-            let entry = filter.as_ref().zip(self.local.get(&id)).and_then(|(filter, interfaces)| {
-                let addresses = interfaces.iter().flat_map(|one| one.addresses.iter().copied());
-                let labels = match &interfaces.first()?.labels {
-                    Some(own) => {
-                        let mut labels = filter.apply(own);
-                        labels.remove(ADDRESSES_LABEL);
-                        labels.extend(self.declared.published(own));
-                        labels
-                    }
-                    // Other hosts need its namespace to hide its names, and to say why.
-                    None => [(NAMESPACE_LABEL.to_owned(), self.endpoints.foreign_namespace(&id)?)].into(),
-                };
-                Some(ContainerEntry { labels, addresses: addresses.take(Binding::MAX_ADDRESSES).collect() })
-            });
-            match entry {
+            match filter.as_ref().and_then(|filter| self.gossip_entry(&id, filter)) {
                 Some(entry) => mesh.publish(Entry::Container(id, entry), now),
                 None => mesh.withdraw(&Topic::Container(id), now),
             }
         }
     }
 
-    /// An interface as selectors see it, with the label for its container's other networks.
+    /// Returns the gossip entry of a local container; `None` if it has no interface, or its labels are not known.
+    fn gossip_entry(&self, id: &str, filter: &LabelFilter<'_>) -> Option<ContainerEntry> {
+        let interfaces = self.local.get(id)?;
+        let labels = match &interfaces.first()?.labels {
+            Some(own) => {
+                let mut labels = filter.apply(own);
+                labels.remove(ADDRESSES_LABEL);
+                labels.extend(self.declared.published(own));
+                labels
+            }
+            // Other hosts need the namespace of a container outside this host's scope to hide its names, and to say why.
+            None => [(NAMESPACE_LABEL.to_owned(), self.endpoints.foreign_namespace(id)?)].into(),
+        };
+        let addresses = interfaces.iter().flat_map(|interface| interface.addresses.iter().copied());
+        Some(ContainerEntry { labels, addresses: addresses.take(Binding::MAX_ADDRESSES).collect() })
+    }
+
+    /// Builds the container that selectors see for an interface, with the label that lists its other networks.
     fn build(&self, interface: &Interface) -> Container {
         let mut labels = self.labels(&interface.container);
         if let Some(labels) = &mut labels {
-            // An image has no say in it.
+            // Only the router may set this label, not the container's image.
             labels.remove(OTHER_NETWORKS_LABEL);
             if self.refused_declarers.contains(interface.container.as_str()) {
                 labels.remove(NAME_LABEL);
@@ -294,20 +316,21 @@ impl Containers {
         Container { labels, addresses: interface.addresses.clone(), port: Some(interface.port.clone()) }
     }
 
-    /// This host's containers, one for each interface.
+    /// Returns this host's containers, one for each interface.
     pub(crate) fn local(&self) -> impl Iterator<Item = &Arc<Container>> {
         self.local.values().flatten()
     }
 
-    /// The containers of other hosts, each with its peer.
+    /// Returns the containers of other hosts with scopes applied, each with its peer.
     pub(crate) fn remote(&self) -> impl Iterator<Item = (PeerName, &Arc<Container>)> {
         self.remote.iter().map(|(key, described)| (key.0, self.restricted.get(key).unwrap_or(described)))
     }
 
-    /// The addresses that keep a `name` although a service of that name is declared: those of hosts that do not declare it.
+    /// Returns the addresses that keep a DNS `name` although a service of that name is declared: those on hosts that do
+    /// not declare it.
     ///
-    /// A backend often has its service's name, and that comes before its labels and goes after its interface. So a
-    /// container counts only while its labels are known.
+    /// A backend often has its service's name, which is published before its labels and withdrawn after its interface.
+    /// So a container is included only while its labels are known.
     pub(crate) fn namesakes(&self, service: &str, name: &Name, mesh: &Mesh) -> Vec<IpAddr> {
         let Some(declaring) = self.declared.hosts.get(service) else {
             return Vec::new();
@@ -327,50 +350,51 @@ impl Containers {
         namesakes
     }
 
-    /// The addresses of the containers whose labels are known, each with its host.
+    /// Returns the addresses of the containers whose labels are known, each with its host.
     fn labelled(&self, us: PeerName) -> BTreeSet<(PeerName, IpAddr)> {
         let all = self.local().map(|container| (us, container)).chain(self.remote());
         let known = all.filter(|(_, container)| container.labels.is_some());
         known.flat_map(|(host, container)| container.addresses.iter().map(move |addr| (host, *addr))).collect()
     }
 
-    /// The containers of all hosts.
+    /// Returns the containers of all hosts.
     pub(crate) fn all(&self) -> Vec<Arc<Container>> {
         self.local().chain(self.remote().map(|(_, container)| container)).cloned().collect()
     }
 
-    /// The local containers whose Compose project decides what some names mean, by their addresses.
+    /// Returns the local containers whose Compose project decides how names resolve for them, by address.
     pub(crate) fn clients(&mut self, mesh: &Mesh, domain: &Domain, now: Instant) -> BTreeMap<IpAddr, Client> {
         let mut local = BTreeMap::new();
         for record in self.endpoints.iter() {
             let membership = match &record.labels.engine {
-                Some(labels) => project_of(labels).map(Membership::Project),
-                None => record.labels.are_awaited().then_some(Membership::Unknown),
+                Some(labels) => project_of(labels).map(ProjectMembership::Project),
+                None if record.labels.are_awaited() => Some(ProjectMembership::Unknown),
+                None => None,
             };
             if let Some(membership) = membership {
                 let addresses = record.interfaces.iter().flat_map(|interface| &interface.addresses);
                 local.extend(addresses.map(|addr| (*addr, membership.clone())));
             }
         }
-        let is_reachable = |peer| peer == mesh.name() || mesh.router().routes().control.contains_key(&peer);
-        self.projects.update(local, (mesh.names(), domain), is_reachable, now)
+        let routes = &mesh.router().routes().control;
+        self.projects.update(local, mesh.names(), domain, |peer| peer == mesh.name() || routes.contains_key(&peer), now)
     }
 
-    /// Whether [`Self::clients`] can change by time alone.
+    /// Returns whether the result of [`Self::clients`] can change by time alone.
     pub(crate) fn have_clients_timers(&self) -> bool {
         self.projects.is_active()
     }
 
-    /// Warnings about local containers that selectors cannot match as their labels were written, or that have a way round
-    /// their policies, or that did not get all that their network's configuration says.
+    /// Returns warnings about local containers that selectors cannot match as their labels were written, that can
+    /// bypass their policies, or whose network's configuration has ignored keys.
     pub(crate) fn warnings(&self, selectors: &Selectors, namespaces: &Namespaces) -> Vec<Warning> {
-        let ignored = self.not_obeyed().map(|why| Warning::IgnoredSettings { why });
+        let ignored = self.ignored_settings();
         if selectors.is_empty() {
             return ignored.collect();
         }
         let unmatched = self.endpoints.interfaces().filter_map(|interface| {
-            let trouble = self.endpoints.get(interface.container.as_str())?.labels.trouble()?;
-            Some(Warning::LabelsUnmatched { address: *interface.addresses.first()?, why: trouble.to_string() })
+            let why = self.endpoints.get(interface.container.as_str())?.labels.why_unmatchable()?;
+            Some(Warning::LabelsUnmatched { address: *interface.addresses.first()?, why })
         });
         let bypasses = self.local().filter_map(|container| {
             let labels = container.labels.as_ref()?;
@@ -380,15 +404,17 @@ impl Containers {
             let has_egress = selecting.map(|policy| policy.restricts(Direction::Egress)).max()?;
             Some(Warning::PolicyBypass { why: bypass.round(has_egress)?.to_string() })
         });
-        unmatched.take(MAX_WARNINGS).chain(bypasses.take(MAX_WARNINGS)).chain(ignored).collect()
+        unmatched.take(MAX_CONTAINER_WARNINGS).chain(bypasses.take(MAX_CONTAINER_WARNINGS)).chain(ignored).collect()
     }
 
-    /// Warnings about networks whose configuration has keys that their running containers did not get.
-    fn not_obeyed(&self) -> impl Iterator<Item = String> {
-        endpoints::ignored_keys(&self.endpoints).into_iter().take(MAX_WARNINGS).map(|(network, keys)| {
-            format!(
-                "these settings of the container network {network} are not obeyed: {keys}; correct or remove them, and restart its containers"
-            )
+    /// Returns a warning for each CNI network whose configuration has keys that were ignored for its running
+    /// containers.
+    fn ignored_settings(&self) -> impl Iterator<Item = Warning> {
+        endpoints::ignored_keys(&self.endpoints).into_iter().take(MAX_CONTAINER_WARNINGS).map(|(network, keys)| {
+            let why = format!(
+                "these settings of the container network {network} are ignored: {keys}; correct or remove them, and restart its containers"
+            );
+            Warning::IgnoredSettings { why }
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Which names the Compose projects of this host's containers have, so that the resolver keeps projects apart.
+//! Tracks the DNS names of the Compose projects of this host's containers, so that the resolver keeps projects apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,35 +11,36 @@ use weft_wire::PeerName;
 
 use crate::warning::Warning;
 
-/// How long a project keeps a name after its container is removed, which may be to create it anew.
-const CLAIM_LINGER: Duration = Duration::from_secs(60);
-/// How long after a container appears its queries may wait for its engine to report its labels.
-const LABELS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many claims are remembered.
+/// How long a project keeps a name after its container is removed: long enough for Compose to recreate the container.
+const PROJECT_NAME_RETENTION: Duration = Duration::from_secs(60);
+/// How long after a container appears its DNS queries may wait for its engine to report its labels. Resolvers give up
+/// on a query after about as long.
+const PROJECT_LABELS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most claims that are remembered, which bounds the memory that other peers can make this one use.
 const MAX_CLAIMS: usize = 65_536;
-/// How many names a warning lists.
-const MAX_LISTED: usize = 8;
+/// The most names, and projects for each name, that the warning about shared names lists.
+const MAX_LISTED_IN_WARNING: usize = 8;
 
-/// What is known of a local container's project.
+/// The Compose project of a local container, as far as it is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Membership {
-    /// Its engine has not reported its labels yet.
+pub(super) enum ProjectMembership {
+    /// The container's engine has not reported its labels yet.
     Unknown,
-    /// It is in this project.
+    /// The container is in the project with this name.
     Project(String),
 }
 
 /// The claims of local containers' projects, including those that the name table has lost.
 #[derive(Debug, Default)]
 pub(super) struct Projects {
-    /// Each claim with its origin, and when it last held.
+    /// The time at which each claim was last seen, by claim and publishing peer.
     claims: BTreeMap<(Claim, PeerName), Instant>,
-    /// Since when the containers at these addresses have been without labels.
+    /// The time at which each container without labels was first seen, by address.
     unknown: BTreeMap<IpAddr, Instant>,
 }
 
 impl Projects {
-    /// Whether anything here can expire.
+    /// Returns whether any claim or wait for labels can still expire.
     pub(super) fn is_active(&self) -> bool {
         !self.claims.is_empty() || !self.unknown.is_empty()
     }
@@ -48,64 +49,74 @@ impl Projects {
     /// not reachable hold for as long as their project has containers here.
     pub(super) fn update(
         &mut self,
-        local: BTreeMap<IpAddr, Membership>,
-        (table, domain): (&NameTable, &Domain),
+        local: BTreeMap<IpAddr, ProjectMembership>,
+        table: &NameTable,
+        domain: &Domain,
         is_reachable: impl Fn(PeerName) -> bool,
         now: Instant,
     ) -> BTreeMap<IpAddr, Client> {
-        let is_local = |claim: &Claim| {
-            let mut all = local.values();
-            all.any(|of| matches!(of, Membership::Project(project) if *project == claim.project))
-        };
-        self.claims.retain(|(claim, origin), held| {
-            if !is_reachable(*origin) && is_local(claim) {
-                *held = now;
+        let mut names_by_project: BTreeMap<String, BTreeSet<Name>> = BTreeMap::new();
+        for membership in local.values() {
+            if let ProjectMembership::Project(project) = membership {
+                names_by_project.entry(project.clone()).or_default();
             }
-            now.saturating_duration_since(*held) < CLAIM_LINGER
+        }
+
+        self.claims.retain(|(claim, origin), last_seen| {
+            if !is_reachable(*origin) && names_by_project.contains_key(&claim.project) {
+                *last_seen = now;
+            }
+            now.saturating_duration_since(*last_seen) < PROJECT_NAME_RETENTION
         });
-        self.unknown.retain(|addr, _| local.get(addr) == Some(&Membership::Unknown));
+        self.unknown.retain(|addr, _| local.get(addr) == Some(&ProjectMembership::Unknown));
         if local.is_empty() {
             return BTreeMap::new();
         }
-        let name = |claim: &Claim| Name::new(&format!("{}.{domain}", claim.name), domain).ok();
-        let mut names: BTreeMap<String, BTreeSet<Name>> = BTreeMap::new();
-        for membership in local.values() {
-            if let Membership::Project(project) = membership {
-                names.entry(project.clone()).or_default();
-            }
-        }
-        let mut of_any = BTreeSet::new();
+
+        let mut all_claimed = BTreeSet::new();
         for (claim, origin) in claims(table, domain) {
-            of_any.extend(name(&claim));
-            let is_wanted = names.contains_key(&claim.project);
+            all_claimed.extend(claimed_name(&claim, domain));
+            let is_local_project = names_by_project.contains_key(&claim.project);
             let key = (claim, origin);
-            if is_wanted && (self.claims.len() < MAX_CLAIMS || self.claims.contains_key(&key)) {
+            if is_local_project && (self.claims.len() < MAX_CLAIMS || self.claims.contains_key(&key)) {
                 self.claims.insert(key, now);
             }
         }
         for (claim, _) in self.claims.keys() {
-            if let Some(names) = names.get_mut(&claim.project) {
-                names.extend(name(claim));
+            if let Some(names) = names_by_project.get_mut(&claim.project) {
+                names.extend(claimed_name(claim, domain));
             }
         }
-        let names = names.into_iter().map(|(of, names)| (of, Arc::new(names)));
-        let (names, of_any): (BTreeMap<_, _>, _) = (names.collect(), Arc::new(of_any));
-        let client = |(addr, membership)| match membership {
-            Membership::Project(project) => {
-                let names = names.get(&project)?.clone();
-                Some((addr, Client::Member { project, names }))
+
+        let shared_names: BTreeMap<_, _> =
+            names_by_project.into_iter().map(|(project, names)| (project, Arc::new(names))).collect();
+        let all_claimed = Arc::new(all_claimed);
+        let mut clients = BTreeMap::new();
+        for (addr, membership) in local {
+            match membership {
+                ProjectMembership::Project(project) => {
+                    if let Some(names) = shared_names.get(&project) {
+                        clients.insert(addr, Client::Member { project, names: names.clone() });
+                    }
+                }
+                ProjectMembership::Unknown => {
+                    let first_seen = *self.unknown.entry(addr).or_insert(now);
+                    if now.saturating_duration_since(first_seen) < PROJECT_LABELS_TIMEOUT {
+                        clients.insert(addr, Client::Pending(all_claimed.clone()));
+                    }
+                }
             }
-            Membership::Unknown => {
-                let since = *self.unknown.entry(addr).or_insert(now);
-                let is_new = now.saturating_duration_since(since) < LABELS_TIMEOUT;
-                is_new.then(|| (addr, Client::Pending(of_any.clone())))
-            }
-        };
-        local.into_iter().filter_map(client).collect()
+        }
+        clients
     }
 }
 
-/// The warning about names that running containers of several projects have, if there are any.
+/// Returns the full DNS name that a claim is for, if that is valid.
+fn claimed_name(claim: &Claim, domain: &Domain) -> Option<Name> {
+    Name::new(&format!("{}.{domain}", claim.name), domain).ok()
+}
+
+/// Returns the warning about names that running containers of several projects have, if there are any.
 pub(crate) fn warning(table: &NameTable, domain: &Domain) -> Option<Warning> {
     let mut projects: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (claim, _) in claims(table, domain) {
@@ -115,26 +126,32 @@ pub(crate) fn warning(table: &NameTable, domain: &Domain) -> Option<Warning> {
             claimants.insert(claim.project);
         }
     }
-    let shared = projects.into_iter().filter(|(_, all)| all.len() > 1);
-    let shared = shared.take(MAX_LISTED).map(|(name, projects)| {
-        let projects: Vec<String> = projects.into_iter().take(MAX_LISTED).collect();
-        format!("{name} ({})", projects.join(", "))
-    });
-    let shared = shared.collect::<Vec<_>>().join(", ");
-    (!shared.is_empty())
-        .then(|| Warning::SharedName { names: shared, domain: domain.as_str().trim_end_matches('.').to_owned() })
+
+    let mut shared = Vec::new();
+    for (name, claimants) in
+        projects.into_iter().filter(|(_, claimants)| claimants.len() > 1).take(MAX_LISTED_IN_WARNING)
+    {
+        let listed: Vec<String> = claimants.into_iter().take(MAX_LISTED_IN_WARNING).collect();
+        shared.push(format!("{name} ({})", listed.join(", ")));
+    }
+    if shared.is_empty() {
+        return None;
+    }
+    Some(Warning::SharedName { names: shared.join(", "), domain: domain.as_str().trim_end_matches('.').to_owned() })
 }
 
-/// The claims in the name table, each with the peer that publishes it.
+/// Returns the claims in the name table, each with the peer that publishes it.
 fn claims(table: &NameTable, domain: &Domain) -> Vec<(Claim, PeerName)> {
     let Ok(zone) = Name::new(CLAIMS, domain) else {
         return Vec::new();
     };
-    let claims = table.records_under(&zone).filter_map(|record| {
-        let claim = Claim::parse(record.name.as_str(), domain.as_str())?;
-        Some((claim, record.origin))
-    });
-    claims.collect()
+    table
+        .records_under(&zone)
+        .filter_map(|record| {
+            let claim = Claim::parse(record.name.as_str(), domain.as_str())?;
+            Some((claim, record.origin))
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -151,7 +168,7 @@ mod tests {
         "weft.local".parse().unwrap()
     }
 
-    /// A table in which another peer has these names.
+    /// Returns a name table in which another peer has these names.
     fn table(names: &[&str]) -> NameTable {
         let mut table = NameTable::new(PeerName::from_bytes([1; 6]));
         for name in names {
@@ -168,36 +185,36 @@ mod tests {
 
     #[test]
     fn a_project_keeps_a_name_over_recreation_and_while_its_host_is_away() {
-        let (mut projects, start) = (Projects::default(), crate::Now::for_test().instant);
+        let mut projects = Projects::default();
+        let start = crate::Now::for_test().instant;
         let mut count = |names: &[&str], is_reachable: bool, after: Duration| {
-            let local = [(APP, Membership::Project("test".to_owned()))].into();
-            let names = (&table(names), &domain());
-            match &projects.update(local, names, |_| is_reachable, start + after)[&APP] {
+            let local = [(APP, ProjectMembership::Project("test".to_owned()))].into();
+            match &projects.update(local, &table(names), &domain(), |_| is_reachable, start + after)[&APP] {
                 Client::Member { names, .. } => names.len(),
                 Client::Pending(_) => panic!("its project is known"),
             }
         };
         let claims = ["test.db._compose", "prod.cache._compose"];
         assert_eq!(count(&claims, true, Duration::ZERO), 1);
-        assert_eq!(count(&[], true, CLAIM_LINGER / 2), 1);
-        assert_eq!(count(&[], false, CLAIM_LINGER * 10), 1);
-        assert_eq!(count(&[], true, CLAIM_LINGER * 11), 0);
+        assert_eq!(count(&[], true, PROJECT_NAME_RETENTION / 2), 1);
+        assert_eq!(count(&[], false, PROJECT_NAME_RETENTION * 10), 1);
+        assert_eq!(count(&[], true, PROJECT_NAME_RETENTION * 11), 0);
     }
 
     #[test]
     fn a_container_without_labels_waits_for_them_only_at_first() {
-        let (mut projects, start) = (Projects::default(), crate::Now::for_test().instant);
+        let mut projects = Projects::default();
+        let start = crate::Now::for_test().instant;
         let mut waits = |after| {
-            let local = [(APP, Membership::Unknown)].into();
-            let names = (&table(&["prod.db._compose"]), &domain());
-            let clients = projects.update(local, names, |_| true, start + after);
+            let local = [(APP, ProjectMembership::Unknown)].into();
+            let clients = projects.update(local, &table(&["prod.db._compose"]), &domain(), |_| true, start + after);
             matches!(clients.get(&APP), Some(Client::Pending(names)) if names.len() == 1)
         };
-        assert!(waits(Duration::ZERO) && !waits(LABELS_TIMEOUT));
+        assert!(waits(Duration::ZERO) && !waits(PROJECT_LABELS_TIMEOUT));
     }
 
     #[test]
-    fn a_name_is_warned_of_while_two_projects_run_it() {
+    fn a_name_that_runs_in_two_projects_causes_a_warning() {
         let names = ["test.db._compose", "prod.db._compose", "db.prod", "db.test"];
         assert_eq!(warning(&table(&names[..3]), &domain()), None);
         let warning = warning(&table(&names), &domain()).unwrap().to_string();

@@ -1,4 +1,5 @@
-//! Which labels hosts publish for their containers: only those that something selects by.
+//! Decides which labels hosts publish for their containers: only those that a policy, gateway, service or dry run
+//! selects by.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use weft_wire::PeerName;
 use crate::counted::Counted;
 use crate::mesh::Mesh;
 
-/// How long this peer asks for the labels of a dry run.
-const WANTED_LIFETIME: Duration = Duration::from_secs(5);
+/// How long this peer asks other hosts for the labels of a dry run: long enough for gossip to bring them.
+const DRY_RUN_LABELS_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The objects that select containers, from any source.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,15 +26,15 @@ pub(crate) struct Selectors {
     pub(crate) policies: Vec<Arc<Policy>>,
     pub(crate) gateways: Vec<Arc<Gateway>>,
     pub(crate) services: Vec<Arc<Service>>,
-    /// Whether scopes are in use, which go by the namespaces of all containers.
+    /// True if scopes are in use, which need the namespaces of all containers.
     pub(crate) has_scopes: bool,
 }
 
 /// The labels that dry runs ask for, by the peers on which they run. They are never saved.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct DryRunLabels {
     keys: Counted<BTreeMap<PeerName, WantedLabels>>,
-    /// When this peer's own request ends.
+    /// The time at which this peer's own request expires.
     until: Option<Instant>,
 }
 
@@ -48,20 +49,29 @@ impl Selectors {
         self.policies.is_empty() && self.gateways.is_empty() && self.services.is_empty() && !self.has_scopes
     }
 
-    /// `None` if containers need not be published at all.
-    pub(super) fn filter<'a>(&'a self, wanted: &'a Wanted) -> Option<LabelFilter<'a>> {
-        let policies = || self.policies.iter().map(Arc::as_ref);
-        let mut keys = label_keys(policies());
-        keys.extend((!self.policies.is_empty()).then_some(OTHER_NETWORKS_LABEL));
-        keys.extend((!self.services.is_empty()).then_some(HEALTH_LABEL));
-        keys.extend(self.has_scopes.then_some(NAMESPACE_LABEL));
+    /// Returns the filter for the labels to publish; `None` if containers need not be published at all.
+    pub(super) fn filter<'a>(&'a self, wanted: &'a DryRunLabels) -> Option<LabelFilter<'a>> {
+        let policies = self.policies.iter().map(Arc::as_ref);
+        let mut keys = label_keys(policies.clone());
+        if !self.policies.is_empty() {
+            keys.insert(OTHER_NETWORKS_LABEL);
+        }
+        if !self.services.is_empty() {
+            keys.insert(HEALTH_LABEL);
+        }
+        if self.has_scopes {
+            keys.insert(NAMESPACE_LABEL);
+        }
         let of_gateways = self.gateways.iter().flat_map(|gateway| gateway.spec().labels.keys());
         let of_services = self.services.iter().flat_map(|service| service.spec().labels.keys());
         let of_dry_runs = wanted.keys.values().flat_map(|wanted| &wanted.0);
         keys.extend(of_gateways.chain(of_services).chain(of_dry_runs).map(String::as_str));
-        // A gateway for all containers asks for no label, but for their addresses.
-        (!keys.is_empty() || !self.gateways.is_empty())
-            .then(|| LabelFilter { keys, negated: NegatedKeys::of(policies()) })
+
+        // A gateway for all containers selects by no label, but needs their addresses.
+        if keys.is_empty() && self.gateways.is_empty() {
+            return None;
+        }
+        Some(LabelFilter { keys, negated: NegatedKeys::of(policies) })
     }
 }
 
@@ -74,16 +84,16 @@ impl LabelFilter<'_> {
     }
 }
 
-impl Wanted {
-    /// Asks all hosts for these labels too, for a few seconds.
+impl DryRunLabels {
+    /// Asks all hosts to publish these labels too, for [`DRY_RUN_LABELS_LIFETIME`].
     pub(crate) fn ask(&mut self, keys: BTreeSet<&str>, mesh: &mut Mesh, now: Instant) {
         let own = self.keys.entry(mesh.name()).or_default();
         own.0.extend(keys.into_iter().map(str::to_owned));
         mesh.publish(Entry::WantedLabels(own.clone()), now);
-        self.until = Some(now + WANTED_LIFETIME);
+        self.until = Some(now + DRY_RUN_LABELS_LIFETIME);
     }
 
-    /// Sets what another peer asks for.
+    /// Sets or removes the labels that another peer asks for.
     pub(crate) fn set(&mut self, peer: PeerName, keys: Option<WantedLabels>) {
         if let Some(keys) = keys {
             self.keys.insert(peer, keys);
@@ -92,7 +102,7 @@ impl Wanted {
         }
     }
 
-    /// Ends this peer's request if it is time.
+    /// Withdraws this peer's request once it has expired.
     pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) {
         if self.until.take_if(|until| *until <= now).is_some() {
             self.keys.remove(&mesh.name());
@@ -100,7 +110,7 @@ impl Wanted {
         }
     }
 
-    /// Counts the changes of what is asked for.
+    /// Counts the changes of the requested labels.
     pub(crate) fn changes(&self) -> u64 {
         self.keys.changes()
     }

@@ -1,4 +1,4 @@
-//! Takes an [`Attach`] through its steps, and takes it back if one fails or no interface follows.
+//! Takes an [`Attach`] through its steps, and undoes it if one fails or no interface follows.
 //!
 //! ```text
 //!   probe the disk ──▶ join the network ──▶ each address ──▶ interface, labels, names ──▶ the answer
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each step is a command with a ticket of its own, whose reply comes here instead of going to the host. An address is
-//! thus on the disk before a name or a MAC tells other hosts of it.
+//! thus on the disk before a name or a MAC announces it to other hosts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use weft_api::types::JoinNetwork;
 use weft_ipam::RequestId;
 use weft_wire::NetworkKey;
 
-use super::interface::{self, PORT_TIMEOUT};
+use super::interface::{self, INTERFACE_CREATION_TIMEOUT};
 use super::record::Reservation;
 use super::{EndpointCommands, check_labels};
 use crate::io::{Outcome, Registered};
@@ -28,43 +28,44 @@ use crate::{Answer, Effect, Failure, Rule, Ticket, convert};
 
 /// The attaches that are under way, by the ticket of the step that each waits for.
 #[derive(Debug, Default)]
-pub(crate) struct Attaches(BTreeMap<Ticket, Attaching>);
+pub(crate) struct Attaches(BTreeMap<Ticket, PendingAttach>);
 
 #[derive(Debug)]
-struct Attaching {
+struct PendingAttach {
     /// The ticket that the caller waits for.
     ticket: Ticket,
     container: ContainerId,
     request: Attach,
-    /// The steps that are left, the present one first.
+    /// The remaining steps, the current one first.
     steps: VecDeque<Step>,
-    /// When the container must have its addresses.
+    /// The time by which the container must have its addresses.
     deadline: Option<Instant>,
-    /// Whether the caller has gone or was refused, while the present step could not be withdrawn.
+    /// True if the caller has gone or was refused while the current step could not be cancelled.
     is_abandoned: bool,
     registered: Registered,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// An operator's labels would be in force before they are saved, so a full disk must show first.
+    /// Checks that the disk is writable. An operator's labels would be in force before they are saved, so a full disk
+    /// must show first.
     ProbeDisk,
+    /// Joins the network, and waits until its links are up.
     Join,
-    /// One of the addresses that the caller has `wanted`.
-    Obtain {
-        wanted: AddressSpec,
-        spec: AddressSpec,
-    },
+    /// Obtains one address. `wanted` is as the caller gave it, and `spec` is one of the addresses or subnets that it
+    /// stands for.
+    Obtain { wanted: AddressSpec, spec: AddressSpec },
+    /// Enters the interface, labels and names in the record.
     Register,
 }
 
 impl Attaches {
-    /// Whether the reply with this ticket ends a step.
+    /// Returns whether an attach waits for the reply with this ticket.
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
         self.0.contains_key(&ticket)
     }
 
-    /// When the wait for an address ends next.
+    /// Returns the next time at which an attach stops waiting for its addresses.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.0.values().filter_map(|attach| attach.deadline).min()
     }
@@ -73,28 +74,30 @@ impl Attaches {
         self.0.values().any(|attach| attach.container == *container)
     }
 
-    fn steps_of(&self, matches: impl Fn(&Attaching) -> bool) -> Vec<Ticket> {
+    /// Returns the ticket of the current step of each matching attach that is not abandoned.
+    fn waiting_steps(&self, matches: impl Fn(&PendingAttach) -> bool) -> Vec<Ticket> {
         let open = self.0.iter().filter(|(_, attach)| !attach.is_abandoned && matches(attach));
         open.map(|(step, _)| *step).collect()
     }
 }
 
 impl EndpointCommands<'_> {
-    /// Gives a container its record, or adds to that. The reply carries what was [`Registered`]; after a failure the
+    /// Creates a container's record, or adds to it. The reply carries what was [`Registered`]; after a failure the
     /// record is as it was.
     pub fn attach(&mut self, container: ContainerId, request: Attach) -> Outcome<()> {
         check_labels(&request.labels)?;
         CniSettings::new(request.ports.clone(), &request.ignored_keys).check().map_err(Failure::bad)?;
         if let Names::Chosen(name) = &request.names {
-            self.config.parse_name(name).map_err(|failure| unnamed(name, failure))?;
+            self.config.parse_name(name).map_err(|failure| name_failure(name, failure))?;
         }
+
         let ticket = self.outbox.ticket();
         let steps = self.plan(&container, &request);
-        let addresses = self.held(&container);
+        let addresses = self.held_addresses(&container);
         let now = self.now;
         let record = self.edit(&container);
         if !request.is_made {
-            // An earlier attach stays as it is for now, since its caller may be making the interface.
+            // An earlier attach stays as it is for now, since its caller may be creating the interface.
             let earlier = record.reservation.take().map(|reservation| reservation.superseded(now));
             record.reservation = Some(Reservation {
                 ticket,
@@ -102,15 +105,16 @@ impl EndpointCommands<'_> {
                 names: record.names.clone(),
                 suspended_names: record.suspended_names.clone(),
                 labels: None,
-                joined: steps.contains(&Step::Join).then(|| request.network.clone()),
+                joined: if steps.contains(&Step::Join) { Some(request.network.clone()) } else { None },
                 port: None,
                 answered: None,
                 earlier,
             });
         }
+
         let deadline = request.timeout_ms.and_then(|ms| self.now.checked_add(Duration::from_millis(ms)));
         let registered = Registered::default();
-        self.advance(Attaching { ticket, container, request, steps, deadline, is_abandoned: false, registered });
+        self.advance(PendingAttach { ticket, container, request, steps, deadline, is_abandoned: false, registered });
         Ok(ticket.with(()))
     }
 
@@ -134,44 +138,52 @@ impl EndpointCommands<'_> {
         steps
     }
 
-    /// Begins the next step, or answers if there is none.
-    fn advance(&mut self, mut attach: Attaching) {
+    /// Starts the next step of an attach, or replies to the caller if there is none.
+    fn advance(&mut self, mut attach: PendingAttach) {
         let container = attach.container.clone();
-        let begun = match attach.steps.front().copied() {
-            None => return self.finish(attach),
-            Some(Step::ProbeDisk) => {
+        let Some(step) = attach.steps.front().copied() else {
+            self.finish(attach);
+            return;
+        };
+        let started = match step {
+            Step::ProbeDisk => {
                 self.outbox.disk.touch();
                 Ok(self.outbox.reply(self.kernel, Save::Reservation, Enforce::No).with(()))
             }
-            Some(Step::Join) => self.join_network(&attach.request.network, &container, &JoinNetwork::default()),
-            Some(Step::Obtain { spec: AddressSpec::Exact(cidr), .. })
-                if attach.request.is_made && self.held(&container).contains(&cidr.addr()) =>
+            Step::Join => self.join_network(&attach.request.network, &container, &JoinNetwork::default()),
+            Step::Obtain { spec: AddressSpec::Exact(cidr), .. }
+                if attach.request.is_made && self.held_addresses(&container).contains(&cidr.addr()) =>
             {
-                let held = self.outbox.ticket();
-                self.outbox.hold(held, Answer::Address(cidr), Save::No, Enforce::No);
-                Ok(held.with(()))
+                let ticket = self.outbox.ticket();
+                self.outbox.hold(ticket, Answer::Address(cidr), Save::No, Enforce::No);
+                Ok(ticket.with(()))
             }
-            Some(Step::Obtain { wanted, spec }) => match spec {
-                AddressSpec::Exact(cidr) => self.claim(&container, cidr),
-                AddressSpec::Subnet(subnet) => self.allocate(&container, Some(subnet)),
-                AddressSpec::DefaultSubnet => self.allocate(&container, None),
+            Step::Obtain { wanted, spec } => {
+                let requested = match spec {
+                    AddressSpec::Exact(cidr) => self.claim(&container, cidr),
+                    AddressSpec::Subnet(subnet) => self.allocate(&container, Some(subnet)),
+                    AddressSpec::DefaultSubnet => self.allocate(&container, None),
+                };
+                requested.map_err(|failure| failure.during(wanted))
             }
-            .map_err(|failure| failure.during(wanted)),
-            Some(Step::Register) => self.register(&mut attach),
+            Step::Register => self.register(&mut attach),
         };
-        match begun {
-            Ok(step) => drop(self.attaches.0.insert(step.ticket, attach)),
+        match started {
+            Ok(pending) => {
+                self.attaches.0.insert(pending.ticket, attach);
+            }
             Err(failure) => self.fail(&attach, failure),
         }
     }
 
-    /// Takes the reply to a step.
+    /// Handles the reply to a step of an attach, and goes on to the next step or fails.
     pub(crate) fn handle_step(&mut self, step: Ticket, result: Result<Answer, Failure>) {
         let Some(mut attach) = self.attaches.0.remove(&step) else {
             return;
         };
         if attach.is_abandoned {
-            return self.take_back(&attach);
+            self.roll_back(&attach);
+            return;
         }
         match (attach.steps.pop_front(), result) {
             (Some(Step::Obtain { wanted, .. }), Err(failure)) => self.fail(&attach, failure.during(wanted)),
@@ -192,34 +204,44 @@ impl EndpointCommands<'_> {
     }
 
     /// Enters interface, labels and names in the record in one round, so that no rule is ever derived from a part of them.
-    fn register(&mut self, attach: &mut Attaching) -> Outcome<()> {
+    fn register(&mut self, attach: &mut PendingAttach) -> Outcome<()> {
         attach.deadline = None;
         let container = attach.container.clone();
-        let labels = self.endpoints.labels(container.as_str());
+        let labels_before = self.endpoints.labels(container.as_str());
         let is_plugged = self.register_interface(attach)?;
+
         let request = &attach.request;
-        let cni =
-            request.labels.engine.is_some().then(|| CniSettings::new(request.ports.clone(), &request.ignored_keys));
+        let cni = if request.labels.engine.is_some() {
+            Some(CniSettings::new(request.ports.clone(), &request.ignored_keys))
+        } else {
+            None
+        };
         attach.registered.former_labels = self.relabel(&container, request.labels.clone(), cni).operator;
-        if let Some(reservation) = self.reservation(attach).filter(|_| request.labels.operator.is_some()) {
-            reservation.labels = Some(attach.registered.former_labels.clone());
+        if request.labels.operator.is_some() {
+            if let Some(reservation) = self.reservation(attach) {
+                reservation.labels = Some(attach.registered.former_labels.clone());
+            }
         }
+
         self.register_names(attach)?;
-        let outside = self.outside_scope(attach);
-        attach.registered.notes.extend(outside.as_ref().map(Warning::to_string));
+        if let Some(warning) = self.outside_scope(attach) {
+            attach.registered.notes.push(warning.to_string());
+        }
         if let Some(attachment) = attach.request.at_restart.clone() {
             self.record_attachment(&container, attachment);
         }
-        let is_new =
-            is_plugged || attach.request.interface.is_some() && labels != self.endpoints.labels(container.as_str());
+
+        let has_new_labels =
+            attach.request.interface.is_some() && labels_before != self.endpoints.labels(container.as_str());
+        let is_new = is_plugged || has_new_labels;
         let save = if is_new || !attach.request.is_made { Save::Reservation } else { Save::No };
         let enforce = if is_new { self.enforcement(&container) } else { Enforce::No };
         Ok(self.outbox.reply(self.kernel, save, enforce).with(()))
     }
 
-    /// The warning for a container that is outside this host's scope. It is attached all the same, since an admin may be
-    /// about to widen that.
-    fn outside_scope(&self, attach: &Attaching) -> Option<Warning> {
+    /// Returns the warning for a container that is outside this host's scope. The container is attached all the same,
+    /// since an admin may be about to widen the scope.
+    fn outside_scope(&self, attach: &PendingAttach) -> Option<Warning> {
         Some(Warning::OutsideScope {
             namespace: self.endpoints.foreign_namespace(attach.container.as_str())?,
             address: attach.registered.addresses.first()?.addr().to_string(),
@@ -228,24 +250,27 @@ impl EndpointCommands<'_> {
         })
     }
 
-    /// Returns whether the interface had to be registered.
-    fn register_interface(&mut self, attach: &mut Attaching) -> Result<bool, Failure> {
-        let Attaching { container, request, registered, .. } = &*attach;
+    /// Registers the interface of an attach, unless there is none or it is known already. Returns whether it did.
+    fn register_interface(&mut self, attach: &mut PendingAttach) -> Result<bool, Failure> {
+        let PendingAttach { container, request, registered, .. } = &*attach;
         let Some(wanted) = &request.interface else {
             return Ok(false);
         };
         let binding = wanted.binding(container, &request.network, &registered.addresses).map_err(Failure::bad)?;
         interface::check(&binding, self.networks.numbers())?;
-        if request.is_made && self.endpoints.interfaces_of(container.as_str()).any(|known| known.is(&binding)) {
+        if request.is_made && self.endpoints.interfaces_of(container.as_str()).any(|known| known.matches(&binding)) {
             return Ok(false);
         }
+
         if matches!(request.names, Names::Chosen(_)) {
             self.edit(container).suspended_names.clear();
         }
         let plugged = self.plug(binding);
-        let mut interfaces = self.endpoints.interfaces_of(container.as_str());
-        let port = interfaces.find(|known| known.mac == wanted.mac).map(|known| known.port.clone());
-        drop(interfaces);
+        let port = self
+            .endpoints
+            .interfaces_of(container.as_str())
+            .find(|known| known.mac == wanted.mac)
+            .map(|known| known.port.clone());
         if let Some(reservation) = self.reservation(attach) {
             reservation.port = port;
         }
@@ -259,64 +284,70 @@ impl EndpointCommands<'_> {
         Ok(true)
     }
 
-    fn register_names(&mut self, attach: &mut Attaching) -> Result<(), Failure> {
-        let Attaching { container, request, registered, .. } = attach;
+    fn register_names(&mut self, attach: &mut PendingAttach) -> Result<(), Failure> {
+        let PendingAttach { container, request, registered, .. } = attach;
         let names = match &request.names {
             Names::Unchanged => Vec::new(),
             Names::Chosen(name) => vec![name.clone()],
             Names::OfEngine(names) if names.is_empty() => {
-                let present = self.edit(container).names.iter().map(|name| name.name.clone());
-                present.collect::<BTreeSet<_>>().into_iter().collect()
+                let current = self.edit(container).names.iter().map(|name| name.name.clone());
+                current.collect::<BTreeSet<_>>().into_iter().collect()
             }
             Names::OfEngine(names) => names.clone(),
         };
         for name in names {
-            match registered.addresses.iter().try_for_each(|cidr| self.name(container, &name, cidr.addr())) {
+            match registered.addresses.iter().try_for_each(|cidr| self.register_name(container, &name, cidr.addr())) {
                 Ok(()) => registered.names.push(name),
-                Err(failure) if matches!(request.names, Names::Chosen(_)) => return Err(unnamed(&name, failure)),
+                Err(failure) if matches!(request.names, Names::Chosen(_)) => return Err(name_failure(&name, failure)),
                 Err(failure) => registered.notes.push(format!("a name was not registered: {}", failure.error)),
             }
         }
         Ok(())
     }
 
-    /// The reservation of an attach, unless a later one for the same container has replaced it.
-    fn reservation(&mut self, attach: &Attaching) -> Option<&mut Reservation> {
+    /// Returns the reservation of an attach, unless a later attach of the same container has replaced it.
+    fn reservation(&mut self, attach: &PendingAttach) -> Option<&mut Reservation> {
         let reservation = self.endpoints.reservation(&attach.container)?;
         reservation.as_mut().filter(|reservation| reservation.ticket == attach.ticket)
     }
 
-    fn finish(&mut self, attach: Attaching) {
+    fn finish(&mut self, attach: PendingAttach) {
         let now = self.now;
         match self.reservation(&attach).filter(|reservation| reservation.port.is_some()) {
             Some(reservation) => reservation.answered = Some(now),
-            // No interface is left to wait for. And what this caller is told, no other attach may take back.
-            None => drop(self.endpoints.reservation(&attach.container).map(Option::take)),
+            // No interface is left to wait for, and no other attach may undo what this reply reports.
+            None => {
+                self.endpoints.take_reservation(&attach.container);
+            }
         }
         self.effects.push_back(Effect::Reply(attach.ticket, Ok(Answer::Attached(attach.registered))));
     }
 
-    fn fail(&mut self, attach: &Attaching, failure: Failure) {
-        self.take_back(attach);
+    fn fail(&mut self, attach: &PendingAttach, failure: Failure) {
+        self.roll_back(attach);
         self.effects.push_back(Effect::Reply(attach.ticket, Err(failure)));
     }
 
-    fn take_back(&mut self, attach: &Attaching) {
+    fn roll_back(&mut self, attach: &PendingAttach) {
         if self.reservation(attach).is_some() {
             self.undo(&attach.container);
         }
     }
 
-    /// Puts a record back as it was before its last attach, if the interface of that is not known to be made.
+    /// Restores a record to its state before its last attach, unless that attach's interface is known to exist.
     pub(super) fn undo(&mut self, container: &ContainerId) {
-        let reservation = self.endpoints.reservation(container).and_then(Option::take);
-        let Some(before) = reservation.filter(|_| self.config.keeps(Rule::Undo)) else {
+        let Some(before) = self.endpoints.take_reservation(container) else {
             return;
         };
+        if !self.config.keeps(Rule::Undo) {
+            return;
+        }
+
         // An interface that is there must stay registered, or it would escape its policies.
         if let Some(port) = before.port.filter(|port| !self.endpoints.may_have_port(port)) {
-            self.endpoints
-                .remove_interfaces(self.mesh, self.now, |one| one.container == *container && one.port == port);
+            self.endpoints.remove_interfaces(self.mesh, self.now, |interface| {
+                interface.container == *container && interface.port == port
+            });
         }
         let record = self.edit(container);
         record.reservation = before.earlier.map(|earlier| *earlier);
@@ -336,16 +367,18 @@ impl EndpointCommands<'_> {
         }
     }
 
-    /// Ends the reservations whose callers have had their time: those with an interface stay, the others are taken back.
+    /// Resolves the reservations that are older than [`INTERFACE_CREATION_TIMEOUT`]: an attach whose interface exists
+    /// is kept, and any other is undone.
     pub(super) fn expire_reservations(&mut self) {
         let due = self.endpoints.ids(|record| {
             let answered = record.reservation.as_ref().and_then(|reservation| reservation.answered);
-            answered.is_some_and(|answered| answered + PORT_TIMEOUT <= self.now)
+            answered.is_some_and(|answered| answered + INTERFACE_CREATION_TIMEOUT <= self.now)
         });
         for container in due {
-            let port = self.endpoints.reservation(&container).and_then(|it| it.as_ref()?.port.clone());
+            let port =
+                self.endpoints.reservation(&container).and_then(|reservation| reservation.as_ref()?.port.clone());
             if port.is_some_and(|port| self.endpoints.may_have_port(&port)) {
-                self.endpoints.reservation(&container).map(Option::take);
+                self.endpoints.take_reservation(&container);
             } else {
                 self.undo(&container);
             }
@@ -354,25 +387,25 @@ impl EndpointCommands<'_> {
 
     /// Refuses the attaches whose addresses have not come in time.
     pub(crate) fn expire_attaches(&mut self) {
-        for step in self.attaches.steps_of(|attach| attach.deadline.is_some_and(|deadline| deadline <= self.now)) {
+        for step in self.attaches.waiting_steps(|attach| attach.deadline.is_some_and(|deadline| deadline <= self.now)) {
             let failure =
                 Failure::timed_out("no address came in time").hint("`weft network ranges` on this host says why");
             self.abort(step, Some(failure));
         }
     }
 
-    /// The caller of a command has gone away.
+    /// Cancels a command whose caller has gone away.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         self.outbox.cancel(ticket);
         self.cancel_allocation(ticket);
-        for step in self.attaches.steps_of(|attach| attach.ticket == ticket) {
+        for step in self.attaches.waiting_steps(|attach| attach.ticket == ticket) {
             self.abort(step, None);
         }
     }
 
     /// Refuses the attaches of a container that is losing addresses, since they may have counted on those.
     pub(super) fn abort_attaches(&mut self, container: &ContainerId) {
-        for step in self.attaches.steps_of(|attach| attach.container == *container) {
+        for step in self.attaches.waiting_steps(|attach| attach.container == *container) {
             self.abort(step, Some(Failure::unavailable("the container was detached meanwhile")));
         }
     }
@@ -383,8 +416,10 @@ impl EndpointCommands<'_> {
         };
         attach.is_abandoned = true;
         attach.deadline = None;
-        self.effects.extend(failure.map(|failure| Effect::Reply(attach.ticket, Err(failure))));
-        // A step that cannot be withdrawn ends by itself, and the attach is taken back then.
+        if let Some(failure) = failure {
+            self.effects.push_back(Effect::Reply(attach.ticket, Err(failure)));
+        }
+        // A step that cannot be cancelled finishes by itself, and the attach is undone then.
         if self.cancel_allocation(step) || self.outbox.discard(step) {
             self.handle_step(step, Ok(Answer::Done));
         }
@@ -400,6 +435,6 @@ impl EndpointCommands<'_> {
     }
 }
 
-fn unnamed(name: &str, failure: Failure) -> Failure {
+fn name_failure(name: &str, failure: Failure) -> Failure {
     failure.during(format_args!("the name {name} is not registered"))
 }

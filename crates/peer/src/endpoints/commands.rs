@@ -18,7 +18,7 @@ use weft_ipam::RequestId;
 use weft_wire::NetworkKey;
 
 use super::interface::{self, Interface};
-use super::record::{Endpoint, matches};
+use super::record::{Endpoint, filter_selects};
 use super::{Attaches, Endpoints};
 use crate::io::Outcome;
 use crate::kernel::Kernel;
@@ -52,18 +52,18 @@ pub struct EndpointCommands<'a> {
 #[derive(Debug)]
 pub(crate) struct AddressRequest {
     pub(crate) container: ContainerId,
-    /// The address, if the caller has chosen it.
+    /// The requested address, if the caller has chosen one.
     pub(crate) claimed: Option<Cidr>,
     /// The addresses that the container had been given before.
     pub(crate) held: Vec<IpAddr>,
 }
 
-/// The whole record.
+/// Commands on a whole record.
 impl EndpointCommands<'_> {
-    /// Ends a record, or a part of it.
+    /// Removes a container's record, or the part of it that the request names.
     pub fn detach(&mut self, container: &ContainerId, request: &Detach) -> Outcome<()> {
         match request {
-            Detach::All => self.end(container),
+            Detach::All => self.remove_record(container),
             Detach::Addresses(addresses) => self.drop_addresses(container, addresses),
             Detach::Stop { of_engine } => {
                 self.suspend(container, of_engine);
@@ -78,12 +78,13 @@ impl EndpointCommands<'_> {
         Ok(self.reply_after_release().with(()))
     }
 
-    /// Ends a record with all that it has.
-    pub(super) fn end(&mut self, container: &ContainerId) {
+    /// Removes a record, with its names, addresses and interfaces.
+    pub(super) fn remove_record(&mut self, container: &ContainerId) {
         let Some(record) = self.endpoints.get(container.as_str()) else {
             return;
         };
-        let (id, names) = (record.id.clone(), record.names.clone());
+        let id = record.id.clone();
+        let names = record.names.clone();
         for name in &names {
             self.withdraw_name(name);
         }
@@ -95,7 +96,7 @@ impl EndpointCommands<'_> {
         self.endpoints.edit(container, self.now)
     }
 
-    /// Edits a record without making one.
+    /// Returns a container's record for a change; `None` if there is no record.
     fn edit_existing(&mut self, container: &ContainerId) -> Option<&mut Endpoint> {
         self.endpoints.get(container.as_str())?;
         Some(self.edit(container))
@@ -107,7 +108,7 @@ impl EndpointCommands<'_> {
     }
 }
 
-/// Addresses. A request for one may wait without end; its caller can cancel it.
+/// Commands on addresses. A request for one may wait indefinitely; its caller can cancel it.
 impl EndpointCommands<'_> {
     /// Gives a container an address, which the reply carries.
     pub fn allocate(&mut self, container: &ContainerId, subnet: Option<Cidr>) -> Outcome<()> {
@@ -131,14 +132,14 @@ impl EndpointCommands<'_> {
         self.edit(container).awaits_interface = true;
         // An address that still waits for the disk has not been given yet.
         let is_waiting = self.outbox.waiting_containers().any(|other| other == container);
-        let held = if is_waiting { Vec::new() } else { self.held(container) };
+        let held = if is_waiting { Vec::new() } else { self.held_addresses(container) };
         let ticket = self.outbox.ticket();
         self.allocations.insert(ticket, Some(AddressRequest { container: container.clone(), claimed, held }));
         ticket
     }
 
-    /// The addresses that a container holds.
-    pub(super) fn held(&self, container: &ContainerId) -> Vec<IpAddr> {
+    /// Returns the addresses that a container holds.
+    pub(super) fn held_addresses(&self, container: &ContainerId) -> Vec<IpAddr> {
         self.mesh.ipam.lookup(container).into_iter().map(|(addr, _)| addr.into()).collect()
     }
 
@@ -157,34 +158,40 @@ impl EndpointCommands<'_> {
     /// Frees addresses with their names. The container leaves a network with its last interface there.
     fn drop_addresses(&mut self, container: &ContainerId, addresses: &[IpAddr]) {
         let mut left: Vec<_> =
-            self.endpoints.interfaces_of(container.as_str()).map(|one| one.network.clone()).collect();
+            self.endpoints.interfaces_of(container.as_str()).map(|interface| interface.network.clone()).collect();
         for addr in addresses {
             self.remove_matching(&Filter { container: Some(container.to_string()), name: None, addr: Some(*addr) });
             // An address that is not held is gone already, or lies outside all pools.
             let _ = self.free_address(container, *addr);
         }
-        left.retain(|network| self.endpoints.interfaces_of(container.as_str()).all(|one| one.network != *network));
+        left.retain(|network| {
+            self.endpoints.interfaces_of(container.as_str()).all(|interface| interface.network != *network)
+        });
         for network in left {
             self.leave(&network, container);
         }
     }
 
     pub(super) fn drop_addresses_but(&mut self, container: &ContainerId, keep: &[IpAddr]) {
-        let mut addresses = self.held(container);
+        let mut addresses = self.held_addresses(container);
         addresses.retain(|addr| !keep.contains(addr));
         self.drop_addresses(container, &addresses);
     }
 
     fn free_address(&mut self, container: &ContainerId, addr: IpAddr) -> Result<(), Failure> {
         self.abort_attaches(container);
-        let is_last = |one: &Interface| one.container == *container && one.addresses == [addr];
-        self.endpoints.remove_interfaces(self.mesh, self.now, is_last);
-        let has_it = |one: &Interface| one.container == *container && one.addresses.contains(&addr);
-        self.endpoints.edit_interfaces(self.now, has_it, |interface| {
-            interface.addresses.retain(|other| *other != addr);
-            // If there is no room for the MAC, there was none before.
-            let _ = interface.register(self.networks.numbers(), self.mesh, self.now);
+        self.endpoints.remove_interfaces(self.mesh, self.now, |interface| {
+            interface.container == *container && interface.addresses == [addr]
         });
+        self.endpoints.edit_interfaces(
+            self.now,
+            |interface| interface.container == *container && interface.addresses.contains(&addr),
+            |interface| {
+                interface.addresses.retain(|other| *other != addr);
+                // Registering fails only if the MAC did not fit into the table before either.
+                let _ = interface.register(self.networks.numbers(), self.mesh, self.now);
+            },
+        );
         let freed = self.mesh.ipam.free(container, addr.into(), self.now);
         if let Some(record) = self.edit_existing(container) {
             record.forget_address(addr);
@@ -201,9 +208,10 @@ impl EndpointCommands<'_> {
         convert::addresses(freed)
     }
 
-    /// A container that holds no address uses no network. Without an interface it has no labels either.
+    /// Cleans up after a container that holds no address: it leaves its networks, and without an interface it loses its
+    /// settings, or its whole record if it has no names.
     pub(super) fn forget_if_bare(&mut self, container: &ContainerId) {
-        if !self.held(container).is_empty() {
+        if !self.held_addresses(container).is_empty() {
             return;
         }
         for network in self.networks_of(container) {
@@ -218,7 +226,7 @@ impl EndpointCommands<'_> {
     }
 }
 
-/// Interfaces and labels.
+/// Commands on interfaces and labels.
 impl EndpointCommands<'_> {
     /// Registers an interface that a container has or is about to get. The caller sends labels next, and that reply
     /// confirms that the interface is on the disk.
@@ -228,16 +236,17 @@ impl EndpointCommands<'_> {
     }
 
     /// Registers a valid interface in place of those with its MAC or port, and restores the container's names. It fails
-    /// only if other peers cannot be told of the MAC.
+    /// only if the MAC cannot be announced to other peers.
     pub(super) fn plug(&mut self, mut binding: api::Bind) -> Result<(), Failure> {
         let container = binding.container.clone();
         // Attached again under another id, a container keeps its port and its labels, and so its policies.
-        if let Some(former) = self.endpoints.renamed(&binding) {
+        if let Some(former) = self.endpoints.same_interface_under_other_id(&binding) {
             binding.port.clone_from(&former.port);
             if let Some(labels) = self.endpoints.get(former.container.as_str()).map(|record| record.labels.clone()) {
                 self.edit(&container).labels.inherit(labels);
             }
         }
+
         let mut new = Interface::new(binding);
         // The MAC stays registered meanwhile.
         let mac = new.mac;
@@ -247,11 +256,12 @@ impl EndpointCommands<'_> {
         self.kernel.desired.containers.touch();
         new.expect(self.kernel.desired.containers.version(), self.now);
         let registered = new.register(self.networks.numbers(), self.mesh, self.now);
+
         let record = self.edit(&container);
         record.interfaces.push(new);
         record.awaits_interface = false;
         for name in std::mem::take(&mut record.suspended_names) {
-            if let Err(failure) = self.name(&container, &name.name, name.addr) {
+            if let Err(failure) = self.register_name(&container, &name.name, name.addr) {
                 warn!(container = container.short(), why = failure.error, "cannot restore a container's name");
             }
         }
@@ -264,7 +274,8 @@ impl EndpointCommands<'_> {
         Ok(self.reply_after_release().with(()))
     }
 
-    /// A container that gives up an interface has had it, so its attach is not taken back later.
+    /// Removes a container's interfaces and its reservation. The interface has existed, so the attach must not be
+    /// undone later.
     fn unplug(&mut self, container: &ContainerId) {
         self.endpoints.remove_interfaces(self.mesh, self.now, |interface| interface.container == *container);
         if let Some(record) = self.edit_existing(container) {
@@ -285,48 +296,58 @@ impl EndpointCommands<'_> {
         Ok(self.outbox.reply(self.kernel, Save::Required, enforce).with(former))
     }
 
-    /// Sets a container's labels for a caller that does not wait.
+    /// Sets a container's labels without waiting for the disk or the kernel. Returns the operator's former labels.
     pub fn relabel(&mut self, container: &ContainerId, labels: SetLabels, cni: Option<CniSettings>) -> FormerLabels {
         let record = self.edit(container);
         let operator = record.labels.operator.clone();
         record.labels.set(labels);
         if record.owner == Owner::Cni {
-            // Neither an image nor a pod has a say in the settings, which are saved among these labels.
-            record.labels.engine.as_mut().map(CniSettings::take);
-            record.cni = cni.unwrap_or(std::mem::take(&mut record.cni));
+            // The settings are saved among these labels, so neither an image nor a pod may set them.
+            if let Some(engine_labels) = &mut record.labels.engine {
+                CniSettings::take(engine_labels);
+            }
+            if let Some(cni) = cni {
+                record.cni = cni;
+            }
         }
         FormerLabels { operator }
     }
 
-    /// What the kernel must have before a container with its present labels may send.
+    /// Returns what the kernel must enforce before a container with its current labels may send.
     pub(super) fn enforcement(&self, container: &ContainerId) -> Enforce {
         let labels = self.endpoints.labels(container.as_str());
         let namespaces = self.cluster.namespaces();
-        let of_cluster = self.cluster.policies().iter().map(|one| one.policy.clone());
+        let of_cluster = self.cluster.policies().iter().map(|cluster_policy| cluster_policy.policy.clone());
         let is_selected = self.objects.all::<Policy>().chain(of_cluster).any(|policy| {
             policy.isolates() && labels.as_ref().is_none_or(|labels| policy.selects(labels, &namespaces))
         });
         if is_selected { Enforce::Policies } else { Enforce::No }
     }
 
-    /// Overrides what its engine says of a local container's health; returns its addresses.
+    /// Overrides the health that a local container's engine reports. The reply carries the container's addresses.
     pub fn set_health(&mut self, request: &SetHealth) -> Outcome<Vec<IpAddr>> {
         let mut named = Vec::new();
         for text in &request.container {
             match text.parse() {
                 Ok(addr) => named.push(addr),
-                Err(_) => named.extend(self.config.parse_name(text).iter().flat_map(|it| self.mesh.names().lookup(it))),
+                Err(_) => {
+                    named.extend(self.config.parse_name(text).iter().flat_map(|name| self.mesh.names().lookup(name)))
+                }
             }
         }
-        let interfaces =
-            self.endpoints.interfaces().filter(|one| one.addresses.iter().any(|addr| named.contains(addr)));
-        let found: Vec<_> = interfaces.map(|one| (one.container.clone(), one.addresses.clone())).collect();
+        let found: Vec<_> = self
+            .endpoints
+            .interfaces()
+            .filter(|interface| interface.addresses.iter().any(|addr| named.contains(addr)))
+            .map(|interface| (interface.container.clone(), interface.addresses.clone()))
+            .collect();
         if found.is_empty() {
             let error = format!("{} is not attached on this host", request.container.join(" "));
             return Err(
                 Failure::missing(error).hint("run this on the container's host; `weft ps` lists those of this one")
             );
         }
+
         for (container, _) in &found {
             self.edit(container).labels.set_health(request.health.as_ref());
         }
@@ -334,24 +355,27 @@ impl EndpointCommands<'_> {
         Ok(self.outbox.reply(self.kernel, Save::Attempted, Enforce::No).with(addresses))
     }
 
-    /// Remembers how a container was attached. It runs already, so nobody waits for the disk.
+    /// Remembers how a container was attached, for its next start. The container runs already, so nobody waits for the
+    /// disk.
     pub fn record_attachment(&mut self, container: &ContainerId, attachment: restart::Attachment) {
         self.edit(container).remember(attachment);
     }
 }
 
-/// Names.
+/// Commands on DNS names.
 impl EndpointCommands<'_> {
     /// Gives a container a name.
     pub fn add_name(&mut self, new: &api::AddName) -> Outcome<()> {
-        self.name(&new.container, &new.name, new.addr)?;
+        self.register_name(&new.container, &new.name, new.addr)?;
         Ok(self.outbox.reply(self.kernel, Save::Required, Enforce::No).with(()))
     }
 
-    pub(super) fn name(&mut self, container: &ContainerId, text: &str, addr: IpAddr) -> Result<(), Failure> {
-        // The runtime's hook lets the container start anyway, and then nobody sees the hook's output.
-        let name = self.config.parse_name(text);
-        let name = name.inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
+    pub(super) fn register_name(&mut self, container: &ContainerId, text: &str, addr: IpAddr) -> Result<(), Failure> {
+        // A refusal is logged, since the runtime's hook lets the container start anyway and nobody sees the hook's output.
+        let name = self
+            .config
+            .parse_name(text)
+            .inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
         let new = NameState { name: name.to_string(), container: container.to_string(), addr };
         self.mesh.add_name(name, container.as_str(), addr, self.now).map_err(Failure::unavailable)?;
         let record = self.edit(container);
@@ -370,10 +394,10 @@ impl EndpointCommands<'_> {
             addr: which.addr,
         };
         let mut removed = 0;
-        for id in self.endpoints.ids(|record| record.suspended_names.iter().any(|name| matches(&filter, name))) {
+        for id in self.endpoints.ids(|record| record.suspended_names.iter().any(|name| filter_selects(&filter, name))) {
             let suspended = &mut self.edit(&id).suspended_names;
-            removed += suspended.iter().filter(|name| matches(&filter, name)).count();
-            suspended.retain(|name| !matches(&filter, name));
+            removed += suspended.iter().filter(|name| filter_selects(&filter, name)).count();
+            suspended.retain(|name| !filter_selects(&filter, name));
         }
         if !which.suspended {
             removed += self.remove_matching(&filter);
@@ -393,10 +417,10 @@ impl EndpointCommands<'_> {
         }
     }
 
-    /// Removes names that resolve; returns how many.
+    /// Removes the matching names, except suspended ones. Returns how many it removed.
     fn remove_matching(&mut self, filter: &Filter) -> usize {
-        for id in self.endpoints.ids(|record| record.names.iter().any(|name| matches(filter, name))) {
-            self.edit(&id).names.retain(|name| !matches(filter, name));
+        for id in self.endpoints.ids(|record| record.names.iter().any(|name| filter_selects(filter, name))) {
+            self.edit(&id).names.retain(|name| !filter_selects(filter, name));
         }
         self.mesh.remove_names(filter, self.now)
     }
@@ -418,7 +442,7 @@ impl EndpointCommands<'_> {
     }
 }
 
-/// Networks.
+/// Commands on networks.
 impl EndpointCommands<'_> {
     /// Adds a local user to a network. The reply waits until the network's links are up.
     pub fn join_network(&mut self, key: &NetworkKey, user: &ContainerId, how: &api::JoinNetwork) -> Outcome<()> {

@@ -2,7 +2,7 @@
 //!
 //! An interface is registered before its first frame, so that other peers already know where the container is when it
 //! starts sending. It is saved, because it is not registered again after a restart. A container's removal may go
-//! unreported, so an interface ends when its port disappears.
+//! unreported, so an interface is removed when its port disappears.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -17,8 +17,9 @@ use crate::Failure;
 use crate::mesh::{Key, Mesh};
 use crate::state::BindingState;
 
-/// How long after its registration an interface may still be missing: it is registered before it is made.
-pub(super) const PORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an interface may be missing after it is registered. The caller of an attach creates it afterwards, for
+/// which this is ample even on a busy host.
+pub(super) const INTERFACE_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest link name (`IFNAMSIZ` includes the terminator).
 const MAX_IFNAME: usize = 15;
 
@@ -28,17 +29,18 @@ pub(crate) struct Interface {
     pub(crate) container: ContainerId,
     pub(crate) network: NetworkKey,
     pub(crate) mac: MacAddr,
-    /// The host's end of it.
+    /// The name of the interface's end on the host.
     pub(crate) port: String,
     pub(crate) addresses: Vec<IpAddr>,
-    /// What it is registered as in the MAC table.
+    /// The network number and MAC under which the interface is registered in the MAC table.
     pub(crate) key: Option<Key>,
-    /// Until its port is seen: when it was registered, and the first version of the desired containers that has it.
+    /// The time of the registration and the first version of the desired containers that includes the interface; `None`
+    /// once its port has been seen or the wait has timed out.
     expected: Option<(Instant, u64)>,
 }
 
 impl Interface {
-    /// An interface that is not registered yet.
+    /// Creates an interface that is not in the MAC table yet.
     pub(super) fn new(binding: Bind) -> Self {
         let Bind { container, network, mac, port, addresses } = binding;
         Self { container, network, mac, port, addresses, key: None, expected: None }
@@ -64,39 +66,45 @@ impl Interface {
         }
     }
 
-    /// Whether it is just as the binding says.
-    pub(super) fn is(&self, binding: &Bind) -> bool {
+    /// Returns whether the interface has the network, MAC, port and addresses of a binding.
+    pub(super) fn matches(&self, binding: &Bind) -> bool {
         self.network == binding.network
             && self.mac == binding.mac
             && self.port == binding.port
             && self.addresses == binding.addresses
     }
 
-    /// Whether it exists already, and so may have open flows.
+    /// Returns whether the interface is not registered under the number that its network has now.
+    pub(super) fn has_outdated_number(&self, networks: &Networks) -> bool {
+        self.key.map(|(number, _)| number) != networks.number(&self.network)
+    }
+
+    /// Returns whether the interface exists already, and so may have open flows.
     pub(crate) fn is_up(&self) -> bool {
         self.key.is_some() && !self.is_expected()
     }
 
-    /// Whether it is on the network that has gateways.
+    /// Returns whether the interface is on the default network, the only one with gateways.
     pub(crate) fn is_on_default_network(&self) -> bool {
         self.network == NetworkKey::Default
     }
 
-    /// Whether its port is about to be made.
+    /// Returns whether the interface's port is about to be created.
     pub(super) fn is_expected(&self) -> bool {
         self.expected.is_some()
     }
 
-    /// Waits for its port, in lists of this version of the desired containers or later. An older list may show an earlier
-    /// link of the same name.
+    /// Starts waiting for the interface's port, in lists of this version of the desired containers or later. An older
+    /// list may show an earlier link of the same name.
     pub(super) fn expect(&mut self, version: u64, now: Instant) {
         self.expected = Some((now, version));
     }
 
-    /// Whether the port that it waits for has come, or has had its time.
+    /// Returns whether the expected port has appeared, or [`INTERFACE_CREATION_TIMEOUT`] has passed.
     pub(super) fn is_wait_over(&self, ports: &Ports, now: Instant) -> bool {
         self.expected.is_some_and(|(since, version)| {
-            ports.version >= version && (ports.present.contains(&self.port) || since + PORT_TIMEOUT <= now)
+            ports.version >= version
+                && (ports.present.contains(&self.port) || since + INTERFACE_CREATION_TIMEOUT <= now)
         })
     }
 
@@ -104,14 +112,17 @@ impl Interface {
         self.expected = None;
     }
 
-    /// Enters it in the MAC table as it is now. Policies apply to an interface even if there is no room for its MAC.
+    /// Enters the interface with its current addresses in the MAC table. Policies apply to it even if that fails
+    /// because the table is full.
     pub(super) fn register(&mut self, networks: &Networks, mesh: &mut Mesh, now: Instant) -> Result<(), Failure> {
         let key = networks.number(&self.network).map(|number| (number, self.mac));
         if let Some(old) = std::mem::replace(&mut self.key, key).filter(|old| Some(*old) != key) {
             mesh.unregister_mac(old, now);
         }
-        let registered = key.map_or(Ok(()), |key| mesh.register_mac(key, self.addresses.clone(), now));
-        registered.map_err(|full| {
+        let Some(key) = key else {
+            return Ok(());
+        };
+        mesh.register_mac(key, self.addresses.clone(), now).map_err(|full| {
             Failure::unavailable(full).hint(
                 "it can be reached all the same, once it has sent something; detach containers that are not needed",
             )
@@ -129,9 +140,9 @@ pub(super) fn check(new: &Bind, networks: &Networks) -> Result<(), Failure> {
     }
     let count = new.addresses.len();
     if count > Bind::MAX_ADDRESSES {
-        let most = Bind::MAX_ADDRESSES;
+        let max = Bind::MAX_ADDRESSES;
         return Err(Failure::bad(format!(
-            "{count} addresses are more than the {most} per interface that are announced to peers"
+            "{count} addresses are more than the {max} per interface that are announced to peers"
         )));
     }
     if networks.number(&new.network).is_none() {

@@ -8,18 +8,19 @@ use weft_desired::policy::{Labels, PolicyId, namespace};
 
 use crate::Failure;
 
-/// What is known of a container's labels.
+/// The labels that a container's engine and the operator have given it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KnownLabels {
+pub(crate) struct ContainerLabels {
     /// The engine's labels; `None` until it has reported them.
     pub(crate) engine: Option<Labels>,
     /// The operator's labels, which take precedence.
     pub(super) operator: Labels,
-    /// Whether the plugin can ask the engine for them at any time, as it can ask Docker. Other engines report them once.
+    /// True if the plugin can ask the engine for its labels at any time, as it can ask Docker. Other engines report
+    /// them once.
     is_reported_again: bool,
 }
 
-impl KnownLabels {
+impl ContainerLabels {
     pub(super) fn new(owner: Owner) -> Self {
         let is_reported_again = matches!(owner, Owner::Docker | Owner::DockerEndpoint);
         Self { engine: None, operator: Labels::new(), is_reported_again }
@@ -42,10 +43,12 @@ impl KnownLabels {
         }
     }
 
-    /// Sets or removes the operator's word on the container's health.
+    /// Sets or removes the operator's override of the container's health.
     pub(super) fn set_health(&mut self, health: Option<&String>) {
-        self.operator.remove(HEALTH_LABEL);
-        self.operator.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.clone())));
+        match health {
+            Some(health) => self.operator.insert(HEALTH_LABEL.to_owned(), health.clone()),
+            None => self.operator.remove(HEALTH_LABEL),
+        };
     }
 
     /// Takes over the labels that the container has under another id, such as that of one of its processes.
@@ -54,7 +57,7 @@ impl KnownLabels {
         self.operator = former.operator;
     }
 
-    /// The labels for selectors; `None` if the engine has not reported them yet, or too many to keep them all, or if they
+    /// Returns the labels for selectors; `None` if the engine has not reported them yet, has reported too many, or they
     /// were lost.
     pub(crate) fn selectable(&self) -> Option<Labels> {
         if self.are_awaited() || self.are_too_many() || self.are_lost() {
@@ -65,12 +68,12 @@ impl KnownLabels {
         Some(labels)
     }
 
-    /// The value of one label, as far as it is known.
+    /// Returns the value of one label, as far as it is known.
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.operator.get(key).or_else(|| self.engine.as_ref()?.get(key)).map(String::as_str)
     }
 
-    /// Whether the engine has yet to report its labels.
+    /// Returns whether the engine has yet to report its labels.
     pub(crate) fn are_awaited(&self) -> bool {
         self.engine.is_none() && self.is_reported_again
     }
@@ -83,8 +86,8 @@ impl KnownLabels {
         self.engine.as_ref().is_some_and(|labels| labels.len() > MAX_LABELS)
     }
 
-    /// Why no selector can match the container as its labels were written, if so.
-    pub(crate) fn trouble(&self) -> Option<String> {
+    /// Returns the reason why no selector can match the container as its labels were written, if there is one.
+    pub(crate) fn why_unmatchable(&self) -> Option<String> {
         if self.are_too_many() {
             return Some(format!(
                 "has more than {MAX_LABELS} labels, so every policy isolates it and no selector matches it: remove some"
@@ -92,7 +95,7 @@ impl KnownLabels {
         }
         if self.are_lost() {
             return Some(
-                "has labels that are unknown, as it was missing from the state or its engine did not tell them, so every policy isolates it and no selector matches it: give them with `weft attach --label KEY=VALUE`, or recreate it".to_owned(),
+                "has labels that are unknown, as it was missing from the state or its engine did not report them, so every policy isolates it and no selector matches it: give them with `weft attach --label KEY=VALUE`, or recreate it".to_owned(),
             );
         }
         let labels = self.selectable()?;
@@ -100,9 +103,9 @@ impl KnownLabels {
         Some(format!("is in a namespace that no policy can isolate: correct its label {NAMESPACE_LABEL}, as {error}"))
     }
 
-    /// Whether these labels of the engine belong in the state. Docker reports its labels again after a restart, but not at
-    /// once. So they are saved while there are selectors, since a policy would isolate its containers until then, and for
-    /// containers of a Compose project, which would get the names of other projects.
+    /// Returns whether these labels of the engine must be saved. Docker reports its labels again after a restart, but
+    /// not at once. So they are saved while there are selectors, since a policy would isolate its containers until
+    /// then, and for containers of a Compose project, which would get the names of other projects.
     pub(super) fn must_save(&self, engine: &Labels, has_selectors: bool) -> bool {
         has_selectors || project_of(engine).is_some() || !(engine.is_empty() || self.is_reported_again)
     }
@@ -111,7 +114,7 @@ impl KnownLabels {
 /// Refuses labels of an operator that no selector could name.
 ///
 /// # Errors
-/// There are too many, or one is invalid.
+/// There are too many labels, or one is invalid.
 pub fn check_labels(labels: &SetLabels) -> Result<(), Failure> {
     for (index, (key, value)) in labels.operator.iter().flatten().enumerate() {
         if index == MAX_LABELS {
@@ -139,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn dockers_labels_are_waited_for_and_the_operators_outrank_them() {
-        assert_eq!(KnownLabels::new(Owner::Cni).selectable(), Some(Labels::new()));
-        let mut known = KnownLabels::new(Owner::Docker);
+    fn docker_labels_are_awaited_and_operator_labels_override_them() {
+        assert_eq!(ContainerLabels::new(Owner::Cni).selectable(), Some(Labels::new()));
+        let mut known = ContainerLabels::new(Owner::Docker);
         known.set(of_operator(labels("operator")));
         assert_eq!(known.selectable(), None);
         known.set(of_engine(labels("engine")));
@@ -150,7 +153,7 @@ mod tests {
 
     #[test]
     fn draining_keeps_the_other_labels() {
-        let mut known = KnownLabels::new(Owner::Cni);
+        let mut known = ContainerLabels::new(Owner::Cni);
         let drain = Labels::from([("weft.health".to_owned(), "no".to_owned())]);
         known.set(of_operator(labels("db")));
         known.set(of_operator(drain.clone()));
@@ -160,23 +163,23 @@ mod tests {
     }
 
     #[test]
-    fn all_labels_count_or_none_does() {
-        let mut known = KnownLabels::new(Owner::Cni);
+    fn a_container_with_too_many_labels_has_none_for_selectors() {
+        let mut known = ContainerLabels::new(Owner::Cni);
         let mut many: Labels =
             (1..MAX_LABELS).map(|number| (format!("a{number}"), String::new())).chain(labels("db")).collect();
         known.set(of_engine(many.clone()));
         assert_eq!(known.selectable().as_ref(), Some(&many));
-        assert_eq!(known.trouble(), None);
+        assert_eq!(known.why_unmatchable(), None);
         many.insert("b".to_owned(), String::new());
         known.set(of_engine(many));
         assert_eq!(known.selectable(), None);
-        assert!(known.trouble().unwrap().contains("isolates it"));
+        assert!(known.why_unmatchable().unwrap().contains("isolates it"));
     }
 
     #[test]
     fn a_namespace_that_no_policy_can_name_is_reported() {
-        let mut known = KnownLabels::new(Owner::Cni);
+        let mut known = ContainerLabels::new(Owner::Cni);
         known.set(of_engine(Labels::from([(NAMESPACE_LABEL.to_owned(), "Shop".to_owned())])));
-        assert!(known.trouble().unwrap().contains("\"Shop\""));
+        assert!(known.why_unmatchable().unwrap().contains("\"Shop\""));
     }
 }

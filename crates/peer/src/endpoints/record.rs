@@ -1,4 +1,4 @@
-//! What the router knows of one container, and all that ends with it.
+//! The record of one container: its interfaces, names, labels and settings, which are freed together.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -12,49 +12,49 @@ use weft_dns::Filter;
 use weft_wire::NetworkKey;
 
 use super::interface::Interface;
-use super::labels::KnownLabels;
+use super::labels::ContainerLabels;
 use crate::Ticket;
 use crate::state::{AttachmentState, NameState};
 
 /// The record of a container, or of something else that has addresses, names or networks on this host.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
-    /// The allocator keeps its addresses under this id.
+    /// The id under which the allocator holds the container's addresses.
     pub(crate) id: ContainerId,
     pub(crate) owner: Owner,
-    /// One for each network that it is on.
+    /// The container's interfaces, one for each network that it is on.
     pub(crate) interfaces: Vec<Interface>,
-    /// The names that resolve to it.
+    /// The DNS names that resolve to the container.
     pub(super) names: Vec<NameState>,
     /// The names of a stopped container. They would lead nowhere, so they wait for its next interface.
     pub(super) suspended_names: Vec<NameState>,
-    pub(crate) labels: KnownLabels,
-    /// The host's ports that lead to it, and what else an attachment by CNI has asked of the host.
+    pub(crate) labels: ContainerLabels,
+    /// The port mappings and ignored configuration keys of an attachment by CNI.
     pub(super) cni: CniSettings,
-    /// How it was attached, where that is not as `weft attach` does it without options.
+    /// The options with which the container was attached, where they differ from the defaults of `weft attach`.
     pub(super) attachments: Vec<AttachmentState>,
-    /// Whether it has asked for an address, and has had no interface registered since.
+    /// True if the container has asked for an address, and has had no interface registered since.
     pub(super) awaits_interface: bool,
-    /// What its last attach would have to take back, until the interface is made.
+    /// The state that undoing the last attach would restore; kept until the interface is created.
     pub(super) reservation: Option<Reservation>,
-    /// When it was last edited.
+    /// The time of the record's last edit.
     pub(super) edited: Instant,
-    /// What its owner says of it while it has no interface, and since when.
-    pub(super) absence: Option<(Standing, Instant)>,
+    /// The state that the owner reports while the container has no interface, and the time of the first such report.
+    pub(super) absence: Option<(ContainerState, Instant)>,
 }
 
-/// What an owner says of one of its records.
+/// The state of a container, as its owner reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum ContainerState {
     Running,
     Stopped,
     Gone,
 }
 
-/// A record as it was before an attach.
+/// The state of a record before an attach, kept so that the attach can be undone.
 #[derive(Debug)]
 pub(super) struct Reservation {
-    /// The attach.
+    /// The ticket that identifies the attach.
     pub(super) ticket: Ticket,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) names: Vec<NameState>,
@@ -65,15 +65,15 @@ pub(super) struct Reservation {
     pub(super) joined: Option<NetworkKey>,
     /// The port of the interface that the attach has registered, if it got that far.
     pub(super) port: Option<String>,
-    /// When the caller was told to make the interface.
+    /// The time of the reply that lets the caller create the interface.
     pub(super) answered: Option<Instant>,
-    /// What the attaches that this one overlaps have reserved. It counts again if this one is taken back.
+    /// The reservation of the earlier attaches that this one overlaps. It applies again if this attach is undone.
     pub(super) earlier: Option<Box<Reservation>>,
 }
 
 impl Reservation {
-    /// One reservation for this attach and those that it overlaps, since another one begins. It restores what was before
-    /// the first, once the last has had its time.
+    /// Merges this reservation with those that it overlaps, because another attach starts. The result restores the
+    /// state before the first attach, and expires with the last.
     pub(super) fn superseded(mut self, now: Instant) -> Box<Self> {
         self.answered.get_or_insert(now);
         let Some(mut first) = self.earlier.take() else {
@@ -96,7 +96,7 @@ impl Endpoint {
             interfaces: Vec::new(),
             names: Vec::new(),
             suspended_names: Vec::new(),
-            labels: KnownLabels::new(owner),
+            labels: ContainerLabels::new(owner),
             cni: CniSettings::default(),
             attachments: Vec::new(),
             awaits_interface: false,
@@ -106,7 +106,7 @@ impl Endpoint {
         }
     }
 
-    /// The record as the API lists it, without its addresses.
+    /// Returns the record as the API lists it, without its addresses.
     pub(super) fn listed(&self) -> api::Endpoint {
         let mut listed = api::Endpoint::new(self.id.clone());
         for interface in &self.interfaces {
@@ -125,7 +125,7 @@ impl Endpoint {
         listed
     }
 
-    /// The engine's labels as the state file has them, if they are saved at all.
+    /// Returns the engine's labels as the state file has them; `None` if they are not saved.
     pub(super) fn saved_engine_labels(&self, has_selectors: bool) -> Option<Labels> {
         let mut labels = self.labels.engine.clone()?;
         if self.owner == Owner::Cni {
@@ -151,10 +151,10 @@ impl Endpoint {
             dns: new.dns,
             bandwidth,
         });
-        self.attachments.retain(|one| !one.addresses.is_empty() && !one.is_default());
+        self.attachments.retain(|attachment| !attachment.addresses.is_empty() && !attachment.is_default());
     }
 
-    /// What the container gets back when it starts again.
+    /// Returns the attachments that the container gets back when it starts again.
     pub(crate) fn at_restart(&self) -> restart::Attachments {
         // A network's key may be invalid in a state file that was edited by hand.
         let attachments = self.attachments.iter().filter_map(|saved| {
@@ -170,7 +170,7 @@ impl Endpoint {
         restart::Attachments { attachments: attachments.collect(), has_names }
     }
 
-    /// Forgets what a restart would bring back for an address.
+    /// Forgets the suspended names and attachment options that a restart would restore for an address.
     pub(super) fn forget_address(&mut self, addr: IpAddr) {
         self.suspended_names.retain(|name| name.addr != addr);
         for attachment in &mut self.attachments {
@@ -179,22 +179,26 @@ impl Endpoint {
         self.attachments.retain(|attachment| !attachment.addresses.is_empty());
     }
 
-    /// Forgets what matters only to a container that has an interface, or an address to start again with.
+    /// Forgets the labels, CNI settings, suspended names and attachment options. They matter only to a container that
+    /// has an interface, or an address to start again with.
     pub(super) fn forget_settings(&mut self) {
-        self.labels = KnownLabels::new(self.owner);
+        self.labels = ContainerLabels::new(self.owner);
         self.cni = CniSettings::default();
         self.suspended_names.clear();
         self.attachments.clear();
     }
 
-    /// Whether [`Self::forget_settings`] would change anything.
+    /// Returns whether the record has labels, suspended names or attachment options for [`Self::forget_settings`] to
+    /// forget.
     pub(super) fn has_settings(&self) -> bool {
-        self.labels != KnownLabels::new(self.owner) || !self.suspended_names.is_empty() || !self.attachments.is_empty()
+        self.labels != ContainerLabels::new(self.owner)
+            || !self.suspended_names.is_empty()
+            || !self.attachments.is_empty()
     }
 }
 
-/// Whether a filter selects a name.
-pub(super) fn matches(filter: &Filter, name: &NameState) -> bool {
+/// Returns whether a filter selects a name.
+pub(super) fn filter_selects(filter: &Filter, name: &NameState) -> bool {
     filter.name.as_ref().is_none_or(|wanted| wanted.as_str() == name.name)
         && filter.container.as_ref().is_none_or(|wanted| *wanted == name.container)
         && filter.addr.is_none_or(|addr| addr == name.addr)
@@ -208,7 +212,7 @@ mod tests {
         Endpoint::new(id.parse().unwrap(), crate::Now::for_test().instant)
     }
 
-    fn on(network: &NetworkKey, addresses: &[u8]) -> restart::Attachment {
+    fn attachment(network: &NetworkKey, addresses: &[u8]) -> restart::Attachment {
         let addresses = addresses.iter().map(|last| [10, 50, 0, *last].into());
         restart::Attachment {
             addresses: addresses.collect(),
@@ -220,27 +224,27 @@ mod tests {
     }
 
     #[test]
-    fn the_last_attachment_of_an_address_counts_and_the_default_is_not_saved() {
+    fn the_last_attachment_of_an_address_wins_and_the_default_is_not_saved() {
         let mut record = record("c1");
         let blue = NetworkKey::named("blue").unwrap();
-        record.remember(on(&NetworkKey::Default, &[1]));
+        record.remember(attachment(&NetworkKey::Default, &[1]));
         assert!(record.attachments.is_empty());
-        let limited = restart::Attachment { bandwidth: Some(8000), ..on(&blue, &[2, 3]) };
+        let limited = restart::Attachment { bandwidth: Some(8000), ..attachment(&blue, &[2, 3]) };
         record.remember(limited.clone());
         record.remember(limited.clone());
         assert_eq!(record.at_restart().attachments, [limited]);
-        record.remember(restart::Attachment { multicast_route: false, ..on(&blue, &[3]) });
+        record.remember(restart::Attachment { multicast_route: false, ..attachment(&blue, &[3]) });
         let [first, second] = &record.at_restart().attachments[..] else {
             panic!("{:?}", record.attachments);
         };
-        assert_eq!(first.addresses, on(&blue, &[2]).addresses);
+        assert_eq!(first.addresses, attachment(&blue, &[2]).addresses);
         assert!(!second.multicast_route && second.bandwidth == Some(8000));
         record.forget_address(second.addresses[0]);
         assert_eq!(record.at_restart().attachments, std::slice::from_ref(first));
     }
 
     #[test]
-    fn a_suspended_name_goes_with_its_address() {
+    fn a_suspended_name_is_forgotten_with_its_address() {
         let names = [1, 2].map(|last| NameState {
             name: "web.weft.local.".to_owned(),
             container: "c1".to_owned(),
@@ -254,7 +258,8 @@ mod tests {
     #[test]
     fn labels_that_no_engine_reports_again_are_always_saved() {
         let labels = Labels::from([("role".to_owned(), "db".to_owned())]);
-        let [mut pod, mut docker] = [record("cni:pod1"), record(&"d".repeat(64))];
+        let mut pod = record("cni:pod1");
+        let mut docker = record(&"d".repeat(64));
         pod.labels.engine = Some(labels.clone());
         docker.labels.engine = Some(labels.clone());
         assert_eq!(pod.saved_engine_labels(false).as_ref(), Some(&labels));

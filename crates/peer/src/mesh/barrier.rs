@@ -1,4 +1,4 @@
-//! When a new connection may carry frames.
+//! Decides when a new connection may carry frames.
 //!
 //! ```text
 //!   connected ─┬─▶ the address rings are equal ───────────────────────────────┬─▶ open
@@ -18,26 +18,26 @@ use super::Event;
 #[derive(Debug, Default)]
 pub(super) struct Barriers(BTreeMap<PeerName, Barrier>);
 
-/// What a connection that is still closed has achieved.
+/// The conditions that a connection without frames has met so far.
 #[derive(Debug)]
 struct Barrier {
     is_relayed: bool,
     has_equal_rings: bool,
-    rules: Rules,
+    rules: RulesState,
 }
 
-/// The host's rules, relative to what the neighbour knows.
+/// The state of this host's kernel rules, relative to the policies that the neighbour knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rules {
+enum RulesState {
     CatchingUp,
     Loading,
     InForce,
 }
 
 impl Barriers {
-    /// Closes a connection that has come up.
+    /// Keeps frames off a connection until its conditions are met.
     pub(super) fn raise(&mut self, peer: PeerName, is_relayed: bool, events: &mut VecDeque<Event>) {
-        self.0.insert(peer, Barrier { is_relayed, has_equal_rings: false, rules: Rules::CatchingUp });
+        self.0.insert(peer, Barrier { is_relayed, has_equal_rings: false, rules: RulesState::CatchingUp });
         self.catch_up_relayed(events);
     }
 
@@ -47,35 +47,37 @@ impl Barriers {
         self.catch_up_relayed(events);
     }
 
-    /// Gossip has reported all that a neighbour knew.
+    /// Records that gossip has reported all that a neighbour knew, and asks for it to be enforced.
     pub(super) fn handle_caught_up(&mut self, peer: PeerName, events: &mut VecDeque<Event>) {
         if let Some(barrier) = self.0.get_mut(&peer) {
-            barrier.rules = Rules::Loading;
+            barrier.rules = RulesState::Loading;
             events.push_back(Event::CaughtUp(peer));
         }
         self.catch_up_relayed(events);
     }
 
-    /// The kernel enforces what a neighbour has brought. Returns whether its connection opens.
+    /// Records that the kernel enforces the policies that a neighbour has brought. Returns whether its connection
+    /// opens.
     pub(super) fn handle_enforced(&mut self, peer: PeerName) -> bool {
         self.advance(peer, |barrier| {
-            if barrier.rules == Rules::Loading {
-                barrier.rules = Rules::InForce;
+            if barrier.rules == RulesState::Loading {
+                barrier.rules = RulesState::InForce;
             }
         })
     }
 
-    /// A neighbour has the same address rings. Returns whether its connection opens.
+    /// Records that a neighbour has the same address rings. Returns whether its connection opens.
     pub(super) fn handle_equal_rings(&mut self, peer: PeerName) -> bool {
         self.advance(peer, |barrier| barrier.has_equal_rings = true)
     }
 
+    /// Treats the relayed connections as caught up once all direct ones are.
     fn catch_up_relayed(&mut self, events: &mut VecDeque<Event>) {
-        if self.0.values().any(|barrier| barrier.rules == Rules::CatchingUp && !barrier.is_relayed) {
+        if self.0.values().any(|barrier| barrier.rules == RulesState::CatchingUp && !barrier.is_relayed) {
             return;
         }
-        for (peer, barrier) in self.0.iter_mut().filter(|(_, barrier)| barrier.rules == Rules::CatchingUp) {
-            barrier.rules = Rules::Loading;
+        for (peer, barrier) in self.0.iter_mut().filter(|(_, barrier)| barrier.rules == RulesState::CatchingUp) {
+            barrier.rules = RulesState::Loading;
             events.push_back(Event::CaughtUp(*peer));
         }
     }
@@ -85,7 +87,7 @@ impl Barriers {
             return false;
         };
         step(barrier);
-        let is_open = barrier.has_equal_rings && barrier.rules == Rules::InForce;
+        let is_open = barrier.has_equal_rings && barrier.rules == RulesState::InForce;
         if is_open {
             self.0.remove(&peer);
         }

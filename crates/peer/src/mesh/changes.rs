@@ -8,9 +8,9 @@ use weft_router::frames::macs::table::Location;
 use weft_router::frames::tunnels::PeerKeys;
 use weft_wire::PeerName;
 
-use super::macs::Witness;
-use super::runs::Clash;
-use super::{Event, Mesh, Trouble, begin_gossip};
+use super::macs::ClaimContext;
+use super::runs::ClashResponse;
+use super::{Event, Mesh, Trouble, start_gossip};
 
 impl Mesh {
     pub(crate) fn on_gossip(&mut self, event: GossipEvent, now: Instant) {
@@ -33,13 +33,13 @@ impl Mesh {
             Change::Dead { peer } => self.on_dead(peer, now),
             Change::Duplicate { generation, info } => {
                 match self.runs.handle_duplicate(self.settings.name, &self.settings.info, &info, generation, now) {
-                    Clash::Renew => self.renew(generation, now),
-                    Clash::HoldOff(why) => self.router.hold_off(&why, now),
+                    ClashResponse::Renew => self.restart_gossip(generation, now),
+                    ClashResponse::HoldOff(why) => self.router.hold_off(&why, now),
                 }
             }
             Change::Outrun { generation } => {
                 info!(generation, "other peers know a later run of this peer: starting a newer one");
-                self.renew(generation, now);
+                self.restart_gossip(generation, now);
             }
         }
     }
@@ -64,8 +64,8 @@ impl Mesh {
             }
             Entry::Mac(network, mac, binding) => {
                 if self.settings.mac_gossip {
-                    let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
-                    self.macs.handle_binding(peer, (network, mac), &binding, &witness, &mut self.events, now);
+                    let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+                    self.macs.handle_binding(peer, (network, mac), &binding, &context, &mut self.events, now);
                 }
             }
             Entry::RelayKeys(keys) => self.on_relay_keys(peer, Some(keys)),
@@ -94,7 +94,7 @@ impl Mesh {
     fn on_withdrawn(&mut self, peer: PeerName, entry: Entry, now: Instant) {
         match entry {
             Entry::Peer(_) => {
-                self.absent.note_withdrawal(peer, self.router.routes(), now);
+                self.absent.handle_withdrawal(peer, self.router.routes(), now);
                 self.links.remove_info(peer);
             }
             Entry::Link(to, _) => self.links.remove(peer, to),
@@ -105,8 +105,8 @@ impl Mesh {
             }
             Entry::Name { fqdn, container, addr, .. } => self.names.unset(peer, &fqdn, &container, addr),
             Entry::Mac(network, mac, _) => {
-                let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
-                self.macs.withdraw((network, mac), Location::Peer(peer), &witness, &mut self.events, now);
+                let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+                self.macs.withdraw((network, mac), Location::Peer(peer), &context, &mut self.events, now);
             }
             Entry::RelayKeys(_) => self.on_relay_keys(peer, None),
             Entry::Certificate(_) => self.router.handle_certificate(peer, None),
@@ -125,7 +125,7 @@ impl Mesh {
         }
     }
 
-    /// A peer has appeared; its entries follow.
+    /// Handles a peer that has appeared in gossip; its entries follow.
     fn on_live(&mut self, peer: PeerName, now: Instant) {
         if self.runs.confirm(peer) {
             self.forget(peer, now);
@@ -134,7 +134,7 @@ impl Mesh {
         }
     }
 
-    /// A peer is gone.
+    /// Forgets a peer that is gone, and all that it published.
     pub(crate) fn on_dead(&mut self, peer: PeerName, now: Instant) {
         info!(%peer, "a peer is gone");
         self.links.remove_info(peer);
@@ -148,8 +148,8 @@ impl Mesh {
         self.router.handle_certificate(peer, None);
         self.on_relay_keys(peer, None);
         self.names.forget(peer);
-        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
-        self.macs.forget_peer(peer, &witness, &mut self.events, now);
+        let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.forget_peer(peer, &context, &mut self.events, now);
         self.events.push_back(Event::Forget(peer));
     }
 
@@ -167,7 +167,7 @@ impl Mesh {
         }
     }
 
-    /// Listens to a muted neighbour again, and asks for what was dropped.
+    /// Listens to a muted neighbour again, and asks for the gossip that was dropped meanwhile.
     pub(crate) fn unmute(&mut self, peer: PeerName, now: Instant) {
         if self.router.unmute(peer) {
             self.gossip.handle_connected(peer);
@@ -182,16 +182,19 @@ impl Mesh {
             self.raise_barrier(neighbour);
         }
         self.ipam.forget_rings(now);
-        self.renew(self.settings.generation, now);
+        self.restart_gossip(self.settings.generation, now);
     }
 
     /// Restarts gossip, as a router restart would, with a run newer than `above`.
-    pub(crate) fn renew(&mut self, above: u64, now: Instant) {
+    pub(crate) fn restart_gossip(&mut self, above: u64, now: Instant) {
         let generation = above.max(self.settings.generation).saturating_add(1);
         self.settings.generation = generation;
-        match begin_gossip(&self.settings, &self.published, &self.names, &self.macs, now) {
+        match start_gossip(&self.settings, &self.published, &self.names, &self.macs, now) {
             Ok(gossip) => self.gossip = gossip,
-            Err(error) => return error!(%error, "gossip cannot be restarted"),
+            Err(error) => {
+                error!(%error, "gossip cannot be restarted");
+                return;
+            }
         }
         self.gossip.set_latest(self.runs.latest);
         if let Some(member) = &self.member {
@@ -201,8 +204,8 @@ impl Mesh {
         self.links.unpublish();
         self.set_neighbours(now);
         self.publish_links(now);
-        let rings = self.ipam.iter().map(|a| (a.pool(), a.digest()));
-        for (pool, digest) in rings.collect::<Vec<_>>() {
+        let rings: Vec<_> = self.ipam.iter().map(|allocator| (allocator.pool(), allocator.digest())).collect();
+        for (pool, digest) in rings {
             self.announce_ring(pool, digest, now);
         }
     }

@@ -9,7 +9,7 @@ use weft_router::frames::macs::local::{self, Full, Port};
 use weft_router::frames::macs::owners::Rights;
 use weft_router::frames::macs::table::Location;
 
-use super::macs::Witness;
+use super::macs::ClaimContext;
 use super::{Key, Mesh, macs};
 
 impl Mesh {
@@ -36,25 +36,26 @@ impl Mesh {
     /// Registers the MAC and addresses of a local container.
     ///
     /// # Errors
-    /// There are too many; the container is still reachable once it has sent a frame.
+    /// This host has too many MACs; the container is still reachable once it has sent a frame.
     pub(crate) fn register_mac(&mut self, key: Key, addresses: Vec<IpAddr>, now: Instant) -> Result<(), Full> {
-        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
-        self.macs.register(key, addresses, &witness, &mut self.events, now)
+        let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.register(key, addresses, &context, &mut self.events, now)
     }
 
     /// Unregisters the MAC of a local container.
     pub(crate) fn unregister_mac(&mut self, key: Key, now: Instant) {
-        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
-        self.macs.unregister(key, &witness, &mut self.events, now);
+        let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.unregister(key, &context, &mut self.events, now);
     }
 
-    /// Judges the contested MACs and addresses again, after routes or rings have changed; all if the `rights` have.
-    pub(super) fn review_claims(&mut self, rights: Option<Rights>, now: Instant) {
-        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
-        self.macs.review_claims(rights, &witness, &mut self.events, now);
+    /// Decides again who owns the contested MACs and addresses, after routes or rings have changed. With new `rights`,
+    /// decides for all of them.
+    pub(super) fn recheck_claims(&mut self, rights: Option<Rights>, now: Instant) {
+        let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.recheck_claims(rights, &context, &mut self.events, now);
     }
 
-    /// A frame came from where the MAC table does not expect its sender.
+    /// Learns a MAC from a frame that came from where the MAC table does not expect its sender.
     ///
     /// MACs from unknown peers are not learned: the frame may be the last from a peer that just left, and nothing would
     /// remove its MACs from the table.

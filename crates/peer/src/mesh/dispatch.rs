@@ -12,6 +12,8 @@ use super::{Event, Mesh, Trouble};
 use crate::host_message::{HOST_MESSAGE, REVOCATION};
 
 impl Mesh {
+    /// Passes a router event to the parts of the mesh that need it. Arms that return have consumed the event; all
+    /// others also go on to the rest of the peer.
     pub(crate) fn on_router(&mut self, event: RouterEvent, now: Instant) {
         match &event {
             RouterEvent::Gossip { from, .. } if self.router.is_muted(*from) => return,
@@ -19,19 +21,28 @@ impl Mesh {
                 self.flush_gossip(now);
             }
             RouterEvent::Gossip { from, bytes } => {
-                return self.gossip.handle_message(*from, bytes, now);
+                self.gossip.handle_message(*from, bytes, now);
+                return;
             }
             RouterEvent::Message { from, body } if body.first() != Some(&HOST_MESSAGE) => {
-                return self.on_address_message(*from, body, now);
+                self.on_address_message(*from, body, now);
+                return;
             }
-            RouterEvent::LinksChanged => return self.publish_links(now),
-            RouterEvent::TunnelsChanged => return self.publish_relay_keys(now),
+            RouterEvent::LinksChanged => {
+                self.publish_links(now);
+                return;
+            }
+            RouterEvent::TunnelsChanged => {
+                self.publish_relay_keys(now);
+                return;
+            }
             RouterEvent::RoutesChanged => {
                 self.changes.forwarding += 1;
-                self.review_claims(None, now);
+                self.recheck_claims(None, now);
                 self.events.push_back(Event::PeersChanged);
                 let reachable = self.reachable();
-                return self.ipam.set_reachable(reachable, now);
+                self.ipam.set_reachable(reachable, now);
+                return;
             }
             RouterEvent::Connected { peer, hello, .. } => {
                 self.router.unmute(*peer);
@@ -53,7 +64,8 @@ impl Mesh {
             RouterEvent::Remote { .. } => self.publish_links(now),
             RouterEvent::TargetsChanged => {
                 self.changes.targets += 1;
-                return self.count_targets(now);
+                self.count_targets(now);
+                return;
             }
             RouterEvent::Refused { reason: RefusalReason::OwnAddress, .. } => self.count_targets(now),
             RouterEvent::Dial { .. }
@@ -81,14 +93,17 @@ impl Mesh {
 
     pub(crate) fn on_ipam(&mut self, event: IpamEvent, now: Instant) {
         match &event {
-            IpamEvent::Announce { pool, digest } => return self.announce_ring(*pool, *digest, now),
+            IpamEvent::Announce { pool, digest } => {
+                self.announce_ring(*pool, *digest, now);
+                return;
+            }
             IpamEvent::Synced { peer } => {
                 if self.barriers.handle_equal_rings(*peer) {
                     self.router.set_synced(*peer, now);
                 }
                 return;
             }
-            // This may have resolved a conflict.
+            // A change of the pool may have resolved a conflict.
             IpamEvent::Persist(_) => {
                 self.changes.pools += 1;
                 self.changes.forwarding += 1;
@@ -109,7 +124,7 @@ impl Mesh {
     }
 
     pub(crate) fn announce_ring(&mut self, pool: Subnet, digest: Digest, now: Instant) {
-        self.review_claims(None, now);
+        self.recheck_claims(None, now);
         self.gossip_entry(&Entry::Ring(pool.to_string(), digest.to_string()), now);
     }
 
@@ -133,7 +148,7 @@ impl Mesh {
         self.barriers.raise(peer, is_relayed, &mut self.events);
     }
 
-    /// Publishes what changed of our own connections.
+    /// Publishes the changes of this peer's own connections.
     pub(super) fn publish_links(&mut self, now: Instant) {
         let (ended, changed) = self.links.update_own(&self.router);
         for peer in ended {

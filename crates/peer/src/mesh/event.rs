@@ -1,4 +1,4 @@
-//! What the mesh reports to the rest of the peer.
+//! The events that the mesh reports to the rest of the peer.
 
 use std::net::IpAddr;
 
@@ -10,35 +10,35 @@ use weft_router::frames::macs::local::Key;
 
 use crate::warning::Warning;
 
-/// News from [`super::Mesh::poll_event`], to be handled in order.
+/// An event from [`super::Mesh::poll_event`]. Events must be handled in order.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A router event about connections, keys, the data plane or a peer.
     Router(weft_router::Event),
     /// An allocator event: something to persist, send or answer, or news of a pool or an address.
     Ipam(Box<weft_ipam::Event>),
-    /// This MAC moved in the MAC table or became registered: update the bridge.
+    /// A MAC has moved in the MAC table or become registered, so the bridge must be updated.
     Place(Key),
     /// An address has passed to this MAC of another host, whose own announcement of it was dropped.
     Moved(Key, IpAddr),
-    /// Look up the bridge ports of these MACs, for [`super::Mesh::handle_port`].
+    /// A request to look up the bridge ports of these MACs, and to pass each to [`super::Mesh::handle_port`].
     FindPorts(Vec<Key>),
-    /// A peer publishes this: a network, a password, a policy, or a container's labels.
+    /// A peer publishes an entry that the mesh does not handle itself, such as a network, a password or an object.
     Published(PeerName, Entry),
     /// A peer withdrew this entry.
     Withdrawn(PeerName, Entry),
-    /// All that this new neighbour knew has been reported. Its connection carries no frames until the host enforces
-    /// that, and calls [`super::Mesh::handle_enforced`].
+    /// Gossip has reported all that this new neighbour knew. Its connection carries no frames until the host enforces
+    /// that and calls [`super::Mesh::handle_enforced`].
     CaughtUp(PeerName),
     /// The peer is gone or is about to republish everything: forget what it published.
     Forget(PeerName),
-    /// Other peers are in reach, or one says something new of itself.
+    /// The routes to peers have changed, or a peer has published new information about itself.
     PeersChanged,
-    /// Something went wrong.
+    /// An error that the operator should know of.
     Trouble(Trouble),
 }
 
-/// A problem to report to the operator.
+/// An error in the mesh that is reported to the operator.
 #[derive(Debug, Error)]
 pub(crate) enum Trouble {
     /// A peer's allocator sent a message that ours cannot parse.
@@ -50,7 +50,7 @@ pub(crate) enum Trouble {
     /// An entry of this peer could not be published.
     #[error("not published")]
     Publish(#[from] PublishError),
-    /// There are more MACs than the table has room for.
+    /// The MAC table is full.
     #[error("{}", Warning::MacTableFull)]
     MacTableFull,
 }

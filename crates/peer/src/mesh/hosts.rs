@@ -1,4 +1,4 @@
-//! Who the other peers are, what people call them, and how they are reached.
+//! Queries about the other hosts: their nicknames and scopes, whether they are down, and how they are reached.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use crate::scope::Scopes;
 use crate::{Failure, Rule};
 
 impl Mesh {
-    /// How frames get to a peer.
+    /// Returns how frames get to a peer: directly, through another peer, or not at all.
     pub(crate) fn reach(&self, peer: PeerName) -> Reach {
         if peer == self.name() {
             return Reach::Us;
@@ -29,13 +29,12 @@ impl Mesh {
         }
     }
 
-    /// The peers that own addresses, whether they are still known otherwise or not.
+    /// Returns the peers that own addresses, whether gossip still knows them or not.
     pub(crate) fn address_owners(&self) -> BTreeSet<PeerName> {
-        let owners = self.ipam.iter().flat_map(|pool| pool.status().owners);
-        owners.map(|owner| owner.peer).collect()
+        self.ipam.iter().flat_map(|pool| pool.status().owners).map(|owner| owner.peer).collect()
     }
 
-    /// All other hosts, whether they are up or down. An ephemeral host counts only while it is up.
+    /// Returns all other hosts, whether they are up or down. An ephemeral host is included only while it is reachable.
     pub(crate) fn other_hosts(&self) -> BTreeSet<PeerName> {
         let mut hosts = self.address_owners();
         hosts.extend(self.links.info().keys());
@@ -45,24 +44,24 @@ impl Mesh {
         hosts
     }
 
-    /// The hosts that gossip has forgotten and that have neither left nor been removed.
+    /// Returns the hosts that gossip has forgotten and that have neither left nor been removed.
     pub(crate) fn down(&self) -> BTreeSet<PeerName> {
         let mut down = self.absent.down(self.address_owners(), &self.links, self.router.routes());
         down.retain(|host| *host != self.name() && !self.is_ephemeral(*host));
         down
     }
 
-    /// Whether this run is old enough for [`Self::down`] to name the hosts that have not connected.
+    /// Returns whether this run is old enough for [`Self::down`] to name the hosts that have not connected.
     pub(crate) fn knows_who_is_down(&self) -> bool {
         self.absent.is_past_grace()
     }
 
-    /// Whether a host may vanish at any time.
+    /// Returns whether the roster lists a host as ephemeral, so that it may vanish at any time.
     pub(crate) fn is_ephemeral(&self, host: PeerName) -> bool {
         self.ephemeral.contains(&host)
     }
 
-    /// Takes from the roster what its hosts are called, and which of them are ephemeral.
+    /// Sets the nicknames of the roster's hosts, and which of the hosts are ephemeral.
     pub(crate) fn set_roster<'a>(
         &mut self,
         nicknames: impl Iterator<Item = (PeerName, &'a str)>,
@@ -81,7 +80,7 @@ impl Mesh {
     /// Applies the scopes of hosts to their nicknames, and their `rights` to MACs and addresses.
     pub(crate) fn set_scopes(&mut self, scopes: Scopes, rights: Rights, broken: Option<Rule>, now: Instant) {
         self.limits_hosts = broken != Some(Rule::ScopedHosts);
-        self.review_claims(Some(rights), now);
+        self.recheck_claims(Some(rights), now);
         if scopes == self.scopes {
             return;
         }
@@ -92,17 +91,21 @@ impl Mesh {
         }
     }
 
-    /// The scopes of all hosts.
+    /// Returns the scopes of all hosts.
     pub(crate) fn scopes(&self) -> &Scopes {
         &self.scopes
     }
 
-    /// The nickname that counts for a host whatever it calls itself; `None` if it may choose.
+    /// Returns the nickname that a scoped host has whatever it calls itself; `None` if the host may choose.
     pub(super) fn assigned_nickname(&self, host: PeerName) -> Option<Nickname> {
-        self.scopes.nickname(host).filter(|_| self.limits_hosts)
+        if !self.limits_hosts {
+            return None;
+        }
+        self.scopes.nickname(host)
     }
 
-    /// A host's place among the `hosts` that an object names. An empty list stands for all hosts without a scope.
+    /// Returns a host's rank among the `hosts` that an object names, if it is one of them. An empty list stands for all
+    /// hosts without a scope.
     pub(crate) fn rank(&self, hosts: &[String], host: PeerName) -> Option<Rank> {
         if hosts.is_empty() && self.limits_hosts && self.scopes.of(host).is_some() {
             return None;
@@ -110,17 +113,17 @@ impl Mesh {
         rank(hosts, host, self.nickname(host))
     }
 
-    /// The host to which a ring gives an address.
+    /// Returns the host that owns the part of a pool with this address.
     pub(crate) fn allocator_of(&self, addr: IpAddr) -> Option<PeerName> {
         self.ipam.iter().find_map(|pool| pool.owner_of(addr.into()))
     }
 
-    /// Gives this host's addresses to another one, which is permanent if possible.
+    /// Gives this host's addresses to another host, which is permanent if possible. Returns that host.
     pub(crate) fn hand_over_addresses(&mut self, now: Instant) -> Option<PeerName> {
         self.ipam.hand_over(&self.ephemeral, now)
     }
 
-    /// Stops missing the hosts that are revoked.
+    /// Stops showing the revoked hosts as down.
     pub(super) fn dismiss_departed(&mut self) {
         for host in self.member.iter().flat_map(|member| member.authority.all_revoked()) {
             self.absent.dismiss(host, &self.links);
@@ -135,6 +138,7 @@ impl Mesh {
         if !had_targets || !self.router.targets().is_empty() {
             return;
         }
+
         let direct = self.links.published().filter(|(_, link)| link.established && !link.relayed);
         let staying = direct.filter(|(host, _)| !authority.is_revoked(*host) && !self.is_ephemeral(*host));
         let best = staying.min_by_key(|(host, _)| !authority.is_admin(*host));
@@ -143,26 +147,29 @@ impl Mesh {
         }
     }
 
-    /// The names that the containers of a dead peer had.
+    /// Returns the names that the containers of a dead peer had.
     pub(crate) fn last_names(&self, peer: PeerName) -> Option<Arc<[Record]>> {
         self.absent.last_names(peer)
     }
 
-    /// A peer was removed, so it is no longer missed.
+    /// Stops showing a peer as down, because it was removed.
     pub(crate) fn dismiss(&mut self, peer: PeerName) {
         self.absent.dismiss(peer, &self.links);
     }
 
-    /// The nickname that counts for a peer; empty if it publishes none.
+    /// Returns a peer's effective nickname, which for a scoped host is the assigned one; empty if the peer publishes
+    /// none.
     pub(crate) fn nickname(&self, peer: PeerName) -> &str {
         if peer == self.name() {
-            let assigned = self.scopes.scoped.get(&peer).filter(|_| self.limits_hosts);
-            return assigned.map_or(&self.info().nickname, |(_, nickname)| nickname).as_str();
+            return match self.scopes.scoped.get(&peer) {
+                Some((_, assigned)) if self.limits_hosts => assigned.as_str(),
+                Some(_) | None => self.info().nickname.as_str(),
+            };
         }
         self.links.info().get(&peer).map_or("", |info| info.nickname.as_str())
     }
 
-    /// The nickname that a peer publishes, which does not count if it has a scope.
+    /// Returns the nickname that a peer publishes, even if its scope assigns it another.
     pub(crate) fn claimed_nickname(&self, peer: PeerName) -> &str {
         if peer == self.name() {
             return self.info().nickname.as_str();
@@ -170,10 +177,10 @@ impl Mesh {
         self.links.claimed_nickname(peer).map_or("", Nickname::as_str)
     }
 
-    /// The nicknames of current and former peers, including this one.
+    /// Returns the nicknames of current and former peers, including this one.
     pub(crate) fn nicknames(&self) -> BTreeMap<PeerName, String> {
         let mut all = BTreeMap::new();
-        for (name, nickname) in self.router.connections().into_iter().filter_map(|c| c.peer) {
+        for (name, nickname) in self.router.connections().into_iter().filter_map(|connection| connection.peer) {
             all.insert(name, self.assigned_nickname(name).unwrap_or(nickname).to_string());
         }
         for (name, info) in self.links.info() {
@@ -190,35 +197,36 @@ impl Mesh {
         all
     }
 
-    /// The nicknames of these peers, or the names of those that have none.
+    /// Returns the nicknames of these peers, or the names of those that have none.
     pub(crate) fn display_names(&self, peers: impl Iterator<Item = PeerName>) -> Vec<String> {
         let nicknames = self.nicknames();
         peers.map(|peer| nicknames.get(&peer).cloned().unwrap_or(peer.to_string())).collect()
     }
 
-    /// The other hosts with these names or nicknames. One that is mistyped would leave the host that was meant inside.
+    /// Finds the hosts with these names or nicknames. Fails for this host and for an unknown one, since a typo would
+    /// leave the intended host in the network.
     pub(crate) fn hosts_to_revoke(&self, hosts: &[String]) -> Result<BTreeSet<PeerName>, Failure> {
         let gone: BTreeSet<PeerName> = hosts.iter().map(|host| self.find_peer(host)).collect::<Result<_, _>>()?;
         let mut known = self.address_owners();
         known.extend(self.nicknames().into_keys());
-        if let Some(stranger) = gone.iter().find(|peer| !known.contains(peer)) {
-            let error = format!("there is no host {stranger}: nobody was shut out");
+        if let Some(unknown) = gone.iter().find(|peer| !known.contains(peer)) {
+            let error = format!("there is no host {unknown}: nobody was revoked");
             return Err(Failure::missing(error).hint("`weft host list` lists the existing ones"));
         }
         if gone.contains(&self.name()) {
-            return Err(Failure::bad("this is the host itself")
+            return Err(Failure::bad("a host cannot revoke itself")
                 .hint("run it on a host that is to stay, or `weft reset` to leave"));
         }
         Ok(gone)
     }
 
-    /// As [`Self::find_peer`], but a host that is down comes before one that has taken its place and nickname.
+    /// Finds the peer with this name or nickname. Unlike [`Self::find_peer`], prefers a host that is down to one that
+    /// has replaced it under the same nickname.
     pub(crate) fn find_dead_peer(&self, text: &str) -> Result<PeerName, Failure> {
-        let (down, reachable) = (self.down(), self.reachable());
-        let former = self.links.former().iter();
-        let former = former.filter(|(peer, _)| down.contains(peer));
-        let known = self.links.info().iter();
-        let known = known.map(|(peer, info)| (peer, &info.nickname));
+        let down = self.down();
+        let reachable = self.reachable();
+        let former = self.links.former().iter().filter(|(peer, _)| down.contains(peer));
+        let known = self.links.info().iter().map(|(peer, info)| (peer, &info.nickname));
         let named = former.chain(known).filter(|(_, nickname)| nickname.as_str() == text);
         let (alive, dead): (Vec<PeerName>, Vec<_>) =
             named.map(|(peer, _)| *peer).partition(|peer| reachable.contains(peer));
@@ -228,7 +236,7 @@ impl Mesh {
         }
     }
 
-    /// The peer with this name or nickname.
+    /// Finds the peer with this name or nickname. Fails if no peer or several have the nickname.
     pub(crate) fn find_peer(&self, text: &str) -> Result<PeerName, Failure> {
         if let Ok(name) = text.parse() {
             return Ok(name);
@@ -238,8 +246,8 @@ impl Mesh {
             (Some((name, _)), None) => Ok(name),
             (None, _) => Err(Failure::missing(format!("no peer is called {text:?}"))
                 .hint("`weft host list` lists the hosts; an id like 3a:01:02:03:04:05 always works")),
-            (Some((one, _)), Some((other, _))) => Err(Failure::bad(format!("several peers are called {text:?}"))
-                .hint(format!("give its id instead, such as {one} or {other}: `weft host list --json` has all"))),
+            (Some((first, _)), Some((second, _))) => Err(Failure::bad(format!("several peers are called {text:?}"))
+                .hint(format!("give its id instead, such as {first} or {second}: `weft host list --json` has all"))),
         }
     }
 }

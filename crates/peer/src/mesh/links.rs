@@ -20,49 +20,51 @@ use weft_wire::{Nickname, PeerName, Subnet};
 #[derive(Debug, Default)]
 pub struct Links {
     info: BTreeMap<PeerName, PeerInfo>,
-    /// What scoped peers call themselves, where `info` has another nickname instead.
+    /// The nicknames that scoped peers publish, where `info` has an assigned one instead.
     claimed: BTreeMap<PeerName, Nickname>,
     remote: weft_gossip::Links,
     /// Nicknames of departed peers, which people still know them by.
     former: BTreeMap<PeerName, Nickname>,
-    /// Our own connections as last published.
+    /// This peer's own connections, as last published.
     published: BTreeMap<PeerName, Link>,
     /// The port each neighbour says it listens on.
     ports: BTreeMap<PeerName, u16>,
-    /// Peers whose connections changed, and peers whose addresses as seen by others changed. The router has not been
-    /// updated yet.
-    relinked: BTreeSet<PeerName>,
-    readdressed: BTreeSet<PeerName>,
+    /// The peers whose connections have changed since the router was last updated.
+    changed_links: BTreeSet<PeerName>,
+    /// The peers whose addresses, as others see them, have changed since the router was last updated.
+    changed_addresses: BTreeSet<PeerName>,
     /// The subnets this host is in.
     subnets: Vec<Subnet>,
-    /// All addresses of this host, and those of them that are on weft's own bridges.
+    /// All addresses of this host.
     own_addresses: BTreeSet<IpAddr>,
+    /// This host's addresses on weft's own bridges.
     overlay_addresses: Vec<IpAddr>,
     /// Limits that have already been logged as exceeded.
     warned: BTreeSet<&'static str>,
 }
 
 impl Links {
-    /// The information that each other peer publishes about itself.
+    /// Returns the information that each other peer publishes about itself.
     pub fn info(&self) -> &BTreeMap<PeerName, PeerInfo> {
         &self.info
     }
 
-    /// Nicknames of departed peers.
+    /// Returns the nicknames of departed peers.
     pub fn former(&self) -> &BTreeMap<PeerName, Nickname> {
         &self.former
     }
 
-    /// Our own connections as published.
+    /// Returns this peer's own connections, as last published.
     pub fn published(&self) -> impl Iterator<Item = (PeerName, &Link)> {
         self.published.iter().map(|(peer, link)| (*peer, link))
     }
 
-    /// The connections that another peer publishes.
+    /// Returns the connections that another peer publishes.
     pub fn of(&self, peer: PeerName) -> impl Iterator<Item = (PeerName, &Link)> {
         self.remote.of(peer)
     }
 
+    /// Returns whether gossip has a peer's information about itself.
     pub(crate) fn knows(&self, peer: PeerName) -> bool {
         self.info.contains_key(&peer)
     }
@@ -74,11 +76,11 @@ impl Links {
     pub(crate) fn set_info(&mut self, peer: PeerName, info: PeerInfo) {
         self.claimed.remove(&peer);
         self.info.insert(peer, info);
-        self.relinked.insert(peer);
-        self.readdressed.insert(peer);
+        self.changed_links.insert(peer);
+        self.changed_addresses.insert(peer);
     }
 
-    /// Replaces the nickname that a peer publishes by this one, or by none any more.
+    /// Overrides the nickname that a peer publishes, or with `None` restores it.
     pub(super) fn assign_nickname(&mut self, peer: PeerName, assigned: Option<Nickname>) {
         let Some(info) = self.info.get_mut(&peer) else {
             return;
@@ -90,7 +92,7 @@ impl Links {
         }
     }
 
-    /// The nickname that a peer publishes, whether it counts or not.
+    /// Returns the nickname that a peer publishes, even if it is overridden.
     pub(super) fn claimed_nickname(&self, peer: PeerName) -> Option<&Nickname> {
         self.claimed.get(&peer).or_else(|| Some(&self.info.get(&peer)?.nickname))
     }
@@ -105,7 +107,7 @@ impl Links {
         }
     }
 
-    /// Notes the nickname of a peer that may have departed before this run.
+    /// Records the nickname of a peer that may have departed before this run.
     pub(super) fn remember(&mut self, peer: PeerName, nickname: &str) {
         if self.former.len() < MAX_PEERS && !self.knows(peer) {
             self.former.entry(peer).or_insert_with(|| Nickname::new(nickname));
@@ -114,34 +116,36 @@ impl Links {
 
     pub(crate) fn set(&mut self, peer: PeerName, to: PeerName, link: Link) {
         self.remote.set(peer, to, link);
-        self.relinked.insert(peer);
-        self.readdressed.insert(to);
+        self.changed_links.insert(peer);
+        self.changed_addresses.insert(to);
     }
 
     pub(crate) fn remove(&mut self, peer: PeerName, to: PeerName) {
         self.remote.unset(peer, to);
-        self.relinked.insert(peer);
+        self.changed_links.insert(peer);
         // A peer that gossip knows keeps the addresses at which it was reached: they may be the only ones that work.
-        self.readdressed.extend((!self.knows(to)).then_some(to));
+        if !self.knows(to) {
+            self.changed_addresses.insert(to);
+        }
     }
 
     pub(crate) fn forget(&mut self, peer: PeerName) {
         let mentioned: Vec<PeerName> = self.of(peer).map(|(to, _)| to).filter(|to| !self.knows(*to)).collect();
-        self.readdressed.extend(mentioned);
+        self.changed_addresses.extend(mentioned);
         self.remote.forget(peer);
     }
 
-    /// Forces all our connections to be republished.
+    /// Forces all of this peer's connections to be published again.
     pub(crate) fn unpublish(&mut self) {
         self.published.clear();
     }
 
-    /// Whether one of this host's addresses is on weft's own network, through which no path to a peer may lead.
+    /// Returns whether one of this host's addresses is on weft's own network, through which no path to a peer may lead.
     pub fn is_on_overlay(&self, local: IpAddr) -> bool {
         self.overlay_addresses.contains(&local.to_canonical())
     }
 
-    /// This host's addresses on weft's own network.
+    /// Returns this host's addresses on weft's own network.
     pub fn overlay_addresses(&self) -> &[IpAddr] {
         &self.overlay_addresses
     }
@@ -154,13 +158,16 @@ impl Links {
     pub(super) fn set_own_addresses(&mut self, addresses: &[Cidr]) {
         self.subnets = addresses.iter().filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix())).collect();
         self.own_addresses = addresses.iter().map(|cidr| cidr.addr()).collect();
-        self.readdressed.extend(self.info.keys());
+        self.changed_addresses.extend(self.info.keys());
     }
 
-    /// Takes our own connections from the router. Returns those to withdraw, and those to publish.
+    /// Reads this peer's connections from the router. Returns those to withdraw, and those to publish.
     pub(super) fn update_own(&mut self, router: &Router) -> (Vec<PeerName>, Vec<(PeerName, Link)>) {
-        let links = router.published_links(|peer| self.ports.get(&peer).copied());
-        let links = links.into_iter().map(|(to, link)| (to, as_published(link))).collect();
+        let links = router
+            .published_links(|peer| self.ports.get(&peer).copied())
+            .into_iter()
+            .map(|(to, link)| (to, as_published(link)))
+            .collect();
         let old = std::mem::replace(&mut self.published, links);
         let ended = old.keys().filter(|peer| !self.published.contains_key(peer));
         let changed = self.published.iter().filter(|(peer, link)| old.get(peer) != Some(link));
@@ -170,19 +177,19 @@ impl Links {
     /// Passes changed connections and addresses to the router, once per batch of gossip. Returns whether there were
     /// any.
     pub(super) fn update_router(&mut self, us: PeerName, router: &mut Router, now: Instant) -> bool {
-        let relinked = std::mem::take(&mut self.relinked);
-        let readdressed = std::mem::take(&mut self.readdressed);
-        for peer in &relinked {
+        let changed_links = std::mem::take(&mut self.changed_links);
+        let changed_addresses = std::mem::take(&mut self.changed_addresses);
+        for peer in &changed_links {
             self.update_links(*peer, router, now);
         }
-        for peer in readdressed.iter().filter(|peer| **peer != us) {
+        for peer in changed_addresses.iter().filter(|peer| **peer != us) {
             self.update_addresses(*peer, router, now);
         }
-        !relinked.is_empty() || !readdressed.is_empty()
+        !changed_links.is_empty() || !changed_addresses.is_empty()
     }
 
-    /// Warns once for each limit by which something was `left_out`.
-    pub(super) fn warn_of_bounds(&mut self, left_out: [(&'static str, u64); 3]) {
+    /// Logs a warning, once for each limit, if data from other peers was `left_out` because of it.
+    pub(super) fn warn_of_limits(&mut self, left_out: [(&'static str, u64); 3]) {
         for (reason, times) in left_out {
             if times == 0 || !self.warned.insert(reason) {
                 continue;
@@ -206,23 +213,27 @@ impl Links {
         if !self.info.contains_key(&peer) {
             return;
         }
-        let state = |link: &Link| LinkState { established: link.established, relayed: link.relayed, cost: link.cost };
-        let links = self.of(peer);
-        let links = links.map(|(to, link)| (to, state(link))).collect();
+        let links = self
+            .of(peer)
+            .map(|(to, link)| (to, LinkState { established: link.established, relayed: link.relayed, cost: link.cost }))
+            .collect();
         router.handle_links(peer, links, now);
     }
 
-    /// Gives the router a peer's addresses. It dials those that the peer advertises, those at which others have reached it,
-    /// and its cards in our own subnets. A peer that is neither known nor mentioned any more is not dialled.
+    /// Gives the router a peer's addresses. The router dials those that the peer advertises, those at which others have
+    /// reached it, and those of its network interfaces in this host's subnets. A peer that is neither known nor
+    /// mentioned any more is not dialled.
     fn update_addresses(&self, peer: PeerName, router: &mut Router, now: Instant) {
         let info = self.info.get(&peer);
         let advertised = info.map_or(&[][..], |info| &info.addresses);
-        let (near, far): (Vec<_>, Vec<_>) = self.cards_of(peer).partition(|card| self.is_near(card.ip()));
+        let (near, far): (Vec<_>, Vec<_>) =
+            self.interface_addresses(peer).partition(|address| self.is_in_own_subnet(address.ip()));
         let seen = self.remote.dialled(peer).into_iter().chain(near);
         let addresses = address_preference::in_order(advertised, seen, &self.subnets);
         let datagrams = self.remote.datagrams(peer);
         if info.is_none() && addresses.is_empty() && datagrams.is_empty() {
-            return router.handle_peer_gone(peer, now);
+            router.handle_peer_gone(peer, now);
+            return;
         }
         let reads_path_options = info.is_some_and(|info| info.cards.is_some());
         router.handle_peer_info(
@@ -232,17 +243,18 @@ impl Links {
         );
     }
 
-    /// The addresses of a peer's cards that could lead there from this host.
-    fn cards_of(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
+    /// Returns the addresses of a peer's network interfaces that this host could reach.
+    fn interface_addresses(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
         let info = self.info.get(&peer).into_iter();
-        let cards = info.flat_map(|info| info.cards.iter().flatten().map(|card| SocketAddr::new(*card, info.port)));
-        cards.filter(|card| {
-            let has_family = self.subnets.iter().any(|subnet| subnet.is_ipv6() == card.is_ipv6());
-            has_family && !card.ip().is_loopback() && !self.own_addresses.contains(&card.ip())
+        let addresses =
+            info.flat_map(|info| info.cards.iter().flatten().map(|address| SocketAddr::new(*address, info.port)));
+        addresses.filter(|address| {
+            let has_family = self.subnets.iter().any(|subnet| subnet.is_ipv6() == address.is_ipv6());
+            has_family && !address.ip().is_loopback() && !self.own_addresses.contains(&address.ip())
         })
     }
 
-    fn is_near(&self, ip: IpAddr) -> bool {
+    fn is_in_own_subnet(&self, ip: IpAddr) -> bool {
         self.subnets.iter().any(|subnet| subnet.contains(ip.into()))
     }
 }

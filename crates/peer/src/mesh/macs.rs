@@ -1,13 +1,13 @@
 //! The MAC table, and the publishing of this host's MACs.
 //!
 //! ```text
-//!   frames seen ───────────────┐                        ┌──▶ Event::Place: the host's bridge
-//!   peers' entries ─┬─▶ claims ┴─▶ table ─▶ Macs::place ┤
-//!   registrations ──┘                                   └──▶ local MACs ─▶ gossip
+//!   frames seen ───────────────┐                            ┌──▶ an event: the host's bridge
+//!   peers' entries ─┬─▶ claims ┴─▶ table ─▶ propagate_move ─┤
+//!   registrations ──┘                                       └──▶ local MACs ─▶ gossip
 //! ```
 //!
-//! Invariant: every move of a MAC in the table goes through `Macs::place`, so that the host, the data plane and other
-//! peers stay in sync.
+//! Invariant: every move of a MAC in the table goes through `Macs::propagate_move`, so that the host, the data plane
+//! and other peers stay in sync.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -28,7 +28,7 @@ use super::{Event, Trouble};
 
 pub use weft_router::frames::macs::local::Key;
 
-/// All MAC state.
+/// The MAC table, with the claims of all hosts to MACs and addresses.
 #[derive(Debug, Default)]
 pub struct Macs {
     claims: Claims,
@@ -36,18 +36,18 @@ pub struct Macs {
     bindings: Bindings,
     pub(crate) local: LocalMacs,
     changes: u64,
-    /// How often the claims may have got other owners.
-    rulings: u64,
+    /// The number of times that MACs or addresses may have changed owners.
+    owner_changes: u64,
 }
 
 /// The routes and rings by which claims are judged.
-pub(super) struct Witness<'a> {
+pub(super) struct ClaimContext<'a> {
     pub(super) router: &'a Router,
     pub(super) ipam: &'a Pools,
     pub(super) us: PeerName,
 }
 
-impl claims::Witness for Witness<'_> {
+impl claims::Witness for ClaimContext<'_> {
     fn is_reachable(&self, host: PeerName) -> bool {
         self.router.routes().control.contains_key(&host)
     }
@@ -59,70 +59,74 @@ impl claims::Witness for Witness<'_> {
 }
 
 impl Macs {
-    /// Where each MAC is.
+    /// Returns the table with the location of each MAC.
     pub fn table(&self) -> &MacTable {
         &self.table
     }
 
-    /// Which addresses each MAC has.
+    /// Returns the IP addresses of each MAC.
     pub fn bindings(&self) -> &Bindings {
         &self.bindings
     }
 
-    /// Which host may use which address.
+    /// Returns the hosts that may use each address.
     pub fn owners(&self) -> &Owners {
         self.claims.owners()
     }
 
-    /// The registrations of all hosts.
+    /// Returns the MAC registrations of all hosts.
     pub(crate) fn claims(&self) -> &Claims {
         &self.claims
     }
 
     /// Counts the changes of [`Self::owners`].
-    pub(super) fn rulings(&self) -> u64 {
-        self.rulings
+    pub(super) fn owner_changes(&self) -> u64 {
+        self.owner_changes
     }
 
-    /// All gossip entries for this host's MACs.
+    /// Returns the gossip entries for all MACs of this host.
     pub(crate) fn entries(&self) -> Vec<Entry> {
-        let published = self.local.published();
-        let entry = |(key, kind, addresses): (Key, Kind, &[_])| entry(key, kind, addresses);
-        published.map(entry).collect()
+        self.local.published().map(|(key, kind, addresses)| entry(key, kind, addresses)).collect()
     }
 
     /// Counts the changes of the table and of the bindings.
     pub(super) fn changes(&self) -> u64 {
-        self.changes + self.rulings
+        self.changes + self.owner_changes
     }
 
-    /// A frame came from where the table does not expect its sender.
+    /// Learns a MAC from a frame that came from where the table does not expect its sender.
     pub(super) fn learn(&mut self, key: Key, at: Location, events: &mut VecDeque<Event>, now: Instant) {
         let learned = self.table.learn(key.0, key.1, at, now);
-        self.follow(key, learned, events, now);
+        self.handle_learned(key, learned, events, now);
     }
 
     /// Registers the MAC and addresses of a local container.
     ///
     /// # Errors
-    /// There are too many; the container is still reachable once it has sent a frame.
+    /// This host has too many MACs; the container is still reachable once it has sent a frame.
     pub(super) fn register(
         &mut self,
         key: Key,
         addresses: Vec<IpAddr>,
-        witness: &Witness<'_>,
+        context: &ClaimContext<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) -> Result<(), Full> {
         self.local.register(key, addresses.clone())?;
-        self.claim(key, Location::Local, &addresses, witness, events, now);
+        self.claim(key, Location::Local, &addresses, context, events, now);
         Ok(())
     }
 
     /// Unregisters the MAC of a local container.
-    pub(super) fn unregister(&mut self, key: Key, witness: &Witness<'_>, events: &mut VecDeque<Event>, now: Instant) {
+    pub(super) fn unregister(
+        &mut self,
+        key: Key,
+        context: &ClaimContext<'_>,
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) {
         self.local.forget(key);
-        self.withdraw(key, Location::Local, witness, events, now);
+        self.withdraw(key, Location::Local, context, events, now);
     }
 
     /// Asks for the bridge ports of the local MACs that are due.
@@ -132,112 +136,113 @@ impl Macs {
         }
     }
 
-    /// A peer says that a MAC is on its host.
+    /// Handles a peer's entry that says that a MAC is on its host.
     pub(super) fn handle_binding(
         &mut self,
         peer: PeerName,
         key: Key,
         binding: &Binding,
-        witness: &Witness<'_>,
+        context: &ClaimContext<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) {
         let at = Location::Peer(peer);
         if binding.registered {
-            return self.claim(key, at, &binding.addresses, witness, events, now);
+            self.claim(key, at, &binding.addresses, context, events, now);
+            return;
         }
-        let grants = self.claims.remove(key, at, witness);
-        self.apply(grants, events, now);
-        self.enter(key, at, Kind::Learned, &[], events, now);
+        let grants = self.claims.remove(key, at, context);
+        self.apply_grants(grants, events, now);
+        self.insert_claim(key, at, Kind::Learned, &[], events, now);
     }
 
-    /// A peer is gone, and with it the MACs behind it.
+    /// Removes all MACs of a departed peer.
     pub(super) fn forget_peer(
         &mut self,
         peer: PeerName,
-        witness: &Witness<'_>,
+        context: &ClaimContext<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) {
         for key in self.claims.keys_of(Location::Peer(peer)) {
-            self.withdraw(key, Location::Peer(peer), witness, events, now);
+            self.withdraw(key, Location::Peer(peer), context, events, now);
         }
         for (network, mac, _) in self.table.remove_peer(peer) {
-            self.place((network, mac), events, now);
+            self.propagate_move((network, mac), events, now);
         }
     }
 
-    /// Judges all claims by new `rights`, or else the contested ones by what the witness says now.
-    pub(super) fn review_claims(
+    /// Decides all claims again by new `rights`, or without them the contested claims by the current routes and rings.
+    pub(super) fn recheck_claims(
         &mut self,
         rights: Option<Rights>,
-        witness: &Witness<'_>,
+        context: &ClaimContext<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) {
         let grants = match rights {
-            Some(rights) => self.claims.set_rights(rights, witness),
-            None => self.claims.review(witness),
+            Some(rights) => self.claims.set_rights(rights, context),
+            None => self.claims.review(context),
         };
         if let Some(grants) = grants {
-            self.rulings += 1;
-            self.apply(grants, events, now);
+            self.owner_changes += 1;
+            self.apply_grants(grants, events, now);
         }
     }
 
     /// Expires MACs that have not been seen for a long time.
     pub(super) fn expire(&mut self, events: &mut VecDeque<Event>, now: Instant) {
         for (network, mac, _) in self.table.age_out(now) {
-            self.place((network, mac), events, now);
+            self.propagate_move((network, mac), events, now);
         }
     }
 
-    /// A MAC is no longer at this location.
+    /// Removes a MAC from a location. Another host's claim to it may then win.
     pub(super) fn withdraw(
         &mut self,
         key: Key,
         at: Location,
-        witness: &Witness<'_>,
+        context: &ClaimContext<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) {
-        let grants = self.claims.remove(key, at, witness);
+        let grants = self.claims.remove(key, at, context);
         if grants.is_empty() {
-            self.leave(key, at, events, now);
+            self.remove_claim(key, at, events, now);
         }
-        self.apply(grants, events, now);
+        self.apply_grants(grants, events, now);
     }
 
-    /// A host registers a MAC with these addresses.
+    /// Records a host's registration of a MAC with these addresses.
     fn claim(
         &mut self,
         key: Key,
         at: Location,
         addresses: &[IpAddr],
-        witness: &Witness<'_>,
+        context: &ClaimContext<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) {
-        self.rulings += 1;
-        match self.claims.set(key, at, addresses, witness) {
-            Some(grants) => self.apply(grants, events, now),
+        self.owner_changes += 1;
+        match self.claims.set(key, at, addresses, context) {
+            Some(grants) => self.apply_grants(grants, events, now),
             None => events.push_back(Trouble::MacTableFull.into()),
         }
     }
 
-    fn apply(&mut self, grants: Vec<Grant>, events: &mut VecDeque<Event>, now: Instant) {
-        self.rulings += u64::from(!grants.is_empty());
+    fn apply_grants(&mut self, grants: Vec<Grant>, events: &mut VecDeque<Event>, now: Instant) {
+        self.owner_changes += u64::from(!grants.is_empty());
         for Grant { key, at, addresses, won } in grants {
             match addresses {
-                Some(addresses) => self.enter(key, at, Kind::Registered, &addresses, events, now),
-                None => self.leave(key, at, events, now),
+                Some(addresses) => self.insert_claim(key, at, Kind::Registered, &addresses, events, now),
+                None => self.remove_claim(key, at, events, now),
             }
             events.extend(won.into_iter().map(|addr| Event::Moved(key, addr)));
         }
     }
 
-    /// Enters a claim that counts in the table and the bindings.
-    fn enter(
+    /// Enters a winning claim in the table and the bindings.
+    fn insert_claim(
         &mut self,
         key: Key,
         at: Location,
@@ -249,10 +254,10 @@ impl Macs {
         let (network, mac) = key;
         let was_registered = self.table.is_registered(network, mac);
         let claimed = self.table.claim(network, mac, at, kind, now);
-        self.follow(key, claimed, events, now);
+        self.handle_learned(key, claimed, events, now);
         if claimed == Learned::Known && kind == Kind::Registered && !was_registered && at != Location::Local {
             // The MAC has not moved, but from now on learning cannot move it.
-            self.place(key, events, now);
+            self.propagate_move(key, events, now);
         }
         let left_out = self.bindings.bind(network, mac, at, addresses);
         if left_out > 0 {
@@ -262,29 +267,32 @@ impl Macs {
     }
 
     /// Takes a claim out of the table and the bindings.
-    fn leave(&mut self, key: Key, at: Location, events: &mut VecDeque<Event>, now: Instant) {
+    fn remove_claim(&mut self, key: Key, at: Location, events: &mut VecDeque<Event>, now: Instant) {
         let (network, mac) = key;
         self.bindings.unbind(network, mac, at);
         self.changes += 1;
         if self.table.withdraw(network, mac, at).is_some() {
-            self.place(key, events, now);
+            self.propagate_move(key, events, now);
         }
     }
 
     /// Propagates the table's response to a sighting or a claim.
-    fn follow(&mut self, key: Key, learned: Learned, events: &mut VecDeque<Event>, now: Instant) {
+    fn handle_learned(&mut self, key: Key, learned: Learned, events: &mut VecDeque<Event>, now: Instant) {
         let at = self.table.lookup(key.0, key.1);
         match learned {
             Learned::Known | Learned::Kept { .. } | Learned::Group => return,
-            Learned::Full => return events.push_back(Trouble::MacTableFull.into()),
+            Learned::Full => {
+                events.push_back(Trouble::MacTableFull.into());
+                return;
+            }
             Learned::New => debug!(mac = %key.1, ?at, "learned"),
             Learned::Moved { from } => info!(mac = %key.1, ?at, ?from, "moved"),
         }
-        self.place(key, events, now);
+        self.propagate_move(key, events, now);
     }
 
     /// Propagates the move or removal of a MAC.
-    fn place(&mut self, key: Key, events: &mut VecDeque<Event>, now: Instant) {
+    fn propagate_move(&mut self, key: Key, events: &mut VecDeque<Event>, now: Instant) {
         self.changes += 1;
         let at = self.table.lookup(key.0, key.1);
         self.local.handle_placed(key, at, now);
@@ -292,7 +300,7 @@ impl Macs {
     }
 }
 
-/// The gossip entry for a MAC of this host.
+/// Returns the gossip entry for a MAC of this host.
 pub(super) fn entry((network, mac): Key, kind: Kind, addresses: &[IpAddr]) -> Entry {
     let binding = Binding { registered: kind == Kind::Registered, addresses: addresses.to_vec() };
     Entry::Mac(network, mac, binding)

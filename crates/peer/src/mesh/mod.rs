@@ -42,40 +42,41 @@ pub use macs::{Key, Macs};
 pub(crate) use names::Names;
 pub use runs::Duplicate;
 
-/// Changes from other peers to process before [`Mesh::poll_event`] yields, since they come in bursts.
-const MAX_CHANGES: usize = 64;
+/// The most gossip events that [`Mesh::poll_event`] handles before it yields. They come in bursts, which must not
+/// starve other input.
+const MAX_GOSSIP_EVENTS_PER_TURN: usize = 64;
 
 /// A peer's startup settings.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     /// The peer's name.
     pub name: PeerName,
-    /// The information it publishes about itself.
+    /// The information that the peer publishes about itself.
     pub info: PeerInfo,
-    /// Whether peers gossip their MACs.
+    /// True if peers gossip their MACs.
     pub mac_gossip: bool,
     /// The number of this run, greater than that of any run before.
     pub generation: u64,
 }
 
-/// How often each subject of the mesh has changed.
+/// The change counts of the parts of the mesh.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// Routes, keys, MACs and registered addresses: all that the data plane forwards by.
+    /// Changes of routes, keys, MACs and registered addresses: all that the data plane forwards by.
     pub(crate) forwarding: u64,
-    /// The names of all containers.
+    /// Changes of the names of all containers.
     pub(crate) names: u64,
-    /// The names of this host's containers.
+    /// Changes of the names of this host's containers.
     pub(crate) own_names: u64,
-    /// The address pools, with their rings and conflicts.
+    /// Changes of the address pools, with their rings and conflicts.
     pub(crate) pools: u64,
-    /// The router's targets.
+    /// Changes of the router's targets.
     pub(crate) targets: u64,
-    /// The certificates and grants that other peers publish.
+    /// Changes of the certificates and grants that other peers publish.
     pub(crate) certificates: u64,
-    /// The scopes of hosts.
+    /// Changes of the scopes of hosts.
     pub(crate) scopes: u64,
-    /// The owners of addresses.
+    /// Changes of which host may use which address.
     pub(crate) owners: u64,
 }
 
@@ -87,24 +88,24 @@ pub struct Mesh {
     /// The entries of the rest of the peer, to republish if gossip restarts.
     published: BTreeMap<Topic, Entry>,
     gossip: Gossip,
-    /// What gossip seals with, in a network with certificates.
+    /// The key and certificate that gossip signs its entries with, in a network with certificates.
     member: Option<Arc<Member>>,
-    /// The hosts that come and go, and that nobody misses.
+    /// The ephemeral hosts, which are never shown as down.
     ephemeral: BTreeSet<PeerName>,
     scopes: Scopes,
-    /// Whether scopes limit nicknames and gateways. They do unless the simulation breaks that rule.
+    /// True if scopes limit nicknames and gateways. They do unless the simulation breaks that rule.
     limits_hosts: bool,
     names: Names,
     macs: Macs,
     links: Links,
-    absent: absent::Absent,
+    absent: absent::AbsentPeers,
     barriers: barrier::Barriers,
     targets: targets::TargetCount,
     runs: runs::Runs,
-    /// The changes that the wiring counts. [`Mesh::changes`] adds those of names and MACs.
+    /// The change counts that the mesh keeps itself. [`Mesh::changes`] adds those of names and MACs.
     changes: Changes,
-    /// Events of gossip taken in during this turn.
-    taken_in: usize,
+    /// The number of gossip events that were handled since [`Self::end_turn`].
+    gossip_events_this_turn: usize,
     events: VecDeque<Event>,
 }
 
@@ -116,8 +117,9 @@ impl Mesh {
         names: Names,
         now: Instant,
     ) -> Result<Self, StartError> {
-        let (published, macs) = (BTreeMap::new(), Macs::default());
-        let gossip = begin_gossip(&settings, &published, &names, &macs, now)?;
+        let published = BTreeMap::new();
+        let macs = Macs::default();
+        let gossip = start_gossip(&settings, &published, &names, &macs, now)?;
         Ok(Self {
             router,
             ipam,
@@ -132,16 +134,16 @@ impl Mesh {
             names,
             macs,
             links: Links::default(),
-            absent: absent::Absent::new(now),
+            absent: absent::AbsentPeers::new(now),
             barriers: barrier::Barriers::default(),
             targets: targets::TargetCount::default(),
             changes: Changes::default(),
-            taken_in: 0,
+            gossip_events_this_turn: 0,
             events: VecDeque::new(),
         })
     }
 
-    /// The next event; `None` when there are none left or it is time to yield ([`Self::has_events`]).
+    /// Returns the next event; `None` when there are none left or it is time to yield ([`Self::has_events`]).
     pub(crate) fn poll_event(&mut self, now: Instant) -> Option<Event> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -153,29 +155,31 @@ impl Mesh {
                 self.on_router(event, now);
             } else if let Some(event) = self.macs.local.poll_event() {
                 self.on_local_macs(event, now);
-            } else if let Some(event) = self.next_change() {
+            } else if let Some(event) = self.next_gossip_event() {
                 self.on_gossip(event, now);
             } else if !self.links.update_router(self.settings.name, &mut self.router, now) {
-                self.links.warn_of_bounds(self.left_out());
+                self.links.warn_of_limits(self.left_out());
                 return None;
             }
         }
     }
 
-    /// Lets [`Self::poll_event`] take in more changes.
+    /// Ends a turn, so that [`Self::poll_event`] handles further gossip events.
     pub(crate) fn end_turn(&mut self) {
-        self.taken_in = 0;
+        self.gossip_events_this_turn = 0;
     }
 
-    /// The next event of gossip, unless it is time to yield.
-    fn next_change(&mut self) -> Option<weft_gossip::Event> {
-        if self.taken_in >= MAX_CHANGES {
+    /// Returns the next event of gossip, unless it is time to yield.
+    fn next_gossip_event(&mut self) -> Option<weft_gossip::Event> {
+        if self.gossip_events_this_turn >= MAX_GOSSIP_EVENTS_PER_TURN {
             return None;
         }
-        self.gossip.poll_event().inspect(|_| self.taken_in += 1)
+        let event = self.gossip.poll_event()?;
+        self.gossip_events_this_turn += 1;
+        Some(event)
     }
 
-    /// Whether there is more to do at once.
+    /// Returns whether the mesh or gossip has events waiting.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty() || self.gossip.has_events()
     }
@@ -188,7 +192,7 @@ impl Mesh {
         self.macs.find_ports(&mut self.events, now);
     }
 
-    /// When [`Self::handle_timeout`] is due, and why.
+    /// Returns the time at which [`Self::handle_timeout`] is due, and the reason.
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let all = [
             self.router.poll_timeout(),
@@ -206,7 +210,7 @@ impl Mesh {
             self.on_dead(peer, now);
         }
         if let Some(generation) = self.runs.expire_duplicate(self.settings.name, now) {
-            self.renew(generation, now);
+            self.restart_gossip(generation, now);
         }
         self.router.dismiss_muted(now);
         let metered = self.router.metered_neighbours().collect();
@@ -214,18 +218,19 @@ impl Mesh {
         self.ipam.set_metered(&metered);
         self.count_targets(now);
         let owners = self.address_owners();
-        self.absent.review(&owners, &self.links, self.router.routes(), self.names.table(), now);
+        self.absent.update(&owners, &self.links, self.router.routes(), self.names.table(), now);
         self.dismiss_departed();
     }
 
-    /// Answers [`Event::CaughtUp`]: the kernel enforces what was published before it.
+    /// Records that the kernel enforces all that was published before an [`Event::CaughtUp`] for this peer, which may
+    /// let frames flow on its connection.
     pub(crate) fn handle_enforced(&mut self, peer: PeerName, now: Instant) {
         if self.barriers.handle_enforced(peer) {
             self.router.set_synced(peer, now);
         }
     }
 
-    /// Dials some targets from now on, and others no more.
+    /// Starts dialling the `added` targets, and stops dialling the `removed` ones.
     pub(crate) fn change_targets(&mut self, added: &[Target], removed: &[Target], now: Instant) {
         if !added.is_empty() {
             self.router.connect(added, false, now);
@@ -240,11 +245,15 @@ impl Mesh {
         self.links.set_own_addresses(addresses);
     }
 
-    /// Publishes the addresses of this host's network cards, or the one that the router `listens_at`.
+    /// Publishes the addresses of this host's network interfaces, or only the one that the router `listens_at`.
     pub(crate) fn set_cards(&mut self, cards: Cards, listens_at: Option<IpAddr>, now: Instant) {
         self.links.set_overlay_addresses(cards.overlay);
-        let usable = cards.underlay.into_iter().filter(|card| listens_at.is_none_or(|only| only == *card));
-        let usable = usable.take(PeerInfo::MAX_CARDS).collect();
+        let usable = cards
+            .underlay
+            .into_iter()
+            .filter(|address| listens_at.is_none_or(|only| only == *address))
+            .take(PeerInfo::MAX_CARDS)
+            .collect();
         self.update_info(|info| info.cards = Some(usable), now);
     }
 
@@ -254,24 +263,26 @@ impl Mesh {
         self.gossip.set_latest(generation);
     }
 
-    /// This host has got a certificate, and its handshakes have these keys for good.
-    pub(crate) fn leave_passwords(&mut self, psks: Vec<Psk>, now: Instant) {
+    /// Stops using and publishing passwords, because this host has got a certificate. Handshakes use `psks` from now
+    /// on.
+    pub(crate) fn switch_to_certificates(&mut self, psks: Vec<Psk>, now: Instant) {
         self.router.set_passwords(psks);
         self.router.settings_mut().adoptable.clear();
         self.withdraw_where(|topic| matches!(topic, Topic::Password(_)), now);
         self.update_info(|info| info.subject = None, now);
     }
 
-    /// Sets what router and gossip sign with and judge by. The two differ only where the simulation breaks a rule.
-    pub(crate) fn set_member(&mut self, of_router: Arc<Member>, of_gossip: Arc<Member>, now: Instant) {
-        self.forget_targets(&of_router.authority, now);
-        self.router.set_member(of_router, now);
-        self.gossip.set_member(of_gossip.clone(), now);
-        self.member = Some(of_gossip);
+    /// Sets the keys with which the router and gossip sign and check signatures. The two differ only where the
+    /// simulation breaks a rule.
+    pub(crate) fn set_member(&mut self, for_router: Arc<Member>, for_gossip: Arc<Member>, now: Instant) {
+        self.forget_targets(&for_router.authority, now);
+        self.router.set_member(for_router, now);
+        self.gossip.set_member(for_gossip.clone(), now);
+        self.member = Some(for_gossip);
         self.dismiss_departed();
     }
 
-    /// The settings that a host needs to be part of this network, by the names of their flags.
+    /// Returns the settings that a host needs to be part of this network, by the names of their flags.
     pub(crate) fn network_settings(&self, config: &MeshConfig) -> BTreeMap<String, String> {
         let mut settings = self.router.settings().values.clone();
         settings.insert("cluster".to_owned(), config.cluster.clone());
@@ -279,22 +290,22 @@ impl Mesh {
         settings
     }
 
-    /// Has gossip report all objects that peers publish once more.
+    /// Makes gossip report all objects that peers publish once more.
     pub(crate) fn repeat_objects(&mut self) {
         self.gossip.repeat_objects();
     }
 
-    /// All of the first entries are published, so other peers may drop those of the last run.
+    /// Announces that all initial entries are published, so that other peers may drop those of the last run.
     pub(crate) fn complete_start(&mut self, now: Instant) {
         self.gossip.complete_start(now);
     }
 
-    /// What is known of other peers, for a successor.
+    /// Returns the gossip entries of other peers, for a handover.
     pub(crate) fn hand_over_gossip(&self, now: Instant) -> HandedGossip {
         self.gossip.hand_over(now)
     }
 
-    /// Takes over what a predecessor knew of other peers.
+    /// Restores the gossip entries of other peers from a handover.
     pub(crate) fn resume_gossip(&mut self, handed: &HandedGossip, now: Instant) {
         let neighbours = self.router.connected().into_iter().collect();
         self.gossip.resume(handed, &neighbours, now);
@@ -329,74 +340,74 @@ impl Mesh {
         }
     }
 
-    /// Updates what this peer publishes of itself.
+    /// Updates the information that this peer publishes about itself.
     pub(crate) fn update_info(&mut self, update: impl FnOnce(&mut PeerInfo), now: Instant) {
         update(&mut self.settings.info);
         self.gossip_entry(&Entry::Peer(self.settings.info.clone()), now);
     }
 
-    /// The counts of the mesh's changes.
+    /// Returns the counts of the mesh's changes.
     pub(crate) fn changes(&self) -> Changes {
         Changes {
             forwarding: self.changes.forwarding + self.macs.changes(),
-            owners: self.macs.rulings(),
+            owners: self.macs.owner_changes(),
             names: self.names.changes(),
             own_names: self.names.own_changes(),
             ..self.changes
         }
     }
 
-    /// This peer's name.
+    /// Returns this peer's name.
     pub fn name(&self) -> PeerName {
         self.settings.name
     }
 
-    /// What this peer publishes of itself.
+    /// Returns the information that this peer publishes about itself.
     pub fn info(&self) -> &PeerInfo {
         &self.settings.info
     }
 
-    /// The number of this run.
+    /// Returns the number of this run.
     pub fn generation(&self) -> u64 {
         self.settings.generation
     }
 
-    /// Connections, keys and routes.
+    /// Returns the router, which has the connections, keys and routes.
     pub fn router(&self) -> &Router {
         &self.router
     }
 
-    /// The same, for the simulation's member that breaks the rules.
+    /// Returns the router for changes, for the simulation's member that breaks the rules.
     pub fn router_mut(&mut self) -> &mut Router {
         &mut self.router
     }
 
-    /// The address allocator.
+    /// Returns the address allocator.
     pub fn ipam(&self) -> &Pools {
         &self.ipam
     }
 
-    /// The names of all containers.
+    /// Returns the table of the names of all containers.
     pub fn names(&self) -> &NameTable {
         self.names.table()
     }
 
-    /// The MAC state.
+    /// Returns the MAC table, with the addresses and owners of MACs.
     pub fn macs(&self) -> &Macs {
         &self.macs
     }
 
-    /// The peer information and connections that other peers publish.
+    /// Returns the peer information and connections that other peers publish.
     pub fn links(&self) -> &Links {
         &self.links
     }
 
-    /// The other router with our name, if there is one.
+    /// Returns the other router that has this peer's name, if there is one.
     pub fn duplicate(&self) -> Option<&Duplicate> {
         self.runs.duplicate()
     }
 
-    /// How often data from other peers was ignored because of a limit, by consequence.
+    /// Returns how often data from other peers was ignored because of a limit, by consequence.
     pub fn left_out(&self) -> [(&'static str, u64); 3] {
         [
             ("unrouted", self.router.topology().left_out()),
@@ -405,12 +416,12 @@ impl Mesh {
         ]
     }
 
-    /// What gossip has sent, received and dropped.
+    /// Returns the counters of what gossip has sent, received and dropped.
     pub fn gossip_counters(&self) -> weft_gossip::Counters {
         self.gossip.counters()
     }
 
-    /// The peers that control messages currently reach, excluding this one.
+    /// Returns the peers that control messages currently reach, excluding this one.
     pub fn reachable(&self) -> BTreeSet<PeerName> {
         self.router.routes().control.keys().copied().collect()
     }
@@ -423,16 +434,18 @@ impl Mesh {
 }
 
 /// Starts gossip with all of this peer's entries already published.
-fn begin_gossip(
+fn start_gossip(
     settings: &Settings,
     published: &BTreeMap<Topic, Entry>,
     names: &Names,
     macs: &Macs,
     now: Instant,
 ) -> Result<Gossip, StartError> {
-    let own = [Entry::Peer(settings.info.clone())].into_iter();
-    let macs = settings.mac_gossip.then(|| macs.entries());
-    let all = own.chain(names.entries()).chain(published.values().cloned());
-    let all = all.chain(macs.into_iter().flatten()).collect();
-    Gossip::new(settings.name, settings.generation, all, now)
+    let mut entries = vec![Entry::Peer(settings.info.clone())];
+    entries.extend(names.entries());
+    entries.extend(published.values().cloned());
+    if settings.mac_gossip {
+        entries.extend(macs.entries());
+    }
+    Gossip::new(settings.name, settings.generation, entries, now)
 }

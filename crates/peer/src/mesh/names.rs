@@ -36,7 +36,7 @@ impl Names {
         self.own_changes
     }
 
-    /// The gossip entries for all names of this host.
+    /// Returns the gossip entries for all names of this host.
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
         self.table.own().map(|record| self.entry(record))
     }
@@ -55,7 +55,7 @@ impl Names {
         removed.iter().map(|record| self.entry(record).topic()).collect()
     }
 
-    /// Takes a name that another peer publishes.
+    /// Stores a name that another peer publishes.
     pub(super) fn set(
         &mut self,
         origin: PeerName,
@@ -69,7 +69,8 @@ impl Names {
         };
         let record = Record { name, container, origin, addr };
         let is_new = self.table.set(record.clone())?;
-        self.changes += u64::from(is_new | self.table.set_primary(&record, primary));
+        let has_primary_changed = self.table.set_primary(&record, primary);
+        self.changes += u64::from(is_new || has_primary_changed);
         Ok(())
     }
 
@@ -94,11 +95,11 @@ impl Names {
         }
     }
 
-    /// A name of our domain; nothing without DNS.
+    /// Parses a name that a peer publishes; `None` if it is outside this host's domain, or if DNS is off.
     fn name_in_domain(&self, origin: PeerName, fqdn: &str) -> Option<Name> {
         let name = Name::new(fqdn, self.domain.as_ref()?);
         if name.is_err() {
-            debug!(peer = %origin, fqdn, "a name outside our domain");
+            debug!(peer = %origin, fqdn, "a published name is ignored, since it is outside this host's domain");
         }
         name.ok()
     }

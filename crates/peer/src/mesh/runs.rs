@@ -1,7 +1,7 @@
 //! Runs of this peer: restarts gossip when another run with our name is newer than ours.
 //!
 //! Two live routers have the same name after a disk was copied. Both notice by gossip, where the newer of two runs
-//! hides the older one. The router that started first begins a run that is newer still; the other one sees it and
+//! hides the older one. The router that started first starts a run that is newer still; the other one sees it and
 //! leaves the mesh, while its own containers keep talking to each other. Peers can also know a later run of ours
 //! because the disk was restored from a backup, or because the clock is behind.
 //!
@@ -20,39 +20,39 @@ use weft_wire::PeerName;
 
 use crate::warning::Warning;
 
-/// The duplicate counts as gone after this much silence. A router that is holding off rejoins the mesh after a minute,
-/// and then hears of the other within seconds.
-const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The silence after which another router with this peer's name is considered gone. A router that is holding off
+/// rejoins the mesh after a minute, and then learns of the other within seconds.
+const DUPLICATE_ROUTER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Another router with our name.
+/// Another running router that has this peer's name.
 #[derive(Debug)]
 pub struct Duplicate {
-    /// When it was last heard of.
-    seen: Instant,
+    /// The last time that gossip reported the other router.
+    last_seen: Instant,
     generation: u64,
     /// A human-readable description of the other router.
-    who: String,
-    /// We started first.
-    is_ours: bool,
+    description: String,
+    /// True if this router started before the other, and so keeps the name.
+    started_first: bool,
 }
 
 impl Duplicate {
-    /// A warning that explains the conflict and what to do.
+    /// Returns a warning that explains the conflict and what to do.
     pub(crate) fn warning(&self) -> Warning {
-        Warning::NameClash { other: self.who.clone(), started_first: self.is_ours }
+        Warning::NameClash { other: self.description.clone(), started_first: self.started_first }
     }
 }
 
-/// What this router does about another one with its name.
+/// This router's response to another one with its name.
 #[derive(Debug)]
-pub(super) enum Clash {
-    /// This router started first, and begins a run that is newer than the other's.
+pub(super) enum ClashResponse {
+    /// This router started first, and starts a run that is newer than the other's.
     Renew,
     /// The other router started first, so this one leaves the mesh for this reason.
     HoldOff(String),
 }
 
-/// Which run of ours this is, and what is left of the one before.
+/// The state of name clashes and gossip restarts of this peer.
 #[derive(Debug)]
 pub(crate) struct Runs {
     /// The highest run number that any peer can have by now.
@@ -60,6 +60,7 @@ pub(crate) struct Runs {
     duplicate: Option<Duplicate>,
     /// Peers known before gossip restarted and not confirmed since.
     unconfirmed: BTreeSet<PeerName>,
+    /// The time at which gossip last started.
     renewed: Instant,
 }
 
@@ -77,7 +78,7 @@ impl Runs {
         self.duplicate.as_ref()
     }
 
-    /// Handles a newer run by another router with our `name`.
+    /// Handles a newer run by another router with this peer's `name`, and returns how to respond.
     pub(super) fn handle_duplicate(
         &mut self,
         name: PeerName,
@@ -85,31 +86,38 @@ impl Runs {
         other: &PeerInfo,
         generation: u64,
         now: Instant,
-    ) -> Clash {
-        let is_ours = (us.started, us.uid) < (other.started, other.uid);
-        let found =
-            Duplicate { seen: now, generation, who: format!("{} (run {})", other.nickname, other.uid), is_ours };
-        if self.duplicate.as_ref().is_none_or(|known| known.who != found.who) {
+    ) -> ClashResponse {
+        let started_first = (us.started, us.uid) < (other.started, other.uid);
+        let found = Duplicate {
+            last_seen: now,
+            generation,
+            description: format!("{} (run {})", other.nickname, other.uid),
+            started_first,
+        };
+        if self.duplicate.as_ref().is_none_or(|known| known.description != found.description) {
             error!(%name, "{}", found.warning());
         }
         self.duplicate = Some(found);
-        if is_ours {
-            return Clash::Renew;
+        if started_first {
+            return ClashResponse::Renew;
         }
-        Clash::HoldOff(format!(
+        ClashResponse::HoldOff(format!(
             "with {}, which has the same name and started before; give one of them another --name, or run `weft reset --identity` if its disk is a copy",
             other.nickname
         ))
     }
 
-    /// Expires the duplicate. If it started first, returns its run: this router takes over the name with a newer one.
+    /// Forgets the other router after [`DUPLICATE_ROUTER_TIMEOUT`]. If that router started first, returns its run
+    /// number, so that this one can take over the name with a higher one.
     pub(super) fn expire_duplicate(&mut self, name: PeerName, now: Instant) -> Option<u64> {
-        let other = self.duplicate.take_if(|other| now.saturating_duration_since(other.seen) > DUPLICATE_TIMEOUT)?;
-        info!(%name, "the other router with our name, {}, is gone", other.who);
-        (!other.is_ours).then_some(other.generation)
+        let other = self
+            .duplicate
+            .take_if(|other| now.saturating_duration_since(other.last_seen) > DUPLICATE_ROUTER_TIMEOUT)?;
+        info!(%name, "the other router with our name, {}, is gone", other.description);
+        (!other.started_first).then_some(other.generation)
     }
 
-    /// Gossip has restarted while these peers were known.
+    /// Records that gossip has restarted. The `known` peers are unconfirmed until it reports them again.
     pub(super) fn handle_renewed(&mut self, known: BTreeSet<PeerName>, now: Instant) {
         self.unconfirmed = known;
         self.renewed = now;

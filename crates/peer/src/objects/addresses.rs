@@ -14,12 +14,13 @@ use weft_wire::{ContainerId, ContainerIdError};
 use crate::convert;
 use crate::outbox::Outbox;
 
-/// The id under which an object's addresses are held. It fails only for a name that no valid object has.
+/// Returns the id under which the allocator holds an object's addresses. Fails only for a name that no valid object
+/// has.
 pub(crate) fn holder(kind: Kind, id: &str) -> Result<ContainerId, ContainerIdError> {
     ContainerId::new(format!("weft:{kind}:{id}"))
 }
 
-/// Whether an id is the [`holder`] of some object.
+/// Returns whether an id is the [`holder`] of some object.
 pub(crate) fn is_holder(id: &str) -> bool {
     let kind = id.strip_prefix("weft:").and_then(|id| id.split_once(':'));
     kind.is_some_and(|(kind, _)| Kind::ALL.iter().any(|known| known.to_string() == kind))
@@ -28,28 +29,28 @@ pub(crate) fn is_holder(id: &str) -> bool {
 /// The addresses that this peer holds for something other than a container.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
-    /// Those that nothing wanted at the last review.
+    /// The held addresses that nothing wanted at the last periodic reconciliation.
     orphans: BTreeSet<(ContainerId, Addr)>,
-    /// Those of the objects in force.
+    /// The addresses of the objects in force, each with its holder.
     of_objects: BTreeSet<(ContainerId, Cidr)>,
-    /// The requests since then, by holder and subnet.
-    asked: BTreeMap<(ContainerId, Cidr), RequestId>,
-    /// How many requests the allocator has answered.
+    /// The allocation requests since the last periodic reconciliation, by holder and subnet.
+    requests: BTreeMap<(ContainerId, Cidr), RequestId>,
+    /// The number of requests that the allocator has answered.
     answers: u64,
 }
 
 impl Reservations {
-    /// The allocator has answered a request for which no command waits.
+    /// Records that the allocator has answered a request for which no command waits.
     pub(crate) fn handle_answer(&mut self) {
         self.answers += 1;
     }
 
-    /// Counts the answers, after which [`Self::obtain`] may find an address.
+    /// Counts the allocator's answers. After each, [`Self::obtain`] may find an address.
     pub(crate) fn answers(&self) -> u64 {
         self.answers
     }
 
-    /// The address that a holder has in a subnet. If it has none, one is asked for.
+    /// Returns the address that a holder has in a subnet. If it has none, requests one and returns `None`.
     pub(crate) fn obtain(
         &mut self,
         holder: ContainerId,
@@ -58,26 +59,35 @@ impl Reservations {
         outbox: &mut Outbox,
         now: Instant,
     ) -> Option<Cidr> {
-        let mut held = ipam.lookup(&holder).into_iter().map(|(addr, prefix)| convert::cidr(addr, prefix));
-        let held = held.find(|held| held.subnet() == subnet);
-        if let (None, Entry::Vacant(unasked), Ok(subnet)) =
-            (held, self.asked.entry((holder.clone(), subnet)), convert::subnet(subnet))
-        {
-            ipam.allocate(*unasked.insert(RequestId(outbox.ticket().0)), holder, Some(subnet), now);
+        let held = ipam
+            .lookup(&holder)
+            .into_iter()
+            .map(|(addr, prefix)| convert::cidr(addr, prefix))
+            .find(|held| held.subnet() == subnet);
+        if held.is_some() {
+            return held;
         }
-        held
+        if let Entry::Vacant(entry) = self.requests.entry((holder.clone(), subnet)) {
+            let subnet = convert::subnet(subnet).ok()?;
+            let request = RequestId(outbox.ticket().0);
+            entry.insert(request);
+            ipam.allocate(request, holder, Some(subnet), now);
+        }
+        None
     }
 
-    /// Frees the addresses that objects have given up, so that they can be asked for again at once.
+    /// Sets the addresses of the objects in force, and frees those that objects have given up, so that they can be
+    /// allocated again at once.
     pub(crate) fn follow(&mut self, of_objects: BTreeSet<(ContainerId, Cidr)>, ipam: &mut Pools, now: Instant) {
         for (id, cidr) in self.of_objects.difference(&of_objects) {
-            // Most are held by other peers.
+            // The call fails for the many addresses that other peers hold.
             let _ = ipam.free(id, cidr.addr().into(), now);
         }
         self.of_objects = of_objects;
     }
 
-    /// Claims the `wanted` addresses in this host's part of the range, frees all others, and lets requests be made again.
+    /// Claims the `wanted` addresses in this host's part of the pool, frees the other addresses of objects, and cancels
+    /// open requests so that they can be made again.
     pub(crate) fn review(
         &mut self,
         wanted: impl Iterator<Item = (ContainerId, Cidr)>,
@@ -85,9 +95,10 @@ impl Reservations {
         outbox: &mut Outbox,
         now: Instant,
     ) {
-        for request in std::mem::take(&mut self.asked).into_values() {
+        for request in std::mem::take(&mut self.requests).into_values() {
             ipam.cancel(request);
         }
+
         let wanted: BTreeMap<(ContainerId, Addr), u8> =
             wanted.map(|(holder, cidr)| ((holder, cidr.addr().into()), cidr.prefix())).collect();
         let orphans: BTreeSet<(ContainerId, Addr)> = ipam
@@ -98,17 +109,18 @@ impl Reservations {
             .collect();
         // An address is allocated just before its object exists, so it is freed only if found orphaned twice.
         for (id, addr) in orphans.intersection(&self.orphans) {
-            // It is held: it was found a moment ago.
+            // Freeing cannot fail, since the address was just found to be held.
             let _ = ipam.free(id, *addr, now);
         }
         self.orphans = orphans;
+
         for ((holder, addr), prefix) in wanted {
             let is_ours = ipam
                 .iter()
                 .flat_map(|pool| pool.usable_ranges(now))
                 .any(|(first, last)| (first..=last).contains(&addr));
             if is_ours && !ipam.lookup(&holder).iter().any(|(held, _)| *held == addr) {
-                debug!(%holder, %addr, "holding its address");
+                debug!(%holder, %addr, "claiming the address of an object");
                 // Nobody waits for the answer.
                 ipam.claim(RequestId(outbox.ticket().0), holder, addr, prefix, now);
             }

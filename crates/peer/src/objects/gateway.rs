@@ -1,4 +1,4 @@
-//! Gateways as shared objects. Which host carries one is decided in [`crate::gateways`].
+//! Gateways as shared objects. [`crate::gateways`] decides which host is active for each.
 
 use weft_api::Cidr;
 use weft_desired::gateway::Gateway;

@@ -1,4 +1,5 @@
-//! The store of all that peers agree on without a leader: policies, gateways, services, and what admins say of hosts.
+//! The store of the objects that peers agree on without a leader: policies, gateways, services, and admins' records of
+//! hosts.
 //!
 //! ```text
 //!   command ──▶ staged ──▶ on the disk ──▶ in force ──▶ gossip ──▶ in force on other peers ──▶ on their disks
@@ -42,31 +43,31 @@ use crate::time::horizon;
 use crate::warning::Warning;
 use crate::{Failure, Now, Ticket};
 
-/// How many objects are named in warnings of one kind.
-const MAX_WARNINGS: usize = 8;
+/// The most objects that are named in warnings of one kind, so that the status stays short.
+const MAX_OBJECT_WARNINGS: usize = 8;
 
 /// A kind of object that all peers agree on.
 pub trait Object: Any + Send + Sync + Sized {
-    /// The prefix of its gossip keys.
+    /// The kind of the object, which is the prefix of its gossip keys.
     const KIND: Kind;
-    /// The most objects, tombstones included.
+    /// The maximum number of objects of this kind, tombstones included.
     const MAX: usize;
 
-    /// The object's name.
+    /// Returns the object's name, which is unique within its kind.
     fn id(&self) -> String;
 
-    /// The whole object, as text that [`Object::decode`] reads.
+    /// Returns the object's manifest, the text that [`Object::decode`] reads.
     fn encode(&self) -> String;
 
-    /// Reads a manifest; `None` for one of a later release.
+    /// Parses a manifest. Returns `None` if it is invalid or from a later release.
     fn decode(manifest: &str) -> Option<Self>;
 
-    /// The id that a text stands for, if any.
+    /// Returns the canonical form of an id, or `None` if the text is not a valid id.
     fn canonical_id(text: &str) -> Option<String> {
         Some(text.to_owned())
     }
 
-    /// The addresses that it has in the network, which no container may get.
+    /// Returns the object's addresses in the network, which no container may get.
     fn addresses(&self) -> Vec<Cidr> {
         Vec::new()
     }
@@ -75,25 +76,26 @@ pub trait Object: Any + Send + Sync + Sized {
 /// All objects, and the commands that are about to change some.
 #[derive(Debug)]
 pub(crate) struct Objects {
-    /// In the order of [`Kind::ALL`].
+    /// One set for each kind, in the order of [`Kind::ALL`].
     sets: [Set; Kind::ALL.len()],
     publishers: BTreeMap<Kind, Publishers>,
-    /// This host's place in a network with certificates.
+    /// This host's certificate and trusted keys, in a network with certificates.
     pub(crate) trust: Option<TrustState>,
-    /// What follows from that, and from the objects.
+    /// The keys for signing and checking revisions, derived from `trust` and the roster.
     signing: Option<Signing>,
     staged: Staged<Vec<Edit>>,
     /// The last revision made on this host of each object, by kind and id.
-    own: BTreeMap<String, BTreeMap<String, SharedState>>,
+    own_changes: BTreeMap<String, BTreeMap<String, SharedState>>,
     /// Objects whose change on this host has lost to one made elsewhere at the same time.
     overruled: BTreeSet<(Kind, String)>,
-    /// Objects of which it is to be decided again whether this peer publishes them.
+    /// Objects for which the next [`Self::publish`] has to decide again whether this peer publishes them.
     unpublished: BTreeSet<(Kind, String)>,
-    /// How often a revision or `trust` has changed. Most revisions that peers publish are known, and change nothing.
+    /// The number of changes of a revision or of `trust`. Most revisions that peers publish are known, and change
+    /// nothing.
     changes: u64,
 }
 
-/// What a command changes, all or nothing.
+/// One change that a command makes to the store. It comes into force whole or not at all.
 #[derive(Debug)]
 pub(crate) enum Edit {
     Revisions(Kind, Vec<(String, Revision)>),
@@ -118,7 +120,7 @@ impl Objects {
             trust: state.sections.trust.clone(),
             signing: None,
             staged: Staged::new(),
-            own: state.history.changes.clone(),
+            own_changes: state.history.changes.clone(),
             overruled: BTreeSet::new(),
             unpublished: BTreeSet::new(),
             changes: 0,
@@ -127,19 +129,20 @@ impl Objects {
             objects.sets[kind as usize].load(state.sections.objects(kind));
         }
         objects.forget_uncommitted();
-        objects.touch_all();
+        objects.mark_all_changed();
         objects
     }
 
-    /// The history is written before the state, so after a crash it may have changes that never came into force. They
-    /// must not do so when this host rejoins. While it does, its own changes are rightly ahead of what is in force.
+    /// Drops the changes from this host's history that never came into force, so that a rejoin does not revive them. A
+    /// crash can leave some, since the history is written before the state. Does nothing during a rejoin, when this
+    /// host's changes are rightly ahead of the revisions in force.
     fn forget_uncommitted(&mut self) {
         if self.has_provisional() {
             return;
         }
         for set in &self.sets {
-            if let Some(own) = self.own.get_mut(set.kind.label()) {
-                own.retain(|id, own| set.get(id).is_some_and(|stored| stored.revision.since >= own.since));
+            if let Some(changes) = self.own_changes.get_mut(set.kind.label()) {
+                changes.retain(|id, change| set.get(id).is_some_and(|stored| stored.revision.since >= change.since));
             }
         }
     }
@@ -148,12 +151,13 @@ impl Objects {
         &self.sets[kind as usize]
     }
 
-    /// The objects of a kind in the order of their ids, each with the time when it was applied, in Unix seconds.
+    /// Returns the objects of a kind in the order of their ids, each with the time when it was applied, in Unix
+    /// seconds.
     pub(crate) fn dated<T: Object>(&self) -> impl Iterator<Item = (Arc<T>, u64)> {
         self.set(T::KIND).iter().filter_map(|(_, stored)| Some((downcast(stored)?, stored.revision.since)))
     }
 
-    /// The objects of a kind, in the order of their ids.
+    /// Returns the objects of a kind, in the order of their ids.
     pub(crate) fn all<T: Object>(&self) -> impl Iterator<Item = Arc<T>> {
         self.dated().map(|(object, _)| object)
     }
@@ -162,12 +166,12 @@ impl Objects {
         downcast(self.set(T::KIND).get(id)?)
     }
 
-    /// Whether there is or was an object of this kind.
+    /// Returns whether the store has an object or a tombstone of this kind.
     pub(crate) fn ever_had(&self, kind: Kind) -> bool {
         self.set(kind).iter().next().is_some()
     }
 
-    /// All revisions in force, tombstones included.
+    /// Returns all revisions in force, tombstones included.
     pub(crate) fn revisions(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
         self.stored().map(|(kind, id, stored)| (kind, id, &stored.revision))
     }
@@ -176,7 +180,7 @@ impl Objects {
         self.sets.iter().flat_map(|set| set.iter().map(|(id, stored)| (set.kind, id, stored)))
     }
 
-    /// The addresses of all objects, each with the id under which it is held.
+    /// Returns the addresses of all objects, each with the id under which the allocator holds it.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (ContainerId, Cidr)> {
         self.stored().flat_map(|(kind, id, stored)| {
             let all = stored.object.iter().flat_map(|object| &object.addresses);
@@ -184,34 +188,34 @@ impl Objects {
         })
     }
 
-    /// The objects of a kind as they will be once all staged commands are in force.
+    /// Returns the objects of a kind as they will be once all staged commands are in force.
     pub(crate) fn all_staged<T: Object>(&self) -> Vec<Arc<T>> {
         self.with_staged(T::KIND).iter().filter_map(|(_, stored)| downcast(stored)).collect()
     }
 
-    /// Whether there is a revision with this id that is not provisional.
+    /// Returns whether an object has a revision that is not provisional.
     pub(crate) fn is_confirmed(&self, kind: Kind, id: &str) -> bool {
         self.set(kind).get(id).is_some_and(Stored::is_confirmed)
     }
 
-    /// Whether another peer publishes an object, so that it outlives this one.
+    /// Returns whether another peer publishes an object, so that the object outlives this peer.
     pub(crate) fn is_published_elsewhere(&self, kind: Kind, id: &str) -> bool {
         let mut published = self.publishers.get(&kind).into_iter().flat_map(Publishers::objects);
         published.any(|(_, other)| other == id)
     }
 
-    /// What applying these objects would change.
+    /// Returns the signed edit that creates or updates these objects, for an operator's command.
     pub(crate) fn apply<T: Object>(&self, objects: &[T], now: Now) -> Result<Edit, Failure> {
         self.sign(self.revise(objects, now.unix_seconds())?)
     }
 
-    /// The same for a change that no operator has asked for. It follows the known revision directly, and so loses to
-    /// any command that this host has not heard of.
+    /// Returns the signed edit that creates or updates these objects, for a change that no operator has asked for. Its
+    /// revisions are dated just after the known ones, and so lose to any command that this host has not learned of.
     pub(crate) fn amend<T: Object>(&self, objects: &[T]) -> Result<Edit, Failure> {
         self.sign(self.revise(objects, 0)?)
     }
 
-    /// The revisions that these objects need at this time, before they are signed.
+    /// Returns the unsigned edit that creates or updates these objects at this time.
     pub(crate) fn revise<T: Object>(&self, objects: &[T], unix_seconds: u64) -> Result<Edit, Failure> {
         let mut revisions = Vec::new();
         if objects.is_empty() {
@@ -220,12 +224,16 @@ impl Objects {
         let mut set = self.with_staged(T::KIND);
         for object in objects {
             let id = object.id();
-            let revision = set.revise(&id, Some(object.encode()), unix_seconds);
-            let revision = revision.map_err(|error| Failure::bad(format!("{id}: {error}")))?;
-            // What another command has staged may yet fail, so this one brings it along.
-            let is_staged = || set.get(&id).map(Stored::saved) != self.set(T::KIND).get(&id).map(Stored::saved);
-            let staged = || set.get(&id).filter(|_| is_staged()).map(|stored| stored.revision.clone());
-            if let Some(revision) = revision.or_else(staged) {
+            let revised = set
+                .revise(&id, Some(object.encode()), unix_seconds)
+                .map_err(|error| Failure::bad(format!("{id}: {error}")))?;
+            // Another command may have staged the same object. Its write may yet fail, so this edit repeats the revision.
+            let revision = revised.or_else(|| {
+                let staged = set.get(&id)?;
+                let in_force = self.set(T::KIND).get(&id).map(Stored::saved);
+                if in_force == Some(staged.saved()) { None } else { Some(staged.revision.clone()) }
+            });
+            if let Some(revision) = revision {
                 set.merge(&id, revision.clone());
                 revisions.push((id, revision));
             }
@@ -233,28 +241,22 @@ impl Objects {
         Ok(Edit::Revisions(T::KIND, revisions))
     }
 
-    /// What removing an object would change.
+    /// Returns the signed edit that removes an object. Fails if there is no such object.
     pub(crate) fn remove(&self, kind: Kind, id: &str, now: Now) -> Result<Edit, Failure> {
-        let set = self.with_staged(kind);
-        let known = (set.canonical_id)(id).filter(|id| set.knows(id));
-        let removal = known.and_then(|id| {
-            let is_tombstone = set.get(&id).is_some_and(|stored| stored.object.is_none());
-            let exists = !is_tombstone || set.undecodable().any(|other| *other == id);
-            let revision = set.revise(&id, None, now.unix_seconds()).ok()?.filter(|_| exists)?;
-            Some((id, revision))
-        });
-        let removal = removal.ok_or_else(|| {
+        let Some(removal) = self.with_staged(kind).removal(id, now.unix_seconds()) else {
             let list = match kind {
                 Kind::Policy | Kind::Gateway | Kind::Service => format!("weft {kind} list"),
                 Kind::Decree | Kind::Revocation | Kind::Invitation => "weft admin show".to_owned(),
                 Kind::Host | Kind::Ephemeral => "weft host list".to_owned(),
             };
-            Failure::missing(format!("there is no {kind} {id}")).hint(format!("`{list}` lists the existing ones"))
-        })?;
+            return Err(
+                Failure::missing(format!("there is no {kind} {id}")).hint(format!("`{list}` lists the existing ones"))
+            );
+        };
         self.sign(Edit::Revisions(kind, vec![removal]))
     }
 
-    /// A set as it will be once all staged commands are in force.
+    /// Returns a copy of a kind's set as it will be once all staged commands are in force.
     fn with_staged(&self, kind: Kind) -> Set {
         let mut set = self.set(kind).clone();
         for (id, revision) in self.staged_revisions(kind) {
@@ -267,13 +269,13 @@ impl Objects {
         self.staged.edits().flatten().flat_map(move |edit| edit.revisions_of(kind))
     }
 
-    /// Applying an object again is how an operator confirms the revision that has won.
+    /// Clears the warning that a change of an object was overruled. An operator does so by applying the object again.
     pub(crate) fn acknowledge(&mut self, kind: Kind, id: String) {
         self.overruled.remove(&(kind, id));
     }
 
     /// Puts edits into the next write. They come into force together, and only if that succeeds. Returns whether they
-    /// change anything; if not, no write begins, and the `ticket` gets no answer.
+    /// change anything; if not, no write starts, and the `ticket` gets no answer.
     pub(crate) fn stage(&mut self, ticket: Option<Ticket>, mut edits: Vec<Edit>, now: Now) -> bool {
         edits.retain(|edit| match edit {
             Edit::Revisions(_, revisions) => !revisions.is_empty(),
@@ -290,7 +292,7 @@ impl Objects {
         !self.staged.is_empty()
     }
 
-    /// This host's place in the network as it will be once all staged commands are in force.
+    /// Returns this host's trust state as it will be once all staged commands are in force.
     pub(crate) fn staged_trust(&self) -> Option<&TrustState> {
         let staged = self.staged.edits().flatten().rev().find_map(|edit| match edit {
             Edit::Trust(trust) => Some(&**trust),
@@ -299,9 +301,9 @@ impl Objects {
         staged.or(self.trust.as_ref())
     }
 
-    /// Fills in what is to be saved, staged edits included, and returns the history of this host's own changes.
+    /// Writes all objects into `sections`, staged edits included, and returns the history of this host's own changes.
     pub(crate) fn save(&self, sections: &mut Sections) -> History {
-        let mut changes = self.own.clone();
+        let mut changes = self.own_changes.clone();
         for kind in Kind::ALL {
             let mut staged = self.staged_revisions(kind).peekable();
             let saved = if staged.peek().is_some() { self.with_staged(kind).saved() } else { self.set(kind).saved() };
@@ -314,26 +316,34 @@ impl Objects {
         History { changes, ..History::default() }
     }
 
-    /// Whether a staged edit has yet to get into a write.
+    /// Returns whether a staged edit has yet to get into a write.
     pub(crate) fn awaits_write(&self) -> bool {
         self.staged.awaits_write()
     }
 
-    /// A write has begun, with all that is staged.
+    /// Records that a write with all staged edits has started.
     pub(crate) fn handle_submitted(&mut self) {
         self.staged.handle_submitted();
     }
 
-    /// A write has ended: puts its edits into force, or drops them with the `outcome`'s failure.
+    /// Puts the edits of a finished write into force, or drops them if it failed. Returns the result for each command.
     pub(crate) fn handle_saved(&mut self, outcome: &Result<(), Failure>) -> Vec<Committed> {
         let mut committed = Vec::new();
         for (ticket, edits) in self.staged.take_written() {
-            let result = outcome.clone().map(|()| edits.into_iter().fold(None, |_, edit| self.commit(edit)));
-            committed.extend(ticket.map(|ticket| (ticket, result)));
+            let mut last_kind = None;
+            if outcome.is_ok() {
+                for edit in edits {
+                    last_kind = self.commit(edit);
+                }
+            }
+            if let Some(ticket) = ticket {
+                committed.push((ticket, outcome.clone().map(|()| last_kind)));
+            }
         }
         committed
     }
 
+    /// Puts a saved edit into force. Returns the kind of the objects that it changes, if any.
     fn commit(&mut self, edit: Edit) -> Option<Kind> {
         let (kind, revisions) = match edit {
             Edit::Revisions(kind, revisions) => (kind, revisions),
@@ -343,20 +353,21 @@ impl Objects {
                 return None;
             }
         };
+
         let set = &mut self.sets[kind as usize];
-        let own = self.own.entry(kind.label().to_owned()).or_default();
+        let own_changes = self.own_changes.entry(kind.label().to_owned()).or_default();
         for (id, revision) in revisions {
             info!(%kind, id, "{}", if revision.manifest.is_some() { "applied" } else { "removed" });
-            own.insert(id.clone(), set::saved(&revision));
+            own_changes.insert(id.clone(), set::saved(&revision));
             set.merge(&id, revision.clone());
-            if set.get(&id).is_some_and(|stored| stored.revision.version() > revision.version()) && !is_of_roster(kind)
-            {
+            let has_lost = set.get(&id).is_some_and(|stored| stored.revision.version() > revision.version());
+            if has_lost && !is_roster_kind(kind) {
                 warn!("{}", overruled(kind, &id));
                 self.overruled.insert((kind, id.clone()));
             }
             self.unpublished.insert((kind, id));
         }
-        own.retain(|id, _| set.knows(id));
+        own_changes.retain(|id, _| set.knows(id));
         self.changes += 1;
         Some(kind)
     }
@@ -370,19 +381,21 @@ impl Objects {
         self.staged.poll_timeout()
     }
 
-    /// Another peer publishes a revision.
+    /// Merges a revision that another peer publishes, if its signature, time and id are valid.
     pub(crate) fn handle_published(&mut self, peer: PeerName, kind: Kind, id: String, revision: Revision, now: Now) {
         if !self.is_authentic(kind, &id, &revision) {
             debug!(%peer, %kind, id, "a revision without an admin's signature is ignored");
-            return self.handle_withdrawn(peer, kind, id);
+            self.handle_withdrawn(peer, kind, id);
+            return;
         }
         let set = &mut self.sets[kind as usize];
         if revision.since > horizon(now.unix_seconds()) || (set.canonical_id)(&id).as_ref() != Some(&id) {
             return;
         }
         self.publishers.entry(kind).or_default().insert(peer, &id, &revision, set.max());
-        let own = self.own.get(kind.label()).and_then(|own| own.get(&id));
-        let was_own = own.is_some() && set.get(&id).map(Stored::saved).as_ref() == own;
+
+        let own_change = self.own_changes.get(kind.label()).and_then(|changes| changes.get(&id));
+        let was_own = own_change.is_some() && set.get(&id).map(Stored::saved).as_ref() == own_change;
         let merged = set.merge(&id, revision);
         let key = (kind, id.clone());
         match merged {
@@ -392,23 +405,25 @@ impl Objects {
                 info!(%peer, %kind, id, "changed");
                 self.overruled.remove(&key);
             }
-            Merged::Overruled if is_of_roster(kind) => {}
+            Merged::Overruled if is_roster_kind(kind) => {}
             Merged::Overruled => {
                 warn!(%peer, "{}", overruled(kind, &id));
-                self.overruled.extend(was_own.then(|| key.clone()));
+                if was_own {
+                    self.overruled.insert(key.clone());
+                }
             }
         }
         self.changes += u64::from(merged != Merged::Ignored);
         self.unpublished.insert(key);
     }
 
-    /// Another peer has withdrawn an object.
+    /// Records that another peer no longer publishes an object.
     pub(crate) fn handle_withdrawn(&mut self, peer: PeerName, kind: Kind, id: String) {
         self.publishers.entry(kind).or_default().remove(peer, &id);
         self.unpublished.insert((kind, id));
     }
 
-    /// A peer is gone, and publishes nothing.
+    /// Records that a peer is gone, so that this peer may have to publish its objects instead.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         for (kind, publishers) in &mut self.publishers {
             self.unpublished.extend(publishers.forget(peer).map(|id| (*kind, id)));
@@ -420,7 +435,7 @@ impl Objects {
         self.changes
     }
 
-    /// Counts the changes of what [`Self::save`] writes.
+    /// Counts the changes of the data that [`Self::save`] writes.
     pub(crate) fn saved_changes(&self) -> u64 {
         self.changes + self.staged.changes()
     }
@@ -428,26 +443,32 @@ impl Objects {
     /// Publishes the revisions that this peer has become responsible for, and withdraws the others.
     pub(crate) fn publish(&mut self, mesh: &mut Mesh, now: Instant) {
         for (kind, id) in std::mem::take(&mut self.unpublished) {
-            let publishers = self.publishers.get(&kind);
-            let counts = |peer| self.signing.as_ref().is_none_or(|signing| signing.can_stand_in(peer, mesh));
-            let is_ours = |stored: &&Stored| {
-                stored.is_confirmed()
-                    && publishers.is_none_or(|others| others.needs(mesh.name(), &id, stored.digest, counts))
-            };
-            match self.set(kind).get(&id).filter(is_ours) {
+            match self.set(kind).get(&id).filter(|stored| self.must_publish(kind, &id, stored, mesh)) {
                 Some(stored) => mesh.publish(Entry::Shared(kind, id, stored.revision.clone()), now),
                 None => mesh.withdraw(&Topic::Shared(kind, id), now),
             }
         }
     }
 
-    /// Withdraws the tombstones that have been evicted.
-    pub(crate) fn withdraw_evicted(&self, mesh: &mut Mesh, now: Instant) {
-        let is_evicted = |topic: &Topic| matches!(topic, Topic::Shared(kind, id) if self.set(*kind).get(id).is_none());
-        mesh.withdraw_where(is_evicted, now);
+    /// Returns whether a revision is confirmed, and too few other peers publish it.
+    fn must_publish(&self, kind: Kind, id: &str, stored: &Stored, mesh: &Mesh) -> bool {
+        if !stored.is_confirmed() {
+            return false;
+        }
+        let Some(publishers) = self.publishers.get(&kind) else {
+            return true;
+        };
+        publishers.needs(mesh.name(), id, stored.digest, |peer| {
+            self.signing.as_ref().is_none_or(|signing| signing.can_stand_in(peer, mesh))
+        })
     }
 
-    fn touch_all(&mut self) {
+    /// Withdraws the tombstones that have been evicted.
+    pub(crate) fn withdraw_evicted(&self, mesh: &mut Mesh, now: Instant) {
+        mesh.withdraw_where(|topic| matches!(topic, Topic::Shared(kind, id) if self.set(*kind).get(id).is_none()), now);
+    }
+
+    fn mark_all_changed(&mut self) {
         let all: Vec<_> = self.stored().map(|(kind, id, _)| (kind, id.clone())).collect();
         self.unpublished.extend(all);
         self.changes += 1;
@@ -456,10 +477,10 @@ impl Objects {
     /// Makes all revisions provisional that were not made on this host.
     pub(crate) fn distrust(&mut self) {
         for set in &mut self.sets {
-            let own = self.own.get(set.kind.label());
-            set.distrust(|id, saved| own.and_then(|own| own.get(id)) == Some(&saved));
+            let own_changes = self.own_changes.get(set.kind.label());
+            set.distrust(|id, saved| own_changes.and_then(|changes| changes.get(id)) == Some(&saved));
         }
-        self.touch_all();
+        self.mark_all_changed();
     }
 
     /// Restores this host's changes that a provisional revision had replaced, and drops the remaining provisional ones.
@@ -469,12 +490,12 @@ impl Objects {
         let mut dropped = Vec::new();
         for set in &mut self.sets {
             let kind = set.kind;
-            if let Some(own) = self.own.get(kind.label()) {
-                set.load(own);
+            if let Some(own_changes) = self.own_changes.get(kind.label()) {
+                set.load(own_changes);
             }
             dropped.extend(set.drop_provisional().iter().map(|id| format!("{kind} {id}")));
         }
-        self.touch_all();
+        self.mark_all_changed();
         dropped
     }
 
@@ -482,7 +503,7 @@ impl Objects {
         self.stored().any(|(.., stored)| !stored.is_confirmed())
     }
 
-    /// How many revisions there are, without provisional ones.
+    /// Returns the number of revisions that are not provisional.
     pub(crate) fn count_confirmed(&self) -> usize {
         self.stored().filter(|(.., stored)| stored.is_confirmed()).count()
     }
@@ -498,11 +519,12 @@ impl Objects {
         }
     }
 
-    /// Where this host's objects are not what their authors meant, or not those of other hosts.
+    /// Returns warnings about changes that were overruled, objects that cannot be decoded, and objects that only other
+    /// hosts have.
     pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Warning> {
         let lost = self.overruled.iter().map(|(kind, id)| overruled(*kind, id));
-        let unread = self.sets.iter().flat_map(|set| set.undecodable().map(|id| undecodable(set.kind, id)));
-        let foreign = self.publishers.iter().flat_map(|(kind, publishers)| {
+        let not_understood = self.sets.iter().flat_map(|set| set.undecodable().map(|id| undecodable(set.kind, id)));
+        let missing = self.publishers.iter().flat_map(|(kind, publishers)| {
             let unknown = publishers.objects().filter(|(_, id)| !self.set(*kind).knows(id));
             unknown.map(move |(peer, id)| Warning::ObjectMissing {
                 host: mesh.nickname(peer).to_owned(),
@@ -510,16 +532,19 @@ impl Objects {
                 id: id.to_owned(),
             })
         });
-        lost.take(MAX_WARNINGS).chain(unread.take(MAX_WARNINGS)).chain(foreign.take(MAX_WARNINGS)).collect()
+        lost.take(MAX_OBJECT_WARNINGS)
+            .chain(not_understood.take(MAX_OBJECT_WARNINGS))
+            .chain(missing.take(MAX_OBJECT_WARNINGS))
+            .collect()
     }
 }
 
 impl Edit {
-    /// The objects that it creates or changes, each as its kind and id. Records and decrees, which `weft host list`
-    /// shows better, are left out.
+    /// Returns the kind and id of each object that the edit creates or changes. Host records and decrees, which `weft
+    /// host list` shows better, are left out.
     pub(crate) fn objects(&self) -> Vec<String> {
         match self {
-            Self::Revisions(kind, revisions) if !is_of_roster(*kind) && *kind != Kind::Decree => {
+            Self::Revisions(kind, revisions) if !is_roster_kind(*kind) && *kind != Kind::Decree => {
                 let existing = revisions.iter().filter(|(_, revision)| revision.manifest.is_some());
                 existing.map(|(id, _)| format!("{kind} {id}")).collect()
             }
@@ -527,26 +552,26 @@ impl Edit {
         }
     }
 
-    /// The objects of one type that it creates or changes.
+    /// Returns the objects of one type that the edit creates or changes.
     pub(crate) fn decoded<T: Object>(&self) -> impl Iterator<Item = T> {
         self.revisions_of(T::KIND).iter().filter_map(|(_, revision)| T::decode(revision.manifest.as_deref()?))
     }
 
     fn revisions_of(&self, kind: Kind) -> &[(String, Revision)] {
         match self {
-            Self::Revisions(of, revisions) if *of == kind => revisions,
+            Self::Revisions(edited_kind, revisions) if *edited_kind == kind => revisions,
             Self::Revisions(..) | Self::Trust(_) => &[],
         }
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the edit has no revisions. A change of the trust state is never empty.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Revisions(_, revisions) if revisions.is_empty())
     }
 }
 
-/// Whether admins keep a kind up to date by themselves, so that a change that is lost needs no operator.
-const fn is_of_roster(kind: Kind) -> bool {
+/// Returns whether admins keep a kind up to date by themselves, so that a lost change needs no operator.
+const fn is_roster_kind(kind: Kind) -> bool {
     matches!(kind, Kind::Host | Kind::Ephemeral)
 }
 

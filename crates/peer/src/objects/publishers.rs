@@ -1,8 +1,8 @@
-//! Who publishes which revision. Every peer stores all objects, but a few publish them: a peer that sees [`PUBLISHERS`]
-//! peers with lower names publish the same revision is silent.
+//! Decides which peers publish a revision. Every peer stores all objects, but only a few publish them: a peer that sees
+//! [`PUBLISHERS_PER_OBJECT`] peers with lower names publish the same revision does not.
 //!
-//! A new host has no roster, and so hears only peers whose certificates count without one. Such a peer therefore leaves an
-//! object only to others like it.
+//! A new host has no roster, and so accepts gossip only from peers whose certificates are valid without one. Such a
+//! peer therefore leaves an object only to others like it.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use weft_wire::PeerName;
 
 use super::set::digest;
 
-/// How many peers publish an object.
-const PUBLISHERS: usize = 3;
+/// The number of peers that publish each object, so that it stays in gossip when two of them are lost at once.
+const PUBLISHERS_PER_OBJECT: usize = 3;
 
 /// The revisions of one kind that other peers publish, by peer and id.
 #[derive(Debug, Default)]
@@ -25,12 +25,14 @@ struct Published {
 }
 
 impl Publishers {
-    /// A peer publishes a revision. At most `max` of each peer are remembered.
+    /// Records that a peer publishes a revision. At most `max` revisions of each peer are remembered.
     pub(super) fn insert(&mut self, peer: PeerName, id: &str, revision: &Revision, max: usize) {
         let published = self.0.entry(peer).or_default();
         if published.len() < max || published.contains_key(id) {
-            let (digest, is_tombstone) = (digest(revision), revision.manifest.is_none());
-            published.insert(id.to_owned(), Published { digest, is_tombstone });
+            published.insert(
+                id.to_owned(),
+                Published { digest: digest(revision), is_tombstone: revision.manifest.is_none() },
+            );
         }
     }
 
@@ -40,18 +42,21 @@ impl Publishers {
         }
     }
 
-    /// A peer is gone; returns the ids that it published.
+    /// Forgets a peer that is gone, and returns the ids that it published.
     pub(super) fn forget(&mut self, peer: PeerName) -> impl Iterator<Item = String> + use<> {
         self.0.remove(&peer).unwrap_or_default().into_keys()
     }
 
-    /// Whether the peer `own` has to publish the revision with this digest, since too few of the peers that it `counts` do.
-    pub(super) fn needs(&self, own: PeerName, id: &str, digest: u64, counts: impl Fn(PeerName) -> bool) -> bool {
-        let lower = self.0.range(..own).filter_map(|(peer, published)| Some((*peer, published.get(id)?)));
-        lower.filter(|(peer, published)| published.digest == digest && counts(*peer)).nth(PUBLISHERS - 1).is_none()
+    /// Returns whether the peer `us` has to publish the revision with this digest, because too few peers with lower names
+    /// do. Only peers for which `can_stand_in` is true are counted.
+    pub(super) fn needs(&self, us: PeerName, id: &str, digest: u64, can_stand_in: impl Fn(PeerName) -> bool) -> bool {
+        let lower_publishers = self.0.range(..us).filter(|(peer, revisions)| {
+            revisions.get(id).is_some_and(|published| published.digest == digest) && can_stand_in(**peer)
+        });
+        lower_publishers.take(PUBLISHERS_PER_OBJECT).count() < PUBLISHERS_PER_OBJECT
     }
 
-    /// The objects that peers publish, without tombstones.
+    /// Returns the id of each object that a peer publishes, with that peer. Tombstones are left out.
     pub(super) fn objects(&self) -> impl Iterator<Item = (PeerName, &String)> {
         self.0.iter().flat_map(|(peer, published)| {
             let objects = published.iter().filter(|(_, published)| !published.is_tombstone);
@@ -64,16 +69,19 @@ impl Publishers {
 mod tests {
     use super::*;
 
+    fn peer(number: u8) -> PeerName {
+        PeerName::from_bytes([2, 0, 0, 0, 0, number])
+    }
+
     #[test]
-    fn the_lowest_three_publish_and_the_next_takes_over() {
-        let peer = |number| PeerName::from_bytes([2, 0, 0, 0, 0, number]);
+    fn the_three_lowest_peers_publish_an_object_and_the_next_replaces_a_lost_one() {
         let tombstone = Revision::default();
         let revision = Revision { manifest: Some("a".into()), ..Revision::default() };
-        let needs = |publishers: &Publishers, own| publishers.needs(peer(own), "p", digest(&revision), |_| true);
+        let needs = |publishers: &Publishers, us| publishers.needs(peer(us), "p", digest(&revision), |_| true);
         let mut publishers = Publishers::default();
         for number in 1..=4 {
             assert!(needs(&publishers, 9));
-            // Another revision of the same second is not this one.
+            // The first peer publishes a different revision with the same time, and so is not counted.
             publishers.insert(peer(number), "p", if number == 1 { &tombstone } else { &revision }, 8);
         }
         assert!(!needs(&publishers, 9) && needs(&publishers, 3));

@@ -16,7 +16,7 @@ pub struct ChosenAddress {
     pub(crate) source: Source,
 }
 
-/// Where an object's address comes from.
+/// The way in which an object gets its address.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// The object has this address already.
@@ -27,7 +27,7 @@ pub(crate) enum Source {
     Allocate(Cidr),
 }
 
-/// The inner address of a gateway that had the one `before`.
+/// Chooses a gateway's address in the network. `before` is the address that it has so far.
 pub(crate) fn of_gateway(
     spec: &gateway::Gateway,
     before: Option<Cidr>,
@@ -40,7 +40,8 @@ pub(crate) fn of_gateway(
     })
 }
 
-/// The requested addresses of a service, or else one in each of the `subnets`. It keeps those that it had `before`.
+/// Chooses a service's addresses: the requested ones, or else one in each of the `subnets`. Without a request, the
+/// service keeps those that it had `before`.
 pub(crate) fn of_service(
     spec: &service::Service,
     before: &[Cidr],
@@ -51,7 +52,7 @@ pub(crate) fn of_service(
     for cidr in if is_requested { spec.addresses.as_slice() } else { subnets } {
         let is_ipv4 = cidr.addr().is_ipv4();
         let before = before.iter().find(|before| before.addr().is_ipv4() == is_ipv4).copied();
-        let wanted = (is_requested || before.is_none()).then_some(*cidr);
+        let wanted = if is_requested || before.is_none() { Some(*cidr) } else { None };
         all.push(ChosenAddress {
             holder: holder_id(Kind::Service, &spec.name)?,
             source: source(wanted, before, is_ipv4, subnets)?,
@@ -60,12 +61,12 @@ pub(crate) fn of_service(
     Ok(all)
 }
 
-/// The address ranges that have none of the default subnets.
+/// Returns the address ranges that contain none of the default subnets.
 pub(crate) fn other_ranges(ranges: &[Cidr], defaults: &[Cidr]) -> Vec<Cidr> {
     ranges.iter().copied().filter(|range| !defaults.iter().any(|subnet| range.contains(subnet.addr()))).collect()
 }
 
-/// The subnets for a service: the default ones, unless all containers with its labels are in other `ranges`.
+/// Returns the subnets for a service: the default ones, unless all containers with its labels are in other `ranges`.
 pub(crate) fn subnets_for(
     spec: &service::Service,
     defaults: Vec<Cidr>,
@@ -73,7 +74,10 @@ pub(crate) fn subnets_for(
     containers: &[Arc<Container>],
 ) -> Vec<Cidr> {
     let backends = containers.iter().filter(|container| {
-        container.labels.as_ref().is_some_and(|own| spec.labels.iter().all(|(key, value)| own.get(key) == Some(value)))
+        container
+            .labels
+            .as_ref()
+            .is_some_and(|labels| spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value)))
     });
     let held: Vec<_> = backends.flat_map(|container| container.addresses.iter().copied()).collect();
     let is_used = |subnet: &Cidr| held.iter().any(|addr| subnet.contains(*addr));
@@ -84,7 +88,8 @@ pub(crate) fn subnets_for(
     if others.is_empty() || defaults.iter().any(is_used) { defaults } else { others }
 }
 
-/// An object's address of one family: the `wanted` one or one in that subnet, the one that it had `before`, or a new one.
+/// Decides how an object gets its address of one family: by the `wanted` address or subnet, by keeping the one that it
+/// had `before`, or from a default subnet.
 fn source(wanted: Option<Cidr>, before: Option<Cidr>, is_ipv4: bool, defaults: &[Cidr]) -> Result<Source, Failure> {
     match (wanted, before) {
         (Some(subnet), before) if subnet == subnet.subnet() && subnet.size() > 2 => match before {
@@ -96,7 +101,7 @@ fn source(wanted: Option<Cidr>, before: Option<Cidr>, is_ipv4: bool, defaults: &
         _ => match defaults.iter().find(|subnet| subnet.addr().is_ipv4() == is_ipv4) {
             Some(subnet) => Ok(Source::Allocate(*subnet)),
             None => Err(Failure::missing("this host has no address range of that family")
-                .hint("say which address it is to have in the network")),
+                .hint("specify the address that it should have in the network")),
         },
     }
 }

@@ -21,9 +21,9 @@ impl Object for Service {
     }
 
     fn encode(&self) -> String {
-        // Every field can be represented in JSON.
         let definition = Definition { service: self.spec().clone(), publish: self.publication().cloned() };
         let whole = WithOptions { options: self.options().clone(), service: definition };
+        // Every field can be represented in JSON.
         serde_json::to_string(&whole).unwrap_or_default()
     }
 
@@ -41,9 +41,11 @@ impl Object for Service {
 pub(crate) fn ensure_own_address(service: &Service, all: &[Arc<Service>]) -> Result<(), Failure> {
     let before = all.iter().find(|other| other.spec().name == service.spec().name);
     for other in all.iter().filter(|other| other.spec().name != service.spec().name) {
-        // Networks that were joined may both have one. Whoever has it already keeps it.
-        let had_it = before.as_ref().is_some_and(|before| before.shares(other).is_some());
-        if let Some(addr) = service.shares(other).filter(|_| !had_it) {
+        // After two networks were merged, two services may have the same address. Both keep it.
+        if before.is_some_and(|before| before.shares(other).is_some()) {
+            continue;
+        }
+        if let Some(addr) = service.shares(other) {
             let error = format!("{addr} is the address of the service {}", other.spec().name);
             return Err(Failure::taken(error).hint("leave out --address, and the service gets a free one"));
         }
@@ -51,26 +53,32 @@ pub(crate) fn ensure_own_address(service: &Service, all: &[Arc<Service>]) -> Res
     Ok(())
 }
 
-/// Refuses a service that would publish the router's port, or one that another publishes at the same place.
+/// Refuses a service that would publish the router's port, or a port that another service publishes on the same hosts.
 pub(crate) fn ensure_own_ports(service: &Service, objects: &Objects, router_port: u16) -> Result<(), Failure> {
     let Some(own) = service.publication() else {
         return Ok(());
     };
     if own.address.is_none() && own.ports.iter().any(|port| port.port == router_port) {
-        return Err(Failure::taken(format!("{router_port} is the routers' port")).hint("publish another"));
+        return Err(Failure::taken(format!("{router_port} is the routers' port")).hint("publish another port"));
     }
     for other in objects.all::<Service>().filter(|other| other.spec().name != service.spec().name) {
-        let (Some(its), name) =
-            (other.publication().filter(|its| its.address.or(own.address).is_none()), &other.spec().name)
-        else {
+        let Some(theirs) = other.publication() else {
             continue;
         };
+        if own.address.is_some() || theirs.address.is_some() {
+            continue;
+        }
         let share_hosts =
-            own.hosts.is_empty() || its.hosts.is_empty() || own.hosts.iter().any(|host| its.hosts.contains(host));
-        let mut ports = own.ports.iter().filter(|_| share_hosts);
-        if let Some(port) =
-            ports.find(|port| its.ports.iter().any(|it| (it.protocol, it.port) == (port.protocol, port.port)))
-        {
+            own.hosts.is_empty() || theirs.hosts.is_empty() || own.hosts.iter().any(|host| theirs.hosts.contains(host));
+        if !share_hosts {
+            continue;
+        }
+        let conflict = own
+            .ports
+            .iter()
+            .find(|port| theirs.ports.iter().any(|taken| taken.protocol == port.protocol && taken.port == port.port));
+        if let Some(port) = conflict {
+            let name = &other.spec().name;
             let error = format!("the service {name} publishes {}/{} already", port.port, port.protocol);
             return Err(Failure::taken(error).hint("publish another port, or on other hosts"));
         }
@@ -78,18 +86,19 @@ pub(crate) fn ensure_own_ports(service: &Service, objects: &Objects, router_port
     Ok(())
 }
 
-/// The names and addresses of all services, each with the containers that keep the same name.
+/// Returns the DNS names and addresses of all services, each with the addresses of containers that keep the same name.
 pub(crate) fn names(
     all: &[Arc<Service>],
     domain: &Domain,
     namesakes: impl Fn(&str, &Name) -> Vec<IpAddr>,
 ) -> FixedNames {
-    let names = all.iter().filter_map(|service| {
-        let spec = service.spec();
-        let name = Name::new(&spec.name, domain).ok()?;
-        let addresses = spec.addresses.iter().map(|cidr| cidr.addr()).collect();
-        let namesakes = namesakes(&spec.name, &name);
-        Some((name, FixedName { addresses, namesakes }))
-    });
-    names.collect()
+    all.iter()
+        .filter_map(|service| {
+            let spec = service.spec();
+            let name = Name::new(&spec.name, domain).ok()?;
+            let addresses = spec.addresses.iter().map(|cidr| cidr.addr()).collect();
+            let namesakes = namesakes(&spec.name, &name);
+            Some((name, FixedName { addresses, namesakes }))
+        })
+        .collect()
 }

@@ -1,6 +1,6 @@
 //! The objects of one kind: a last-writer-wins map with tombstones.
 //!
-//! Of two revisions of one object the later one counts, and a removed object is remembered as removed, so that a peer that
+//! Of two revisions of one object the later one wins, and a removed object is remembered as removed, so that a peer that
 //! was away does not bring it back.
 //!
 //! Invariant: two sets that merged the same revisions, in any order, have the same objects, unless they are full.
@@ -19,7 +19,7 @@ use weft_gossip::{Kind, Revision};
 use super::Object;
 use crate::state::SharedState;
 
-/// The time of a revision that is in force only until another arrives, and is not published.
+/// The timestamp of a provisional revision: one that is in force only until another arrives, and is not published.
 const PROVISIONAL: u64 = 0;
 
 /// The objects of one kind, removed ones included.
@@ -38,7 +38,7 @@ pub(super) struct Set {
 #[derive(Debug, Clone)]
 pub(super) struct Stored {
     pub(super) revision: Revision,
-    /// Of the revision, cached because those of many publishers are compared with it.
+    /// The revision's digest, cached because those of many publishers are compared with it.
     pub(super) digest: u64,
     /// The manifest as the state file has it.
     json: Option<Arc<Value>>,
@@ -51,20 +51,20 @@ pub(super) struct Decoded {
     pub(super) addresses: Vec<Cidr>,
 }
 
-/// What a merge did.
+/// The result of merging a revision into a set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Merged {
-    /// Nothing: the revision is not newer, or there is no room for it.
+    /// Nothing changed: the revision is not newer, is for another id, or does not fit into the set.
     Ignored,
     /// The revision cannot be read, so the last readable one stays in force.
     Undecodable,
-    /// It is in force.
+    /// The revision is in force.
     Replaced,
-    /// It is in force, in place of a different one that its author did not know.
+    /// The revision is in force, in place of a different one that its author did not know.
     Overruled,
 }
 
-/// Why an object is rejected.
+/// The reason why an object cannot be stored.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum Rejected {
     #[error("there are already {0}, the maximum: remove or merge some")]
@@ -75,31 +75,31 @@ pub(super) enum Rejected {
 
 impl Set {
     pub(super) fn of<T: Object>() -> Self {
-        let decode = |manifest: &str| {
-            let object = T::decode(manifest)?;
-            let (id, addresses) = (object.id(), object.addresses());
-            Some((id, Decoded { value: Arc::new(object), addresses }))
-        };
         Self {
             kind: T::KIND,
             max: T::MAX,
-            decode,
+            decode: decode::<T>,
             canonical_id: T::canonical_id,
             entries: BTreeMap::new(),
             undecodable: BTreeMap::new(),
         }
     }
 
-    /// The revision that gives an object this manifest, or removes it; `None` if it is so already.
+    /// Returns the revision that gives an object this manifest, or removes it; `None` if nothing would change.
     ///
-    /// It is later than the one that it replaces or evicts, so that all peers accept it whatever their clocks showed.
+    /// The revision is later than the one that it replaces or evicts, so that all peers accept it whatever their clocks
+    /// show.
     pub(super) fn revise(&self, id: &str, manifest: Option<String>, now: u64) -> Result<Option<Revision>, Rejected> {
-        manifest.as_deref().map_or(Ok(()), check_length)?;
-        let (known, undecodable) = (self.entries.get(id), self.undecodable.get(id));
-        let is_same = |known: &Stored| known.is_confirmed() && known.json == json(manifest.as_deref());
-        if undecodable.is_none() && known.is_some_and(is_same) {
+        if let Some(manifest) = &manifest {
+            check_length(manifest)?;
+        }
+        let known = self.entries.get(id);
+        let undecodable = self.undecodable.get(id);
+        let is_same = known.is_some_and(|known| known.is_confirmed() && known.json == json(manifest.as_deref()));
+        if undecodable.is_none() && is_same {
             return Ok(None);
         }
+
         let evicted = match known {
             None if self.entries.len() >= self.max => self.oldest_tombstone().ok_or(Rejected::Full(self.max))?.1,
             None | Some(_) => PROVISIONAL,
@@ -117,25 +117,39 @@ impl Set {
         }))
     }
 
+    /// Returns an object's canonical id and the tombstone that removes it; `None` if there is no such object.
+    pub(super) fn removal(&self, id: &str, now: u64) -> Option<(String, Revision)> {
+        let id = (self.canonical_id)(id)?;
+        let exists = self.get(&id).is_some_and(|stored| stored.object.is_some()) || self.undecodable.contains_key(&id);
+        if !exists {
+            return None;
+        }
+        let tombstone = self.revise(&id, None, now).ok().flatten()?;
+        Some((id, tombstone))
+    }
+
     /// Merges a revision from a command, a peer or the state file.
     pub(super) fn merge(&mut self, id: &str, revision: Revision) -> Merged {
         let known = self.entries.get(id);
         if known.is_some_and(|known| known.revision.version() >= revision.version()) {
             return Merged::Ignored;
         }
+
         let json = json(revision.manifest.as_deref());
         let is_same = known.is_some_and(|known| known.json == json);
-        let is_lost = |known: &Stored| known.is_confirmed() && revision.overlooks(known.revision.since);
-        let merged = if !is_same && known.is_some_and(is_lost) { Merged::Overruled } else { Merged::Replaced };
+        let overlooks_known =
+            known.is_some_and(|known| known.is_confirmed() && revision.overlooks(known.revision.since));
+        let merged = if !is_same && overlooks_known { Merged::Overruled } else { Merged::Replaced };
         let object = match revision.manifest.as_deref().map(self.decode) {
             None => None,
             Some(Some((decoded_id, object))) if decoded_id == id => Some(object),
             Some(Some(_)) => return Merged::Ignored,
-            Some(None) => return self.note_undecodable(id, revision),
+            Some(None) => return self.remember_undecodable(id, revision),
         };
         if known.is_none() && !self.make_room(revision.since) {
             return Merged::Ignored;
         }
+
         if self.undecodable.get(id).is_some_and(|other| other.version() < revision.version()) {
             self.undecodable.remove(id);
         }
@@ -144,7 +158,7 @@ impl Set {
         merged
     }
 
-    fn note_undecodable(&mut self, id: &str, revision: Revision) -> Merged {
+    fn remember_undecodable(&mut self, id: &str, revision: Revision) -> Merged {
         let is_new = match self.undecodable.get(id) {
             Some(known) => known.version() < revision.version(),
             None => self.undecodable.len() < self.max,
@@ -156,13 +170,15 @@ impl Set {
         Merged::Undecodable
     }
 
-    /// Makes room for an object of this time, if need be by evicting an older tombstone; returns whether there is room.
+    /// Returns whether a new object with this timestamp fits. If the set is full, evicts an older tombstone for it.
     fn make_room(&mut self, since: u64) -> bool {
         if self.entries.len() < self.max {
             return true;
         }
-        let oldest = self.oldest_tombstone().filter(|(_, removed)| *removed < since);
-        oldest.is_some_and(|(id, _)| self.entries.remove(&id).is_some())
+        match self.oldest_tombstone() {
+            Some((id, removed_at)) if removed_at < since => self.entries.remove(&id).is_some(),
+            Some(_) | None => false,
+        }
     }
 
     fn oldest_tombstone(&self) -> Option<(String, u64)> {
@@ -180,13 +196,14 @@ impl Set {
         }
     }
 
-    /// The revisions for the state file, which has room for one of each object: a readable one, if there is any.
+    /// Returns the revisions for the state file, which holds one for each object: a decodable one, if there is any.
     pub(super) fn saved(&self) -> BTreeMap<String, SharedState> {
         let undecodable = self.undecodable.iter().map(|(id, revision)| (id.clone(), saved(revision)));
         undecodable.chain(self.entries.iter().map(|(id, stored)| (id.clone(), stored.saved()))).collect()
     }
 
-    /// Makes all revisions provisional but the trusted ones: they stay in force, are not published, and give way to any other.
+    /// Makes all revisions provisional except the trusted ones. A provisional revision stays in force, is not
+    /// published, and loses to any other.
     pub(super) fn distrust(&mut self, is_trusted: impl Fn(&str, SharedState) -> bool) {
         self.undecodable.retain(|id, revision| is_trusted(id, saved(revision)));
         for (id, stored) in &mut self.entries {
@@ -201,13 +218,16 @@ impl Set {
 
     /// Forgets the provisional revisions; returns the ids of the objects among them.
     pub(super) fn drop_provisional(&mut self) -> Vec<String> {
-        let dropped = self.iter().filter(|(_, stored)| !stored.is_confirmed() && stored.object.is_some());
-        let dropped = dropped.map(|(id, _)| id.clone()).collect();
+        let dropped = self
+            .iter()
+            .filter(|(_, stored)| !stored.is_confirmed() && stored.object.is_some())
+            .map(|(id, _)| id.clone())
+            .collect();
         self.entries.retain(|_, stored| stored.is_confirmed());
         dropped
     }
 
-    /// All revisions in force, tombstones included, in the order of their ids.
+    /// Returns all revisions in force, tombstones included, in the order of their ids.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Stored)> {
         self.entries.iter()
     }
@@ -216,12 +236,12 @@ impl Set {
         self.entries.get(id)
     }
 
-    /// The ids of objects whose latest revision cannot be read.
+    /// Returns the ids of the objects whose latest revision cannot be decoded.
     pub(super) fn undecodable(&self) -> impl Iterator<Item = &String> {
         self.undecodable.keys()
     }
 
-    /// Whether any revision of an object is known.
+    /// Returns whether any revision of an object is known, even a tombstone or an undecodable one.
     pub(super) fn knows(&self, id: &str) -> bool {
         self.entries.contains_key(id) || self.undecodable.contains_key(id)
     }
@@ -232,7 +252,7 @@ impl Set {
 }
 
 impl Stored {
-    /// Whether it is not provisional.
+    /// Returns whether the revision is confirmed, that is, not provisional.
     pub(super) fn is_confirmed(&self) -> bool {
         self.revision.since != PROVISIONAL
     }
@@ -246,7 +266,15 @@ impl Stored {
     }
 }
 
-/// A revision as files have it.
+/// Decodes a manifest of type `T`. Returns the object's id, and the object with its type erased.
+fn decode<T: Object>(manifest: &str) -> Option<(String, Decoded)> {
+    let object = T::decode(manifest)?;
+    let id = object.id();
+    let addresses = object.addresses();
+    Some((id, Decoded { value: Arc::new(object), addresses }))
+}
+
+/// Converts a revision to the form in which it is saved.
 pub(super) fn saved(revision: &Revision) -> SharedState {
     SharedState {
         since: revision.since,
@@ -255,7 +283,7 @@ pub(super) fn saved(revision: &Revision) -> SharedState {
     }
 }
 
-/// The revision that a file has.
+/// Converts a saved revision back to the form that gossip has.
 pub(super) fn revision(saved: &SharedState) -> Revision {
     Revision {
         since: saved.since,
@@ -265,12 +293,12 @@ pub(super) fn revision(saved: &SharedState) -> Revision {
     }
 }
 
-/// Tells revisions of one object apart.
+/// Returns a hash that distinguishes the revisions of one object.
 pub(super) fn digest(revision: &Revision) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(revision.version())
 }
 
-/// A manifest that is no JSON is kept as a string, so that it is never taken for a tombstone.
+/// Parses a manifest as JSON. Invalid JSON is kept as a string, so that it is never taken for a tombstone.
 pub(super) fn json(manifest: Option<&str>) -> Option<Arc<Value>> {
     manifest.map(|text| Arc::new(serde_json::from_str(text).unwrap_or_else(|_| text.into())))
 }
@@ -281,7 +309,7 @@ mod tests {
 
     use super::*;
 
-    /// `NAME=VALUE`.
+    /// A test object whose manifest is `NAME=VALUE`.
     struct Setting(String, String);
 
     impl Object for Setting {
@@ -319,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn the_later_revision_counts_and_a_removed_object_does_not_come_back() {
+    fn the_later_revision_wins_and_a_removed_object_does_not_come_back() {
         let mut ours = Set::of::<Setting>();
         let old = set(&mut ours, "p", Some("a"), 100);
         // The clock of the host where it is changed is behind.
@@ -342,7 +370,8 @@ mod tests {
     fn only_a_change_that_the_winner_did_not_know_is_overruled() {
         let mut ours = Set::of::<Setting>();
         set(&mut ours, "p", Some("a"), 100);
-        let (mut theirs, mut away) = (ours.clone(), ours.clone());
+        let mut theirs = ours.clone();
+        let mut away = ours.clone();
         set(&mut ours, "p", Some("ours"), 110);
         set(&mut theirs, "p", Some("b"), 120);
         let winner = set(&mut theirs, "p", None, 130);
@@ -368,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undecodable_revision_is_noted_and_the_last_readable_one_stays_in_force() {
+    fn an_undecodable_revision_is_remembered_and_the_last_readable_one_stays_in_force() {
         let mut ours = Set::of::<Setting>();
         set(&mut ours, "p", Some("a"), 100);
         assert_eq!(ours.merge("p", revision(200, Some("q=a"))), Merged::Ignored);
@@ -388,7 +417,7 @@ mod tests {
         let more = Some("more=a".to_owned());
         assert_eq!(ours.revise("more", more, 2), Err(Rejected::Full(Setting::MAX)));
         set(&mut ours, "p7", None, 3);
-        // Others have room for it as well, whatever the clock shows here.
+        // Other peers can evict the same tombstone, whatever this host's clock shows.
         let mut other = ours.clone();
         assert_eq!(other.merge("more", set(&mut ours, "more", Some("a"), 2)), Merged::Replaced);
         assert_eq!(ours.iter().count(), Setting::MAX);
@@ -400,11 +429,11 @@ mod tests {
         #[test]
         fn the_order_of_merges_does_not_matter(
             (first, second) in prop::collection::vec(("[pq]", 0_u64..3, prop::option::of("[abc]")), 0..12)
-                .prop_flat_map(|heard| (Just(heard.clone()), Just(heard).prop_shuffle())),
+                .prop_flat_map(|revisions| (Just(revisions.clone()), Just(revisions).prop_shuffle())),
         ) {
-            let [first, second] = [first, second].map(|heard| {
+            let [first, second] = [first, second].map(|revisions| {
                 let mut set = Set::of::<Setting>();
-                for (id, since, value) in heard {
+                for (id, since, value) in revisions {
                     set.merge(&id, revision(since, value.map(|value| format!("{id}={value}")).as_deref()));
                 }
                 set.saved()

@@ -1,7 +1,7 @@
 //! Signatures of objects, in a network with certificates.
 //!
 //! An admin signs a revision's kind, id, time and manifest. Any host may pass that on, but none can change it, or make
-//! an old revision look new. The manifest is signed in the one text that its JSON has after a trip through a state file.
+//! an old revision look new. The manifest is signed as normalised JSON, which a state file preserves.
 
 use std::sync::Arc;
 
@@ -9,26 +9,30 @@ use weft_gossip::{Kind, Revision};
 use weft_trust::{Admin, AdminSignature, Digest, Hasher, Member, Purpose, Rank, Signer, Verify, assume};
 use weft_wire::PeerName;
 
-use super::set::{Stored, json, revision};
-use super::{Edit, Objects, is_of_roster};
+use super::set::{json, revision};
+use super::{Edit, Objects, is_roster_kind};
 use crate::mesh::Mesh;
 use crate::state::SharedState;
 use crate::{Failure, Now, Rule};
 
-/// Who may change objects, here and elsewhere.
+/// The keys with which this host signs revisions and checks those of other hosts.
 #[derive(Debug, Clone)]
 pub(crate) struct Signing {
     pub(crate) member: Arc<Member>,
-    /// What this host signs as, if it may.
+    /// The identity that this host signs with; `None` unless it is an admin or has the network key.
     pub(crate) admin: Option<Admin>,
+    /// The rule that the simulation has switched off, if any.
     pub(crate) broken: Option<Rule>,
 }
 
 impl Signing {
     fn digest(&self, kind: Kind, id: &str, revision: &Revision) -> Digest {
         let since = if self.broken == Some(Rule::SignedTimes) { 0 } else { revision.since };
-        let hasher = Hasher::new(Purpose::Object).bytes(kind.label()).bytes(id).number(since);
-        revision.manifest.iter().fold(hasher, |hasher, text| hasher.bytes(&**text)).finish()
+        let mut hasher = Hasher::new(Purpose::Object).bytes(kind.label()).bytes(id).number(since);
+        if let Some(manifest) = &revision.manifest {
+            hasher = hasher.bytes(&**manifest);
+        }
+        hasher.finish()
     }
 
     fn sign(&self, kind: Kind, id: &str, revision: Revision) -> Result<Revision, Failure> {
@@ -41,26 +45,36 @@ impl Signing {
         revision
     }
 
-    fn counts(&self, kind: Kind, signature: Option<&AdminSignature>, digest: &Digest, verify: Verify) -> bool {
+    /// Returns whether a signature is by a signer that may change objects of this kind. Decrees need a network key.
+    fn is_valid(&self, kind: Kind, signature: Option<&AdminSignature>, digest: &Digest, verify: Verify) -> bool {
         let needed = if kind == Kind::Decree { Rank::NetworkKey } else { Rank::Host };
-        let rank = signature.map(|it| self.member.authority.check_signature(it, digest, verify));
-        rank.is_some_and(|rank| rank.is_ok_and(|rank| rank >= needed))
+        let Some(signature) = signature else {
+            return false;
+        };
+        self.member.authority.check_signature(signature, digest, verify).is_ok_and(|rank| rank >= needed)
     }
 
-    /// Whether a signature that was checked before still counts.
-    fn still_counts(&self, kind: Kind, signature: Option<&AdminSignature>) -> bool {
-        self.counts(kind, signature, &Digest::default(), assume)
+    /// Returns whether the signer of a signature that was verified earlier is still trusted.
+    fn is_still_valid(&self, kind: Kind, signature: Option<&AdminSignature>) -> bool {
+        self.is_valid(kind, signature, &Digest::default(), assume)
     }
 
-    /// Whether every host that hears this one hears that peer too, also one without a roster.
+    /// Returns whether `peer` can publish an object in this host's place: every host that accepts this host's gossip
+    /// accepts that peer's too, even a host without a roster.
     pub(super) fn can_stand_in(&self, peer: PeerName, mesh: &Mesh) -> bool {
-        let counts_alone = |shown| self.member.authority.check_chain(shown, assume).is_ok();
-        !counts_alone(&self.member.certificate) || mesh.router.certificates().get(&peer).is_none_or(counts_alone)
+        let authority = &self.member.authority;
+        if authority.check_chain(&self.member.certificate, assume).is_err() {
+            return true;
+        }
+        mesh.router
+            .certificates()
+            .get(&peer)
+            .is_none_or(|certificate| authority.check_chain(certificate, assume).is_ok())
     }
 
-    /// Whether revisions of a kind need one. A network that is being converted has policies without.
+    /// Returns whether revisions of a kind need a signature. A network that is being converted has unsigned policies.
     fn is_needed(&self, kind: Kind) -> bool {
-        (self.member.is_enforced || is_of_trust(kind)) && self.broken != Some(Rule::SignedObjects)
+        (self.member.is_enforced || is_trust_kind(kind)) && self.broken != Some(Rule::SignedObjects)
     }
 }
 
@@ -76,42 +90,44 @@ impl Objects {
                 }
                 Ok(Edit::Revisions(kind, signed))
             }
-            // The conversion may end as soon as that certificate is published, without a change that is saved after it.
+            // This host's certificate is staged. Once it is published the conversion may end, and an unsigned change
+            // that is saved after it would be lost.
             (None, edit) if self.staged_trust().is_some() && !edit.is_empty() => Err(no_admin()),
             (_, edit) => Ok(edit),
         }
     }
 
-    /// Whether a revision that a peer publishes may count.
+    /// Returns whether a revision that a peer publishes has a valid signature, or needs none.
     pub(super) fn is_authentic(&self, kind: Kind, id: &str, revision: &Revision) -> bool {
         let Some(signing) = self.signing.as_ref().filter(|signing| signing.is_needed(kind)) else {
-            return !is_of_trust(kind) || self.signing.is_some();
+            return !is_trust_kind(kind) || self.signing.is_some();
         };
         let is_stored = self.set(kind).get(id).is_some_and(|stored| stored.revision == *revision);
         let verify = if is_stored { assume } else { signing.member.verify };
-        signing.counts(kind, revision.signature.as_deref(), &signing.digest(kind, id, revision), verify)
+        signing.is_valid(kind, revision.signature.as_deref(), &signing.digest(kind, id, revision), verify)
     }
 
-    /// Signs and judges by this from now on. The revisions whose signatures no longer count become provisional; returns
-    /// whether there are any.
+    /// Sets the keys for signing and checking. Revisions whose signatures are no longer valid become provisional.
+    /// Returns whether there are any.
     pub(crate) fn set_signing(&mut self, signing: Signing) -> bool {
-        let is_void = |kind, stored: &Stored| {
-            signing.is_needed(kind) && !signing.still_counts(kind, stored.revision.signature.as_deref())
-        };
-        let has_void = self.stored().any(|(kind, _, stored)| stored.is_confirmed() && is_void(kind, stored));
-        if has_void {
+        let has_invalid = self.stored().any(|(kind, _, stored)| {
+            stored.is_confirmed()
+                && signing.is_needed(kind)
+                && !signing.is_still_valid(kind, stored.revision.signature.as_deref())
+        });
+        if has_invalid {
             for set in self.sets.iter_mut().filter(|set| signing.is_needed(set.kind)) {
                 let kind = set.kind;
-                set.distrust(|_, saved| signing.still_counts(kind, saved.signature.as_deref()));
+                set.distrust(|_, saved| signing.is_still_valid(kind, saved.signature.as_deref()));
             }
-            self.touch_all();
+            self.mark_all_changed();
         }
         self.signing = Some(signing);
-        has_void
+        has_invalid
     }
 
-    /// Signs anew the revisions whose signer is selected; `None` stands for those without a signature that counts.
-    /// Invitations are left to lapse.
+    /// Returns the edits that sign again the revisions whose signer is selected. `is_selected` gets `None` for a
+    /// revision without a valid signature. Invitations are left to lapse.
     pub(crate) fn reissue(&self, is_selected: impl Fn(Option<&Signer>) -> bool) -> Result<Vec<Edit>, Failure> {
         let Some(signing) = &self.signing else {
             return Ok(Vec::new());
@@ -120,9 +136,12 @@ impl Objects {
         for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Invitation) {
             let mut revisions = Vec::new();
             for (id, stored) in self.with_staged(kind).iter().filter(|(_, stored)| stored.is_confirmed()) {
-                let signature = stored.revision.signature.as_deref();
-                let signature = signature.filter(|it| signing.still_counts(kind, Some(it)));
-                if is_selected(signature.map(|it| &it.signer)) {
+                let valid_signature = stored
+                    .revision
+                    .signature
+                    .as_deref()
+                    .filter(|signature| signing.is_still_valid(kind, Some(signature)));
+                if is_selected(valid_signature.map(|signature| &signature.signer)) {
                     revisions.push((id.clone(), signing.sign(kind, id, stored.revision.clone())?));
                 }
             }
@@ -132,8 +151,8 @@ impl Objects {
         Ok(edits)
     }
 
-    /// Signs all objects with a `key` that is to replace the others, with these unsigned `changes` among them.
-    /// What `is_removed` gets a tombstone, and invitations are left to lapse.
+    /// Returns the edits that sign all objects, and the unsigned `changes`, with a `key` that is to replace the others.
+    /// Objects for which `is_removed` is true get a tombstone, and invitations are left to lapse.
     pub(crate) fn sign_all(
         &self,
         key: &Admin,
@@ -152,7 +171,7 @@ impl Objects {
             }
             let mut revisions = Vec::new();
             for (id, stored) in set.iter() {
-                // A later time could overrule a change that this host has not heard of.
+                // A later time could overrule a change that this host has not learned of.
                 let since = if stored.is_confirmed() { stored.revision.since + 1 } else { now.unix_seconds().max(1) };
                 let manifest = if is_removed(kind, id) { None } else { stored.revision.manifest.clone() };
                 let revision = Revision { since, manifest, after: Vec::new(), signature: None };
@@ -163,55 +182,64 @@ impl Objects {
         edits
     }
 
-    /// Signs anew the changes that were made on this host under a key that was replaced, as far as this host may.
+    /// Returns the edits that sign again the changes that this host made under a replaced key, as far as it may sign
+    /// them.
     pub(crate) fn reissue_void_changes(&self) -> Vec<Edit> {
         let Some(signing) = &self.signing else {
             return Vec::new();
         };
         let mut edits = Vec::new();
         for (kind, id, saved) in self.void_changes() {
-            let revision = signing.sign(kind, id, revision(saved)).ok();
-            let revision = revision.filter(|revision| signing.still_counts(kind, revision.signature.as_deref()));
-            edits.extend(revision.map(|revision| Edit::Revisions(kind, vec![(id.clone(), revision)])));
+            let Ok(signed) = signing.sign(kind, id, revision(saved)) else {
+                continue;
+            };
+            if signing.is_still_valid(kind, signed.signature.as_deref()) {
+                edits.push(Edit::Revisions(kind, vec![(id.clone(), signed)]));
+            }
         }
         edits
     }
 
-    /// Gives up on the changes that this host could not sign anew, and warns of them.
+    /// Drops the changes that this host could not sign again, and marks them as overruled so that the status warns of
+    /// them.
     pub(super) fn forget_void_changes(&mut self) {
         let Some(signing) = self.signing.as_ref() else {
             return;
         };
-        let lost = self.void_changes().filter(|(kind, ..)| !is_of_roster(*kind));
-        let lost: Vec<_> = lost.map(|(kind, id, _)| (kind, id.clone())).collect();
+        let lost: Vec<_> = self
+            .void_changes()
+            .filter(|(kind, ..)| !is_roster_kind(*kind))
+            .map(|(kind, id, _)| (kind, id.clone()))
+            .collect();
         self.overruled.extend(lost);
         for kind in Kind::ALL.into_iter().filter(|kind| signing.is_needed(*kind)) {
-            if let Some(own) = self.own.get_mut(kind.label()) {
-                own.retain(|_, saved| signing.still_counts(kind, saved.signature.as_deref()));
+            if let Some(own) = self.own_changes.get_mut(kind.label()) {
+                own.retain(|_, saved| signing.is_still_valid(kind, saved.signature.as_deref()));
             }
         }
     }
 
-    /// The signed changes of this host that no longer count, and that nothing as recent has replaced.
+    /// Returns this host's changes whose signatures have become invalid, and that no equally recent revision has
+    /// replaced.
     fn void_changes(&self) -> impl Iterator<Item = (Kind, &String, &SharedState)> {
         let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Invitation);
         let own = kinds.flat_map(|kind| {
-            self.own.get(kind.label()).into_iter().flatten().map(move |(id, saved)| (kind, id, saved))
+            self.own_changes.get(kind.label()).into_iter().flatten().map(move |(id, saved)| (kind, id, saved))
         });
         own.filter(|(kind, id, saved)| {
             let is_replaced = self.set(*kind).get(id).is_none_or(|stored| stored.revision.since >= saved.since);
             let signed = self.signing.as_ref().zip(saved.signature.as_deref());
-            !is_replaced && signed.is_some_and(|(signing, signature)| !signing.still_counts(*kind, Some(signature)))
+            !is_replaced && signed.is_some_and(|(signing, signature)| !signing.is_still_valid(*kind, Some(signature)))
         })
     }
 }
 
-/// Whether a kind exists only in networks with certificates.
-const fn is_of_trust(kind: Kind) -> bool {
-    matches!(kind, Kind::Decree | Kind::Revocation | Kind::Invitation) || is_of_roster(kind)
+/// Returns whether a kind exists only in networks with certificates.
+const fn is_trust_kind(kind: Kind) -> bool {
+    matches!(kind, Kind::Decree | Kind::Revocation | Kind::Invitation) || is_roster_kind(kind)
 }
 
-/// The refusal of a command that only an admin may give.
+/// Returns the error for a command that only an admin may run.
 pub(crate) fn no_admin() -> Failure {
     Failure::taken("this host is no admin of the network").hint(
         "run it on an admin host, which `weft host list` shows, or give this one the network key: `weft admin unlock FILE`. If both are lost: `weft admin recover`",

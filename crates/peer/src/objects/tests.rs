@@ -12,11 +12,7 @@ fn policy(name: &str) -> Policy {
     Policy::decode(&manifest.to_string()).unwrap()
 }
 
-fn start(state: &State) -> Objects {
-    Objects::new(state)
-}
-
-/// The state that the next write would leave.
+/// Returns the state that the next write would save.
 fn saved(objects: &Objects) -> State {
     let mut state = State::default();
     state.history = objects.save(&mut state.sections);
@@ -41,13 +37,14 @@ fn ids(objects: &Objects) -> Vec<String> {
 
 #[test]
 fn an_edit_is_in_force_only_after_its_write_and_a_failed_one_leaves_nothing() {
-    let (mut objects, now) = (start(&State::default()), Now::for_test());
+    let mut objects = Objects::new(&State::default());
+    let now = Now::for_test();
     stage(&mut objects, &["a"], now);
     assert_eq!(ids(&objects), [""; 0]);
-    assert_eq!(ids(&start(&saved(&objects))), ["default/a"]);
+    assert_eq!(ids(&Objects::new(&saved(&objects))), ["default/a"]);
     assert_eq!(write(&mut objects, &Err(Failure::unavailable("full"))), [false]);
     assert_eq!(ids(&objects), [""; 0]);
-    assert_eq!(ids(&start(&saved(&objects))), [""; 0]);
+    assert_eq!(ids(&Objects::new(&saved(&objects))), [""; 0]);
 
     stage(&mut objects, &["a"], now);
     assert_eq!(write(&mut objects, &Ok(())), [true]);
@@ -57,7 +54,8 @@ fn an_edit_is_in_force_only_after_its_write_and_a_failed_one_leaves_nothing() {
 
 #[test]
 fn a_command_that_repeats_a_staged_one_does_not_fail_with_it() {
-    let (mut objects, now) = (start(&State::default()), Now::for_test());
+    let mut objects = Objects::new(&State::default());
+    let now = Now::for_test();
     stage(&mut objects, &["a"], now);
     objects.handle_submitted();
     stage(&mut objects, &["a"], now);
@@ -67,8 +65,9 @@ fn a_command_that_repeats_a_staged_one_does_not_fail_with_it() {
 }
 
 #[test]
-fn a_command_that_outwaits_the_disk_says_whether_its_change_may_come() {
-    let (mut objects, now) = (start(&State::default()), Now::for_test());
+fn a_command_that_times_out_on_the_disk_reports_whether_its_change_may_still_apply() {
+    let mut objects = Objects::new(&State::default());
+    let now = Now::for_test();
     stage(&mut objects, &["submitted"], now);
     objects.handle_submitted();
     stage(&mut objects, &["queued"], now);
@@ -80,8 +79,9 @@ fn a_command_that_outwaits_the_disk_says_whether_its_change_may_come() {
 }
 
 #[test]
-fn a_change_made_here_outlives_its_removal_by_a_distrusted_peer() {
-    let (mut objects, now) = (start(&State::default()), Now::for_test());
+fn a_local_change_survives_its_removal_by_a_distrusted_peer() {
+    let mut objects = Objects::new(&State::default());
+    let now = Now::for_test();
     stage(&mut objects, &["a", "b"], now);
     write(&mut objects, &Ok(()));
     for (id, manifest) in [("default/b", None), ("default/c", Some(policy("c").encode().into()))] {
@@ -90,21 +90,25 @@ fn a_change_made_here_outlives_its_removal_by_a_distrusted_peer() {
     }
     objects.distrust();
 
-    let mut objects = start(&saved(&objects));
+    let mut objects = Objects::new(&saved(&objects));
     assert_eq!(objects.count_confirmed(), 1);
     assert_eq!(objects.drop_provisional(), ["policy default/c"]);
-    assert_eq!(ids(&start(&saved(&objects))), ["default/a", "default/b"]);
+    assert_eq!(ids(&Objects::new(&saved(&objects))), ["default/a", "default/b"]);
 }
 
 #[test]
 fn a_field_of_a_later_release_makes_a_gateway_or_service_undecodable() {
     let gateway = r#"{"name":"out","to":["0.0.0.0/0"],"inner":"10.32.0.9/12","hosts":["a"]}"#;
     let service = r#"{"name":"web","ports":[{"port":80,"target":80}],"labels":{"a":"b"},"addresses":["10.32.0.9/12"]}"#;
-    let later = |manifest: &str| manifest.replacen('{', r#"{"more":1,"#, 1);
-    assert!(Gateway::decode(gateway).is_some() && Gateway::decode(&later(gateway)).is_none());
-    assert!(Service::decode(service).is_some() && Service::decode(&later(service)).is_none());
+    assert!(Gateway::decode(gateway).is_some() && Gateway::decode(&with_unknown_field(gateway)).is_none());
+    assert!(Service::decode(service).is_some() && Service::decode(&with_unknown_field(service)).is_none());
 }
 
+fn with_unknown_field(manifest: &str) -> String {
+    manifest.replacen('{', r#"{"more":1,"#, 1)
+}
+
+/// Decodes a manifest, checks its id, and encodes it again.
 fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
     let object = T::decode(manifest).unwrap();
     assert_eq!(object.id(), id);
@@ -114,7 +118,7 @@ fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
 #[test]
 fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
     let mut kinds = BTreeSet::new();
-    // What one router published, a key and its value on each line.
+    // The file has the entries that one router published, with a key and its value on each line.
     for line in include_str!("../released/gossip-0.2.0.txt").lines() {
         let (key, value) = line.split_once(' ').unwrap_or((line, ""));
         let mut entry = Entry::parse(key, value).unwrap().unwrap();
@@ -142,7 +146,7 @@ fn objects_in_a_state_of_release_0_2_0_are_in_force_and_saved_the_same() {
     for (kind, section) in Kind::ALL.into_iter().zip(["policies", "gateways", "services"]) {
         *state.sections.objects_mut(kind) = serde_json::from_value(file[section].clone()).unwrap();
     }
-    let objects = start(&state);
+    let objects = Objects::new(&state);
     assert_eq!(objects.count_confirmed(), Kind::ALL.into_iter().flat_map(|kind| state.sections.objects(kind)).count());
     assert!(objects.stored().all(|(.., stored)| stored.object.is_some()));
     assert_eq!(saved(&objects).sections, state.sections);

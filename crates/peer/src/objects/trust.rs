@@ -1,7 +1,8 @@
-//! What admins say of hosts, as shared objects. They exist only in networks with certificates.
+//! The shared objects about hosts: decrees, revocations, records and invitations. They exist only in networks with
+//! certificates.
 //!
 //! A network key and admin hosts write different kinds, so that a stolen admin host can neither overwrite its own
-//! revocation nor use up the room for it.
+//! revocation nor fill the set that holds it.
 
 use serde::{Deserialize, Serialize};
 use weft_gossip::Kind;
@@ -11,49 +12,52 @@ use weft_wire::PeerName;
 use super::Object;
 use crate::scope::Scope;
 
-/// What only a network key can say.
+/// An object that only a network key can sign.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Decree {
-    /// The conversion is over: every host has a certificate, and nothing counts without one.
+    /// Marks the end of the conversion: every host has a certificate, and nothing unsigned is accepted.
     Charter,
-    /// Replaces a host's certificate: it is an admin now, or a member again, or the admin that admitted it was revoked.
+    /// Replaces a host's certificate, because the host was promoted or demoted, or the admin that admitted it was
+    /// revoked.
     Certificate(Certificate),
-    /// Shuts out any host.
+    /// Revokes any host, even an admin.
     Revocation(Revocation),
 }
 
-/// Shuts out a host. Its name is enough, since a certificate ties that to its keys.
+/// The revocation of a host. The host's name is enough, since a certificate ties that to its keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Revocation {
     pub(crate) host: PeerName,
-    /// What it was called then.
+    /// The host's nickname at the time of the revocation.
     pub(crate) nickname: String,
-    /// Whether it has asked for this itself, by `weft reset`.
+    /// True if the host asked for the revocation itself, by `weft reset`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_left: bool,
 }
 
-/// A host of the roster. Its role is in a [`Decree`], and its end in a [`Revocation`], which only their signers can undo.
+/// A host's entry in the roster. Its role is in a [`Decree`] and its revocation in a [`Revocation`], which only their
+/// signers can undo.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostRecord {
     pub(crate) subject: Subject,
-    /// What it was called when an admin last saw it, or with a scope, first saw it; empty until then.
+    /// The host's nickname when an admin last saw it, or for a scoped host first saw it; empty until then.
     pub(crate) nickname: String,
-    /// The invitation that it came by, if an admin with a roster has redeemed it.
+    /// The invitation that the host joined by, if an admin with a roster redeemed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) invitation: Option<InvitationId>,
-    /// The network key whose secret it has saved.
+    /// The network key whose secret the host has saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) network_key: Option<PublicKey>,
+    /// The namespaces that the host's containers may be in; `None` for any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scope: Option<Scope>,
 }
 
-/// Some of the ephemeral hosts that one admin has admitted.
+/// A page of the roster, with the records of some of the ephemeral hosts that one admin has admitted.
 ///
 /// An object for each host would leave a tombstone for each. A page is used again, and its later revision is what keeps
-/// a host that has ended from coming back.
+/// a removed host from coming back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EphemeralPage {
     pub(crate) admin: PeerName,
@@ -62,62 +66,65 @@ pub(crate) struct EphemeralPage {
 }
 
 impl EphemeralPage {
-    /// The most bytes of a record without a scope, once it has its nickname.
+    /// The maximum size in bytes of a record's JSON, with a nickname and without a scope.
     const RECORD_LEN: usize = 340;
-    /// The most bytes of a page's records, so that it fits a manifest.
+    /// The maximum size in bytes of a page's records, so that the page fits into a manifest.
     const MAX_LEN: usize = 15 * Self::RECORD_LEN;
 
-    /// Whether the page can take this host too.
+    /// Returns whether the page would still fit into a manifest with this host added.
     pub(crate) fn has_room_for(&self, host: &HostRecord) -> bool {
         let records = self.hosts.iter().chain([host]);
-        let scopes = records.clone().flat_map(|record| &record.scope).flat_map(Scope::namespaces);
-        records.count() * Self::RECORD_LEN + scopes.map(|name| name.len() + r#""","#.len()).sum::<usize>()
-            <= Self::MAX_LEN
+        let namespaces = records.clone().flat_map(|record| &record.scope).flat_map(Scope::namespaces);
+        let scopes_len: usize = namespaces.map(|name| name.len() + r#""","#.len()).sum();
+        records.count() * Self::RECORD_LEN + scopes_len <= Self::MAX_LEN
     }
 }
 
-/// The right to join, for whoever has the secret.
+/// An invitation, which lets whoever has its token join the network.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Invitation {
     pub(crate) id: InvitationId,
-    /// What the application is signed with.
+    /// The public key that checks the signature of an application.
     pub(crate) key: PublicKey,
-    /// The key of the handshake, hex.
+    /// The pre-shared key of the applicant's handshake, in hex.
     pub(crate) psk: String,
-    /// Unix seconds; 0 once it has ended, so that no clock makes it valid again.
+    /// The end of the invitation's lifetime in Unix seconds; 0 once it has expired or was cancelled, so that no clock
+    /// makes it valid again.
     pub(crate) expires: u64,
-    /// Read it by [`Self::sole_redeemer`].
+    /// The admin that issued a single-use invitation, or [`Self::NO_ISSUER`]. Read it through [`Self::sole_redeemer`].
     pub(crate) issuer: Option<PeerName>,
+    /// The host that has redeemed a single-use invitation.
     pub(crate) used_by: Option<Subject>,
-    /// Whether its hosts are ephemeral.
+    /// True if the hosts that join by the invitation are ephemeral.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_ephemeral: bool,
-    /// How an operator has ended it, if one has.
+    /// The way in which an operator has cancelled the invitation, if one has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cancelled: Option<Cancellation>,
-    /// The scope of its hosts.
+    /// The scope of the hosts that join by the invitation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) scope: Option<Scope>,
 }
 
 impl Invitation {
-    /// The issuer of a reusable invitation with a scope. An admin of release 0.2.0 would admit its hosts without the scope,
-    /// and leaves it to this host instead, which does not exist.
+    /// The placeholder issuer of a reusable invitation with a scope. An admin of release 0.2.0 would admit hosts
+    /// without the scope; with this issuer it leaves the invitation to a host that does not exist.
     pub(crate) const NO_ISSUER: PeerName = PeerName::from_bytes([0; 6]);
 
-    /// The only host that redeems it, so that once means once in a partition too; none if it is reusable.
+    /// Returns the only admin that redeems a single-use invitation, so that it is used once even in a partition; `None`
+    /// if the invitation is reusable.
     pub(crate) fn sole_redeemer(&self) -> Option<PeerName> {
         self.issuer.filter(|issuer| *issuer != Self::NO_ISSUER)
     }
 }
 
-/// What becomes of the hosts that have used an invitation that is cancelled.
+/// The effect of cancelling an invitation on the hosts that have used it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cancellation {
-    /// They stay.
+    /// The hosts stay in the network.
     KeepHosts,
-    /// They are revoked, also those that an admin admits before it hears of this.
+    /// The hosts are revoked, including those that an admin admits before it learns of the cancellation.
     RevokeHosts,
 }
 
@@ -146,19 +153,19 @@ macro_rules! json_object {
 
 json_object!(Decree, Kind::Decree, 4096, |decree: &Decree| match decree {
     Decree::Charter => Decree::CHARTER.to_owned(),
-    Decree::Certificate(it) => format!("certificate-{}", it.subject.name),
-    Decree::Revocation(it) => Decree::revocation_id(it.host),
+    Decree::Certificate(certificate) => format!("certificate-{}", certificate.subject.name),
+    Decree::Revocation(revocation) => Decree::revocation_id(revocation.host),
 });
-json_object!(Revocation, Kind::Revocation, 4096, |it: &Revocation| it.host.to_string());
-json_object!(Invitation, Kind::Invitation, 256, |it: &Invitation| it.id.to_string());
-json_object!(HostRecord, Kind::Host, 8192, |it: &HostRecord| it.subject.name.to_string());
-json_object!(EphemeralPage, Kind::Ephemeral, 512, |it: &EphemeralPage| format!("{}-{}", it.admin, it.number));
+json_object!(Revocation, Kind::Revocation, 4096, |revocation: &Revocation| revocation.host.to_string());
+json_object!(Invitation, Kind::Invitation, 256, |invitation: &Invitation| invitation.id.to_string());
+json_object!(HostRecord, Kind::Host, 8192, |record: &HostRecord| record.subject.name.to_string());
+json_object!(EphemeralPage, Kind::Ephemeral, 512, |page: &EphemeralPage| format!("{}-{}", page.admin, page.number));
 
 impl Decree {
     /// The id of the charter.
     pub(crate) const CHARTER: &str = "charter";
 
-    /// The id of a host's revocation.
+    /// Returns the id of the decree that revokes a host.
     pub(crate) fn revocation_id(host: PeerName) -> String {
         format!("revocation-{host}")
     }

@@ -2,9 +2,8 @@
 
 use tracing::info;
 use weft_router::{PasswordId, Psk, Reason};
-use weft_wire::PeerName;
 
-use super::origin::{self, Origin, Surroundings};
+use super::origin::{self, NetworkView, Origin};
 use super::table::{MAX_PASSWORDS, PasswordTable};
 use crate::mesh::Mesh;
 use crate::{Failure, Now};
@@ -17,7 +16,7 @@ pub(super) enum PasswordEdit {
 }
 
 impl PasswordEdit {
-    /// Adds a password that peers may connect with; `None` if they may already.
+    /// Returns the edit that adds a password; `None` if the password is valid already.
     pub(super) fn add(
         passwords: &PasswordTable,
         psk: Psk,
@@ -29,11 +28,12 @@ impl PasswordEdit {
         if passwords.is_live(&id) {
             return Ok(None);
         }
-        let objection = origin::objection(origin, surroundings(passwords, mesh));
-        if let Some(why) = objection.filter(|_| !passwords.knows(&id)) {
+        let refusal =
+            if passwords.knows(&id) { None } else { origin::refusal_reason(origin, network_view(passwords, mesh)) };
+        if let Some(why) = refusal {
             let error = format!("{why}: adding the password could hand it to a revoked host");
             return Err(Failure::taken(error).hint(
-                "to bring a host back, stop weft there and launch it with the network's password; to replace the password, let `weft password add` make the new one",
+                "to bring a host back, stop weft there and launch it with the network's password; to replace the password, let `weft password add` generate the new one",
             ));
         }
         let edit = Self::Add(psk, now.unix_seconds());
@@ -41,7 +41,7 @@ impl PasswordEdit {
         Ok(Some(edit))
     }
 
-    /// Removes a password. Unless forced, fails and lists the peers that know no other one.
+    /// Returns the edit that removes a password. Unless forced, fails and lists the peers that know no other one.
     pub(super) fn remove(
         passwords: &PasswordTable,
         id: &str,
@@ -53,10 +53,10 @@ impl PasswordEdit {
             return Err(Failure::missing(format!("there is no password {id}"))
                 .hint("`weft password list` lists the existing ones"));
         };
-        let knows_another = |peer: &PeerName| {
-            passwords.live().any(|other| *other != id && passwords.is_accepted_by(*peer, other) == Some(true))
-        };
-        let left_out = mesh.display_names(mesh.reachable().into_iter().filter(|peer| !knows_another(peer)));
+        let without_another = mesh.reachable().into_iter().filter(|peer| {
+            !passwords.live().any(|other| *other != id && passwords.is_accepted_by(*peer, other) == Some(true))
+        });
+        let left_out = mesh.display_names(without_another);
         let edit = Self::Remove(id, now.unix_seconds());
         edit.apply(&mut passwords.clone())?;
         if !force && !left_out.is_empty() {
@@ -68,18 +68,21 @@ impl PasswordEdit {
         Ok(edit)
     }
 
-    /// Changes a table, which may have changed since the edit was made.
+    /// Applies the edit to a table. This can fail even for a checked edit, since the table may have changed meanwhile.
     pub(super) fn apply(&self, passwords: &mut PasswordTable) -> Result<(), Failure> {
         match self {
             Self::Add(psk, _) if passwords.is_live(&psk.id().to_string()) => Ok(()),
             Self::Add(psk, _) if passwords.knows(&psk.id().to_string()) => {
                 Err(Failure::taken("this password was removed, and does not come back")
-                    .hint("take another one: `weft password add` makes it"))
+                    .hint("use another one: `weft password add` generates it"))
             }
-            Self::Add(psk, now) => passwords.add(psk, *now).then_some(()).ok_or_else(|| {
-                Failure::taken(format!("there are {MAX_PASSWORDS} passwords already"))
-                    .hint("`weft password list` shows them: remove those that nobody needs")
-            }),
+            Self::Add(psk, now) => {
+                if !passwords.add(psk, *now) {
+                    return Err(Failure::taken(format!("there are {MAX_PASSWORDS} passwords already"))
+                        .hint("`weft password list` shows them: remove those that nobody needs"));
+                }
+                Ok(())
+            }
             Self::Remove(id, _) if passwords.live().eq([id]) => {
                 Err(Failure::taken("it is the only one").hint("add the new one first: `weft password add`"))
             }
@@ -100,17 +103,20 @@ impl PasswordEdit {
     }
 }
 
-fn surroundings(passwords: &PasswordTable, mesh: &Mesh) -> Surroundings {
-    let mut reached = mesh.reachable();
-    reached.insert(mesh.name());
+fn network_view(passwords: &PasswordTable, mesh: &Mesh) -> NetworkView {
+    let mut reachable = mesh.reachable();
+    reachable.insert(mesh.name());
     let connections = mesh.router().connections();
     let has_wrong_password = |outbound| {
-        let connections = connections.iter().filter(|connection| connection.outbound == outbound);
-        connections.filter_map(|connection| connection.reason.as_ref()).any(Reason::suggests_wrong_password)
+        connections
+            .iter()
+            .filter(|connection| connection.outbound == outbound)
+            .filter_map(|connection| connection.reason.as_ref())
+            .any(Reason::suggests_wrong_password)
     };
-    Surroundings {
-        reached: reached.len(),
-        missing: mesh.address_owners().difference(&reached).count(),
+    NetworkView {
+        reachable: reachable.len(),
+        unreachable: mesh.address_owners().difference(&reachable).count(),
         is_refused: has_wrong_password(true),
         is_refusing: has_wrong_password(false),
         has_removed: passwords.live().count() < passwords.all().len(),

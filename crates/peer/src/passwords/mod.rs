@@ -50,18 +50,18 @@ pub(crate) struct Passwords {
 }
 
 impl Passwords {
-    /// Restores the passwords of the last run, as far as they include the one that is `given` to this run.
+    /// Restores the passwords of the last run, provided that they include the one that is `given` to this run.
     pub(crate) fn new(state: &State, given: Option<&Psk>) -> Self {
         let table = PasswordTable::at_start(state.sections.passwords.clone(), state.history.passwords.clone(), given);
         Self { table: Counted::new(table), staged: Staged::new(), rejoining: Rejoining::default() }
     }
 
-    /// Why the `given` password is no longer valid, if so.
+    /// Returns a warning if the `given` password has been removed from the network.
     pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<Warning> {
-        self.table.objection(given)
+        self.table.warning_if_removed(given)
     }
 
-    /// The keys that let a peer in, those that most peers know first.
+    /// Returns the keys of the valid passwords. The oldest comes first, since most peers know it.
     pub(crate) fn keys(&self) -> Vec<Psk> {
         self.table.keys()
     }
@@ -71,7 +71,7 @@ impl Passwords {
         publish(&self.table, mesh, now);
     }
 
-    /// Stages a further password. Returns `false`, and stages nothing, if it is valid already.
+    /// Stages the addition of a password. Returns `false`, and stages nothing, if the password is valid already.
     pub(crate) fn add(
         &mut self,
         ticket: Ticket,
@@ -113,7 +113,7 @@ impl Passwords {
         Ok(())
     }
 
-    /// Borrows all that a revocation or a rejoin acts on.
+    /// Borrows the parts of the peer that a revocation or a rejoin acts on.
     pub(crate) fn membership<'a>(
         &'a mut self,
         mesh: &'a mut Mesh,
@@ -149,17 +149,17 @@ impl Passwords {
         }
     }
 
-    /// A peer has withdrawn a password.
+    /// Records that a peer no longer publishes a password.
     pub(crate) fn handle_withdrawn(&mut self, peer: PeerName, id: &str) {
         self.table.handle_withdrawn(peer, id);
     }
 
-    /// A peer is gone.
+    /// Forgets the passwords that a departed peer published.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.table.forget(peer);
     }
 
-    /// Fills in what is to be saved, staged edits included.
+    /// Writes the passwords into `sections` and `history`, staged edits included.
     pub(crate) fn save(&self, sections: &mut Sections, history: &mut History) {
         let mut table = PasswordTable::clone(&self.table);
         for edit in self.staged.edits() {
@@ -170,7 +170,7 @@ impl Passwords {
         history.passwords = table.history().clone();
     }
 
-    /// Counts the changes of what [`Self::save`] writes.
+    /// Counts the changes of the data that [`Self::save`] writes.
     pub(crate) fn saved_changes(&self) -> u64 {
         self.table.changes() + self.staged.changes()
     }
@@ -179,22 +179,24 @@ impl Passwords {
         !self.staged.is_empty()
     }
 
-    /// Whether a staged edit has yet to get into a write.
+    /// Returns whether a staged edit has yet to get into a write.
     pub(crate) fn awaits_write(&self) -> bool {
         self.staged.awaits_write()
     }
 
-    /// A write has begun, with all that is staged.
+    /// Records that a write with all staged edits has started.
     pub(crate) fn handle_submitted(&mut self) {
         self.staged.handle_submitted();
     }
 
-    /// A write has ended: puts its edits into force, or drops them with the `outcome`'s failure.
+    /// Puts the edits of a finished write into force, or drops them if it failed. Returns the result for each command.
     pub(crate) fn handle_saved(&mut self, outcome: &Result<(), Failure>) -> Vec<Committed> {
         let mut committed = Vec::new();
         for (ticket, edit) in self.staged.take_written() {
             let result = outcome.clone().and_then(|()| edit.commit(&mut self.table));
-            committed.extend(ticket.map(|ticket| (ticket, result.map(|()| None))));
+            if let Some(ticket) = ticket {
+                committed.push((ticket, result.map(|()| None)));
+            }
         }
         committed
     }
@@ -208,26 +210,26 @@ impl Passwords {
         self.staged.poll_timeout()
     }
 
-    /// The valid passwords, and how many of the hosts within reach accept each.
+    /// Returns the valid passwords, each with the number of reachable hosts that accept it.
     pub(crate) fn list(&self, mesh: &Mesh) -> api::Passwords {
         let reachable = mesh.reachable();
-        let info = |(id, password): (&String, &PasswordState)| {
-            // A peer that never heard of another password was launched with the first.
-            let accepts = |peer: &&PeerName| self.table.is_accepted_by(**peer, id).unwrap_or(password.since == 0);
-            api::PasswordInfo {
+        let mut passwords = Vec::new();
+        for (id, password) in self.table.all().iter().filter(|(_, password)| password.key.is_some()) {
+            // A peer that publishes no passwords knows only the one that the network was launched with.
+            let is_original = password.since == 0;
+            let accepting =
+                reachable.iter().filter(|peer| self.table.is_accepted_by(**peer, id).unwrap_or(is_original));
+            passwords.push(api::PasswordInfo {
                 id: id.clone(),
-                since: (password.since > 0).then_some(password.since),
-                hosts: 1 + reachable.iter().filter(accepts).count(),
-            }
-        };
-        api::Passwords {
-            passwords: self.table.all().iter().filter(|(_, password)| password.key.is_some()).map(info).collect(),
-            hosts: 1 + reachable.len(),
+                since: if is_original { None } else { Some(password.since) },
+                hosts: 1 + accepting.count(),
+            });
         }
+        api::Passwords { passwords, hosts: 1 + reachable.len() }
     }
 }
 
-/// Refuses to revoke hosts by a new password where none admits them.
+/// Fails unless the network admits hosts by a password, which a revocation by a new password requires.
 pub(crate) fn ensure_revocable(admission: Admission) -> Result<(), Failure> {
     match admission {
         Admission::Password => Ok(()),
@@ -239,7 +241,7 @@ pub(crate) fn ensure_revocable(admission: Admission) -> Result<(), Failure> {
 
 fn has_certificates() -> Failure {
     Failure::bad("this network has certificates, and no password admits a host")
-        .hint("`weft invite` adds a host, and `weft host revoke HOST` shuts one out")
+        .hint("`weft invite` adds a host, and `weft host revoke HOST` revokes one")
 }
 
 fn publish(passwords: &PasswordTable, mesh: &mut Mesh, now: Instant) {

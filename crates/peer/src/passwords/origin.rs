@@ -1,44 +1,44 @@
-//! Whether a host may add a password, and so hand it to all its peers.
+//! Decides whether a host may add a password, and so hand it to all its peers.
 //!
 //! A host that missed a revocation still has the revoked host among its peers, and cannot know that for certain. It
 //! must never publish a password of the hosts that stayed; nor may those publish one that it made.
 
-/// Where a password to be added comes from.
+/// The source of a password that is to be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// It was made for this call, so no other host has it.
+    /// The password was generated for this call, so no other host has it.
     Generated,
-    /// It has the mark of those that `weft revoke` makes.
+    /// The password has the mark of those that `weft revoke` generates.
     Revocation,
-    /// Anywhere.
+    /// The operator has supplied the password, so other hosts may have it.
     Unknown,
 }
 
-/// What this host sees of its network.
+/// The signs by which a host can tell that it may have missed a revocation.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Surroundings {
-    /// Hosts within reach, this one included.
-    pub(crate) reached: usize,
-    /// Hosts that own addresses and are out of reach.
-    pub(crate) missing: usize,
-    /// A host that this one dials has another password.
+pub(crate) struct NetworkView {
+    /// The number of reachable hosts, this one included.
+    pub(crate) reachable: usize,
+    /// The number of unreachable hosts that own addresses.
+    pub(crate) unreachable: usize,
+    /// True if a host that this one dials has another password.
     pub(crate) is_refused: bool,
-    /// A host that dials this one has another password.
+    /// True if a host that dials this one has another password.
     pub(crate) is_refusing: bool,
-    /// The network has removed a password, so hosts that were left behind are to be expected.
+    /// True if the network has removed a password, so that hosts with an old one are to be expected.
     pub(crate) has_removed: bool,
 }
 
-/// Why a password that this host does not know must not be added, if so.
-pub(crate) fn objection(origin: Origin, seen: Surroundings) -> Option<&'static str> {
-    let is_split = match seen.missing {
-        0 => seen.is_refused && !seen.has_removed,
-        _ => seen.is_refused || seen.is_refusing,
+/// Returns the reason why a password that is new to this host must not be added; `None` if it may be.
+pub(crate) fn refusal_reason(origin: Origin, view: NetworkView) -> Option<&'static str> {
+    let is_split = match view.unreachable {
+        0 => view.is_refused && !view.has_removed,
+        _ => view.is_refused || view.is_refusing,
     };
     match origin {
         Origin::Revocation => Some("this password is from a revocation that this host has missed"),
         Origin::Unknown if is_split => Some("some hosts have another password than this one, as after a revocation"),
-        Origin::Unknown if seen.missing >= seen.reached => {
+        Origin::Unknown if view.unreachable >= view.reachable => {
             Some("this host reaches at most half of the network, and may have missed a revocation")
         }
         Origin::Generated | Origin::Unknown => None,
@@ -51,8 +51,8 @@ mod tests {
 
     #[test]
     fn a_given_password_is_added_only_where_no_revocation_can_be_suspected() {
-        // Reached, missing, refused, refusing, removed; and whether a password of unknown origin is added.
-        for ((reached, missing, is_refused, is_refusing, has_removed), is_added) in [
+        // Each case has the fields of the view in order, and whether a password of unknown origin is added.
+        for ((reachable, unreachable, is_refused, is_refusing, has_removed), is_added) in [
             ((1, 0, false, false, false), true),
             ((3, 1, false, false, false), true),
             // The revoked host is still running, and is a target.
@@ -65,10 +65,10 @@ mod tests {
             // The revoked host has taken over the addresses of those that stayed.
             ((2, 0, true, false, false), false),
         ] {
-            let seen = Surroundings { reached, missing, is_refused, is_refusing, has_removed };
-            let added = |origin| objection(origin, seen).is_none();
-            assert_eq!(added(Origin::Unknown), is_added, "{seen:?}");
-            assert!(added(Origin::Generated) && !added(Origin::Revocation));
+            let view = NetworkView { reachable, unreachable, is_refused, is_refusing, has_removed };
+            assert_eq!(refusal_reason(Origin::Unknown, view).is_none(), is_added, "{view:?}");
+            assert!(refusal_reason(Origin::Generated, view).is_none());
+            assert!(refusal_reason(Origin::Revocation, view).is_some());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The table of passwords: how it is restored, merged and changed.
 //!
-//! A revocation gives its password and those that it ends the same timestamp, and no other change shares one. That is
+//! A revocation gives its password and those that it removes the same timestamp, and no other change shares one. That is
 //! how a table shows, in the format of every release, that its network has revoked a host.
 //!
 //! Invariants: one password always remains; a removed one comes back only if no other would.
@@ -16,10 +16,10 @@ use crate::warning::Warning;
 
 /// The most passwords remembered, removed ones included. There are rarely more than two.
 pub(crate) const MAX_PASSWORDS: usize = 32;
-/// The most tables that are kept after launches with another password.
-const MAX_DISPLACED: usize = 8;
-/// The most ids of earlier passwords.
-const MAX_USED: usize = 1024;
+/// The most tables that are kept after launches with another password, so that a few typos lose nothing.
+const MAX_DISPLACED_TABLES: usize = 8;
+/// The most ids of earlier passwords that are remembered, which bounds the saved history and the password summary.
+const MAX_USED_PASSWORD_IDS: usize = 1024;
 
 /// Passwords by id.
 pub(crate) type Table = BTreeMap<String, PasswordState>;
@@ -29,97 +29,98 @@ pub(crate) type Table = BTreeMap<String, PasswordState>;
 pub(crate) struct PasswordTable {
     all: Table,
     published: BTreeMap<PeerName, Table>,
-    /// A peer has removed the only password that is left here.
+    /// True if a peer has removed the only password that is left on this host.
     is_contested: bool,
     history: PasswordHistory,
 }
 
 impl PasswordTable {
-    /// The initial passwords: the saved ones, or else displaced ones, that include the `given` one. An unknown password
-    /// displaces the saved ones.
+    /// Returns the table to start with: the saved one, or else a displaced one, that includes the `given` password. An
+    /// unknown password displaces the saved table.
     pub(crate) fn at_start(saved: Table, history: PasswordHistory, given: Option<&Psk>) -> Self {
         let mut passwords = Self { all: saved, history, ..Self::default() };
-        let is_in = |table: &Table| {
-            given.is_some_and(|given| table.contains_key(&given.id().to_string())) && live(table).next().is_some()
-        };
-        if is_in(&passwords.all) {
+        if is_usable_with(&passwords.all, given) {
             return passwords;
         }
         passwords.displace();
+
         let displaced = &mut passwords.history.displaced;
-        let found = displaced.iter().rposition(|old| is_in(&old.passwords));
-        passwords.all = match found.and_then(|at| Some((at, displaced.get(at)?))) {
+        let found = displaced.iter().enumerate().rfind(|(_, old)| is_usable_with(&old.passwords, given));
+        passwords.all = match found {
             // Without the removals, peers can tell that this host has been elsewhere since.
-            Some((_, old)) if old.had_peer => {
-                let keys = old.passwords.values();
-                let keys = keys.filter_map(|password| key_from_hex(password.key.as_deref()?));
-                keys.map(|psk| entry(&psk, 0)).collect()
-            }
-            Some((at, _)) => displaced.remove(at).passwords,
+            Some((_, old)) if old.had_peer => old
+                .passwords
+                .values()
+                .filter_map(|password| key_from_hex(password.key.as_deref()?))
+                .map(|psk| entry(&psk, 0))
+                .collect(),
+            Some((index, _)) => displaced.remove(index).passwords,
             None => given.map(|psk| entry(psk, 0)).into_iter().collect(),
         };
         passwords
     }
 
+    /// Moves the current table into the history.
     fn displace(&mut self) {
         if self.all.is_empty() {
             return;
         }
-        self.note_used();
+        self.record_used();
         let displaced = &mut self.history.displaced;
         displaced.push(Displaced { passwords: std::mem::take(&mut self.all), had_peer: false });
-        displaced.drain(..displaced.len().saturating_sub(MAX_DISPLACED));
+        displaced.drain(..displaced.len().saturating_sub(MAX_DISPLACED_TABLES));
     }
 
-    fn note_used(&mut self) {
+    fn record_used(&mut self) {
         let used = &mut self.history.used;
         for id in self.all.keys() {
             if !used.contains(id) {
                 used.push(id.clone());
             }
         }
-        used.drain(..used.len().saturating_sub(MAX_USED));
+        used.drain(..used.len().saturating_sub(MAX_USED_PASSWORD_IDS));
     }
 
     /// Records that these passwords have let a peer in.
-    pub(crate) fn note_peer(&mut self) {
-        self.note_used();
+    pub(crate) fn record_peer(&mut self) {
+        self.record_used();
         for displaced in &mut self.history.displaced {
             displaced.had_peer = true;
         }
     }
 
-    /// What the next start needs beside [`Self::shared`].
+    /// Returns the displaced tables and used ids, which the next start needs beside [`Self::shared`].
     pub(crate) fn history(&self) -> &PasswordHistory {
         &self.history
     }
 
-    /// The ids of passwords under which this host had peers before it was launched with another one.
+    /// Returns the ids of the passwords under which this host had peers before it was launched with another one.
     pub(crate) fn former(&self) -> BTreeSet<String> {
-        let used = self.history.used.iter();
-        used.filter(|id| !self.knows(id)).cloned().collect()
+        self.history.used.iter().filter(|id| !self.knows(id)).cloned().collect()
     }
 
-    /// Why the given password is no longer valid, if so.
-    pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<Warning> {
+    /// Returns a warning if the `given` password is no longer valid.
+    pub(crate) fn warning_if_removed(&self, given: Option<&Psk>) -> Option<Warning> {
         let id = given?.id().to_string();
-        (!self.is_live(&id)).then_some(Warning::PasswordReplaced { id })
+        if self.is_live(&id) {
+            return None;
+        }
+        Some(Warning::PasswordReplaced { id })
     }
 
-    /// The keys that let a peer in, those that most peers know first.
+    /// Returns the keys of the valid passwords. The oldest comes first, since most peers know it.
     pub(crate) fn keys(&self) -> Vec<Psk> {
-        let mut live: Vec<&PasswordState> = self.all.values().collect();
-        live.sort_by_key(|password| password.since);
-        let keys = live.into_iter().filter_map(|password| key_from_hex(password.key.as_deref()?));
-        keys.collect()
+        let mut by_age: Vec<&PasswordState> = self.all.values().collect();
+        by_age.sort_by_key(|password| password.since);
+        by_age.into_iter().filter_map(|password| key_from_hex(password.key.as_deref()?)).collect()
     }
 
-    /// All passwords, removed ones included.
+    /// Returns all passwords, removed ones included.
     pub(crate) fn all(&self) -> &Table {
         &self.all
     }
 
-    /// The passwords to publish and persist; none while there is only the given one.
+    /// Returns the passwords to publish and save; none while there is only the one given at launch.
     pub(crate) fn shared(&self) -> Table {
         match self.all.len() {
             0 | 1 => BTreeMap::new(),
@@ -127,30 +128,30 @@ impl PasswordTable {
         }
     }
 
-    /// Adds a password; returns whether it is new and there was room.
+    /// Adds a password. Returns `false` if it is known already or the table is full.
     pub(crate) fn add(&mut self, psk: &Psk, now: u64) -> bool {
-        let (id, password) = entry(psk, self.unique(self.next(now)));
-        !self.knows(&id) && self.learn(&id, password)
+        let (id, password) = entry(psk, self.unused_timestamp(self.timestamp_for_new(now)));
+        !self.knows(&id) && self.merge(&id, password)
     }
 
-    /// Removes a password.
+    /// Marks a password as removed. The password of a revocation keeps its timestamp, which identifies it as such.
     pub(crate) fn remove(&mut self, id: &str, now: u64) {
         let since = match self.all.get(id) {
             Some(password) if is_of_revocation(&self.all, password) => password.since,
-            Some(_) | None => self.unique(now),
+            Some(_) | None => self.unused_timestamp(now),
         };
-        self.learn(id, PasswordState { key: None, since });
+        self.merge(id, PasswordState { key: None, since });
     }
 
-    /// Ends all passwords that are valid here and the `others`, in favour of that of a revocation.
+    /// Applies a revocation: removes all passwords that are valid on this host and the `others`, and adds `psk`.
     pub(crate) fn replace(&mut self, mut others: BTreeSet<String>, psk: &Psk, since: u64) {
         others.extend(self.live().cloned());
         for other in &others {
-            self.learn(other, PasswordState { key: None, since });
+            self.merge(other, PasswordState { key: None, since });
         }
-        let since = self.next(since);
+        let since = self.timestamp_for_new(since);
         let (id, password) = entry(psk, since);
-        self.learn(&id, password);
+        self.merge(&id, password);
         for (_, ended) in self.all.iter_mut().filter(|(id, _)| others.contains(*id)) {
             ended.since = since;
         }
@@ -174,26 +175,27 @@ impl PasswordTable {
     pub(crate) fn handle_published(&mut self, peer: PeerName, id: &str, password: PasswordState) -> bool {
         let published = self.published.entry(peer).or_default();
         published.insert(id.to_owned(), password.clone());
-        let ends_one = password.key.is_none() && self.is_live(id);
-        let is_news = !ends_one && self.learn(id, password);
-        let has_settled = (ends_one || self.is_contested) && self.settle();
-        is_news || has_settled
+        let is_removal_of_live = password.key.is_none() && self.is_live(id);
+        let has_changed = !is_removal_of_live && self.merge(id, password);
+        let has_applied_removals = (is_removal_of_live || self.is_contested) && self.apply_removals();
+        has_changed || has_applied_removals
     }
 
     /// Carries out the removals that peers publish; returns whether anything changed. If they would leave no password,
     /// as when two hosts remove different ones at once, all peers keep the one with the lowest id.
-    fn settle(&mut self) -> bool {
-        let published = |id: &String| {
-            let mut all = self.published.values().filter_map(|table| table.get(id));
-            let removal = all.find(|password| password.key.is_none())?;
-            Some((id.clone(), removal.clone()))
-        };
-        let mut changes: Table = self.live().filter_map(published).collect();
+    fn apply_removals(&mut self) -> bool {
+        let mut changes = Table::new();
+        for id in self.live() {
+            let mut published = self.published.values().filter_map(|table| table.get(id));
+            if let Some(removal) = published.find(|password| password.key.is_none()) {
+                changes.insert(id.clone(), removal.clone());
+            }
+        }
+
         self.is_contested = changes.len() == self.live().count();
         if self.is_contested {
             let tables = self.published.values().chain([&self.all]);
-            let valid = tables.flatten().filter(|(_, p)| p.key.is_some());
-            let valid = valid.filter(|(id, _)| self.knows(id));
+            let valid = tables.flatten().filter(|(id, password)| password.key.is_some() && self.knows(id));
             if let Some((id, password)) = valid.min_by_key(|(id, _)| *id) {
                 if changes.remove(id).is_none() {
                     changes.insert(id.clone(), password.clone());
@@ -205,39 +207,40 @@ impl PasswordTable {
         has_changed
     }
 
-    /// A peer has withdrawn a password.
+    /// Records that a peer no longer publishes a password.
     pub(crate) fn handle_withdrawn(&mut self, peer: PeerName, id: &str) {
         if let Some(published) = self.published.get_mut(&peer) {
             published.remove(id);
         }
     }
 
-    /// A peer is gone.
+    /// Forgets the passwords that a departed peer published.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.published.remove(&peer);
     }
 
-    /// Whether a peer accepts a password; `None` if it publishes none.
+    /// Returns whether a peer accepts a password; `None` if the peer publishes no passwords.
     pub(crate) fn is_accepted_by(&self, peer: PeerName, id: &str) -> Option<bool> {
         let published = self.published.get(&peer)?;
         Some(published.get(id).is_some_and(|known| known.key.is_some()))
     }
 
     /// Merges a password; returns whether anything changed. If two entries conflict, the removal wins.
-    fn learn(&mut self, id: &str, password: PasswordState) -> bool {
-        let is_news = match self.all.get(id) {
+    fn merge(&mut self, id: &str, password: PasswordState) -> bool {
+        let has_changed = match self.all.get(id) {
             None => self.make_room(&password),
             // A host that is launched with a password does not know when it was added.
             Some(known) if known.key == password.key => known.since == 0 && password.since > 0,
             Some(_) => password.key.is_none(),
         };
-        if is_news {
+        if has_changed {
             self.all.insert(id.to_owned(), password);
         }
-        is_news
+        has_changed
     }
 
-    /// Makes room for one more by evicting the earliest removed password, if that is older. Returns whether it fits.
+    /// Returns whether a new entry fits. If the table is full, evicts the earliest removed password, provided that it
+    /// is older.
     fn make_room(&mut self, newcomer: &PasswordState) -> bool {
         if !self.is_full() {
             return true;
@@ -252,52 +255,58 @@ impl PasswordTable {
         self.all.len() >= MAX_PASSWORDS
     }
 
-    /// The password that was removed first, and when.
+    /// Returns the id of the password that was removed first, and the time of its removal.
     fn oldest_removed(&self) -> Option<(String, u64)> {
-        let removed = self.all.iter().filter(|(_, p)| p.key.is_none());
+        let removed = self.all.iter().filter(|(_, password)| password.key.is_none());
         let (id, oldest) = removed.min_by_key(|(_, password)| password.since)?;
         Some((id.clone(), oldest.since))
     }
 
-    /// The timestamp for a new password: later than that of the one it evicts, whatever time a peer published for that
-    /// one.
-    fn next(&self, now: u64) -> u64 {
-        let oldest = self.oldest_removed().filter(|_| self.is_full());
-        oldest.map_or(now, |(_, since)| now.max(since.saturating_add(1)))
+    /// Returns the timestamp for a new password: later than that of the one it evicts, whatever time a peer published
+    /// for that one.
+    fn timestamp_for_new(&self, now: u64) -> u64 {
+        match self.oldest_removed() {
+            Some((_, since)) if self.is_full() => now.max(since.saturating_add(1)),
+            Some(_) | None => now,
+        }
     }
 
-    /// The first timestamp from `since` on that no password has.
-    fn unique(&self, since: u64) -> u64 {
-        let is_free = |since: &u64| self.all.values().all(|known| known.since != *since);
-        (since..=u64::MAX).find(is_free).unwrap_or(since)
+    /// Returns the first timestamp from `since` on that no password has.
+    fn unused_timestamp(&self, since: u64) -> u64 {
+        (since..=u64::MAX).find(|candidate| self.all.values().all(|known| known.since != *candidate)).unwrap_or(since)
     }
 
-    /// Whether this is or was a password of the network.
+    /// Returns whether the table has a password with this id, valid or removed.
     pub(crate) fn knows(&self, id: &str) -> bool {
         self.all.contains_key(id)
     }
 
-    /// Whether this password lets a peer in.
+    /// Returns whether the password with this id is valid.
     pub(crate) fn is_live(&self, id: &str) -> bool {
         self.all.get(id).is_some_and(|known| known.key.is_some())
     }
 
-    /// The ids of the passwords that let a peer in.
+    /// Returns the ids of the valid passwords.
     pub(crate) fn live(&self) -> impl Iterator<Item = &String> {
         live(&self.all)
     }
 }
 
-/// The ids of a table's passwords that are not removed.
+/// Returns the ids of a table's passwords that are not removed.
 pub(crate) fn live(table: &Table) -> impl Iterator<Item = &String> {
-    let live = table.iter().filter(|(_, password)| password.key.is_some());
-    live.map(|(id, _)| id)
+    table.iter().filter(|(_, password)| password.key.is_some()).map(|(id, _)| id)
 }
 
-/// Whether a revocation made or ended this password of a table.
+/// Returns whether a revocation added or removed this password of a table.
 pub(crate) fn is_of_revocation(table: &Table, password: &PasswordState) -> bool {
-    let same_time = || table.values().filter(|other| other.since == password.since);
-    password.since > 0 && same_time().count() > 1 && same_time().any(|other| other.key.is_none())
+    let same_time = table.values().filter(|other| other.since == password.since);
+    let has_removal = same_time.clone().any(|other| other.key.is_none());
+    password.since > 0 && same_time.count() > 1 && has_removal
+}
+
+/// Returns whether a table has the `given` password, valid or removed, and at least one valid password.
+fn is_usable_with(table: &Table, given: Option<&Psk>) -> bool {
+    given.is_some_and(|given| table.contains_key(&given.id().to_string())) && live(table).next().is_some()
 }
 
 fn entry(psk: &Psk, since: u64) -> (String, PasswordState) {

@@ -1,4 +1,4 @@
-//! The commands that make admins and members, and that revoke hosts and take them back.
+//! The commands that promote and demote admins, revoke hosts, and lift revocations.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,11 @@ use crate::objects::trust::{Decree, EphemeralPage, HostRecord, Revocation};
 use crate::objects::{Edit, Object, Objects};
 use crate::{Failure, Now};
 
-/// How many decrees are kept free for admins and their revocations.
-const ROOM_FOR_ADMINS: usize = 256;
+/// How many of the [`Decree::MAX`] decrees are kept free for admins and their revocations.
+const DECREES_RESERVED_FOR_ADMINS: usize = 256;
 
 impl Trust {
-    /// The edit that makes a host an admin.
+    /// Returns the edit that makes a host an admin.
     pub(crate) fn add_admin(&self, text: &str, objects: &Objects, mesh: &Mesh, now: Now) -> Result<Edit, Failure> {
         let key = self.require_network_key("making an admin", objects)?;
         let host = self.find_admitted(text, mesh)?;
@@ -36,14 +36,15 @@ impl Trust {
                 .hint(format!("end it first: `weft admin scope {text} --none`")));
         }
         let recorded = self.roster.records.get(&host).map(|record| record.subject);
-        let shown = || self.certificates(mesh).map(|it| it.subject).find(|subject| subject.name == host);
         let subject = recorded
-            .or_else(shown)
+            .or_else(|| {
+                self.certificates(mesh).map(|certificate| certificate.subject).find(|subject| subject.name == host)
+            })
             .ok_or_else(|| Failure::missing(format!("{text} is not connected")).hint("start weft there first"))?;
         objects.apply(&[Decree::Certificate(key.certify(subject, Role::Admin))], now)
     }
 
-    /// The edits that make an admin a member again. What it has signed stays valid as far as this host knows it now.
+    /// Returns the edits that demote an admin to a member. Everything that this host has seen signed by it stays valid.
     pub(crate) fn remove_admin(
         &self,
         text: &str,
@@ -52,19 +53,21 @@ impl Trust {
         now: Now,
     ) -> Result<(api::Kept, Vec<Edit>), Failure> {
         let key = self.require_network_key("removing an admin", objects)?;
-        let (host, authority) = (self.find_admitted(text, mesh)?, self.authority()?);
-        let Some(certificate) = authority.reissued.get(&host).filter(|_| authority.is_admin(host)) else {
-            return Ok((api::Kept::default(), Vec::new()));
+        let host = self.find_admitted(text, mesh)?;
+        let authority = self.authority()?;
+        let certificate = match authority.reissued.get(&host) {
+            Some(certificate) if authority.is_admin(host) => certificate,
+            Some(_) | None => return Ok((api::Kept::default(), Vec::new())),
         };
         if self.roster.records.get(&host).is_some_and(|record| holds_key(record, authority)) {
             return Err(Failure::taken(format!("{text} holds the network key, which makes it an admin"))
                 .hint("run `weft admin export --remove` there, or `weft admin rotate` on another host"));
         }
         let demotion = Decree::Certificate(key.certify(certificate.subject, Role::Member));
-        self.end_admins(&key, &[host].into(), vec![demotion], objects, mesh, now)
+        self.withdraw_signing_rights(&key, &[host].into(), vec![demotion], objects, mesh, now)
     }
 
-    /// The edits that revoke the hosts with these names or nicknames.
+    /// Returns the edits that revoke the hosts with these names or nicknames.
     pub(crate) fn revoke_named(
         &self,
         texts: &[String],
@@ -75,14 +78,14 @@ impl Trust {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
         let hosts = texts.iter().map(|text| self.find_admitted(text, mesh)).collect::<Result<BTreeSet<_>, _>>()?;
         if hosts.contains(&mesh.name()) {
-            return Err(Failure::bad("this is the host itself")
+            return Err(Failure::bad("a host cannot revoke itself")
                 .hint("run it on a host that is to stay, or `weft reset` to leave"));
         }
         self.revoke(&hosts, false, objects, mesh, now)
     }
 
-    /// The edits that revoke hosts, which may have asked for it by leaving. What they have signed as admins stays valid
-    /// as far as this host knows it now.
+    /// Returns the edits that revoke hosts. `has_left` is true if they asked for it by leaving. Everything that this
+    /// host has seen them sign as admins stays valid.
     pub(super) fn revoke(
         &self,
         hosts: &BTreeSet<PeerName>,
@@ -95,9 +98,10 @@ impl Trust {
             return Ok((api::Kept::default(), Vec::new()));
         }
         let authority = self.authority()?;
-        let has_room = objects.all::<Decree>().count() + hosts.len() + ROOM_FOR_ADMINS <= Decree::MAX;
+        let has_capacity = objects.all::<Decree>().count() + hosts.len() + DECREES_RESERVED_FOR_ADMINS <= Decree::MAX;
         // No admin host can undo a decree, so it is the better revocation for a host that may be hostile.
-        let prefers_decrees = !has_left && has_room && self.network_key(self.state(objects)?).is_some();
+        let prefers_decrees = !has_left && has_capacity && self.network_key(self.state(objects)?).is_some();
+
         let mut decrees = Vec::new();
         let mut revocations = Vec::new();
         for &host in hosts.iter().filter(|host| !authority.revoked.contains(host)) {
@@ -108,17 +112,18 @@ impl Trust {
                 revocations.push(revocation);
             }
         }
+
         let (kept, mut edits) = if decrees.is_empty() {
             (api::Kept::default(), Vec::new())
         } else {
             let key = self.require_network_key("revoking an admin", objects)?;
-            self.end_admins(&key, hosts, decrees, objects, mesh, now)?
+            self.withdraw_signing_rights(&key, hosts, decrees, objects, mesh, now)?
         };
         edits.push(objects.apply(&revocations, now)?);
         Ok((kept, edits))
     }
 
-    /// The edits that lift a host's revocation. One that was an admin comes back as a member.
+    /// Returns the edits that lift a host's revocation. A former admin comes back as a member.
     pub(crate) fn lift_revocation(
         &self,
         text: &str,
@@ -127,7 +132,9 @@ impl Trust {
         now: Now,
     ) -> Result<Vec<Edit>, Failure> {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
-        let (host, authority) = (self.roster.find(text, |host| self.is_revoked(host), mesh)?, self.authority()?);
+        let host = self.roster.find(text, |host| self.is_revoked(host), mesh)?;
+        let authority = self.authority()?;
+
         let mut edits = Vec::new();
         if authority.revoked_members.contains(&host) {
             edits.push(objects.remove(Kind::Revocation, &host.to_string(), now)?);
@@ -139,25 +146,32 @@ impl Trust {
                 edits.push(objects.apply(&[Decree::Certificate(key.certify(certificate.subject, Role::Member))], now)?);
             }
         }
-        // Admins would revoke it again for the invitation that it came by.
-        let record = objects.get::<HostRecord>(&host.to_string()).filter(|_| self.is_revoked(host));
-        if let Some(record) = record.filter(|record| super::invitations::has_leaked(record.invitation, objects)) {
-            edits.push(objects.apply(&[HostRecord { invitation: None, ..HostRecord::clone(&record) }], now)?);
+
+        // Remove a leaked invitation from the host's record, or the admins would revoke the host again.
+        if let Some(record) = objects.get::<HostRecord>(&host.to_string()) {
+            if self.is_revoked(host) && super::invitations::has_leaked(record.invitation, objects) {
+                edits.push(objects.apply(&[HostRecord { invitation: None, ..HostRecord::clone(&record) }], now)?);
+            }
         }
         Ok(edits)
     }
 
-    /// The hosts that came by an invitation and may connect, without those that the network key has made admins since.
+    /// Returns the hosts that joined by an invitation and are neither revoked nor admins by now.
     pub(super) fn members_invited_by(&self, invitation: InvitationId) -> BTreeSet<PeerName> {
         let Ok(authority) = self.authority() else {
             return BTreeSet::new();
         };
-        let invited = self.roster.admitted(authority).filter(|record| record.invitation == Some(invitation));
-        invited.map(|record| record.subject.name).filter(|host| !authority.is_admin(*host)).collect()
+        self.roster
+            .admitted(authority)
+            .filter(|record| record.invitation == Some(invitation))
+            .map(|record| record.subject.name)
+            .filter(|host| !authority.is_admin(*host))
+            .collect()
     }
 
-    /// The edits for `decrees` that end the right of these `hosts` to sign. The `key` signs anew what they have signed.
-    fn end_admins(
+    /// Returns the edits that store `decrees`, which demote or revoke `hosts`, and that sign again with `key` all that
+    /// those hosts have signed.
+    fn withdraw_signing_rights(
         &self,
         key: &Admin,
         hosts: &BTreeSet<PeerName>,
@@ -166,22 +180,25 @@ impl Trust {
         mesh: &Mesh,
         now: Now,
     ) -> Result<(api::Kept, Vec<Edit>), Failure> {
-        let is_ended = |signer: &Signer| signer.host().is_some_and(|host| hosts.contains(&host));
-        let mut edits = objects.reissue(|signer| signer.is_some_and(is_ended))?;
+        let mut edits = objects.reissue(|signer| signer.is_some_and(|signer| is_one_of(signer, hosts)))?;
         let mut kept = BTreeSet::new();
         for edit in &edits {
             let paged = edit.decoded::<EphemeralPage>().flat_map(|page| page.hosts);
             kept.extend(edit.decoded::<HostRecord>().chain(paged).map(|record| record.subject.name));
         }
-        // Routers without a roster need a certificate that counts by itself.
+
+        // Routers without a roster need a certificate that is valid by itself.
         for certificate in self.certificates(mesh) {
             let subject = certificate.subject;
-            if is_ended(&certificate.signature.signer) && !hosts.contains(&subject.name) && self.is_signed(certificate)
+            if is_one_of(&certificate.signature.signer, hosts)
+                && !hosts.contains(&subject.name)
+                && self.is_signed(certificate)
             {
                 kept.insert(subject.name);
                 decrees.push(Decree::Certificate(key.certify(subject, Role::Member)));
             }
         }
+
         kept.retain(|host| !hosts.contains(host) && !self.is_revoked(*host) && *host != mesh.name());
         let kept = api::Kept {
             hosts: kept.into_iter().map(|host| self.describe_host(host, mesh)).collect(),
@@ -191,7 +208,7 @@ impl Trust {
         Ok((kept, edits))
     }
 
-    /// The host with this name or nickname. One that is revoked counts only if no other has that nickname.
+    /// Finds the host with this name or nickname. A revoked host matches only if no other host has that nickname.
     pub(super) fn find_admitted(&self, text: &str, mesh: &Mesh) -> Result<PeerName, Failure> {
         self.roster.find(text, |host| !self.is_revoked(host), mesh)
     }
@@ -201,7 +218,12 @@ impl Trust {
     }
 }
 
-/// The refusal of a command that needs the network key.
+/// Returns whether a signer is one of these admin hosts, and not a network key.
+fn is_one_of(signer: &Signer, hosts: &BTreeSet<PeerName>) -> bool {
+    signer.host().is_some_and(|host| hosts.contains(&host))
+}
+
+/// Returns the error for a command that needs the network key on a host that lacks it.
 pub(super) fn no_network_key(purpose: &str) -> Failure {
     Failure::taken(format!("{purpose} needs the network key, which this host does not have")).hint(
         "run it on the host that holds it, which `weft host list` shows, or give this one the key: `weft admin unlock FILE`",

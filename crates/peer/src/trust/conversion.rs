@@ -1,19 +1,19 @@
 //! Gives certificates to a network that has a password, while it runs; or to a host that is alone.
 //!
 //! ```text
-//!   the host that begins                          each other host
+//!   the host that starts it                       each other host
 //!   saves a network key and all certificates
 //!   publishes them ─────────────────────────────▶ saves its own, and signs from then on; still accepts what is not signed
 //!   signs all objects     ◀────────────────────── publishes it
 //!   once all have: signs the charter ───────────▶ refuses what is not signed
 //! ```
 //!
-//! Each step is saved before it is published and follows from what is saved, so crashes and partitions only delay the
-//! end. No connection is made anew, since the password stays as the key of handshakes. If two hosts begin at once, all
-//! follow the one with the lower key; neither can finish before that.
+//! Each step is saved before it is published and follows from the saved state, so crashes and partitions only delay the
+//! end. No connection is re-established, since the password stays as the key of handshakes. If two hosts start at once,
+//! all accept the one with the lower key; neither can finish before that.
 
 use weft_gossip::{Entry, Topic};
-use weft_trust::{Admin, Authority, Certificate, PublicKey, Role, SigningKey, Subject, Verify};
+use weft_trust::{Admin, Authority, Certificate, PublicKey, Role, SigningKey, Verify};
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
@@ -26,19 +26,20 @@ use crate::passwords::Passwords;
 use crate::state::TrustState;
 use crate::{Failure, Now};
 
-/// What a network with certificates is founded on.
+/// The facts about a network without certificates that its conversion depends on.
 #[derive(Clone, Copy)]
 pub(crate) struct Founding<'a> {
-    /// How hosts are admitted so far.
+    /// The way in which hosts are admitted before the conversion.
     pub(crate) admission: Admission,
     pub(crate) passwords: &'a Passwords,
-    /// Whether this host is a node of Kubernetes.
+    /// True if this host is a Kubernetes node.
     pub(crate) is_node: bool,
 }
 
 impl Trust {
-    /// The edit that begins the conversion. The two `secrets` are random: the network key, and the key of handshakes if
-    /// there is no password. While a conversion is under way, `force` leaves out the hosts that it waits for.
+    /// Returns the edit that starts the conversion. The two `secrets` are random: the network key, and the key of
+    /// handshakes if there is no password. While a conversion is under way, `force` leaves out the hosts that it waits
+    /// for.
     pub(crate) fn convert(
         &self,
         force: bool,
@@ -87,30 +88,37 @@ impl Trust {
             )
             .hint("keep the password; `weft admin init --force` converts the network anyway"));
         }
-        let (others, reachable) = (other_hosts(mesh), mesh.reachable());
-        let subject = |peer: &PeerName| {
-            let subject = mesh.links().info().get(peer)?.subject.as_deref()?;
-            (subject.name == *peer && reachable.contains(peer)).then_some(*subject)
-        };
-        let left_out = mesh.display_names(others.iter().copied().filter(|peer| subject(peer).is_none()));
+
+        let reachable = mesh.reachable();
+        let mut subjects = Vec::new();
+        let mut uncertifiable = Vec::new();
+        for peer in other_hosts(mesh) {
+            match mesh.links().info().get(&peer).and_then(|info| info.subject.as_deref()) {
+                Some(subject) if subject.name == peer && reachable.contains(&peer) => subjects.push(*subject),
+                Some(_) | None => uncertifiable.push(peer),
+            }
+        }
+        let left_out = mesh.display_names(uncertifiable.into_iter());
         if !force && !left_out.is_empty() {
             let error =
                 format!("these hosts are down, or their weft is too old for certificates: {}", left_out.join(", "));
             return Err(Failure::taken(error)
-                .hint("start or upgrade them; with --force they are shut out until you invite them"));
+                .hint("start or upgrade them; with --force they cannot connect until you invite them"));
         }
+
         let key = SigningKey::derive(secret);
         let admin = Admin::network_key(key.clone());
-        let certify = |subject: Subject| admin.certify(subject, Role::Member);
+        let grants = subjects.into_iter().map(|subject| admin.certify(subject, Role::Member)).collect();
         let psks = if is_open { vec![hex(psk)] } else { handshake_keys(from.passwords) };
         Ok(TrustState {
             network_key: Some(hex(secret)),
-            converting: Some(others.iter().filter_map(subject).map(certify).collect()),
-            ..TrustState::new([key.public()].into(), certify(self.subject), psks)
+            converting: Some(grants),
+            ..TrustState::new([key.public()].into(), admin.certify(self.subject, Role::Member), psks)
         })
     }
 
-    /// A peer publishes a certificate for some host.
+    /// Keeps a certificate that a converting peer publishes, if it is for this host and from the lowest network key so
+    /// far.
     pub(crate) fn handle_grant(&mut self, grant: Certificate, verify: Verify) {
         let Some(key) = network_key(&grant) else {
             return;
@@ -122,7 +130,7 @@ impl Trust {
         }
     }
 
-    /// Publishes the grants, and stages the next step if there is one and the disk `can_save` it.
+    /// Publishes the granted certificates. If `can_save` is true, also stages the next step of the conversion.
     pub(crate) fn advance_conversion(
         &self,
         from: Founding<'_>,
@@ -147,19 +155,29 @@ impl Trust {
         objects.stage(None, edits, now);
     }
 
+    /// Returns the edits for this host's next step of the conversion; none if it has nothing to do yet.
     fn next_edits(&self, from: Founding<'_>, objects: &Objects, mesh: &Mesh, now: Now) -> Result<Vec<Edit>, Failure> {
-        let save = |state| Ok(vec![Edit::Trust(Box::new(state))]);
         let state = objects.trust.as_ref();
         if self.is_enforced() {
-            let unfinished = state.filter(|state| state.converting.is_some());
-            return unfinished.map_or(Ok(Vec::new()), |state| save(TrustState { converting: None, ..state.clone() }));
+            let Some(unfinished) = state.filter(|state| state.converting.is_some()) else {
+                return Ok(Vec::new());
+            };
+            let finished = TrustState { converting: None, ..unfinished.clone() };
+            return Ok(vec![Edit::Trust(finished.into())]);
         }
+
+        // Accept a grant, unless this host has one from a key that is as low.
         let offer = self.grant.as_ref().and_then(|grant| Some((network_key(grant)?, grant)));
-        let is_better = |key| state.is_none_or(|state| state.network_keys.first() > Some(&key));
-        if let Some((key, grant)) = offer.filter(|(key, _)| from.admission != Admission::Open && is_better(*key)) {
-            let state = TrustState::new([key].into(), grant.clone(), handshake_keys(from.passwords));
-            return save(TrustState { converting: Some(Vec::new()), ..state });
+        if let Some((key, grant)) = offer {
+            let is_lower_key = state.is_none_or(|state| state.network_keys.first() > Some(&key));
+            if from.admission != Admission::Open && is_lower_key {
+                let mut accepted = TrustState::new([key].into(), grant.clone(), handshake_keys(from.passwords));
+                accepted.converting = Some(Vec::new());
+                return Ok(vec![Edit::Trust(accepted.into())]);
+            }
         }
+
+        // The remaining steps are those of the host that started the conversion.
         if state.is_none_or(|state| state.network_key.is_none()) {
             return Ok(Vec::new());
         }
@@ -171,19 +189,21 @@ impl Trust {
     }
 }
 
-/// Whether no other host is or was known, and anybody may join.
+/// Returns whether this host has no password, no targets, and no other host that it knows of.
 pub(crate) fn is_alone_and_open(admission: Admission, mesh: &Mesh) -> bool {
     admission == Admission::Open && other_hosts(mesh).is_empty() && mesh.router.targets().is_empty()
 }
 
-/// The hosts that have yet to publish the certificate that this one has made for them.
+/// Returns the hosts that have yet to publish the certificate that this host has issued to them.
 pub(super) fn awaited(objects: &Objects, mesh: &Mesh) -> Vec<PeerName> {
     let published = mesh.router.certificates();
-    let awaited = granted(objects).filter(|grant| published.get(&grant.subject.name) != Some(grant));
-    awaited.map(|grant| grant.subject.name).collect()
+    granted(objects)
+        .filter(|grant| published.get(&grant.subject.name) != Some(grant))
+        .map(|grant| grant.subject.name)
+        .collect()
 }
 
-/// The certificates that this host has made for the others, while the conversion lasts.
+/// Returns the certificates that this host has issued to the others, while the conversion lasts.
 fn granted(objects: &Objects) -> impl Iterator<Item = &Certificate> {
     objects.trust.iter().flat_map(|state| state.converting.iter().flatten())
 }

@@ -1,9 +1,10 @@
-//! Invitations, as admins make and redeem them.
+//! Invitations, as admins create, cancel and redeem them. `invitation_lifetime` says when they expire.
 //!
-//! An invitation is an object, so every host knows why one is not valid. Redeeming it lists the host in the roster, and the
-//! applicant is answered when that is on the disk. The same applicant may come again, in case the answer was lost.
+//! An invitation is an object, so every host can say why one is invalid. Redeeming it lists the host in the roster, and
+//! the applicant gets its reply when that is on the disk. The same applicant may apply again, in case the reply was
+//! lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::info;
@@ -15,7 +16,7 @@ use weft_trust::{Admin, Certificate, Distrust, InvitationId, Role, Subject, Toke
 use weft_wire::hex::hex;
 
 use super::joining::{ADMITTED, REVOKED, UNKNOWN, Welcome, read_application};
-use super::{Applicant, Trust};
+use super::{Applicant, Trust, invitation_lifetime};
 use crate::mesh::Mesh;
 use crate::objects::signing::no_admin;
 use crate::objects::trust::{Cancellation, Invitation};
@@ -25,38 +26,32 @@ use crate::scope::Scope;
 use crate::state::{TrustState, key_from_hex};
 use crate::{Config, Failure, MeshConfig, Now, Rule, Ticket};
 
-/// The most addresses in a token.
-const MAX_ADDRESSES: usize = 8;
-/// How far a clock may be behind that of another admin and still be believed, in seconds.
-const MAX_SKEW: u64 = 600;
+/// The most addresses in a token, which has to stay short enough to paste. Half of them may be this host's.
+const MAX_TOKEN_ADDRESSES: usize = 8;
 
-/// The invitations whose signatures count, each with the time of its last change.
+/// Returns the invitations with valid signatures, each with the time of its last change in Unix seconds.
 pub(super) fn all(objects: &Objects) -> impl Iterator<Item = (Arc<Invitation>, u64)> {
     objects.dated().filter(|(_, since)| *since > 0)
 }
 
-/// The keys of their handshakes.
+/// Returns the pre-shared key for the handshake of each invitation.
 pub(super) fn keys(objects: &Objects) -> BTreeMap<InvitationId, Psk> {
-    all(objects).filter_map(|(it, _)| Some((it.id, key_from_hex(&it.psk)?))).collect()
+    all(objects).filter_map(|(invitation, _)| Some((invitation.id, key_from_hex(&invitation.psk)?))).collect()
 }
 
-/// The invitations that can still be redeemed.
+/// Returns the invitations that can still be redeemed.
 pub(super) fn open(objects: &Objects, now: Now) -> impl Iterator<Item = Arc<Invitation>> {
     all(objects).map(|(invitation, _)| invitation).filter(move |invitation| is_open(invitation, now))
 }
 
-/// Whether an operator has revoked the hosts of this invitation.
+/// Returns whether an operator has cancelled this invitation and revoked the hosts that joined by it.
 pub(super) fn has_leaked(id: Option<InvitationId>, objects: &Objects) -> bool {
-    all(objects).any(|(it, _)| Some(it.id) == id && it.cancelled == Some(Cancellation::RevokeHosts))
-}
-
-/// Whether the clock is clearly before a time that has passed.
-pub(super) fn is_before(now: Now, unix_seconds: u64) -> bool {
-    now.unix_seconds().saturating_add(MAX_SKEW) < unix_seconds
+    all(objects)
+        .any(|(invitation, _)| Some(invitation.id) == id && invitation.cancelled == Some(Cancellation::RevokeHosts))
 }
 
 fn is_open(invitation: &Invitation, now: Now) -> bool {
-    invitation.used_by.is_none() && now.unix_seconds() < invitation.expires
+    invitation.used_by.is_none() && !invitation_lifetime::has_expired(invitation, now)
 }
 
 pub(super) fn describe(invitation: &Invitation) -> api::Invitation {
@@ -64,7 +59,7 @@ pub(super) fn describe(invitation: &Invitation) -> api::Invitation {
 }
 
 impl Trust {
-    /// Makes an invitation with this random `secret`, and returns it with the edits that store it.
+    /// Creates an invitation with this random `secret`. Returns the edits that store it, and its token.
     pub(crate) fn invite(
         &self,
         hosts: &InviteHosts,
@@ -79,18 +74,26 @@ impl Trust {
         if hosts.ephemeral {
             self.ensure_upgraded("admit ephemeral hosts", mesh)?;
         }
+
         let token = Token {
             network: weft_trust::Fingerprint::of(&self.state(objects)?.network_keys),
             secret: secret.into(),
-            expires: now.unix_seconds().saturating_add(request.seconds),
+            expires: invitation_lifetime::expiry(request.seconds, now),
             addresses: self.redeemers(request, mesh, config)?,
+        };
+        let issuer = if !request.reusable {
+            Some(mesh.name())
+        } else if scope.is_some() {
+            Some(Invitation::NO_ISSUER)
+        } else {
+            None
         };
         let invitation = Invitation {
             id: token.id(),
             key: token.key().public(),
             psk: hex(&*token.psk()),
             expires: token.expires,
-            issuer: if request.reusable { scope.as_ref().map(|_| Invitation::NO_ISSUER) } else { Some(mesh.name()) },
+            issuer,
             used_by: None,
             is_ephemeral: hosts.ephemeral,
             cancelled: None,
@@ -100,8 +103,9 @@ impl Trust {
         if invitation.scope.is_some() {
             edits.push(objects.amend(&self.hosts_to_list(mesh))?);
         }
-        // Invitations that have ended are kept for their reasons, as long as half of the room is free.
-        let mut spent: Vec<_> = all(objects).filter(|(it, _)| !is_open(it, now)).collect();
+
+        // Used and expired invitations are kept, so that applicants learn why they are refused, while the set is half empty.
+        let mut spent: Vec<_> = all(objects).filter(|(other, _)| !is_open(other, now)).collect();
         spent.sort_by_key(|(_, since)| *since);
         let excess = all(objects).count().saturating_sub(Invitation::MAX / 2);
         for (old, _) in spent.into_iter().take(excess) {
@@ -111,7 +115,7 @@ impl Trust {
         Ok((edits, invited))
     }
 
-    /// The edits that end an invitation, and the hosts that are revoked with it.
+    /// Cancels an invitation. Returns the edits, and the hosts that are revoked with it.
     pub(crate) fn cancel(
         &self,
         id: &str,
@@ -121,26 +125,34 @@ impl Trust {
         now: Now,
     ) -> Result<(Vec<Edit>, Vec<api::Host>), Failure> {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
-        let known = all(objects).map(|(invitation, _)| invitation).find(|invitation| invitation.id() == id);
-        // Hosts outlast the invitations that they came by.
-        let mut used = self.roster.records.values().filter_map(|record| record.invitation);
-        let id = known.as_ref().map(|known| known.id).or_else(|| used.find(|used| used.to_string() == id)).ok_or_else(
-            || {
-                Failure::missing(format!("there is no invitation {id}"))
-                    .hint("`weft admin show` lists the open ones, and `weft host list` those that hosts came by")
-            },
-        )?;
-        let mut hosts = self.members_invited_by(id);
-        hosts.retain(|host| how == Cancellation::RevokeHosts && *host != mesh.name());
+        let stored = all(objects).map(|(invitation, _)| invitation).find(|invitation| invitation.id() == id);
+        let found = match &stored {
+            Some(invitation) => Some(invitation.id),
+            // The records of hosts outlast the invitations that they joined by.
+            None => {
+                self.roster.records.values().filter_map(|record| record.invitation).find(|used| used.to_string() == id)
+            }
+        };
+        let Some(id) = found else {
+            return Err(Failure::missing(format!("there is no invitation {id}"))
+                .hint("`weft admin show` lists the open ones, and `weft host list` those that hosts came by"));
+        };
+
+        let mut hosts = match how {
+            Cancellation::RevokeHosts => self.members_invited_by(id),
+            Cancellation::KeepHosts => BTreeSet::new(),
+        };
+        hosts.remove(&mesh.name());
         let (_, mut edits) = self.revoke(&hosts, false, objects, mesh, now)?;
-        if let Some(known) = known {
-            let cancelled = known.cancelled.max(Some(how));
-            edits.push(objects.apply(&[Invitation { expires: 0, cancelled, ..Invitation::clone(&known) }], now)?);
+        if let Some(stored) = stored {
+            let cancelled = stored.cancelled.max(Some(how));
+            edits.push(objects.apply(&[Invitation { expires: 0, cancelled, ..Invitation::clone(&stored) }], now)?);
         }
         Ok((edits, hosts.into_iter().map(|host| self.describe_host(host, mesh)).collect()))
     }
 
-    /// Where a new host is to ask: here, and for a reusable invitation at the other admins too.
+    /// Returns the addresses at which a new host can redeem an invitation: this host's, and for a reusable invitation
+    /// those of the other admins too.
     fn redeemers(&self, request: &api::Invite, mesh: &Mesh, config: &MeshConfig) -> Result<Vec<String>, Failure> {
         let mut addresses: Vec<String> = config.advertised.iter().map(ToString::to_string).collect();
         addresses.extend(config.advertised_names.iter().map(|named| format!("{}:{}", named.name, named.port)));
@@ -148,19 +160,24 @@ impl Trust {
             let target: Target = text.parse().map_err(Failure::bad)?;
             addresses.push(Target { port: target.port.or(Some(config.port)), ..target }.to_string());
         }
-        addresses.truncate(MAX_ADDRESSES / 2);
+        addresses.truncate(MAX_TOKEN_ADDRESSES / 2);
+
         let admins: Vec<_> = self.authority()?.admins().collect();
-        let links = mesh.links().published();
-        let of_admins = links.filter(|(peer, link)| request.reusable && !link.relayed && admins.contains(peer));
-        addresses.extend(of_admins.map(|(_, link)| link.address.to_string()));
-        addresses.truncate(MAX_ADDRESSES);
+        if request.reusable {
+            for (peer, link) in mesh.links().published() {
+                if !link.relayed && admins.contains(&peer) {
+                    addresses.push(link.address.to_string());
+                }
+            }
+        }
+        addresses.truncate(MAX_TOKEN_ADDRESSES);
         if addresses.is_empty() {
             return Err(Failure::bad("no address of this host is known").hint("name one: `weft invite --address HOST`"));
         }
         Ok(addresses)
     }
 
-    /// A new host has sent its application.
+    /// Handles the application of a joining host. Replies at once, or once the admission is saved.
     pub(crate) fn handle_application(
         &mut self,
         application: &Application,
@@ -170,12 +187,12 @@ impl Trust {
         config: &Config,
         now: Now,
     ) {
-        let (conn, invitation) = (application.conn, application.invitation);
+        let conn = application.conn;
         match self.redeem(application, objects, mesh, config, now) {
             Ok((welcome, edits)) => {
                 let ticket = outbox.ticket();
                 if objects.stage(Some(ticket), edits, now) {
-                    self.applicants.insert(ticket, Applicant { conn, invitation, welcome });
+                    self.applicants.insert(ticket, Applicant { conn, invitation: application.invitation, welcome });
                 } else {
                     mesh.router.answer_applicant(conn, Ok(welcome), now.instant);
                 }
@@ -184,7 +201,7 @@ impl Trust {
         }
     }
 
-    /// Answers the applicant that waits for this write, if it is one's; returns whether it is.
+    /// Replies to the applicant that waits for the write with this ticket. Returns whether there is such an applicant.
     pub(crate) fn answer_applicant<T>(
         &mut self,
         ticket: Ticket,
@@ -195,12 +212,15 @@ impl Trust {
         let Some(Applicant { conn, welcome, .. }) = self.applicants.remove(&ticket) else {
             return false;
         };
-        let answer = written.as_ref().map(|_| welcome).map_err(|failure| failure.error.clone());
+        let answer = match written {
+            Ok(_) => Ok(welcome),
+            Err(failure) => Err(failure.error.clone()),
+        };
         mesh.router.answer_applicant(conn, answer, now.instant);
         true
     }
 
-    /// The answer, and what must be saved before it is given; or why there is none.
+    /// Checks an application. Returns the reply and the edits to save before sending it, or the reason for a refusal.
     fn redeem(
         &self,
         application: &Application,
@@ -210,16 +230,18 @@ impl Trust {
         now: Now,
     ) -> Result<(Vec<u8>, Vec<Edit>), String> {
         let state = self.state(objects).map_err(|failure| failure.error)?;
-        let (invitation, since) =
-            all(objects).find(|(it, _)| it.id == application.invitation).ok_or("the invitation was cancelled")?;
+        let (invitation, since) = all(objects)
+            .find(|(invitation, _)| invitation.id == application.invitation)
+            .ok_or("the invitation was cancelled")?;
         let (subject, shown) = read_application(application, &invitation.key).ok_or("the invitation was altered")?;
         let us = mesh.nickname(mesh.name());
         let admin = self.admin(state).ok_or_else(|| format!("{us} cannot redeem the invitation: {}", no_admin().error));
         if let Some(shown) = shown {
             return Ok((self.answer_inquiry(shown, &admin?, state, mesh, config), Vec::new()));
         }
+
         self.check_invitation(&invitation, &subject, mesh, now)?;
-        if is_before(now, since) && config.keeps(Rule::Expiry) {
+        if invitation_lifetime::is_clock_behind(now, since) && config.keeps(Rule::Expiry) {
             return Err(format!(
                 "the clock of {us} is before the time when the invitation was made, so it may have expired: set that clock"
             ));
@@ -232,14 +254,17 @@ impl Trust {
             if is_listed { self.roster.ephemeral.contains(&subject.name) } else { invitation.is_ephemeral };
         let used =
             Invitation { used_by: invitation.sole_redeemer().map(|_| subject), ..Invitation::clone(&invitation) };
-        let edits = [objects.apply(&[used], now), self.roster.enrol(subject, &invitation, mesh.name(), objects, now)];
-        let edits = edits.into_iter().collect::<Result<_, _>>().map_err(|failure| failure.error)?;
+        let edits = vec![
+            objects.apply(&[used], now).map_err(|failure| failure.error)?,
+            self.roster.enrol(subject, &invitation, mesh.name(), objects, now).map_err(|failure| failure.error)?,
+        ];
         let certificate = admin.certify(subject, if is_ephemeral { Role::Ephemeral } else { Role::Member });
         info!(host = %subject.name, invitation = %invitation.id, "a host has redeemed an invitation");
         Ok((welcome(certificate, state, mesh, &config.mesh).sign(&admin), edits))
     }
 
-    /// Tells a host whether its certificate counts. If so, it gets the present keys and settings too.
+    /// Returns the reply to a host that asks whether its certificate is valid. If it is, the reply includes the current
+    /// keys and settings.
     fn answer_inquiry(
         &self,
         shown: Certificate,
@@ -270,7 +295,7 @@ impl Trust {
         if invitation.cancelled.is_some() {
             return Err("the invitation was cancelled".to_owned());
         }
-        if now.unix_seconds() >= invitation.expires {
+        if invitation_lifetime::has_expired(invitation, now) {
             return Err("the invitation has expired".to_owned());
         }
         match invitation.sole_redeemer() {
@@ -283,22 +308,25 @@ impl Trust {
         }
     }
 
-    /// A name is 46 bits of a key's hash, so another key with the same name can be found.
+    /// Refuses an applicant whose name is revoked or taken. A name is only 46 bits of a key's hash, so another key with
+    /// the same name can be found.
     fn check_name(&self, subject: &Subject, mesh: &Mesh) -> Result<(), String> {
         let recorded = self.roster.records.get(&subject.name).map(|record| record.subject);
         let mut known = self.certificates(mesh).map(|certificate| certificate.subject).chain(recorded);
         let is_taken = known.any(|other| other.name == subject.name && other != *subject);
-        match (self.is_revoked(subject.name), is_taken) {
-            (false, false) => Ok(()),
-            (true, _) => {
-                Err("this host was revoked: `weft reset` gives it a new identity, with which it can join".to_owned())
-            }
-            (_, true) => Err("another host has this one's name: `weft reset` gives it a new one".to_owned()),
+        if self.is_revoked(subject.name) {
+            return Err(
+                "this host was revoked: `weft reset` gives it a new identity, with which it can join".to_owned()
+            );
         }
+        if is_taken {
+            return Err("another host has this one's name: `weft reset` gives it a new one".to_owned());
+        }
+        Ok(())
     }
 }
 
-/// All that a host with this certificate needs.
+/// Builds the reply to an admitted host: its certificate, and the network's keys, settings and rings.
 fn welcome(certificate: Certificate, state: &TrustState, mesh: &Mesh, config: &MeshConfig) -> Welcome {
     let rings = mesh.ipam.iter().map(|pool| (pool.pool().to_string(), pool.status().ring));
     Welcome {

@@ -9,8 +9,8 @@
 //!
 //! The token pins the network keys, so no member can answer in an admin's place.
 //!
-//! A host that has a certificate first *inquires*: it sends that too, and learns whether it still counts. An inquiry uses
-//! no invitation up. Its signature is one that an admin without a roster refuses.
+//! A host that has a certificate first *inquires*: it sends that too, and learns whether it is still valid. An inquiry
+//! does not use up the invitation. Its signature is one that an admin without a roster refuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use weft_wire::control::{Refusal, RefusalReason};
 
 use crate::state::TrustState;
 
-/// A new host's end of one connection.
+/// The joining host's end of a connection to an admin.
 #[derive(Debug)]
 pub struct Joining {
     applicant: Applicant,
@@ -35,34 +35,36 @@ pub struct Joining {
     is_inquiry: bool,
 }
 
-/// An admin's verdict.
+/// An admin's decision on an application or an inquiry.
 #[derive(Debug)]
 pub enum Verdict {
     /// The host belongs to the network.
     Admitted(Box<Joined>),
     /// The certificate of an inquiry is revoked.
     Revoked,
-    /// The certificate of an inquiry counts for nothing in this network.
+    /// The certificate of an inquiry is not valid in this network.
     Unknown,
 }
 
-/// How the answer to an inquiry begins. A welcome follows the first.
+/// The first byte of the reply to an inquiry if the certificate is valid. A signed [`Welcome`] follows it.
 pub(super) const ADMITTED: u8 = 0;
+/// The reply to an inquiry about a revoked certificate.
 pub(super) const REVOKED: u8 = 1;
+/// The reply to an inquiry about a certificate that is invalid for any other reason.
 pub(super) const UNKNOWN: u8 = 2;
 
-/// What a host has once it is admitted.
+/// The certificate, keys and settings that a host receives when it is admitted.
 #[derive(Debug)]
 pub struct Joined {
-    /// To be saved.
+    /// The host's certificate and the network's keys, which the caller must save.
     pub trust: TrustState,
     /// The network's settings, by the names of their flags.
     pub settings: BTreeMap<String, String>,
-    /// The network's address pools, each with the id of its ring if it has one. Release 0.2.0 does not tell.
+    /// The network's address pools, each with the id of its ring if it has one. `None` from an admin of release 0.2.0.
     pub rings: Option<BTreeMap<String, Option<RingId>>>,
 }
 
-/// An admin's answer.
+/// An admin's reply to a host that it admits, sent as signed JSON.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Welcome {
     pub(super) network_keys: BTreeSet<PublicKey>,
@@ -74,8 +76,8 @@ pub(super) struct Welcome {
 }
 
 impl Joining {
-    /// Begins a connection that redeems the token, or that inquires about a `certificate`. `seed` is random, and must not
-    /// be reused.
+    /// Starts a connection that redeems the token, or that inquires about a `certificate`. `seed` is random, and must
+    /// not be reused.
     pub fn new(identity: &Identity, token: &Token, certificate: Option<&Certificate>, seed: [u8; 32]) -> Self {
         let name = certificate.map_or(identity.peer_name(), |certificate| certificate.subject.name);
         let subject = super::subject(identity, name);
@@ -90,21 +92,20 @@ impl Joining {
         }
     }
 
-    /// Bytes to be written to the stream.
+    /// Takes the bytes that have to be written to the stream.
     pub fn take_output(&mut self) -> Vec<u8> {
         self.applicant.take_output()
     }
 
-    /// Takes bytes from the stream; returns the result once it is there.
+    /// Handles bytes from the stream. Returns the admin's verdict once it is complete.
     ///
     /// # Errors
-    /// The other side has refused, or is no admin of the token's network.
+    /// The other side has refused, or is not an admin of the token's network.
     pub fn handle_bytes(&mut self, bytes: &[u8]) -> Result<Option<Verdict>, Refusal> {
-        let other_network = || Refusal::new(RefusalReason::OtherCluster, "the invitation is for another network");
         match self.applicant.handle_bytes(bytes) {
             Ok(Some(answer)) => self.read_verdict(&answer).map(Some).ok_or_else(other_network),
             Ok(None) => Ok(None),
-            // So says release 0.2.0 too, in other words.
+            // Release 0.2.0 sends this refusal too, with a different text.
             Err(refusal) if refusal.reason == RefusalReason::OtherCluster => Err(other_network()),
             Err(refusal) => Err(refusal),
         }
@@ -122,12 +123,16 @@ impl Joining {
 
     fn read_welcome(&self, answer: &[u8]) -> Option<Joined> {
         let mut reader = Reader::new(answer);
-        let (signature, text) = (AdminSignature::read(&mut reader).ok()?, reader.rest());
+        let signature = AdminSignature::read(&mut reader).ok()?;
+        let text = reader.rest();
         let Welcome { network_keys, certificate, psks, settings, rings } = serde_json::from_slice(text).ok()?;
         let authority = Authority { network_keys, ..Authority::default() };
         authority.check_signature(&signature, &welcome_digest(text), verify).ok()?;
         let is_ours = authority.fingerprint() == self.network && certificate.subject == self.subject;
-        is_ours.then(|| Joined { trust: TrustState::new(authority.network_keys, certificate, psks), settings, rings })
+        if !is_ours {
+            return None;
+        }
+        Some(Joined { trust: TrustState::new(authority.network_keys, certificate, psks), settings, rings })
     }
 }
 
@@ -135,30 +140,41 @@ impl Welcome {
     pub(super) fn sign(&self, admin: &Admin) -> Vec<u8> {
         // Every field can be represented in JSON.
         let text = serde_json::to_vec(self).unwrap_or_default();
-        let mut w = Writer::new();
-        admin.sign(&welcome_digest(&text)).write(&mut w);
-        w.raw(&text);
-        w.into_bytes()
+        let mut writer = Writer::new();
+        admin.sign(&welcome_digest(&text)).write(&mut writer);
+        writer.raw(&text);
+        writer.into_bytes()
     }
 }
 
-/// The host that applies, and its certificate if it inquires. `None` unless it has the invitation with this key, and is at
-/// the other end of the connection.
+/// Returns the applicant's subject, and its certificate if it inquires. Returns `None` unless the application is signed
+/// with the invitation's `key` and names the host at the other end of the connection.
 pub(super) fn read_application(application: &Application, key: &PublicKey) -> Option<(Subject, Option<Certificate>)> {
     let mut reader = Reader::new(&application.body);
-    let (subject, signature) = (Subject::read(&mut reader).ok()?, Signature::read(&mut reader).ok()?);
+    let subject = Subject::read(&mut reader).ok()?;
+    let signature = Signature::read(&mut reader).ok()?;
     let certificate = Certificate::parse(reader.rest()).ok();
     let has_its_name = match &certificate {
         Some(certificate) => certificate.subject == subject,
         None => subject.name == weft_router::name_of_key(&subject.static_key),
     };
     let is_signed = verify(key, &application_digest(&subject, certificate.as_ref()), &signature);
-    (has_its_name && subject.static_key == application.static_key && is_signed).then_some((subject, certificate))
+    if !has_its_name || subject.static_key != application.static_key || !is_signed {
+        return None;
+    }
+    Some((subject, certificate))
+}
+
+fn other_network() -> Refusal {
+    Refusal::new(RefusalReason::OtherCluster, "the invitation is for another network")
 }
 
 fn application_digest(subject: &Subject, certificate: Option<&Certificate>) -> Digest {
-    let hasher = Hasher::new(Purpose::Application).bytes(subject.emit());
-    certificate.into_iter().fold(hasher, |hasher, certificate| hasher.bytes(certificate.emit())).finish()
+    let mut hasher = Hasher::new(Purpose::Application).bytes(subject.emit());
+    if let Some(certificate) = certificate {
+        hasher = hasher.bytes(certificate.emit());
+    }
+    hasher.finish()
 }
 
 fn welcome_digest(text: &[u8]) -> Digest {

@@ -4,7 +4,7 @@
 //!   the host that replaces it                     each other host
 //!   saves the new key, and all objects
 //!   signed anew with it
-//!   rotation: publishes the old key's word ─────▶ trusts the new key alone
+//!   rotation: publishes a succession ───────────▶ trusts the new key alone
 //!   recovery: prints a line for root ───────────▶ the same
 //!                                                 keeps its objects in force until their replacements have come
 //! ```
@@ -29,14 +29,14 @@ use crate::state::{TrustState, unhex_key};
 use crate::{Config, Failure, Now, Rule};
 
 const KEY_PREFIX: &str = api::NetworkKey::PREFIX;
-/// The longest time for which a host holds a key that it has not saved.
-const MAX_UNLOCKED: Duration = Duration::from_secs(24 * 3600);
-/// How many revocations outlast the key. Older ones become tombstones, which make room when it is needed; the latest stay
-/// so that they can be lifted.
-const KEPT_REVOCATIONS: usize = 1024;
+/// The longest time for which a network key stays unlocked, so that a key that nobody locks is gone after a day.
+const MAX_KEY_UNLOCK_DURATION: Duration = Duration::from_secs(24 * 3600);
+/// How many revocations are kept when the network key is replaced: a quarter of the set's capacity. Older ones become
+/// tombstones, which can be evicted; the latest stay so that they can be lifted.
+const REVOCATIONS_KEPT_AT_ROTATION: usize = 1024;
 
 impl Trust {
-    /// The network key that this host has saved.
+    /// Returns the network key that this host has saved.
     pub(crate) fn export_key(&self, objects: &Objects) -> Result<api::NetworkKey, Failure> {
         let saved = self.state(objects)?.network_key.as_ref();
         let secret = saved.ok_or_else(|| {
@@ -45,7 +45,7 @@ impl Trust {
         Ok(api::NetworkKey { key: format!("{KEY_PREFIX}{secret}"), seconds: None })
     }
 
-    /// Takes the network key for a while, or returns the edit that saves it.
+    /// Unlocks the network key for the requested time. Without a time, returns the edit that saves the key.
     pub(crate) fn unlock(
         &mut self,
         given: &api::NetworkKey,
@@ -54,16 +54,19 @@ impl Trust {
     ) -> Result<Vec<Edit>, Failure> {
         let state = self.state(objects)?.clone();
         let secret = given.key.split_once(KEY_PREFIX).and_then(|(_, rest)| unhex_key(rest.get(..64)?));
-        let secret = secret.ok_or_else(|| {
-            Failure::bad(format!("this is no network key, which is {KEY_PREFIX} and 64 digits"))
-                .hint("`weft admin export` prints it")
-        })?;
+        let Some(secret) = secret else {
+            return Err(Failure::bad(format!(
+                "this is not a network key, which is {KEY_PREFIX} followed by 64 digits"
+            ))
+            .hint("`weft admin export` prints it"));
+        };
         let key = SigningKey::derive(&secret);
         if !state.network_keys.contains(&key.public()) {
             return Err(Failure::bad("this is the key of another network, or one that was replaced"));
         }
+
         if let Some(seconds) = given.seconds {
-            self.unlocked = Some((key, now.instant + MAX_UNLOCKED.min(Duration::from_secs(seconds))));
+            self.unlocked = Some((key, now.instant + MAX_KEY_UNLOCK_DURATION.min(Duration::from_secs(seconds))));
             return Ok(Vec::new());
         }
         ensure_permanent(&state)?;
@@ -84,8 +87,8 @@ impl Trust {
         Ok(vec![Edit::Trust(state.into())])
     }
 
-    /// The edit that trusts a further network key: the one that is named, or else a new one with this random `secret`.
-    /// Only root on each host can ask for that, so no admin is needed, and no member can do it for others.
+    /// Returns the edit that trusts a further network key: the one in the request, or else a new one with this random
+    /// `secret`. Only root on each host can ask for that, so no admin is needed, and no member can do it for others.
     pub(crate) fn recover(
         &self,
         request: &api::Recover,
@@ -107,6 +110,7 @@ impl Trust {
                 SigningKey::derive(secret).public()
             }
         };
+
         let mut keys = state.network_keys.clone();
         keys.insert(key);
         if keys.len() > TrustEntry::MAX_KEYS {
@@ -116,7 +120,7 @@ impl Trust {
         Ok((Edit::Trust(state.into()), api::Recover { public_key: Some(key.to_string()) }))
     }
 
-    /// The edits that replace all network keys by one. A new key has this random `secret`.
+    /// Returns the edits that replace all network keys by a single one. A new key is derived from the random `secret`.
     pub(crate) fn replace_keys(
         &self,
         request: &roster::ReplaceKey,
@@ -129,6 +133,7 @@ impl Trust {
         if objects.trust.as_ref() != Some(&state) {
             return Err(Failure::unavailable("another change of the network key is being saved").hint("try again"));
         }
+
         let key = SigningKey::derive(secret);
         match request {
             roster::ReplaceKey::Rotate => {
@@ -136,7 +141,7 @@ impl Trust {
                 record_succession(&mut state, Succession::new(&old, key.public()));
             }
             roster::ReplaceKey::Recover => match state.saved_key() {
-                // The command is repeated while other hosts have yet to get the line.
+                // The command is repeated while other hosts do not trust the new key yet.
                 Some(saved) if self.is_recovering(&state, mesh) => {
                     return Ok((Vec::new(), roster::ReplacedKey::new(saved.public().to_string())));
                 }
@@ -151,6 +156,7 @@ impl Trust {
                 return Ok((vec![Edit::Trust(state.into())], roster::ReplacedKey::new(named.to_string())));
             }
         }
+
         ensure_permanent(&state)?;
         state.set_keys([key.public()].into());
         state.network_key = Some(hex(secret));
@@ -161,9 +167,12 @@ impl Trust {
         Ok((edits, replaced))
     }
 
-    /// The edit that follows the rotations that other hosts tell of, if there are any.
-    pub(super) fn follow_rotations(&self, objects: &Objects, config: &Config) -> Option<Edit> {
-        let before = self.state(objects).ok().filter(|_| config.keeps(Rule::Successions))?;
+    /// Returns the edit that applies the key rotations that other hosts announce, if there are any.
+    pub(super) fn apply_rotations(&self, objects: &Objects, config: &Config) -> Option<Edit> {
+        if !config.keeps(Rule::Successions) {
+            return None;
+        }
+        let before = self.state(objects).ok()?;
         let mut state = before.clone();
         for succession in self.peers.values().flat_map(|peer| &peer.successions) {
             if let Some(successor) = succession.successor_of(&state.network_keys, config.verify) {
@@ -171,55 +180,67 @@ impl Trust {
                 state.set_keys([successor].into());
             }
         }
-        (state.network_keys != before.network_keys).then(|| Edit::Trust(state.into()))
+        if state.network_keys == before.network_keys {
+            return None;
+        }
+        Some(Edit::Trust(state.into()))
     }
 
-    /// The hosts within reach that trust other keys than these, each with its own.
+    /// Returns the reachable hosts whose trusted network keys differ from `keys`, each with the keys that it trusts.
     pub(super) fn with_other_keys<'a>(
         &'a self,
         keys: &'a BTreeSet<PublicKey>,
         mesh: &'a Mesh,
     ) -> impl Iterator<Item = (PeerName, &'a BTreeSet<PublicKey>)> {
         let routes = &mesh.router.routes().control;
-        let peers = self.peers.iter().map(|(host, entry)| (*host, &entry.keys));
-        peers.filter(move |(host, theirs)| *theirs != keys && routes.contains_key(host))
+        self.peers
+            .iter()
+            .map(|(host, entry)| (*host, &entry.keys))
+            .filter(move |(host, theirs)| *theirs != keys && routes.contains_key(host))
     }
 
-    /// The present network key, unless a rotation would leave a host behind.
+    /// Returns the current network key. Fails if a rotation would lock any host out.
     fn ensure_rotatable(&self, state: &TrustState, objects: &Objects, mesh: &Mesh) -> Result<SigningKey, Failure> {
         let old = self.signing_key(state).ok_or_else(|| super::admin::no_network_key("a rotation"))?;
         self.ensure_upgraded("follow a rotation", mesh)?;
-        let behind = self.with_other_keys(&state.network_keys, mesh).filter(|(_, keys)| !keys.contains(&old.public()));
-        let behind = mesh.display_names(behind.map(|(host, _)| host));
+
+        let without_key =
+            self.with_other_keys(&state.network_keys, mesh).filter(|(_, keys)| !keys.contains(&old.public()));
+        let behind = mesh.display_names(without_key.map(|(host, _)| host));
         if !behind.is_empty() {
-            return Err(Failure::taken(format!("these hosts do not trust the present key: {}", behind.join(", ")))
+            return Err(Failure::taken(format!("these hosts do not trust the current key: {}", behind.join(", ")))
                 .hint("`weft check` says what to do there"));
         }
+
         let mut unlisted = mesh.other_hosts();
         unlisted.retain(|host| !self.roster.records.contains_key(host) && !self.roster.revocations.contains_key(host));
         if !unlisted.is_empty() {
             let hosts = mesh.display_names(unlisted.into_iter()).join(", ");
             return Err(Failure::taken(format!(
-                "the roster does not list these hosts yet, so they would be shut out: {hosts}"
+                "the roster does not list these hosts yet, so they could no longer connect: {hosts}"
             ))
             .hint("start each of them once, or run `weft host remove` for those that are gone"));
         }
+
         if !objects.is_confirmed(Kind::Decree, Decree::CHARTER) {
-            return Err(Failure::unavailable("this host has yet to get what the present key has signed")
-                .hint("connect it to the other hosts, and try again"));
+            return Err(Failure::unavailable(
+                "this host has not yet received the objects that the current key has signed",
+            )
+            .hint("connect it to the other hosts, and try again"));
         }
         Ok(old)
     }
 
-    /// Whether this host's only key comes from a recovery that a host within reach has not followed.
+    /// Returns whether this host's only network key comes from a recovery that some reachable host has not applied yet.
     fn is_recovering(&self, state: &TrustState, mesh: &Mesh) -> bool {
         let was_recovered = state.network_keys.len() == 1 && state.successions.is_empty();
         was_recovered && !state.former_names.is_empty() && self.with_other_keys(&state.network_keys, mesh).count() > 0
     }
 
-    /// All objects under a new key, with this host as an admin that holds it.
+    /// Returns the edits that sign all objects with a new network key, and record this host as an admin that holds it.
     fn sign_all(&self, key: &SigningKey, objects: &Objects, mesh: &Mesh, now: Now) -> Result<Vec<Edit>, Failure> {
-        let (admin, us) = (Admin::network_key(key.clone()), self.subject);
+        let admin = Admin::network_key(key.clone());
+        let us = self.subject;
         let mut decrees = vec![Decree::Charter, Decree::Certificate(admin.certify(us, Role::Admin))];
         for decree in objects.all_staged::<Decree>() {
             match &*decree {
@@ -229,6 +250,7 @@ impl Trust {
                 Decree::Charter | Decree::Certificate(_) | Decree::Revocation(_) => {}
             }
         }
+
         let mut records = self.unlisted_hosts(mesh);
         records.retain(|record| record.subject != us);
         let own = self.roster.records.get(&us.name).cloned().unwrap_or_else(|| HostRecord::unlisted(us, mesh));
@@ -236,23 +258,33 @@ impl Trust {
         let changes = [objects.revise(&decrees, now.unix_seconds())?, objects.revise(&records, now.unix_seconds())?];
 
         let forgotten = self.forgettable_hosts(objects);
-        // Whoever had the old key may have revoked this host.
-        let is_removed = |kind, id: &str| match kind {
-            Kind::Host => forgotten.contains(id),
-            Kind::Revocation => forgotten.contains(id) || id == us.name.to_string(),
-            Kind::Decree => id == Decree::revocation_id(us.name),
-            Kind::Policy | Kind::Gateway | Kind::Service | Kind::Invitation | Kind::Ephemeral => false,
-        };
-        Ok(objects.sign_all(&admin, &changes, is_removed, now))
+        Ok(objects.sign_all(&admin, &changes, |kind, id| is_removed_with_old_key(kind, id, &forgotten, us.name), now))
     }
 
-    /// The names of the hosts that were revoked long ago, and that nothing admits once their records and the old key are gone.
+    /// Returns the names of the hosts that were revoked long ago, and that nothing admits once their records and the
+    /// old key are gone.
     fn forgettable_hosts(&self, objects: &Objects) -> BTreeSet<String> {
         let mut revocations: Vec<_> = objects.dated::<Revocation>().collect();
         revocations.sort_by_key(|(_, since)| Reverse(*since));
-        let oldest = revocations.into_iter().skip(KEPT_REVOCATIONS).map(|(revocation, _)| revocation.host);
-        let is_reissued = |host: &PeerName| self.authority().is_ok_and(|it| it.reissued.contains_key(host));
-        oldest.filter(|host| *host != self.subject.name && !is_reissued(host)).map(|host| host.to_string()).collect()
+        revocations
+            .into_iter()
+            .skip(REVOCATIONS_KEPT_AT_ROTATION)
+            .map(|(revocation, _)| revocation.host)
+            .filter(|host| *host != self.subject.name)
+            .filter(|host| !self.authority().is_ok_and(|authority| authority.reissued.contains_key(host)))
+            .map(|host| host.to_string())
+            .collect()
+    }
+}
+
+/// Returns whether an object is removed when the network key is replaced. That holds for the records and revocations of
+/// the `forgotten` hosts, and for a revocation of this host, which a thief of the old key may have signed.
+fn is_removed_with_old_key(kind: Kind, id: &str, forgotten: &BTreeSet<String>, us: PeerName) -> bool {
+    match kind {
+        Kind::Host => forgotten.contains(id),
+        Kind::Revocation => forgotten.contains(id) || id == us.to_string(),
+        Kind::Decree => id == Decree::revocation_id(us),
+        Kind::Policy | Kind::Gateway | Kind::Service | Kind::Invitation | Kind::Ephemeral => false,
     }
 }
 
@@ -265,7 +297,7 @@ fn record_succession(state: &mut TrustState, succession: Succession) {
 
 fn parse_public_key(text: &str) -> Result<PublicKey, Failure> {
     text.parse().map_err(|_| {
-        Failure::bad("this is no public key").hint("copy the whole line that `weft admin recover` has printed")
+        Failure::bad("this is not a public key").hint("copy the whole line that `weft admin recover` has printed")
     })
 }
 

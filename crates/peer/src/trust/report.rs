@@ -1,4 +1,4 @@
-//! What the status says of certificates: the roster, the admins, and the warnings about them.
+//! The status of a network with certificates: the roster, the admins, and the warnings about them.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +8,15 @@ use weft_trust::Authority;
 use weft_wire::PeerName;
 
 use super::roster::holds_key;
-use super::{Trust, conversion, invitations};
+use super::{Trust, conversion, invitation_lifetime, invitations};
 use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::objects::trust::{Decree, HostRecord};
 use crate::warning::Warning;
 use crate::{Config, Now, Rule};
 
-/// How many hosts are named in warnings of one kind.
-const MAX_NAMED: usize = 8;
+/// The most hosts that get a warning for trusting other network keys, so that the status stays short.
+const MAX_KEY_WARNINGS: usize = 8;
 
 /// A view of the parts that a report about certificates is made from.
 pub(crate) struct TrustReport<'a> {
@@ -26,7 +26,7 @@ pub(crate) struct TrustReport<'a> {
 }
 
 impl TrustReport<'_> {
-    /// How the network admits hosts.
+    /// Returns the network's fingerprint, this host's role, the admins, the revoked hosts and the open invitations.
     pub(crate) fn describe(&self, now: Now) -> api::Trust {
         let Some((state, member)) = self.objects.trust.as_ref().zip(self.trust.member.as_ref()) else {
             return api::Trust::default();
@@ -49,29 +49,35 @@ impl TrustReport<'_> {
             awaited: self.describe_hosts(conversion::awaited(self.objects, self.mesh)),
             admins: self.describe_hosts(authority.admins()),
             revoked: self.describe_hosts(revoked),
-            invitations: invitations::open(self.objects, now).map(|it| invitations::describe(&it)).collect(),
+            invitations: invitations::open(self.objects, now)
+                .map(|invitation| invitations::describe(&invitation))
+                .collect(),
         }
     }
 
-    /// The hosts that may connect.
+    /// Returns the hosts that may connect, with the network keys and the options of open invitations.
     pub(crate) fn roster(&self, now: Now) -> roster::Roster {
         let mut roster = roster::Roster::default();
-        if let Ok(authority) = self.trust.authority() {
-            roster.hosts = self.trust.roster.list(authority, self.mesh);
-            roster.network_keys = authority.network_keys.iter().map(ToString::to_string).collect();
-            let ephemeral = invitations::open(self.objects, now).filter(|invitation| invitation.is_ephemeral);
-            roster.ephemeral_invitations = ephemeral.map(|invitation| invitation.id.to_string()).collect();
-            for invitation in invitations::open(self.objects, now) {
-                let scope = invitation.scope.as_ref().map(|scope| scope.namespaces().to_vec());
-                roster.invitation_scopes.extend(scope.map(|scope| (invitation.id.to_string(), scope)));
+        let Ok(authority) = self.trust.authority() else {
+            return roster;
+        };
+        roster.hosts = self.trust.roster.list(authority, self.mesh);
+        roster.network_keys = authority.network_keys.iter().map(ToString::to_string).collect();
+
+        let ephemeral = invitations::open(self.objects, now).filter(|invitation| invitation.is_ephemeral);
+        roster.ephemeral_invitations = ephemeral.map(|invitation| invitation.id.to_string()).collect();
+        for invitation in invitations::open(self.objects, now) {
+            if let Some(scope) = &invitation.scope {
+                roster.invitation_scopes.insert(invitation.id.to_string(), scope.namespaces().to_vec());
             }
-            let last_record = self.objects.dated::<HostRecord>().map(|(_, since)| since).max();
-            roster.is_clock_behind = last_record.is_some_and(|since| invitations::is_before(now, since));
         }
+
+        let last_record = self.objects.dated::<HostRecord>().map(|(_, since)| since).max();
+        roster.is_clock_behind = last_record.is_some_and(|since| invitation_lifetime::is_clock_behind(now, since));
         roster
     }
 
-    /// What is wrong with this host's place in the network, and with its keys and admins.
+    /// Returns the warnings about this host's certificate, the network keys and the admins.
     pub(crate) fn warnings(&self, config: &Config) -> Vec<Warning> {
         let Some(member) = &self.trust.member else {
             return Vec::new();
@@ -79,7 +85,7 @@ impl TrustReport<'_> {
         if !member.is_enforced {
             return vec![Warning::Converting];
         }
-        // A host that has just joined has yet to hear of the roster.
+        // A host that has just joined has yet to receive the roster.
         if self.objects.get::<Decree>(Decree::CHARTER).is_none() {
             return Vec::new();
         }
@@ -87,9 +93,11 @@ impl TrustReport<'_> {
         if let Err(why) = authority.check(&member.certificate, weft_trust::assume) {
             return vec![Warning::InvalidCertificate { why: why.to_string() }];
         }
-        let mut warnings = if config.keeps(Rule::ComparedKeys) { self.other_keys(authority) } else { Vec::new() };
-        let has_new_objects = self.objects.is_confirmed(Kind::Decree, Decree::CHARTER);
-        warnings.extend((!has_new_objects).then_some(Warning::NewKeyUnheard));
+
+        let mut warnings = if config.keeps(Rule::ComparedKeys) { self.key_warnings(authority) } else { Vec::new() };
+        if !self.objects.is_confirmed(Kind::Decree, Decree::CHARTER) {
+            warnings.push(Warning::NewKeyUnheard);
+        }
         for record in self.trust.roster.records.values() {
             let host = record.subject.name;
             if holds_key(record, authority) && authority.is_revoked(host) && !self.trust.has_left(host) {
@@ -103,18 +111,23 @@ impl TrustReport<'_> {
         warnings
     }
 
-    /// Warnings about the hosts that trust other network keys than this one.
-    fn other_keys(&self, authority: &Authority) -> Vec<Warning> {
+    /// Returns a warning for each host that trusts other network keys than this one.
+    fn key_warnings(&self, authority: &Authority) -> Vec<Warning> {
         let ours = &authority.network_keys;
-        let others = self.trust.with_other_keys(ours, self.mesh).take(MAX_NAMED);
-        let warnings = others.map(|(peer, theirs)| {
+        let mut warnings = Vec::new();
+        for (peer, theirs) in self.trust.with_other_keys(ours, self.mesh).take(MAX_KEY_WARNINGS) {
             let host = self.trust.roster.display_name(peer, self.mesh);
-            if ours.is_subset(theirs) { Warning::UnknownKey { host } } else { Warning::KeysDiffer { host } }
-        });
-        warnings.collect()
+            warnings.push(if ours.is_subset(theirs) {
+                Warning::UnknownKey { host }
+            } else {
+                Warning::KeysDiffer { host }
+            });
+        }
+        warnings
     }
 
-    /// Whether an admin is up or expected back. A host without a record may hold the key, and nobody would know.
+    /// Returns whether an admin may be up or expected back. A host without a record may hold the key, and nobody would
+    /// know.
     fn may_have_admin(&self, authority: &Authority) -> bool {
         let us = self.mesh.name();
         let holds_key = self.objects.trust.as_ref().is_some_and(|state| state.network_key.is_some());

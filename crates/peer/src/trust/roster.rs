@@ -1,8 +1,8 @@
 //! The roster: every host that may connect, whether it is up or down.
 //!
-//! It is a view of objects. A permanent host has a record of its own, an ephemeral one has it on a page, and decrees and
-//! revocations add its role and its end. A certificate from before the roster counts without a record, until the network
-//! key is replaced.
+//! The roster is a view of objects. A permanent host has a record of its own, an ephemeral one has it on a page, and
+//! decrees and revocations add its role and whether it is revoked. A certificate from before the roster is valid
+//! without a record, until the network key is replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +15,14 @@ use crate::objects::trust::{Decree, EphemeralPage, HostRecord, Invitation, Revoc
 use crate::objects::{Edit, Objects};
 use crate::{Failure, Now};
 
-/// What the objects say of hosts.
+/// The records and revocations of all hosts, as read from the object store.
 #[derive(Debug, Default)]
 pub(super) struct Roster {
     /// The records of all hosts, revoked ones included.
     pub(super) records: BTreeMap<PeerName, HostRecord>,
     pub(super) ephemeral: BTreeSet<PeerName>,
-    /// The revocations of both levels, whether they count or not. One that an operator has made comes first.
+    /// The revocations by network keys and by admin hosts, in force or not. `has_left` is false if an operator made
+    /// either.
     pub(super) revocations: BTreeMap<PeerName, Revocation>,
 }
 
@@ -37,6 +38,7 @@ impl Roster {
             roster.ephemeral.remove(&record.subject.name);
             roster.records.insert(record.subject.name, HostRecord::clone(&record));
         }
+
         let decreed = objects.all::<Decree>().filter_map(|decree| match &*decree {
             Decree::Revocation(revocation) => Some(revocation.clone()),
             Decree::Charter | Decree::Certificate(_) => None,
@@ -48,17 +50,17 @@ impl Roster {
         roster
     }
 
-    /// The keys of the listed hosts.
+    /// Returns the public keys of the listed hosts, by name.
     pub(super) fn subjects(&self) -> BTreeMap<PeerName, Subject> {
         self.records.iter().map(|(name, record)| (*name, record.subject)).collect()
     }
 
-    /// The records of the hosts that may connect.
+    /// Returns the records of the hosts that are not revoked.
     pub(super) fn admitted<'a>(&'a self, authority: &'a Authority) -> impl Iterator<Item = &'a HostRecord> {
         self.records.values().filter(|record| !authority.is_revoked(record.subject.name))
     }
 
-    /// The hosts that may connect, for the API.
+    /// Returns the hosts that may connect, as the API lists them.
     pub(super) fn list(&self, authority: &Authority, mesh: &Mesh) -> Vec<api::ListedHost> {
         let mut hosts = Vec::new();
         for record in self.admitted(authority) {
@@ -79,7 +81,7 @@ impl Roster {
         hosts
     }
 
-    /// What a host is called now, or was called last; its name if neither is known.
+    /// Returns a host's current nickname, or else its last known one, or else its name.
     pub(super) fn display_name(&self, host: PeerName, mesh: &Mesh) -> String {
         let recorded = self.records.get(&host).map(|record| record.nickname.as_str());
         let revoked = self.revocations.get(&host).map(|revocation| revocation.nickname.as_str());
@@ -88,26 +90,31 @@ impl Roster {
         known.find(|nickname| !nickname.is_empty()).map_or_else(|| host.to_string(), str::to_owned)
     }
 
-    /// The host with this name or nickname. Of several with one nickname, those that `is_meant` come first.
+    /// Finds the host with this name or nickname. If several have the nickname, those for which `is_preferred` is true
+    /// win.
     pub(super) fn find(
         &self,
         text: &str,
-        is_meant: impl Fn(PeerName) -> bool,
+        is_preferred: impl Fn(PeerName) -> bool,
         mesh: &Mesh,
     ) -> Result<PeerName, Failure> {
+        if let Ok(name) = text.parse() {
+            return Ok(name);
+        }
         let known = self.records.keys().chain(self.revocations.keys()).chain(mesh.links().info().keys());
         let named: BTreeSet<PeerName> = known.copied().filter(|host| self.display_name(*host, mesh) == text).collect();
-        let (meant, others): (Vec<PeerName>, Vec<PeerName>) = named.into_iter().partition(|host| is_meant(*host));
-        match (text.parse(), meant.as_slice(), others.first()) {
-            (Ok(name), ..) => Ok(name),
-            (Err(_), [one, other, ..], _) => Err(Failure::bad(format!("several hosts are called {text:?}"))
-                .hint(format!("give its id instead, such as {one} or {other}: `weft host list --json` has all"))),
-            (Err(_), [host], _) | (Err(_), [], Some(host)) => Ok(*host),
-            (Err(_), [], None) => mesh.find_peer(text),
+        let (preferred, others): (Vec<PeerName>, Vec<PeerName>) =
+            named.into_iter().partition(|host| is_preferred(*host));
+        match (preferred.as_slice(), others.first()) {
+            ([first, second, ..], _) => Err(Failure::bad(format!("several hosts are called {text:?}"))
+                .hint(format!("give its id instead, such as {first} or {second}: `weft host list --json` has all"))),
+            ([host], _) | ([], Some(host)) => Ok(*host),
+            ([], None) => mesh.find_peer(text),
         }
     }
 
-    /// The edit that lists a host that has redeemed an invitation at this `admin`; an empty one if it is listed.
+    /// Returns the edit that lists a host that has redeemed an invitation at this `admin`. The edit is empty if the
+    /// host is listed already.
     pub(super) fn enrol(
         &self,
         subject: Subject,
@@ -129,15 +136,15 @@ impl Roster {
         if !invitation.is_ephemeral {
             return objects.apply(&[record], now);
         }
+
         // Hosts of a group apply at the same moment, so each must see the page as the one before has left it.
         let mut pages = objects.all_staged::<EphemeralPage>();
         pages.retain(|page| page.admin == admin);
-        let has_it = pages.iter().find(|page| page.hosts.iter().any(|host| host.subject == subject));
-        if let Some(page) = has_it {
+        let listing = pages.iter().find(|page| page.hosts.iter().any(|host| host.subject == subject));
+        if let Some(page) = listing {
             return objects.apply(&[EphemeralPage::clone(page)], now);
         }
-        let with_room = pages.iter().find(|page| page.has_room_for(&record));
-        let mut page = match with_room {
+        let mut page = match pages.iter().find(|page| page.has_room_for(&record)) {
             Some(page) => EphemeralPage::clone(page),
             None => {
                 let number = pages.iter().map(|page| page.number + 1).max().unwrap_or(0);
@@ -150,7 +157,7 @@ impl Roster {
 }
 
 impl HostRecord {
-    /// The record of a host whose invitation is not known.
+    /// Creates the record of a host whose invitation is not known.
     pub(super) fn unlisted(subject: Subject, mesh: &Mesh) -> Self {
         Self {
             subject,
@@ -162,7 +169,7 @@ impl HostRecord {
     }
 }
 
-/// Whether a host has the secret of a network key that counts.
+/// Returns whether a host has saved the secret of a trusted network key.
 pub(super) fn holds_key(record: &HostRecord, authority: &Authority) -> bool {
     record.network_key.is_some_and(|key| authority.network_keys.contains(&key))
 }

@@ -1,4 +1,4 @@
-//! Scopes as the roster has them: what follows from the records, and the command that changes one.
+//! Derives the scopes of hosts from the roster, and implements the command that changes one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,13 +18,14 @@ use crate::scope::{Scope, Scopes, nameless};
 use crate::{Failure, Now};
 
 impl Roster {
-    /// The scopes of all hosts. An admin has none, since it could end its own.
+    /// Returns the scopes of all hosts. An admin has none, since it could remove its own.
     pub(super) fn scopes(&self, us: PeerName, authority: &Authority, objects: &Objects) -> Scopes {
         let mut unscoped: BTreeSet<PeerName> = authority.admins().collect();
-        let mut holders = BTreeMap::<&str, usize>::new();
+        let mut nickname_counts = BTreeMap::<&str, usize>::new();
         for record in self.admitted(authority) {
-            *holders.entry(&record.nickname).or_default() += 1;
+            *nickname_counts.entry(&record.nickname).or_default() += 1;
         }
+
         let mut scoped = BTreeMap::new();
         for record in self.admitted(authority).filter(|record| !authority.is_admin(record.subject.name)) {
             let host = record.subject.name;
@@ -32,27 +33,32 @@ impl Roster {
                 unscoped.insert(host);
                 continue;
             };
-            let is_its_own = !record.nickname.is_empty() && holders.get(record.nickname.as_str()) == Some(&1);
-            let nickname = if is_its_own { Nickname::new(&record.nickname) } else { nameless(host) };
+            let is_unique = !record.nickname.is_empty() && nickname_counts.get(record.nickname.as_str()) == Some(&1);
+            let nickname = if is_unique { Nickname::new(&record.nickname) } else { nameless(host) };
             scoped.insert(host, (scope.clone(), nickname));
         }
-        // A host that has just joined may hear of other records before its own.
+        // A host that has just joined may receive other records before its own.
         if !scoped.contains_key(&us) {
             unscoped.insert(us);
         }
-        let is_expected =
-            invitations::all(objects).any(|(it, _)| it.scope.is_some() && it.expires > 0 && it.used_by.is_none());
-        Scopes { unscoped: (is_expected || !scoped.is_empty()).then_some(unscoped), scoped }
+
+        let expects_scoped_host = invitations::all(objects).any(|(invitation, _)| {
+            invitation.scope.is_some() && invitation.expires > 0 && invitation.used_by.is_none()
+        });
+        let are_in_use = expects_scoped_host || !scoped.is_empty();
+        Scopes { unscoped: are_in_use.then_some(unscoped), scoped }
     }
 
-    /// Whether a scoped host may be given this nickname. A gateway may name a host by its id, so no nickname is one.
+    /// Returns whether a scoped host may be given this nickname: no other host has it, and it does not look like a
+    /// host's id, by which a gateway may name a host.
     pub(super) fn is_free(&self, nickname: &str, host: PeerName, authority: &Authority) -> bool {
         let mut others = self.admitted(authority).filter(|record| record.subject.name != host);
         nickname.parse::<PeerName>().is_err() && others.all(|record| record.nickname != nickname)
     }
 }
 
-/// The addresses of gateways and services, each with the scoped hosts that it names.
+/// Returns the addresses of gateways and services, each with the scoped hosts that may use it: those that a gateway
+/// names.
 pub(super) fn reserved_addresses(scopes: &Scopes, objects: &Objects) -> BTreeMap<IpAddr, BTreeSet<PeerName>> {
     let mut reserved = BTreeMap::new();
     if !scopes.are_in_use() {
@@ -62,18 +68,22 @@ pub(super) fn reserved_addresses(scopes: &Scopes, objects: &Objects) -> BTreeMap
         reserved.extend(service.addresses().iter().map(|cidr| (cidr.addr(), BTreeSet::new())));
     }
     for gateway in objects.all::<Gateway>() {
+        let Some(inner) = gateway.inner() else {
+            continue;
+        };
         let hosts = &gateway.spec().hosts;
         let named = scopes
             .scoped
             .iter()
-            .filter(|(host, (_, nickname))| !hosts.is_empty() && rank(hosts, **host, nickname.as_str()).is_some());
-        reserved.extend(gateway.inner().map(|inner| (inner.addr(), named.map(|(host, _)| *host).collect())));
+            .filter(|(host, (_, nickname))| !hosts.is_empty() && rank(hosts, **host, nickname.as_str()).is_some())
+            .map(|(host, _)| *host);
+        reserved.insert(inner.addr(), named.collect());
     }
     reserved
 }
 
 impl Trust {
-    /// The edits that give a host this scope, or none. The host keeps the nickname that it has now, if that is free.
+    /// Returns the edits that set or remove a host's scope. The host keeps its current nickname, if that is free.
     pub(crate) fn set_scope(
         &self,
         text: &str,
@@ -83,7 +93,8 @@ impl Trust {
         now: Now,
     ) -> Result<Vec<Edit>, Failure> {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
-        let (host, authority) = (self.find_admitted(text, mesh)?, self.authority()?);
+        let host = self.find_admitted(text, mesh)?;
+        let authority = self.authority()?;
         if authority.is_revoked(host) {
             return Err(Failure::taken(format!("{text} is revoked")).hint("`weft host revoke --undo` takes it back"));
         }
@@ -91,10 +102,13 @@ impl Trust {
             return Err(Failure::taken(format!("{text} is an admin, and so could end its own scope"))
                 .hint(format!("make it a member first: `weft admin remove {text}`")));
         }
-        let unlisted = || self.unlisted_hosts(mesh).into_iter().find(|record| record.subject.name == host);
-        let mut record = self.roster.records.get(&host).cloned().or_else(unlisted).ok_or_else(|| {
-            Failure::missing(format!("the roster does not list {text}")).hint("start weft there first")
-        })?;
+
+        let listed = self.roster.records.get(&host).cloned();
+        let mut record = listed
+            .or_else(|| self.unlisted_hosts(mesh).into_iter().find(|record| record.subject.name == host))
+            .ok_or_else(|| {
+                Failure::missing(format!("the roster does not list {text}")).hint("start weft there first")
+            })?;
         let claimed = mesh.claimed_nickname(host);
         if !claimed.is_empty() && self.roster.is_free(claimed, host, authority) {
             claimed.clone_into(&mut record.nickname);
@@ -105,12 +119,14 @@ impl Trust {
 
         let mut others = self.hosts_to_list(mesh);
         others.retain(|other| other.subject.name != host);
-        let mut pages = objects.all_staged::<EphemeralPage>();
-        pages.retain(|page| page.hosts.iter().any(|listed| listed.subject == record.subject));
         let change = if self.roster.ephemeral.contains(&host) {
-            let mut pages: Vec<_> = pages.iter().map(|page| EphemeralPage::clone(page)).collect();
-            for listed in pages.iter_mut().flat_map(|page| &mut page.hosts).filter(|it| it.subject == record.subject) {
-                listed.clone_from(&record);
+            let mut pages: Vec<EphemeralPage> =
+                objects.all_staged().iter().map(|page| EphemeralPage::clone(page)).collect();
+            pages.retain(|page| page.hosts.iter().any(|listed| listed.subject == record.subject));
+            for listed in pages.iter_mut().flat_map(|page| &mut page.hosts) {
+                if listed.subject == record.subject {
+                    listed.clone_from(&record);
+                }
             }
             objects.apply(&pages, now).map_err(|failure| {
                 failure.hint(
@@ -123,8 +139,8 @@ impl Trust {
         Ok(vec![objects.amend(&others)?, change?])
     }
 
-    /// The unlisted hosts that get a record without a scope. While scopes are in use, such a host may have one that this
-    /// admin has not heard of, so an operator has to decide.
+    /// Returns unscoped records for the hosts that the roster lacks. While scopes are in use, such a host may have a
+    /// scope that this admin has not learned of, so it is left out and an operator has to decide.
     pub(super) fn hosts_to_list(&self, mesh: &Mesh) -> Vec<HostRecord> {
         let mut records = self.unlisted_hosts(mesh);
         records.retain(|record| !mesh.scopes().is_unlisted(record.subject.name));

@@ -1,6 +1,6 @@
 //! The services that containers declare by their labels.
 //!
-//! Such a service is no object: every peer derives it from the containers that are published. Only its addresses need
+//! Such a service is not an object: every peer derives it from the containers that are published. Only its addresses need
 //! agreement. A peer that declares it publishes them with its containers, having adopted those of another peer or of its
 //! record, or else allocated some. Where peers differ, all adopt the lowest. `records` keeps it while no container runs.
 
@@ -16,7 +16,7 @@ use weft_desired::policy::{Container, Labels};
 use weft_desired::service::{Service, check};
 use weft_wire::PeerName;
 
-use self::records::{MAX_SERVICES, Records};
+use self::records::{MAX_DECLARED_SERVICES, Records};
 use crate::Now;
 use crate::mesh::Mesh;
 use crate::state::{Sections, ServiceRecord};
@@ -26,32 +26,34 @@ use crate::warning::Warning;
 pub(super) const ADDRESSES_LABEL: &str = "weft.service.addresses";
 /// The labels that define a service, beside its name.
 const DEFINING_LABELS: [&str; 2] = [PORTS_LABEL, BALANCE_LABEL];
-const MAX_WARNINGS: usize = 8;
+/// The most declared services that get a warning, so that the status stays short.
+const MAX_DECLARATION_WARNINGS: usize = 8;
 
-/// The declared services.
+/// The services that containers declare, with their records and the warnings about them.
 #[derive(Debug, Default)]
-pub(crate) struct Declared {
-    /// Those that run or are down, in the order of their names.
+pub(crate) struct DeclaredServices {
+    /// The declared services that run or are down, in the order of their names.
     pub(crate) services: Vec<Arc<Service>>,
-    /// The hosts whose containers declare each of them.
+    /// The hosts whose containers declare each service, by the service's name.
     pub(crate) hosts: BTreeMap<String, BTreeSet<PeerName>>,
-    /// What is wrong with the declarations of local containers.
+    /// The warnings about invalid or conflicting declarations of local containers.
     pub(crate) warnings: Vec<Warning>,
     pub(crate) records: Records,
-    /// The addresses of those that local containers declare, which this peer publishes with them.
+    /// The addresses of the services that local containers declare, which this peer publishes with those containers.
     local: BTreeMap<String, Vec<Cidr>>,
 }
 
-/// The services of which containers run, each as its record should be, without a time.
-pub(crate) type Running = BTreeMap<String, ServiceRecord>;
+/// The declared services with running containers, by name. Each has its up-to-date record, except for the time.
+pub(crate) type RunningServices = BTreeMap<String, ServiceRecord>;
 
-/// What this host can tell and do about addresses.
+/// The access to the address allocator that declared services need.
 pub(crate) trait Allocator {
-    /// The subnet in which a local container holds an address.
+    /// Returns the subnet in which a local container holds an address.
     fn subnet_of(&self, addr: IpAddr) -> Option<Cidr>;
-    /// A service's address in a subnet, once it has been allocated.
+    /// Returns a service's address in a subnet, or `None` until it has been allocated.
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr>;
-    /// Whether another host may say that a service has this address. All traffic to it would go to that service.
+    /// Returns whether another host may publish this address for a service. All traffic to the address would go to that
+    /// service.
     fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: bool) -> bool;
 }
 
@@ -63,10 +65,18 @@ struct Declarer<'a> {
     addresses: &'a [IpAddr],
 }
 
-impl Declared {
+/// The containers that declare one service.
+#[derive(Default)]
+struct Declarers<'a> {
+    local: Vec<Declarer<'a>>,
+    remote: Vec<Declarer<'a>>,
+}
+
+impl DeclaredServices {
     pub(super) fn new(state: &Sections) -> Self {
         let mut records = state.service_records.clone();
-        // Release 0.2.0 has saved only the addresses of its own, whose containers may be about to start again.
+        // Release 0.2.0 saved only the addresses of the host's own services, whose containers may be about to start
+        // again.
         for (name, addresses) in &state.declared_services {
             let record =
                 ServiceRecord { time: state.generation, addresses: addresses.clone(), ..ServiceRecord::default() };
@@ -75,72 +85,86 @@ impl Declared {
         Self { records: Records::new(records), local: state.declared_services.clone(), ..Self::default() }
     }
 
-    /// The addresses of the services that local containers declare.
+    /// Returns the addresses of the services that local containers declare.
     pub(super) fn local(&self) -> &BTreeMap<String, Vec<Cidr>> {
         &self.local
     }
 
-    /// The addresses that no container may get, each with its service.
+    /// Returns the addresses of all recorded services, which no container may get, each with its service's name.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (&String, Cidr)> {
         self.records.all().iter().flat_map(|(name, record)| record.addresses.iter().map(move |cidr| (name, *cidr)))
     }
 
-    /// Takes in the records of other peers. `is_taken` tells the addresses that a container or an object has.
+    /// Merges the service records of other peers. `is_taken` returns whether a container or an object has an address.
     pub(crate) fn merge_records(&mut self, mesh: &Mesh, is_taken: impl Fn(&str, IpAddr) -> bool) {
-        let running = self.addresses().filter(|(name, _)| self.records.is_running(name));
-        let running: BTreeMap<IpAddr, String> = running.map(|(name, cidr)| (cidr.addr(), name.clone())).collect();
+        let running: BTreeMap<IpAddr, String> = self
+            .addresses()
+            .filter(|(name, _)| self.records.is_running(name))
+            .map(|(name, cidr)| (cidr.addr(), name.clone()))
+            .collect();
         self.records
             .merge(mesh, |name, addr| is_taken(name, addr) || running.get(&addr).is_some_and(|other| other != name));
     }
 
-    /// Derives the services that these containers declare, but for those that an operator has `added`.
+    /// Derives the services that these containers declare. Skips those for which `is_added` is true, because an
+    /// operator has added a service of that name.
     pub(super) fn find_running<'a>(
         &mut self,
         us: PeerName,
         containers: impl Iterator<Item = (PeerName, &'a Arc<Container>)>,
-        added: impl Fn(&str) -> bool,
+        is_added: impl Fn(&str) -> bool,
         allocator: &mut impl Allocator,
-    ) -> Running {
-        let mut by_name = BTreeMap::<&String, [Vec<Declarer<'_>>; 2]>::new();
+    ) -> RunningServices {
+        let mut by_name = BTreeMap::<&String, Declarers<'_>>::new();
         for (host, container) in containers {
             let Some(labels) = &container.labels else {
                 continue;
             };
-            if let Some(name) = labels.get(NAME_LABEL).filter(|name| !added(name)) {
+            if let Some(name) = labels.get(NAME_LABEL).filter(|name| !is_added(name)) {
                 let declarer = Declarer { host, labels, addresses: &container.addresses };
-                by_name.entry(name).or_default()[usize::from(host != us)].push(declarer);
+                let declarers = by_name.entry(name).or_default();
+                if host == us {
+                    declarers.local.push(declarer);
+                } else {
+                    declarers.remote.push(declarer);
+                }
             }
         }
-        self.local.retain(|name, _| by_name.get(name).is_some_and(|[local, _]| !local.is_empty()));
-        // Those that run already keep their places.
+        self.local.retain(|name, _| by_name.get(name).is_some_and(|declarers| !declarers.local.is_empty()));
+
+        // Services that run already come first, so that new ones cannot push them over the limit.
         let mut by_age = Vec::from_iter(by_name);
         by_age.sort_by_key(|(name, _)| !self.records.is_running(name));
-        let mut running = Running::new();
+        let mut running = RunningServices::new();
         self.warnings.clear();
-        for (name, [local, remote]) in by_age {
-            let mut trouble = None;
-            if running.len() == MAX_SERVICES {
-                trouble = Some(format!("more than {MAX_SERVICES} are declared"));
-            } else if let Some(record) = self.derive(name, [&local, &remote], &running, allocator, &mut trouble) {
-                if !local.is_empty() {
+        for (name, declarers) in by_age {
+            let is_local = !declarers.local.is_empty();
+            let mut problem = None;
+            if running.len() == MAX_DECLARED_SERVICES {
+                problem = Some(format!("more than {MAX_DECLARED_SERVICES} are declared"));
+            } else if let Some(record) = self.derive(name, &declarers, &running, allocator, &mut problem) {
+                if is_local {
                     self.local.insert(name.clone(), record.addresses.clone());
                 }
                 running.insert(name.clone(), record);
             }
-            if let Some(why) = trouble.filter(|_| !local.is_empty() && self.warnings.len() < MAX_WARNINGS) {
-                self.warnings.push(Warning::DeclaredService { name: name.clone(), why });
+            if let Some(why) = problem {
+                if is_local && self.warnings.len() < MAX_DECLARATION_WARNINGS {
+                    self.warnings.push(Warning::DeclaredService { name: name.clone(), why });
+                }
             }
         }
         running
     }
 
-    /// Brings the records and the list of services up to date, and publishes what other peers need. This host has
-    /// stopped containers of the `stopped` services. Returns whether the list has changed.
-    pub(super) fn review(
+    /// Updates the records and the list of services, and publishes the records that other peers need. `stopped` names
+    /// the services of which this host has stopped containers. Returns whether the services or their hosts have
+    /// changed.
+    pub(super) fn update(
         &mut self,
-        mut running: Running,
+        mut running: RunningServices,
         stopped: &BTreeSet<&str>,
-        added: impl Fn(&str) -> bool,
+        is_added: impl Fn(&str) -> bool,
         knows_others: bool,
         mesh: &mut Mesh,
         now: Now,
@@ -150,13 +174,14 @@ impl Declared {
             record.last_host = record.hosts.first().map_or("", |host| mesh.nickname(*host)).to_owned();
             hosts.insert(name.clone(), record.hosts.clone());
         }
-        self.records.review(running, stopped, mesh, now);
+        self.records.update(running, stopped, mesh, now);
         self.records.publish(|name| self.local.contains_key(name), knows_others, mesh, now);
 
         let mut services = Vec::new();
-        for (name, record) in
-            self.records.all().iter().filter(|(name, record)| !record.hosts.is_empty() && !added(name))
-        {
+        for (name, record) in self.records.all() {
+            if record.hosts.is_empty() || is_added(name) {
+                continue;
+            }
             if let Ok(service) = service(name, &record.labels, &record.addresses) {
                 services.push(Arc::new(service));
                 hosts.entry(name.clone()).or_insert_with(|| record.hosts.clone());
@@ -170,43 +195,56 @@ impl Declared {
         has_changed
     }
 
+    /// Derives the record of one service from its containers; `None` if it is invalid or has no addresses yet. Sets
+    /// `problem` to the text of a warning, which a valid service can have too.
     fn derive(
         &self,
         name: &str,
-        [local, remote]: [&[Declarer<'_>]; 2],
-        others: &Running,
+        Declarers { local, remote }: &Declarers<'_>,
+        others: &RunningServices,
         allocator: &mut impl Allocator,
-        trouble: &mut Option<String>,
+        problem: &mut Option<String>,
     ) -> Option<ServiceRecord> {
         let mut definitions = Vec::new();
         for Declarer { labels, .. } in local.iter().chain(remote) {
             match definition(name, labels) {
                 Ok(definition) => definitions.push((DEFINING_LABELS.map(|key| labels.get(key)), definition)),
-                Err(why) => *trouble = Some(why),
+                Err(why) => *problem = Some(why),
             }
         }
-        // A host of release 0.2.0 does not publish how to balance, so any word on that outranks none.
+
+        // A host of release 0.2.0 does not publish the balance label, so any value wins over none.
         let (values, chosen) =
             definitions.iter().min_by_key(|([ports, balance], _)| (*ports, balance.is_none(), *balance))?;
-        let labels = DEFINING_LABELS.into_iter().zip(values);
-        let labels: Labels = labels.filter_map(|(key, value)| Some((key.to_owned(), value.cloned()?))).collect();
+        let labels: Labels = DEFINING_LABELS
+            .into_iter()
+            .zip(values)
+            .filter_map(|(key, value)| Some((key.to_owned(), value.cloned()?)))
+            .collect();
         if definitions.iter().any(|(_, other)| other.service != chosen.service) {
-            *trouble = Some(format!("its containers differ in {PORTS_LABEL}, and {} counts", labels.get(PORTS_LABEL)?));
+            *problem = Some(format!("its containers differ in {PORTS_LABEL}, and {} counts", labels.get(PORTS_LABEL)?));
         } else if definitions.iter().any(|(_, other)| other.options != chosen.options) {
-            *trouble = Some(format!("its containers differ in {BALANCE_LABEL}, and {} counts", chosen.options.balance));
+            *problem = Some(format!("its containers differ in {BALANCE_LABEL}, and {} counts", chosen.options.balance));
         }
+
         let published = remote.iter().filter_map(|declarer| self.published_by(declarer, name, others, allocator));
         let addresses = match published.chain(self.local.get(name).cloned()).min() {
             Some(agreed) => agreed,
-            None => self.own_addresses(name, local, allocator).map_err(|why| *trouble = Some(why)).ok()??,
+            None => match self.own_addresses(name, local, allocator) {
+                Ok(allocated) => allocated?,
+                Err(why) => {
+                    *problem = Some(why);
+                    return None;
+                }
+            },
         };
         service(name, &labels, &addresses).ok()?;
         let hosts = local.iter().chain(remote).map(|declarer| declarer.host).collect();
         Some(ServiceRecord { addresses, labels, hosts, ..ServiceRecord::default() })
     }
 
-    /// The addresses for a service that only local containers declare: in each of their subnets that of its record, or
-    /// else a new one. `None` until all are allocated.
+    /// Returns the addresses for a service that only local containers declare: in each of their subnets that of its
+    /// record, or else a new one. Returns `None` until all are allocated.
     fn own_addresses(
         &self,
         name: &str,
@@ -221,24 +259,28 @@ impl Declared {
         Ok(addresses.into_iter().collect())
     }
 
-    /// The addresses that a remote container gives for its service, unless its host may not.
+    /// Returns the addresses that a remote container publishes for its service, unless its host may not publish one of
+    /// them.
     fn published_by(
         &self,
         declarer: &Declarer<'_>,
         name: &str,
-        others: &Running,
+        others: &RunningServices,
         allocator: &impl Allocator,
     ) -> Option<Vec<Cidr>> {
         let cidrs: Vec<Cidr> = parse_list(declarer.labels.get(ADDRESSES_LABEL)?).ok()?;
-        let is_of_other = |addr| {
+        for addr in cidrs.iter().map(|cidr| cidr.addr()) {
             let mut records = self.records.all().iter().chain(others);
-            records.any(|(other, record)| record.addresses.iter().any(|cidr| cidr.addr() == addr) && other != name)
-        };
-        let mut addresses = cidrs.iter().map(|cidr| cidr.addr());
-        addresses.all(|addr| allocator.may_publish(declarer.host, addr, is_of_other(addr))).then_some(cidrs)
+            let is_of_other_service =
+                records.any(|(other, record)| other != name && record.addresses.iter().any(|cidr| cidr.addr() == addr));
+            if !allocator.may_publish(declarer.host, addr, is_of_other_service) {
+                return None;
+            }
+        }
+        Some(cidrs)
     }
 
-    /// The labels by which other peers learn of the service that a local container with these labels declares.
+    /// Returns the labels by which other peers learn of the service that a local container with these labels declares.
     pub(super) fn published(&self, labels: &Labels) -> Labels {
         let Some(addresses) = labels.get(NAME_LABEL).and_then(|name| self.local.get(name)) else {
             return Labels::new();
@@ -249,7 +291,7 @@ impl Declared {
     }
 }
 
-/// The service that these labels declare, without addresses.
+/// Parses the service that these labels declare, without addresses.
 fn definition(name: &str, labels: &Labels) -> Result<api::WithOptions<api::Definition>, String> {
     let ports = labels.get(PORTS_LABEL).ok_or_else(|| format!("give them {PORTS_LABEL} too, such as 80:8080"))?;
     let service = api::Definition::from(api::Service {
@@ -266,14 +308,14 @@ fn definition(name: &str, labels: &Labels) -> Result<api::WithOptions<api::Defin
     Ok(api::WithOptions { options, service })
 }
 
-/// The service that these labels declare, at these addresses.
+/// Builds the service that these labels declare, at these addresses.
 fn service(name: &str, labels: &Labels, addresses: &[Cidr]) -> Result<Service, String> {
     let api::WithOptions { options, service: mut definition } = definition(name, labels)?;
     definition.service.addresses = addresses.to_vec();
     Ok(Service::new(definition).map_err(|error| error.to_string())?.with_options(options))
 }
 
-/// The lowest subnet of each family that the local containers are in.
+/// Returns the lowest subnet of each family that the local containers are in.
 fn subnets(local: &[Declarer<'_>], allocator: &impl Allocator) -> Result<Vec<Cidr>, String> {
     let mut subnets = Vec::new();
     for Declarer { labels, addresses, .. } in local {
@@ -300,7 +342,7 @@ mod tests {
     const US: PeerName = PeerName::from_bytes([2; 6]);
     const THEM: PeerName = PeerName::from_bytes([6; 6]);
 
-    /// Gives out this address.
+    /// An allocator that always gives out this address.
     struct Fixed(&'static str);
 
     impl Allocator for Fixed {
@@ -318,8 +360,9 @@ mod tests {
     }
 
     fn container(ports: &str, addresses: Option<&str>) -> Arc<Container> {
-        let labels =
-            [(NAME_LABEL, "web"), (PORTS_LABEL, ports)].into_iter().chain(addresses.map(|it| (ADDRESSES_LABEL, it)));
+        let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, ports)]
+            .into_iter()
+            .chain(addresses.map(|addresses| (ADDRESSES_LABEL, addresses)));
         Arc::new(Container {
             labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
             addresses: vec![[10, 32, 0, 1].into()],
@@ -328,10 +371,11 @@ mod tests {
     }
 
     #[test]
-    fn peers_adopt_the_lowest_address() {
-        let mut declared = Declared::default();
+    fn peers_adopt_the_lowest_address_of_a_declared_service() {
+        let mut declared = DeclaredServices::default();
         let mut address = |local: &[Arc<Container>], remote: &[Arc<Container>], free| {
-            let all = local.iter().map(|one| (US, one)).chain(remote.iter().map(|one| (THEM, one)));
+            let all =
+                local.iter().map(|container| (US, container)).chain(remote.iter().map(|container| (THEM, container)));
             Some(declared.find_running(US, all, |_| false, &mut Fixed(free)).get("web")?.addresses[0].to_string())
         };
         let own = [container("80", None)];
@@ -345,13 +389,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_declaration_is_said() {
-        for (ports, services, said) in [(&["http"][..], 0, "not a service port"), (&["81", "80"], 1, "80 counts")] {
-            let mut declared = Declared::default();
+    fn invalid_or_conflicting_ports_cause_a_warning() {
+        for (ports, services, expected_warning) in
+            [(&["http"][..], 0, "not a service port"), (&["81", "80"], 1, "80 counts")]
+        {
+            let mut declared = DeclaredServices::default();
             let local: Vec<_> = ports.iter().map(|ports| container(ports, None)).collect();
-            let all = local.iter().map(|one| (US, one));
+            let all = local.iter().map(|container| (US, container));
             assert_eq!(declared.find_running(US, all, |_| false, &mut Fixed("10.32.0.9/12")).len(), services);
-            assert!(declared.warnings[0].to_string().contains(said), "{:?}", declared.warnings);
+            assert!(declared.warnings[0].to_string().contains(expected_warning), "{:?}", declared.warnings);
         }
     }
 }

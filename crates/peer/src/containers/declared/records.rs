@@ -25,19 +25,20 @@ use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::ServiceRecord;
 
-/// The most records, and so the most declared services.
-pub(super) const MAX_SERVICES: usize = 512;
-/// How long the record of an idle service is kept, in seconds.
-const RETENTION: u64 = 30 * 86_400;
-/// How often the time of a running service is renewed, in seconds. It shows after a power cut of all hosts.
-const RENEWAL: u64 = 3600;
+/// The most service records, and so the most declared services: as many as operators can add.
+pub(super) const MAX_DECLARED_SERVICES: usize = 512;
+/// How long the record of a service without containers is kept, and with it the service's address: 30 days.
+const IDLE_SERVICE_RETENTION_SECONDS: u64 = 30 * 86_400;
+/// How often the timestamp of a running service is renewed. After a power cut of all hosts, the record shows to within
+/// this interval when the service last ran.
+const SERVICE_RECORD_RENEWAL_SECONDS: u64 = 3600;
 
 /// The records of this peer, and those that others publish.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     own: Counted<BTreeMap<String, ServiceRecord>>,
     remote: Counted<BTreeMap<String, BTreeMap<PeerName, ServiceRecord>>>,
-    /// The services that ran at the last review.
+    /// The services that ran at the last [`Self::update`].
     running: BTreeSet<String>,
     /// The services whose records this peer publishes.
     published: BTreeSet<String>,
@@ -48,7 +49,7 @@ impl Records {
         Self { own: Counted::new(saved), ..Self::default() }
     }
 
-    /// This peer's records, by the names of their services.
+    /// Returns this peer's records, by the names of their services.
     pub(crate) fn all(&self) -> &BTreeMap<String, ServiceRecord> {
         &self.own
     }
@@ -58,27 +59,27 @@ impl Records {
         self.own.changes()
     }
 
-    /// Counts the changes of what other peers publish.
+    /// Counts the changes of the records that other peers publish.
     pub(crate) fn remote_changes(&self) -> u64 {
         self.remote.changes()
     }
 
-    /// The addresses that a service had when it last ran, if they are still kept for it.
+    /// Returns the addresses that a service had when it last ran, if they are still kept for it.
     pub(super) fn addresses(&self, service: &str) -> Option<&Vec<Cidr>> {
         self.own.get(service).filter(|record| !record.is_removed).map(|record| &record.addresses)
     }
 
-    /// Whether a container of a service runs.
+    /// Returns whether a container of a service runs.
     pub(crate) fn is_running(&self, service: &str) -> bool {
         self.running.contains(service)
     }
 
-    /// The record of a service that is down.
+    /// Returns the record of a service if the service is down: its containers are stopped, or on hosts that are down.
     pub(crate) fn down(&self, service: &str) -> Option<&ServiceRecord> {
         self.own.get(service).filter(|record| !record.hosts.is_empty() && !self.is_running(service))
     }
 
-    /// Sets or removes the record that another peer publishes. One that cannot be read counts as none.
+    /// Sets or removes the record that another peer publishes. A malformed record is treated as none.
     pub(crate) fn set_remote(&mut self, peer: PeerName, service: String, text: Option<&str>) {
         let record = text.and_then(|text| serde_json::from_str(text).ok());
         let publishers = self.remote.entry(service.clone()).or_default();
@@ -91,7 +92,7 @@ impl Records {
         }
     }
 
-    /// A peer is gone, and what it has published.
+    /// Forgets the records that a departed peer published.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.remote.retain(|_, publishers| {
             publishers.remove(&peer);
@@ -99,18 +100,19 @@ impl Records {
         });
     }
 
-    /// Ends a service that does not run, on all hosts; returns whether there was one.
+    /// Marks a service that does not run as removed, for all hosts. Returns whether there was such a service.
     pub(crate) fn remove(&mut self, service: &str, now: Now) -> bool {
         let Some(record) = self.own.get(service).filter(|record| !record.is_removed) else {
             return false;
         };
-        let removed = ServiceRecord { time: after(record.time, now), is_removed: true, ..ServiceRecord::default() };
+        let removed =
+            ServiceRecord { time: next_timestamp(record.time, now), is_removed: true, ..ServiceRecord::default() };
         self.own.insert(service.to_owned(), removed);
         true
     }
 
-    /// Takes in the records of other peers. Drops those of services that do not run if `is_taken` holds for one of their
-    /// addresses, as it may after a partition.
+    /// Merges the records of other peers. Drops the record of a service that does not run if `is_taken` is true for one
+    /// of its addresses, as it may be after a partition.
     pub(super) fn merge(&mut self, mesh: &Mesh, is_taken: impl Fn(&str, IpAddr) -> bool) {
         let mut records = self.own.clone();
         let is_usable = |name: &str, record: &ServiceRecord| {
@@ -119,7 +121,7 @@ impl Records {
         records.retain(|name, record| self.is_running(name) || is_usable(name, record));
         for (name, publishers) in self.remote.iter() {
             for (peer, theirs) in publishers {
-                if is_believed(*peer, mesh) && is_usable(name, theirs) {
+                if may_publish_records(*peer, mesh) && is_usable(name, theirs) {
                     merge(records.entry(name.clone()).or_default(), theirs, self.is_running(name));
                 }
             }
@@ -127,9 +129,9 @@ impl Records {
         self.own.update(records);
     }
 
-    /// Brings the records up to date. `running` has those of the services that run, without a time, and this host has
-    /// stopped containers of the `stopped` ones.
-    pub(super) fn review(
+    /// Updates, expires and evicts records. `running` has the records of the services that run, without a time.
+    /// `stopped` names the services of which this host has stopped containers.
+    pub(super) fn update(
         &mut self,
         running: BTreeMap<String, ServiceRecord>,
         stopped: &BTreeSet<&str>,
@@ -142,25 +144,28 @@ impl Records {
             record.hosts.retain(|host| match mesh.reach(*host) {
                 Reach::Us => stopped.contains(name.as_str()),
                 Reach::Unreachable => down.contains(host) || mesh.links().knows(*host) || !mesh.knows_who_is_down(),
-                Reach::Direct | Reach::Via(_) => self.says_stopped(*host, name) || !mesh.links().knows(*host),
+                Reach::Direct | Reach::Via(_) => self.reports_stopped(*host, name) || !mesh.links().knows(*host),
             });
             if self.is_running(name) && !running.contains_key(name) {
-                record.time = after(record.time, now);
+                record.time = next_timestamp(record.time, now);
             }
         }
-        for (name, present) in &running {
+
+        for (name, current) in &running {
             let record = records.entry(name.clone()).or_default();
-            let is_due = record.is_removed || record.time.saturating_add(RENEWAL) <= now.unix_seconds();
-            let time = if is_due { after(record.time, now) } else { record.time };
-            *record = ServiceRecord { time, hosts: &record.hosts | &present.hosts, ..present.clone() };
+            let is_due =
+                record.is_removed || record.time.saturating_add(SERVICE_RECORD_RENEWAL_SECONDS) <= now.unix_seconds();
+            let time = if is_due { next_timestamp(record.time, now) } else { record.time };
+            *record = ServiceRecord { time, hosts: &record.hosts | &current.hosts, ..current.clone() };
         }
-        records
-            .retain(|_, record| !record.hosts.is_empty() || now.unix_seconds() < record.time.saturating_add(RETENTION));
+        records.retain(|_, record| {
+            !record.hosts.is_empty() || now.unix_seconds() < record.time.saturating_add(IDLE_SERVICE_RETENTION_SECONDS)
+        });
         self.running = running.into_keys().collect();
 
         let mut idle: Vec<_> = records.iter().filter(|(name, _)| !self.is_running(name)).collect();
         idle.sort_by_key(|(_, record)| (!record.hosts.is_empty(), record.time));
-        let excess = records.len().saturating_sub(MAX_SERVICES);
+        let excess = records.len().saturating_sub(MAX_DECLARED_SERVICES);
         let evicted: Vec<String> = idle.into_iter().take(excess).map(|(name, _)| name.clone()).collect();
         for name in evicted {
             records.remove(&name);
@@ -168,20 +173,19 @@ impl Records {
         self.own.update(records);
     }
 
-    /// Publishes the records of the services whose containers on this host are all stopped, which are not among `local`.
-    /// If it `knows_others`, also those of the services that do not run, unless another peer does.
-    pub(super) fn publish(&mut self, local: impl Fn(&str) -> bool, knows_others: bool, mesh: &mut Mesh, now: Now) {
+    /// Publishes the records of the services whose containers on this host are all stopped; `is_local` is true for a
+    /// service that runs here. If `knows_others` is true, also publishes those of the services that do not run
+    /// anywhere, unless another peer does.
+    pub(super) fn publish(&mut self, is_local: impl Fn(&str) -> bool, knows_others: bool, mesh: &mut Mesh, now: Now) {
         let mut published = BTreeSet::new();
         for (name, record) in self.own.iter() {
-            let has_stopped = record.hosts.contains(&mesh.name()) && !local(name);
-            if has_stopped
-                || knows_others && !self.is_running(name) && !self.is_published_by_another(name, record, mesh)
-            {
+            let has_stopped = record.hosts.contains(&mesh.name()) && !is_local(name);
+            let is_responsible =
+                knows_others && !self.is_running(name) && !self.is_published_by_another(name, record, mesh);
+            if has_stopped || is_responsible {
                 // Every field can be represented in JSON.
-                mesh.publish(
-                    Entry::Declared(name.clone(), serde_json::to_string(record).unwrap_or_default()),
-                    now.instant,
-                );
+                let text = serde_json::to_string(record).unwrap_or_default();
+                mesh.publish(Entry::Declared(name.clone(), text), now.instant);
                 published.insert(name.clone());
             }
         }
@@ -191,23 +195,27 @@ impl Records {
         self.published = published;
     }
 
-    /// Whether a host says that it has stopped containers of a service.
-    fn says_stopped(&self, host: PeerName, service: &str) -> bool {
+    /// Returns whether a host reports that it has stopped containers of a service.
+    fn reports_stopped(&self, host: PeerName, service: &str) -> bool {
         let record = self.remote.get(service).and_then(|publishers| publishers.get(&host));
         record.is_some_and(|record| record.hosts.contains(&host))
     }
 
-    /// Whether another peer publishes a record that is as new, and will not leave that to this one.
+    /// Returns whether another peer publishes a record that is at least as new, and will not leave the publishing to
+    /// this peer.
     fn is_published_by_another(&self, service: &str, own: &ServiceRecord, mesh: &Mesh) -> bool {
         self.remote.get(service).into_iter().flatten().any(|(peer, theirs)| {
-            let goes_on = *peer < mesh.name() || theirs.hosts.contains(peer);
-            is_believed(*peer, mesh) && (theirs.time, theirs.is_removed) >= (own.time, own.is_removed) && goes_on
+            let keeps_publishing = *peer < mesh.name() || theirs.hosts.contains(peer);
+            may_publish_records(*peer, mesh)
+                && (theirs.time, theirs.is_removed) >= (own.time, own.is_removed)
+                && keeps_publishing
         })
     }
 }
 
-/// A host with a scope could otherwise end any service that is down, or give it another address.
-fn is_believed(peer: PeerName, mesh: &Mesh) -> bool {
+/// Returns whether a peer's records are accepted. Those of a scoped host are not, since it could remove any service
+/// that is down, or give it another address.
+fn may_publish_records(peer: PeerName, mesh: &Mesh) -> bool {
     mesh.scopes().of(peer).is_none()
 }
 
@@ -224,7 +232,7 @@ fn merge(own: &mut ServiceRecord, theirs: &ServiceRecord, is_running: bool) {
     own.hosts = if own.is_removed { BTreeSet::new() } else { hosts };
 }
 
-/// The time of a change to a record, which is later than its last whatever the clock says.
-fn after(time: u64, now: Now) -> u64 {
+/// Returns the timestamp for a change of a record, which is later than its last `time` whatever the clock says.
+fn next_timestamp(time: u64, now: Now) -> u64 {
     now.unix_seconds().max(time.saturating_add(1))
 }

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   weft revoke host3 ──▶ host1: ends connections with all but those that stay, takes the new password
-//!                           └──▶ host2, a neighbour that stays: the same, and tells its neighbours …
+//!                           └──▶ host2, a neighbour that stays: the same, and notifies its neighbours …
 //! ```
 //!
-//! Gossip cannot carry the new password at first: a host that has not heard of the revocation would pass it to the
+//! Gossip cannot carry the new password at first: a host that has not learned of the revocation would pass it to the
 //! revoked host, or to one that it impersonates. So each host first disconnects from all peers not listed as staying,
 //! then notifies its remaining neighbours, and only then publishes the password as any other. A
 //! connection delivers in order, so a host learns of the revocation before gossip brings it the password.
@@ -16,7 +16,7 @@
 //! Invariant: the new password is sent only to hosts that were reachable from its creator and are not revoked.
 
 mod rejoin;
-mod standing;
+mod summary;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,58 +41,60 @@ use crate::state::key_from_hex;
 use crate::time::horizon;
 use crate::{Failure, Now};
 
-/// How long a revocation can be under way: three times as long as a silent connection lasts.
-const MAX_DELAY: Duration = Duration::from_secs(60);
+/// The longest time that a revocation takes to reach a host: three times as long as a silent connection lasts.
+const REVOCATION_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The revocation message between hosts.
 #[derive(Serialize, Deserialize)]
 struct Revocation {
     /// The key of the new password, hex.
     key: String,
-    /// Unix seconds.
+    /// The time of the revocation, in Unix seconds.
     since: u64,
     /// The ids of the passwords that are no longer valid.
     removed: BTreeSet<String>,
+    /// The revoked hosts.
     gone: BTreeSet<PeerName>,
+    /// The hosts that get the new password.
     staying: BTreeSet<PeerName>,
-    /// What the creator had; release 0.2.0 neither writes it nor passes it on.
+    /// The state of the host that created the revocation. Release 0.2.0 neither writes it nor passes it on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     snapshot: Option<Snapshot>,
 }
 
-/// A host's objects and address rings, in short.
+/// A summary of a host's objects and address rings, by which two hosts compare them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Snapshot {
-    /// How many revisions of objects it has.
+    /// The number of confirmed revisions of objects.
     revisions: usize,
-    /// A checksum of them and of the rings.
+    /// A checksum of the revisions and the rings.
     digest: u64,
 }
 
-/// What a revocation from a neighbour means to this host.
+/// The relation of a neighbour's revocation to this host's passwords.
 #[derive(Debug, PartialEq, Eq)]
-enum Meaning {
-    /// It ends a password that is valid here.
-    News,
-    /// The neighbour has followed the one that this host has.
-    Echo,
-    /// The neighbour has followed an earlier one, and has yet to get the last.
+enum Relevance {
+    /// The revocation removes a password that is still valid on this host.
+    New,
+    /// This host has applied the same revocation.
+    AlreadyApplied,
+    /// The neighbour has applied an earlier revocation, and has yet to receive the latest.
     Stale,
-    /// The neighbour has followed another, such as one by the revoked host.
-    Rival,
+    /// The neighbour has applied a different revocation, such as one by the revoked host.
+    Conflicting,
 }
 
 impl Revocation {
-    /// `id` is that of its password.
-    fn meaning(&self, id: &str, passwords: &PasswordTable) -> Meaning {
+    /// Compares the revocation, whose new password has this `id`, with this host's passwords.
+    fn relevance(&self, id: &str, passwords: &PasswordTable) -> Relevance {
         if passwords.is_live(id) {
-            Meaning::Echo
+            Relevance::AlreadyApplied
         } else if passwords.knows(id) {
-            Meaning::Stale
+            Relevance::Stale
         } else if self.removed.iter().any(|id| passwords.is_live(id)) {
-            Meaning::News
+            Relevance::New
         } else {
-            Meaning::Rival
+            Relevance::Conflicting
         }
     }
 
@@ -108,7 +110,7 @@ pub(crate) struct Membership<'a> {
     pub(super) outbox: &'a mut Outbox,
     pub(super) passwords: &'a mut Counted<PasswordTable>,
     pub(super) rejoining: &'a mut Rejoining,
-    /// Whether [`crate::Rule::DisconnectFirst`] holds.
+    /// True unless the simulation has switched off [`crate::Rule::DisconnectFirst`].
     pub(super) disconnects: bool,
     pub(super) now: Now,
 }
@@ -121,9 +123,10 @@ impl Membership<'_> {
         let id = psk.id().to_string();
         if self.passwords.knows(&id) {
             return Err(Failure::taken("this password is known already")
-                .hint("take another one, or none: then a new one is made"));
+                .hint("give another one, or none to have a new one generated"));
         }
-        let left_out = self.cannot_follow(&gone);
+
+        let left_out = self.unable_to_switch(&gone);
         if !force && !left_out.is_empty() {
             let error = format!(
                 "these hosts would be left out, too, for their weft is too old or has a --name of its own: {}",
@@ -133,6 +136,7 @@ impl Membership<'_> {
                 "upgrade them, or launch them without --name; with --force they are out until they are launched with the new password",
             ));
         }
+
         let mut staying = self.mesh.reachable();
         staying.retain(|peer| !gone.contains(peer) && !left_out.contains(peer));
         staying.insert(us);
@@ -143,9 +147,9 @@ impl Membership<'_> {
             removed: self.passwords.live().cloned().collect(),
             gone,
             staying,
-            snapshot: self.is_up_to_date().then(|| self.snapshot()),
+            snapshot: if self.is_up_to_date() { Some(self.snapshot()) } else { None },
         };
-        self.follow(psk, &revocation);
+        self.apply(psk, &revocation);
         Ok(revoked)
     }
 
@@ -153,32 +157,38 @@ impl Membership<'_> {
     pub(crate) fn handle_revocation(&mut self, from: PeerName, text: &[u8]) {
         let revocation = match serde_json::from_slice::<Revocation>(text) {
             Ok(revocation) => revocation,
-            Err(error) => return debug!(peer = %from, %error, "malformed revocation message"),
+            Err(error) => {
+                debug!(peer = %from, %error, "malformed revocation message");
+                return;
+            }
         };
         let Some(psk) = key_from_hex(&revocation.key) else {
-            return debug!(peer = %from, "a revocation has an invalid password key");
+            debug!(peer = %from, "a revocation has an invalid password key");
+            return;
         };
         let now = self.now.instant;
-        match revocation.meaning(&psk.id().to_string(), self.passwords) {
-            Meaning::News => {
-                let has_changed = self.rejoining.last_change.is_some_and(|at| self.now.since(at) < MAX_DELAY);
+        match revocation.relevance(&psk.id().to_string(), self.passwords) {
+            Relevance::New => {
+                let has_changed =
+                    self.rejoining.last_change.is_some_and(|at| self.now.since(at) < REVOCATION_PROPAGATION_TIMEOUT);
                 let differing = revocation.snapshot.filter(|theirs| has_changed && *theirs != self.snapshot());
-                self.follow(&psk, &revocation);
+                self.apply(&psk, &revocation);
                 if let Some(theirs) = differing {
                     self.rejoin(Some(theirs.revisions));
                 }
                 self.mesh.unmute(from, now);
             }
-            Meaning::Echo => self.mesh.unmute(from, now),
-            Meaning::Stale => {}
-            Meaning::Rival => {
-                warn!(peer = %from, "a neighbour has followed another revocation: launch it with this host's password");
+            Relevance::AlreadyApplied => self.mesh.unmute(from, now),
+            Relevance::Stale => {}
+            Relevance::Conflicting => {
+                warn!(peer = %from, "a neighbour has applied a different revocation: launch it with this host's password");
                 self.mesh.router.dismiss(from, now);
             }
         }
     }
 
-    /// Whether others can take this host's objects and rings for the network's. A link is established only with equal rings.
+    /// Returns whether other hosts can take this host's objects and rings for the network's. A link is established only
+    /// with equal rings.
     fn is_up_to_date(&self) -> bool {
         !self.is_rejoining() && self.mesh.router.own_links().values().any(|link| link.established)
     }
@@ -187,8 +197,8 @@ impl Membership<'_> {
         let mut checksum = Checksum::new();
         self.objects.add_to(&mut checksum);
         // Hosts differ in which pool is their default one, and so comes first.
-        let rings = self.mesh.ipam.iter().map(|pool| format!("{} {}", pool.pool(), pool.digest()));
-        let rings: BTreeSet<String> = rings.collect();
+        let rings: BTreeSet<String> =
+            self.mesh.ipam.iter().map(|pool| format!("{} {}", pool.pool(), pool.digest())).collect();
         checksum.number(rings.len() as u64);
         for ring in &rings {
             checksum.text(ring);
@@ -196,9 +206,11 @@ impl Membership<'_> {
         Snapshot { revisions: self.objects.count_confirmed(), digest: checksum.finish() }
     }
 
-    /// The order matters: see the module's description.
-    fn follow(&mut self, psk: &Psk, revocation: &Revocation) {
-        let (router, now) = (&mut self.mesh.router, self.now.instant);
+    /// Disconnects from the hosts that do not stay, forwards the revocation, and switches to its password. The order
+    /// matters: see the module's description.
+    fn apply(&mut self, psk: &Psk, revocation: &Revocation) {
+        let router = &mut self.mesh.router;
+        let now = self.now.instant;
         warn!(id = %psk.id(), gone = ?revocation.gone, "hosts were revoked, and the password of the network has changed");
         for neighbour in router.connected() {
             router.mute(neighbour, now);
@@ -207,6 +219,7 @@ impl Membership<'_> {
             router.keep_only(&revocation.staying, now);
         }
         router.forget_peers(&revocation.gone, now);
+
         if let Ok(body) = revocation.emit() {
             for neighbour in router.connected() {
                 if let Err(error) = router.send_urgent(neighbour, body.clone(), now) {
@@ -214,17 +227,22 @@ impl Membership<'_> {
                 }
             }
         }
+
         let removed = revocation.removed.iter().filter_map(|id| Some(PasswordId::parse(id)?.to_string()));
         let since = revocation.since.min(horizon(self.now.unix_seconds()));
         self.passwords.replace(removed.collect(), psk, since);
         publish(self.passwords, self.mesh, now);
     }
 
-    /// Reachable hosts that should stay but could not be notified or told apart.
-    fn cannot_follow(&self, gone: &BTreeSet<PeerName>) -> BTreeSet<PeerName> {
+    /// Returns the hosts that should stay but cannot get the new password: their release is too old, or their key does
+    /// not prove their name.
+    fn unable_to_switch(&self, gone: &BTreeSet<PeerName>) -> BTreeSet<PeerName> {
         let info = self.mesh.links().info();
-        let is_old = |peer: &PeerName| info.get(peer).is_some_and(|info| !is_understood_by(&info.version));
-        let old = self.mesh.reachable().into_iter().filter(is_old);
+        let old = self
+            .mesh
+            .reachable()
+            .into_iter()
+            .filter(|peer| info.get(peer).is_some_and(|info| !is_understood_by(&info.version)));
         old.chain(self.mesh.router.unproven()).filter(|peer| !gone.contains(peer)).collect()
     }
 }
@@ -234,27 +252,29 @@ mod tests {
     use super::*;
     use crate::passwords::table::tests::{id, launched, psk};
 
-    #[test]
-    fn only_a_revocation_that_ends_a_valid_password_is_followed() {
-        let meaning = |passwords: &PasswordTable, ended: &str, new: &str| {
-            let revocation = Revocation {
-                key: hex(psk(new).bytes()),
-                since: 10,
-                removed: [id(ended)].into(),
-                gone: BTreeSet::new(),
-                staying: BTreeSet::new(),
-                snapshot: None,
-            };
-            revocation.meaning(&id(new), passwords)
+    /// Classifies a revocation that replaces the password `removed` by `new`.
+    fn relevance(passwords: &PasswordTable, removed: &str, new: &str) -> Relevance {
+        let revocation = Revocation {
+            key: hex(psk(new).bytes()),
+            since: 10,
+            removed: [id(removed)].into(),
+            gone: BTreeSet::new(),
+            staying: BTreeSet::new(),
+            snapshot: None,
         };
+        revocation.relevance(&id(new), passwords)
+    }
+
+    #[test]
+    fn only_a_revocation_that_removes_a_valid_password_is_new() {
         let mut passwords = launched("old");
-        assert_eq!(meaning(&passwords, "old", "new"), Meaning::News);
+        assert_eq!(relevance(&passwords, "old", "new"), Relevance::New);
         passwords.replace(BTreeSet::new(), &psk("new"), 10);
-        assert_eq!(meaning(&passwords, "old", "new"), Meaning::Echo);
-        assert_eq!(meaning(&passwords, "old", "counter"), Meaning::Rival);
-        assert_eq!(meaning(&passwords, "new", "newer"), Meaning::News);
+        assert_eq!(relevance(&passwords, "old", "new"), Relevance::AlreadyApplied);
+        assert_eq!(relevance(&passwords, "old", "counter"), Relevance::Conflicting);
+        assert_eq!(relevance(&passwords, "new", "newer"), Relevance::New);
         passwords.replace(BTreeSet::new(), &psk("newer"), 20);
-        assert_eq!(meaning(&passwords, "old", "new"), Meaning::Stale);
+        assert_eq!(relevance(&passwords, "old", "new"), Relevance::Stale);
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! Brings back a host that missed a revocation, without what the revoked host has told it since.
+//! Brings back a host that missed a revocation, without the data that the revoked host has sent it since.
 //!
 //! ```text
 //!   host that stayed                        host that was away, launched with the new password
-//!         ◀──────────── standings, before any other message ────────────▶
-//!   mutes it                                forgets its rings and what gossip told it; objects that were not
+//!         ◀─────── password summaries, before any other message ────────▶
+//!   mutes it                                forgets its rings and what gossip brought; objects that were not
 //!                                           made there stay in force, but are *provisional* and not published
-//!         ◀──────────── its new standing, to all its neighbours ───────── ▶ those that were away do the same
+//!         ◀──────────── its new summary, to all its neighbours ───────────▶ those that were away do the same
 //!   listens again ────── ring, objects ─────▶ once all have arrived, drops the provisional ones
 //! ```
 //!
@@ -20,7 +20,7 @@ use tracing::{debug, info};
 use weft_wire::PeerName;
 
 use super::Membership;
-use super::standing::Standing;
+use super::summary::PasswordSummary;
 use crate::Now;
 use crate::host_message::{STANDING, header, is_understood_by};
 use crate::passwords::publish;
@@ -29,41 +29,41 @@ use crate::state::key_from_hex;
 use crate::time::horizon;
 use crate::warning::Warning;
 
-/// Who takes part, and how far this host has come.
+/// The progress of this host's rejoin, and the neighbours that can take part in one.
 #[derive(Debug, Default)]
 pub(crate) struct Rejoining {
-    /// The neighbours that have sent a standing; those of release 0.2.0 never do.
+    /// The neighbours that have sent a password summary; those of release 0.2.0 never do.
     pub(crate) neighbours: BTreeSet<PeerName>,
-    /// Whether this host waits for the network's objects.
+    /// True while this host waits for the network's objects.
     is_waiting: bool,
-    /// How many revisions the network has, if a neighbour has said so.
-    expected: Option<usize>,
-    /// Whether gossip has caught up with a neighbour since this host began to wait.
+    /// The number of revisions that the network has, if a neighbour has reported it.
+    expected_revisions: Option<usize>,
+    /// True if gossip has caught up with a neighbour since this host started to wait.
     is_caught_up: bool,
-    /// When an object last came from a peer, or an address pool changed.
+    /// The last time that an object arrived from a peer or an address pool changed.
     pub(crate) last_change: Option<Instant>,
-    /// How often a neighbour has sent its standing, or gossip has caught up with one.
+    /// The number of times that a neighbour has sent its summary or gossip has caught up with one.
     progress: u64,
 }
 
 /// The first message on a connection.
 #[derive(Serialize, Deserialize)]
-struct Message {
+struct SummaryMessage {
     #[serde(flatten)]
-    standing: Standing,
-    /// How many revisions of objects the sender has, unless it is waiting for them itself.
+    summary: PasswordSummary,
+    /// The number of revisions of objects that the sender has; `None` if it is waiting for them itself.
     revisions: Option<usize>,
-    /// The sender does not listen until it gets a standing in return.
+    /// True if the sender has muted the receiver until it gets a summary in return.
     wants_reply: bool,
 }
 
 impl Rejoining {
-    /// A neighbour is gone.
+    /// Forgets a neighbour whose connection has ended or is new.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.neighbours.remove(&peer);
     }
 
-    /// Gossip has caught up with a neighbour.
+    /// Records that gossip has caught up with a neighbour.
     pub(crate) fn handle_caught_up(&mut self) {
         self.is_caught_up = true;
         self.progress += 1;
@@ -76,37 +76,39 @@ impl Rejoining {
 }
 
 impl Membership<'_> {
-    /// Sends a new neighbour this host's standing.
+    /// Sends this host's password summary to a new neighbour, if its release understands it.
     pub(crate) fn greet(&mut self, peer: PeerName, version: &str) {
         self.rejoining.forget(peer);
-        self.passwords.note_peer();
+        self.passwords.record_peer();
         if is_understood_by(version) {
-            self.send_standing(&[peer].into(), false);
+            self.send_summary(&[peer].into(), false);
         }
     }
 
-    fn send_standing(&mut self, to: &BTreeSet<PeerName>, wants_reply: bool) {
-        let message = Message {
-            standing: Standing::of(self.passwords),
-            revisions: (!self.is_rejoining()).then(|| self.objects.count_confirmed()),
+    fn send_summary(&mut self, to: &BTreeSet<PeerName>, wants_reply: bool) {
+        let message = SummaryMessage {
+            summary: PasswordSummary::of(self.passwords),
+            revisions: if self.is_rejoining() { None } else { Some(self.objects.count_confirmed()) },
             wants_reply,
         };
         let Ok(text) = serde_json::to_vec(&message) else {
             return;
         };
         let body = [header(STANDING, 0), text].concat();
-        // It holds keys, so it must not be routed to a peer whose connection a revocation has just ended.
+        // The message holds keys, so it must not be routed to a peer whose connection a revocation has just ended.
         for peer in self.mesh.router.connected().into_iter().filter(|peer| to.contains(peer)) {
             if let Err(error) = self.mesh.router.send_urgent(peer, body.clone(), self.now.instant) {
-                debug!(%peer, %error, "standing not sent");
+                debug!(%peer, %error, "the password summary was not sent");
             }
         }
     }
 
-    /// Handles a neighbour's standing.
+    /// Compares a neighbour's password summary with this host's. Rejoins if this host has missed a revocation, and
+    /// mutes a neighbour that has missed one.
     pub(crate) fn handle_standing(&mut self, from: PeerName, text: &[u8]) {
         let Some(message) = parse(text, self.now) else {
-            return debug!(peer = %from, "malformed standing");
+            debug!(peer = %from, "malformed password summary");
+            return;
         };
         if !self.mesh.router.connected().contains(&from) {
             return;
@@ -114,10 +116,11 @@ impl Membership<'_> {
         let now = self.now.instant;
         self.rejoining.neighbours.insert(from);
         self.rejoining.progress += 1;
-        match Standing::of(self.passwords).compare(&message.standing) {
+
+        match PasswordSummary::of(self.passwords).compare(&message.summary) {
             Some(Ordering::Less) => {
-                info!(peer = %from, "the network has revoked hosts without this one: its state is taken over");
-                self.passwords.adopt(from, &message.standing.passwords);
+                info!(peer = %from, "this host has missed a revocation, and adopts the network's state");
+                self.passwords.adopt(from, &message.summary.passwords);
                 publish(self.passwords, self.mesh, now);
                 self.rejoin(message.revisions);
                 let neighbours = self.rejoining.neighbours.clone();
@@ -125,25 +128,26 @@ impl Membership<'_> {
                     self.mesh.router.mute(*other, now);
                 }
                 self.mesh.unmute(from, now);
-                return self.send_standing(&neighbours, true);
+                self.send_summary(&neighbours, true);
+                return;
             }
             Some(Ordering::Greater) => self.mesh.router.mute(from, now),
             Some(Ordering::Equal) => {
-                self.rejoining.expected = self.rejoining.expected.max(message.revisions);
+                self.rejoining.expected_revisions = self.rejoining.expected_revisions.max(message.revisions);
                 self.mesh.unmute(from, now);
             }
             None => {}
         }
         if message.wants_reply {
-            self.send_standing(&[from].into(), false);
+            self.send_summary(&[from].into(), false);
         }
     }
 
-    /// Stops spreading all that this host has learned from others, and learns it anew. The network has `expected`
-    /// revisions of objects.
-    pub(super) fn rejoin(&mut self, expected: Option<usize>) {
+    /// Stops publishing all that this host has learned from others, and learns it again. `expected_revisions` is the
+    /// number of revisions of objects that the network has.
+    pub(super) fn rejoin(&mut self, expected_revisions: Option<usize>) {
         self.rejoining.is_waiting = true;
-        self.rejoining.expected = expected;
+        self.rejoining.expected_revisions = expected_revisions;
         self.rejoining.is_caught_up = false;
         self.objects.distrust();
         self.objects.publish(self.mesh, self.now.instant);
@@ -151,7 +155,7 @@ impl Membership<'_> {
         self.mesh.start_over(self.now.instant);
     }
 
-    /// Whether this host has yet to get the network's objects, in this run or since an earlier one.
+    /// Returns whether this host has yet to receive the network's objects, in this run or since an earlier one.
     pub(super) fn is_rejoining(&self) -> bool {
         self.rejoining.is_waiting || self.objects.has_provisional()
     }
@@ -159,26 +163,34 @@ impl Membership<'_> {
     /// Drops the provisional objects once the network's have arrived, and returns a warning if there were any. Catching
     /// up may not bring them all: their publishers may have just left.
     pub(crate) fn finish_rejoining(&mut self) -> Option<Warning> {
-        let is_complete = || self.rejoining.expected.is_some_and(|all| self.objects.count_confirmed() >= all);
-        if !self.rejoining.is_caught_up || !self.is_rejoining() || !is_complete() {
+        if !self.rejoining.is_caught_up || !self.is_rejoining() {
+            return None;
+        }
+        if self.objects.count_confirmed() < self.rejoining.expected_revisions? {
             return None;
         }
         self.rejoining.is_waiting = false;
         let dropped = self.objects.drop_provisional();
-        self.send_standing(&self.rejoining.neighbours.clone(), false);
-        (!dropped.is_empty()).then_some(Warning::MissedRevocation { dropped })
+        self.send_summary(&self.rejoining.neighbours.clone(), false);
+        if dropped.is_empty() {
+            return None;
+        }
+        Some(Warning::MissedRevocation { dropped })
     }
 }
 
-/// Reads a message whose passwords gossip would accept too.
-fn parse(text: &[u8], now: Now) -> Option<Message> {
-    let message: Message = serde_json::from_slice(text).ok()?;
-    let passwords = &message.standing.passwords;
+/// Parses a summary message. Returns `None` unless gossip would accept its passwords too.
+fn parse(text: &[u8], now: Now) -> Option<SummaryMessage> {
+    let message: SummaryMessage = serde_json::from_slice(text).ok()?;
+    let passwords = &message.summary.passwords;
     let is_valid = passwords.iter().all(|(id, password)| {
         let key = password.key.as_deref();
         weft_router::PasswordId::parse(id).is_some_and(|read| read.to_string() == *id)
             && key.is_none_or(|key| key_from_hex(key).is_some())
             && password.since <= horizon(now.unix_seconds())
     });
-    (is_valid && passwords.len() <= MAX_PASSWORDS).then_some(message)
+    if !is_valid || passwords.len() > MAX_PASSWORDS {
+        return None;
+    }
+    Some(message)
 }

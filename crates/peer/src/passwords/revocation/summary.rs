@@ -1,4 +1,5 @@
-//! What neighbours tell each other first, and how both conclude from it that one has missed a revocation.
+//! The summary of passwords that neighbours exchange first, and how both conclude from it that one has missed a
+//! revocation.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -9,47 +10,52 @@ use crate::passwords::table::{PasswordTable, Table, is_of_revocation, live};
 
 /// A host's passwords, past and present.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Standing {
-    /// Its table.
+pub(super) struct PasswordSummary {
+    /// The host's table of passwords, removed ones included.
     pub(super) passwords: Table,
-    /// The ids of those under which it had peers before it was launched with another one.
+    /// The ids of the passwords under which the host had peers before it was launched with another one.
     former: BTreeSet<String>,
 }
 
-impl Standing {
+impl PasswordSummary {
     pub(super) fn of(passwords: &PasswordTable) -> Self {
         Self { passwords: passwords.all().clone(), former: passwords.former() }
     }
 
-    /// `Less` if this host has missed a revocation that the other knows of. `None` if they have no valid password in
-    /// common, so that one of the two standings is out of date.
+    /// Returns `Less` if this host has missed a revocation that the other knows of, and `Greater` in the reverse case.
+    /// Returns `None` if they have no valid password in common, so that one of the two summaries is out of date.
     pub(super) fn compare(&self, other: &Self) -> Option<Ordering> {
         let theirs: BTreeSet<&String> = live(&other.passwords).collect();
         live(&self.passwords).find(|id| theirs.contains(id))?;
         Some(other.has_missed(self).cmp(&self.has_missed(other)))
     }
 
+    /// Returns whether this host has missed a revocation that the `other` has applied.
     fn has_missed(&self, other: &Self) -> bool {
-        let (ours, theirs) = (&self.passwords, &other.passwords);
-        let mut revocation = theirs.iter().filter(|(_, p)| is_of_revocation(theirs, p));
-        // There was none, or this host had its password before it was launched with a later one.
-        if revocation.all(|(id, _)| self.former.contains(id)) {
+        let ours = &self.passwords;
+        let theirs = &other.passwords;
+        let mut of_revocations = theirs.iter().filter(|(_, password)| is_of_revocation(theirs, password));
+        // The other host knows of no revocation, or this host had its password before it was launched with a later one.
+        if of_revocations.all(|(id, _)| self.former.contains(id)) {
             return false;
         }
+
         // `weft revoke` was run among the hosts that missed it, with the password of those that stayed.
-        let is_imitation = ours.iter().any(|(id, password)| {
+        let is_repeated_revocation = ours.iter().any(|(id, password)| {
             let first = theirs.get(id).filter(|first| first.key == password.key);
             password.key.is_some()
                 && is_of_revocation(ours, password)
                 && first.is_some_and(|first| (1..password.since).contains(&first.since))
         });
-        let removed = || theirs.iter().filter(|(_, p)| p.key.is_none());
-        if removed().any(|(id, _)| ours.contains_key(id)) {
-            return is_imitation;
+        let removed: Vec<&String> =
+            theirs.iter().filter(|(_, password)| password.key.is_none()).map(|(id, _)| id).collect();
+        if removed.iter().any(|id| ours.contains_key(*id)) {
+            return is_repeated_revocation;
         }
-        // A host of another network loses nothing. One that shows no past may have had any.
-        let has_no_past = self.former.is_empty() && ours.keys().all(|id| theirs.contains_key(id));
-        has_no_past || removed().any(|(id, _)| self.former.contains(id))
+
+        // A host that comes from another network keeps its state. One without a history may have had any password.
+        let has_no_history = self.former.is_empty() && ours.keys().all(|id| theirs.contains_key(id));
+        has_no_history || removed.iter().any(|id| self.former.contains(*id))
     }
 }
 
@@ -60,7 +66,7 @@ mod tests {
 
     fn member(password: &str) -> PasswordTable {
         let mut passwords = launched(password);
-        passwords.note_peer();
+        passwords.record_peer();
         passwords
     }
 
@@ -75,11 +81,12 @@ mod tests {
         passwords
     }
 
-    /// Both ends come to the same conclusion.
-    fn compare(one: &PasswordTable, other: &PasswordTable) -> Option<Ordering> {
-        let (one, other) = (Standing::of(one), Standing::of(other));
-        let order = one.compare(&other);
-        assert_eq!(other.compare(&one), order.map(Ordering::reverse));
+    /// Compares the summaries of two tables, and asserts that both ends come to the same conclusion.
+    fn compare(ours: &PasswordTable, theirs: &PasswordTable) -> Option<Ordering> {
+        let ours = PasswordSummary::of(ours);
+        let theirs = PasswordSummary::of(theirs);
+        let order = ours.compare(&theirs);
+        assert_eq!(theirs.compare(&ours), order.map(Ordering::reverse));
         order
     }
 
@@ -88,15 +95,15 @@ mod tests {
         let network = revoked(member("old"), "new", 100);
         let away = member("old");
         let mut elsewhere = relaunched(&network, "of the revoked host");
-        elsewhere.note_peer();
+        elsewhere.record_peer();
         let once = [
             relaunched(&away, "new"),
             relaunched(&relaunched(&away, "nwe"), "new"),
-            // It has followed a revocation that the revoked host made.
+            // The host has applied a revocation that the revoked host made.
             relaunched(&revoked(away.clone(), "counter", 90), "new"),
             revoked(away.clone(), "new", 110),
             relaunched(&elsewhere, "new"),
-            // Its last run was of an earlier release, or it is new and has met one of the above.
+            // The host's last run was of an earlier release, or it is new and has met one of the above.
             member("new"),
         ];
         let mut cases: Vec<_> = once.into_iter().map(|host| (host, network.clone())).collect();
@@ -119,7 +126,7 @@ mod tests {
         let network = revoked(old.clone(), "new", 100);
         let mut joining = member("other");
         assert!(joining.add(&psk("new"), 200));
-        for (case, (one, other)) in [
+        for (case, (ours, theirs)) in [
             // All hosts are launched with a new password.
             (relaunched(&old, "new"), relaunched(&old, "new")),
             (relaunched(&network, "newer"), launched("newer")),
@@ -135,12 +142,12 @@ mod tests {
         .iter()
         .enumerate()
         {
-            assert_eq!(compare(one, other), Some(Ordering::Equal), "{case}");
+            assert_eq!(compare(ours, theirs), Some(Ordering::Equal), "{case}");
         }
     }
 
     #[test]
-    fn a_standing_from_before_a_revocation_decides_nothing() {
+    fn summaries_without_a_common_valid_password_are_not_comparable() {
         let network = revoked(member("old"), "new", 100);
         assert_eq!(compare(&member("old"), &network), None);
     }
