@@ -8,7 +8,8 @@ use weft_wire::control::{Control, Refusal, RefusalReason};
 use crate::control::{Channel, ChannelError, Credentials, Joining, Side, Step};
 use crate::{Identity, Psk};
 
-/// A new host's end of a connection to a router. That router may be any member; the answer itself must prove who gave it.
+/// A new host's end of a connection to a router. That router may be any member, so the answer itself must prove who
+/// gave it.
 #[derive(Debug)]
 pub struct Applicant {
     channel: Channel,
@@ -16,7 +17,7 @@ pub struct Applicant {
 }
 
 impl Applicant {
-    /// A fresh connection, over which `application` is to be sent. `seed` must not be reused.
+    /// Creates a connection over which `application` is to be sent. `seed` must not be reused.
     pub fn new(identity: Identity, token: &Token, application: Vec<u8>, seed: [u8; 32]) -> Self {
         let credentials = Credentials {
             identity,
@@ -29,22 +30,21 @@ impl Applicant {
         Self { channel, application }
     }
 
-    /// Bytes to be written to the stream.
+    /// Takes the bytes that are to be written to the stream.
     pub fn take_output(&mut self) -> Vec<u8> {
         self.channel.take_output()
     }
 
-    /// Takes bytes from the stream; returns the answer once it is there.
+    /// Handles bytes from the stream. Returns the router's answer once it is complete.
     ///
     /// # Errors
     /// The other side has refused, or is no weft router.
     pub fn handle_bytes(&mut self, bytes: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
-        let broken = |error: ChannelError| Refusal::new(RefusalReason::Protocol, error.to_string());
-        self.channel.push(bytes).map_err(broken)?;
-        while let Some(step) = self.channel.step().map_err(broken)? {
+        self.channel.push(bytes).map_err(protocol_refusal)?;
+        while let Some(step) = self.channel.step().map_err(protocol_refusal)? {
             match step {
                 Step::Secured { .. } => {
-                    // A short message on a new channel can be sent.
+                    // Sending cannot fail, because the message is short and the channel is new.
                     let _ = self.channel.send(&Control::Join(self.application.clone()));
                 }
                 Step::Message(Control::Join(answer)) => return Ok(Some(answer)),
@@ -52,10 +52,14 @@ impl Applicant {
                     return Err(refusal);
                 }
                 Step::Message(_) | Step::DataStream(_) => {
-                    return Err(broken(ChannelError::NotDue("another message")));
+                    return Err(protocol_refusal(ChannelError::Unexpected("another message")));
                 }
             }
         }
         Ok(None)
     }
+}
+
+fn protocol_refusal(error: ChannelError) -> Refusal {
+    Refusal::new(RefusalReason::Protocol, error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Which cipher seals the frames between two peers.
+//! Chooses the cipher that seals the frames between two peers.
 //!
 //! Each peer lists its ciphers in the handshake, best first. A release that sends no list uses AES-256-GCM if both
 //! ends have it in hardware, and ChaCha20-Poly1305 otherwise.
@@ -9,22 +9,22 @@ use crate::frames::session::SendSession;
 use weft_wire::control::Suite;
 use weft_wire::packet::{OVERHEAD, ReceiverIndex};
 
-/// The ciphers that this host should offer, the fastest first: measured, which takes about a millisecond. Without AES
-/// in hardware it is ChaCha20-Poly1305 alone.
+/// Returns the ciphers that this host should offer, the fastest first. Measuring them takes about a millisecond.
+/// Without AES in hardware, the only one is ChaCha20-Poly1305.
 pub fn by_speed(aes_in_hardware: bool, now: impl Fn() -> Instant) -> Vec<Suite> {
     if !aes_in_hardware {
         return vec![Suite::ChaCha20Poly1305];
     }
     let mut suites = Suite::ALL.to_vec();
-    suites.retain(|suite| tag(*suite) == Some(known_tag(*suite)));
+    suites.retain(|suite| self_test_tag(*suite) == Some(known_tag(*suite)));
     suites.sort_by_cached_key(|suite| seal_time(*suite, &now));
     suites
 }
 
-/// The end of a sealed datagram of zeros. Some emulators get the instructions of a cipher wrong, and no other host could
-/// open what it seals there.
-fn tag(suite: Suite) -> Option<u64> {
-    let mut datagram = vec![0; MESSAGE + OVERHEAD];
+/// Seals a datagram of zeros and returns its last eight bytes, as a self-test. Some emulators get the instructions of a
+/// cipher wrong, and no other host could open what that cipher seals there.
+fn self_test_tag(suite: Suite) -> Option<u64> {
+    let mut datagram = vec![0; FULL_MESSAGE_LEN + OVERHEAD];
     SendSession::new(suite, &[0; 32], ReceiverIndex(0)).seal(&mut datagram).ok()?;
     datagram.last_chunk().copied().map(u64::from_be_bytes)
 }
@@ -38,119 +38,124 @@ const fn known_tag(suite: Suite) -> u64 {
     }
 }
 
-/// How long it takes to seal some full datagrams, in the best of several rounds: others may run meanwhile.
+/// Measures the time to seal some full datagrams. The best of several rounds is taken, since other processes may run
+/// meanwhile.
 fn seal_time(suite: Suite, now: impl Fn() -> Instant) -> Duration {
     let session = SendSession::new(suite, &[0; 32], ReceiverIndex(0));
-    let mut datagram = vec![0; MESSAGE + OVERHEAD];
-    let round = |_| {
-        let begin = now();
-        for _ in 0..SEALS {
-            // There is room for the message.
+    let mut datagram = vec![0; FULL_MESSAGE_LEN + OVERHEAD];
+    let mut best = Duration::MAX;
+    for _ in 0..SPEED_TEST_ROUNDS {
+        let start = now();
+        for _ in 0..SEALS_PER_ROUND {
+            // Sealing cannot fail, because the buffer is long enough.
             let _ = session.seal(&mut datagram);
         }
-        now().saturating_duration_since(begin)
-    };
-    (0..ROUNDS).map(round).min().unwrap_or_default()
+        best = best.min(now().saturating_duration_since(start));
+    }
+    best
 }
 
-/// The cipher for two peers: of those that both support, the one that the peer to whom it matters more ranks highest;
-/// among equals the one that gains most on slow processors. Both ends get the same result.
+/// Chooses the cipher for two peers from those that both support. The cipher whose worse rank is best wins; ties go to
+/// the better sum of ranks, then to the cipher that gains most on slow processors. Both ends get the same result.
 pub(crate) fn agree(ours: &[Suite], theirs: &[Suite]) -> Option<Suite> {
-    let rank = |of: &[Suite], suite| of.iter().position(|one| *one == suite);
     let ranked = BY_GAIN.iter().filter_map(|&suite| {
-        let (ours, theirs) = (rank(ours, suite)?, rank(theirs, suite)?);
-        Some((ours.max(theirs), ours + theirs, suite))
+        let our_rank = ours.iter().position(|listed| *listed == suite)?;
+        let their_rank = theirs.iter().position(|listed| *listed == suite)?;
+        Some((our_rank.max(their_rank), our_rank + their_rank, suite))
     });
     ranked.min_by_key(|(worst, sum, _)| (*worst, *sum)).map(|(_, _, suite)| suite)
 }
 
-/// The ciphers of a peer that lists none.
-pub(crate) fn of_silent(aes_in_hardware: bool) -> &'static [Suite] {
+/// Returns the ciphers that are assumed for a peer that lists none.
+pub(crate) fn assumed_for_unlisted(aes_in_hardware: bool) -> &'static [Suite] {
     if aes_in_hardware { &[Suite::Aes256Gcm, Suite::ChaCha20Poly1305] } else { &[Suite::ChaCha20Poly1305] }
 }
 
-/// The handshake list: one byte per cipher, and one for each of our capabilities.
+/// Builds the handshake list: one byte per cipher, and one for each of our capabilities.
 pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
-    suites.iter().map(|suite| suite.code()).chain([JOINS, INTRODUCTIONS, PATHS, PATH_OPTIONS]).collect()
+    suites.iter().map(|suite| suite.code()).chain([REASSEMBLY, INTRODUCTIONS, PATHS, PATH_OPTIONS]).collect()
 }
 
-/// Whether such a list says that its sender reassembles fragmented packets.
-pub(crate) fn joins(codes: &[u8]) -> bool {
-    codes.contains(&JOINS)
+/// Returns whether a handshake list says that its sender reassembles fragmented packets.
+pub(crate) fn reassembles(codes: &[u8]) -> bool {
+    codes.contains(&REASSEMBLY)
 }
 
-/// Whether such a list says that its sender reads introductions, and knows of certificates.
+/// Returns whether a handshake list says that its sender reads introductions and supports certificates.
 pub(crate) fn reads_introductions(codes: &[u8]) -> bool {
     codes.contains(&INTRODUCTIONS)
 }
 
-/// Whether such a list says that its sender knows lanes and data streams.
+/// Returns whether a handshake list says that its sender supports lanes and data streams.
 pub(crate) fn knows_paths(codes: &[u8]) -> bool {
     codes.contains(&PATHS)
 }
 
-/// Whether such a list says that its sender reads [`PathOptions`](weft_wire::control::PathOptions).
+/// Returns whether a handshake list says that its sender reads [`PathOptions`](weft_wire::control::PathOptions).
 pub(crate) fn reads_path_options(codes: &[u8]) -> bool {
     codes.contains(&PATH_OPTIONS)
 }
 
-/// Those of such a list that this release knows.
+/// Returns the ciphers in a handshake list that this release supports.
 pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
     codes.iter().filter_map(|code| Suite::from_code(*code)).take(Suite::ALL.len()).collect()
 }
 
-/// In the list of ciphers, where releases skip what they do not know. 0xff is reserved.
-const JOINS: u8 = 0xfe;
+/// The first of the capability codes. They are sent in the list of ciphers, where every release skips unknown codes.
+/// 0xff is reserved.
+const REASSEMBLY: u8 = 0xfe;
 const INTRODUCTIONS: u8 = 0xfd;
 const PATHS: u8 = 0xfc;
-/// The one capability that a connection can gain while it is up.
+/// The capability code for path options: the only one that a connection can gain while it is up.
 pub(crate) const PATH_OPTIONS: u8 = 0xfb;
+/// The ciphers, ordered by how much time they save on slow processors.
 const BY_GAIN: [Suite; 4] = [Suite::Aegis256X2, Suite::Aegis256, Suite::Aes256Gcm, Suite::ChaCha20Poly1305];
-/// Bytes of a message that fills a datagram.
-const MESSAGE: usize = 1400;
-/// Datagrams that are sealed in one go, and how often.
-const SEALS: u64 = 32;
-const ROUNDS: u64 = 5;
+/// The length of a message that fills a datagram, in bytes.
+const FULL_MESSAGE_LEN: usize = 1400;
+/// The number of datagrams that are sealed in one round of the speed measurement.
+const SEALS_PER_ROUND: u64 = 32;
+/// The number of rounds of the speed measurement; all ciphers together take about a millisecond.
+const SPEED_TEST_ROUNDS: u64 = 5;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn both_ends_choose_the_same_and_what_is_fast_for_both() {
+    fn both_ends_choose_the_same_cipher_that_is_fast_for_both() {
         use Suite::{Aegis256, Aes256Gcm, ChaCha20Poly1305};
-        for (one, other, expected) in [
+        for (ours, theirs, expected) in [
             (&[Aegis256, Aes256Gcm, ChaCha20Poly1305][..], &[Aegis256, Aes256Gcm][..], Some(Aegis256)),
             (&[Aes256Gcm, Aegis256], &[Aegis256, Aes256Gcm], Some(Aegis256)),
             (&[Aes256Gcm, Aegis256], &[Aes256Gcm, Aegis256], Some(Aes256Gcm)),
-            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], of_silent(true), Some(Aes256Gcm)),
-            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], of_silent(false), Some(ChaCha20Poly1305)),
+            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], assumed_for_unlisted(true), Some(Aes256Gcm)),
+            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], assumed_for_unlisted(false), Some(ChaCha20Poly1305)),
             (&[Aes256Gcm], &[ChaCha20Poly1305], None),
             (&[], &[ChaCha20Poly1305], None),
         ] {
-            assert_eq!(agree(one, other), expected, "{one:?} {other:?}");
-            assert_eq!(agree(other, one), expected, "{other:?} {one:?}");
+            assert_eq!(agree(ours, theirs), expected, "{ours:?} {theirs:?}");
+            assert_eq!(agree(theirs, ours), expected, "{theirs:?} {ours:?}");
         }
     }
 
     #[test]
-    fn each_cipher_seals_as_it_is_known_to() {
-        let tags = Suite::ALL.map(|suite| (suite, tag(suite).unwrap()));
+    fn each_cipher_produces_its_known_tag() {
+        let tags = Suite::ALL.map(|suite| (suite, self_test_tag(suite).unwrap()));
         assert_eq!(tags, Suite::ALL.map(|suite| (suite, known_tag(suite))));
     }
 
     #[test]
-    fn a_list_is_read_back_without_what_is_not_known() {
+    fn parsing_a_handshake_list_skips_unknown_codes() {
         assert_eq!(parse(&emit(&Suite::ALL)), Suite::ALL);
         assert_eq!(parse(&[0, 200, Suite::Aegis256.code()]), [Suite::Aegis256]);
         assert_eq!(parse(&[1; 900]).len(), Suite::ALL.len());
     }
 
     #[test]
-    fn the_order_is_that_of_the_time_it_takes() {
+    fn ciphers_are_ordered_by_measured_speed() {
         let start = crate::clock::start();
         let calls = std::cell::Cell::new(0);
-        // Each look at the clock comes later than the one before, and by less with every cipher.
+        // The clock advances with each reading, and by less for every further cipher.
         let now = || {
             let call: u32 = calls.replace(calls.get() + 1);
             start + Duration::from_secs(u64::from(call)) * (1000 - call)

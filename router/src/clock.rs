@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// An arbitrary instant.
+/// Returns an arbitrary instant, from which a test counts its virtual time.
 #[expect(clippy::disallowed_methods, reason = "an Instant cannot be made any other way")]
 pub(crate) fn start() -> Instant {
     Instant::now()

@@ -17,9 +17,9 @@ pub struct Config {
     pub name: PeerName,
     /// Our human-readable name.
     pub nickname: Nickname,
-    /// The number of this run, random.
+    /// The random ID of this run.
     pub uid: PeerUid,
-    /// When this run started, Unix seconds.
+    /// The start time of this run, in Unix seconds.
     pub started: u64,
     /// Keys derived from the accepted passwords, the preferred one first; if empty, any peer may join.
     pub psks: Vec<Psk>,
@@ -29,27 +29,27 @@ pub struct Config {
     pub port: u16,
     /// MTU of the default network, in bytes.
     pub mtu: u16,
-    /// Our version, for people.
+    /// Our version string, for display.
     pub version: String,
     /// Our configured address pools in CIDR form; a peer with a different but overlapping pool is
     /// refused.
     pub pools: Vec<String>,
-    /// The most connections to have; 0 for no limit.
+    /// The maximum number of connections; 0 for no limit.
     pub conn_limit: usize,
-    /// Whether to connect to peers learned through gossip.
+    /// True to connect to peers that are learned through gossip.
     pub discovery: bool,
     /// Underlay subnets where frames may go in clear.
     pub trusted: Vec<Subnet>,
     /// The ciphers that frames may be sealed with, the best first; see [`by_speed`](crate::ciphers::by_speed).
     pub ciphers: Vec<Suite>,
-    /// What the operator has set for this host's paths.
+    /// The options that the operator has set for this host's paths.
     pub path_options: PathOptions,
-    /// Whether routes between other peers may lead through this host.
+    /// True if routes between other peers may lead through this host.
     pub relays: bool,
 }
 
 impl Config {
-    /// How we introduce ourselves to a peer at this address.
+    /// Builds the `Hello` message for a peer at this address.
     pub(crate) fn hello(&self, to: IpAddr) -> Hello {
         Hello {
             name: self.name,
@@ -65,7 +65,7 @@ impl Config {
         }
     }
 
-    /// The options of a link: what either operator has set holds for both ends.
+    /// Returns the path options of a link: an option that is set at either end applies to both.
     pub(crate) fn joint_options(&self, theirs: PathOptions) -> PathOptions {
         PathOptions {
             is_metered: self.path_options.is_metered || theirs.is_metered,
@@ -73,7 +73,8 @@ impl Config {
         }
     }
 
-    /// What is added to the cost of each of our links. Every route to this host pays it once, and one through it twice.
+    /// Returns the amount that is added to the cost of each of our links. A route to this host pays it once, and a
+    /// route through this host twice.
     pub(crate) fn surcharge(&self) -> u16 {
         match (self.relays, self.path_options.is_metered) {
             (false, _) => NO_RELAY,
@@ -82,7 +83,7 @@ impl Config {
         }
     }
 
-    /// Whether an address is in one of the trusted subnets.
+    /// Returns whether an address is in one of the trusted subnets.
     pub(crate) fn trusts(&self, ip: IpAddr) -> bool {
         self.trusted.iter().any(|subnet| subnet.contains(ip.into()))
     }

@@ -24,12 +24,12 @@ use crate::{Datapath, Target, Via};
 ///
 /// A connection that goes on without TCP has its `Close` early, and `SendSegment` in place of `Transmit`.
 ///
-/// A data stream has a number of its own: Dial, at one end · InstallStream · [SendHeartbeat, Carrier] · Close.
+/// A data stream has a number of its own: Dial, at one end · InstallStream · [SendHeartbeat, Transport] · Close.
 ///
 /// [`FastDatapathEvent`]s are about a peer, whatever connections it has: Admit · [Probe, Use] · Revoke.
 ///
-/// These, [`Event::Transmit`], [`Event::InstallReceive`] and [`Event::RetireReceive`] keep their order, and overtake all
-/// others.
+/// Fast datapath events, [`Event::Transmit`], [`Event::InstallReceive`] and [`Event::RetireReceive`] keep their order,
+/// and overtake all others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// Resolve the target's name afresh and open a TCP connection to it, at our own port if it
@@ -37,222 +37,223 @@ pub enum Event {
     Dial {
         /// The ID of the new connection.
         conn: ConnId,
-        /// Where to.
+        /// The host and port to dial.
         target: Target,
     },
     /// Write bytes to a control connection, after all before them.
     Transmit {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// What to write.
+        /// The bytes to write.
         bytes: Vec<u8>,
     },
-    /// Close the socket of a control connection or of a data stream, once pending bytes are written, or cancel its dial. The
-    /// router needs no notification. Also emitted after `handle_closed`.
+    /// Close the socket of a control connection or of a data stream, once pending bytes are written, or cancel its
+    /// dial. The router needs no notification. The event is also emitted after `handle_closed`.
     Close {
-        /// The connection.
+        /// The control connection or data stream to close.
         conn: ConnId,
     },
     /// Seal traffic to this peer with this key from now on, replacing the previous key.
     InstallSend {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// The peer at its other end.
+        /// The peer at the other end of the connection.
         peer: PeerName,
-        /// Key, cipher, and the number the peer knows the session by.
+        /// The key, its cipher, and the receiver index by which the peer finds the session.
         key: SessionKey,
         /// The peer's UDP address.
         remote: SocketAddr,
         /// The maximum datagram size in bytes; longer frames are fragmented.
         limit: u16,
-        /// Whether the peer reassembles fragmented packets.
+        /// True if the peer reassembles fragmented packets.
         joins: bool,
-        /// Whether the peer reads [bundles](weft_wire::message::bundle).
+        /// True if the peer reads [bundles](weft_wire::message::bundle).
         reads_bundles: bool,
-        /// Whether the key has a session for [each lane](crate::frames::lanes::keys).
+        /// True if the key has a session for [each lane](crate::frames::lanes::keys).
         has_lanes: bool,
     },
     /// Open packets with this receiver index using this key; earlier keys stay valid until
     /// [`Event::RetireReceive`].
     InstallReceive {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// The peer at its other end.
+        /// The peer at the other end of the connection.
         peer: PeerName,
-        /// Key, cipher and number.
+        /// The key, its cipher and its receiver index.
         key: SessionKey,
-        /// Whether the key has a session for [each lane](crate::frames::lanes::keys).
+        /// True if the key has a session for [each lane](crate::frames::lanes::keys).
         has_lanes: bool,
     },
     /// Forget one key for receiving, on all lanes.
     RetireReceive {
-        /// Its number.
+        /// The receiver index of the key.
         receiver: ReceiverIndex,
     },
     /// The peer's UDP address has changed.
     Remote {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// The peer at its other end.
+        /// The peer at the other end of the connection.
         peer: PeerName,
-        /// Where to.
+        /// The peer's new UDP address.
         addr: SocketAddr,
     },
     /// Frames to this connection's peer may take these lanes beside the main one, and no others.
     Lanes {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// Those that are open.
+        /// The lanes that are open.
         open: Lanes,
     },
     /// Pass a TCP connection to the data plane, as a [data stream](weft_wire::data_stream). Its end is reported to
     /// `handle_closed`.
     InstallStream {
-        /// The connection whose datagrams it carries.
+        /// The control connection whose datagrams the stream carries.
         conn: ConnId,
-        /// The TCP connection.
+        /// The TCP connection that becomes a data stream.
         stream: ConnId,
-        /// What to write before any record.
+        /// The bytes to write before the first record.
         opening: Vec<u8>,
     },
     /// Send this connection's frames over a data stream from now on, or over UDP again.
     Carrier {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// The peer at its other end.
+        /// The peer at the other end of the connection.
         peer: PeerName,
-        /// The stream; none for UDP.
+        /// The data stream; `None` for UDP.
         stream: Option<ConnId>,
     },
     /// Seal this heartbeat for the connection's peer and send it.
     SendHeartbeat {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// The way that it is to take.
+        /// The path that the heartbeat is to take.
         via: Via,
-        /// What to send.
+        /// The heartbeat to send.
         heartbeat: Heartbeat,
     },
-    /// Seal this segment of the control connection, and send it the way that frames take.
+    /// Seal this segment of the control connection, and send it on the path that frames take.
     SendSegment {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
         /// The segment's header.
         header: SegmentHeader,
-        /// Its bytes; the datagram fits every path.
+        /// The segment's payload; the datagram fits every path.
         payload: Vec<u8>,
     },
     /// Pad this probe to its size, seal it for the connection's peer and send it on its lane. If the kernel
     /// rejects it as too long, and frames go to the same address, call `handle_too_long`.
     SendProbe {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// Where to.
+        /// The destination of the probe.
         to: SocketAddr,
-        /// What to send.
+        /// The probe to send.
         probe: Probe,
     },
     /// The maximum datagram size for this peer has changed.
     Limit {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
-        /// The peer at its other end.
+        /// The peer at the other end of the connection.
         peer: PeerName,
-        /// The new size in bytes.
+        /// The new maximum datagram size, in bytes.
         limit: u16,
     },
     /// Forget all keys of a connection, and close its data streams.
     Uninstall {
-        /// The connection.
+        /// The ID of the control connection.
         conn: ConnId,
     },
     /// The peer is connected: start gossip and compare rings. Frames may not flow yet.
     ///
-    /// Comes again with another `conn`, and no `Disconnected` between, when a better connection to
-    /// the same run of the peer takes over; and with the same `conn` when a relayed connection begins to carry gossip.
+    /// The event is repeated with another `conn`, and no `Disconnected` between, when a better connection to the same
+    /// run of the peer takes over; and with the same `conn` when a relayed connection begins to carry gossip.
     Connected {
-        /// Who.
+        /// The peer that has connected.
         peer: PeerName,
-        /// Its connection.
+        /// The ID of the peer's control connection.
         conn: ConnId,
-        /// Its `Hello` message.
+        /// The peer's `Hello` message.
         hello: Hello,
     },
     /// The peer has no connection with us any more.
     Disconnected {
-        /// Who.
+        /// The peer that has disconnected.
         peer: PeerName,
-        /// Why, in words.
+        /// The reason, as text for the user.
         why: String,
         /// The refusal reason, if either end gave one.
         reason: Option<RefusalReason>,
     },
     /// Both ends are ready: frames may flow to and from this neighbour.
     Established {
-        /// Who.
+        /// The name of the neighbour.
         peer: PeerName,
     },
     /// Frames no longer flow to and from this neighbour, though it is still connected.
     Interrupted {
-        /// Who.
+        /// The name of the neighbour.
         peer: PeerName,
     },
     /// A message from a state machine on another peer, sent with [`crate::Router::send`].
     Message {
-        /// Who sent it; without certificates, a peer in between could have lied about that.
+        /// The sender. Without certificates, a relaying peer could have forged this name.
         from: PeerName,
-        /// The message.
+        /// The encoded message.
         body: Vec<u8>,
     },
     /// A gossip envelope from a neighbour.
     Gossip {
-        /// The neighbour.
+        /// The neighbour that sent the envelope.
         from: PeerName,
-        /// The envelope.
+        /// The encoded gossip envelope.
         bytes: Vec<u8>,
     },
     /// [`crate::Router::own_links`] has changed: publish it.
     LinksChanged,
     /// [`crate::Router::routes`] or [`crate::Router::neighbours`] has changed: forward by the new ones.
     RoutesChanged,
-    /// The targets of [`crate::Router::targets`] have changed: keep them.
+    /// [`crate::Router::targets`] has changed: save the targets.
     TargetsChanged,
     /// [`crate::Router::tunnels`] has changed: publish its keys, and forward by it.
     TunnelsChanged,
     /// A new host wants to redeem an invitation. Answered by [`crate::Router::answer_applicant`].
     Application(Application),
-    /// The network has these settings, and this host was not told any. The router has stopped: start it anew with them.
+    /// The network has these settings, and this host was started without them. The router has stopped: restart it with
+    /// these settings.
     Adopt(BTreeMap<String, String>),
-    /// Something about the fast datapath to a peer.
+    /// An action that concerns the fast datapath to a peer.
     FastDatapath {
-        /// The peer.
+        /// The peer that the fast datapath leads to.
         peer: PeerName,
-        /// What.
+        /// The action to carry out.
         event: FastDatapathEvent,
     },
     /// A connection was refused, by us or by the other side; for the log and the counters.
     Refused {
-        /// The other side.
+        /// The address of the other side.
         remote: SocketAddr,
-        /// Why.
+        /// The category of the refusal.
         reason: RefusalReason,
-        /// Why, in words.
+        /// The explanation of the refusal, as text for the user.
         text: String,
-        /// Whether it was the other side that refused.
+        /// True if the other side refused, false if we did.
         by_peer: bool,
     },
 }
 
-/// What an applicant has sent.
+/// The request of a new host that redeems an invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Application {
-    /// Its connection.
+    /// The applicant's connection.
     pub conn: ConnId,
-    /// The invitation that it names.
+    /// The invitation that the applicant names.
     pub invitation: InvitationId,
-    /// Its static key, as the handshake has proved it.
+    /// The applicant's static key, as proved by the handshake.
     pub static_key: [u8; 32],
-    /// Its message.
+    /// The applicant's encoded message.
     pub body: Vec<u8>,
 }
 
@@ -265,19 +266,19 @@ pub enum FastDatapathEvent {
     Revoke,
     /// Send this frame, addressed to the peer's bridge, to the VXLAN there.
     Probe {
-        /// The peer's host.
+        /// The address of the peer's host.
         addr: Ipv4Addr,
-        /// The port its VXLAN listens on.
+        /// The UDP port of the peer's VXLAN interface.
         port: u16,
-        /// The whole frame.
+        /// The complete Ethernet frame of the probe.
         frame: Vec<u8>,
     },
     /// Send the peer's frames by this datapath from now on. The first time, and after the peer was held, that
     /// may be the one already in use.
     Use {
-        /// The datapath.
+        /// The datapath to use.
         datapath: Datapath,
-        /// Why the kernel is not used; empty if neither end requested the fast datapath.
+        /// The reason why the kernel is not used; empty if it is used, or if neither end requested the fast datapath.
         why: String,
     },
 }

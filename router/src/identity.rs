@@ -21,36 +21,36 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A new key pair.
+    /// Generates a random key pair.
     pub fn generate(rng: &mut impl CryptoRng) -> Self {
         let mut secret = Zeroizing::new([0; 32]);
         rng.fill_bytes(secret.as_mut_slice());
         Self::from_secret(secret)
     }
 
-    /// The key pair of a secret that was kept; any 32 bytes are one.
+    /// Restores a key pair from its saved secret. Any 32 bytes are a valid secret.
     pub fn from_secret(secret: Zeroizing<[u8; 32]>) -> Self {
         let public = public_of(&secret);
         Self { secret, public }
     }
 
-    /// The secret half, to be kept where only root can read.
+    /// Returns the secret key. Store it where only root can read it.
     pub fn secret(&self) -> &Zeroizing<[u8; 32]> {
         &self.secret
     }
 
-    /// The public half.
+    /// Returns the public key.
     pub fn public(&self) -> &[u8; 32] {
         &self.public
     }
 
-    /// The name that follows from the key: the first 48 bits of its SHA-256.
+    /// Returns the peer name that is derived from the public key: the first 48 bits of its SHA-256.
     pub fn peer_name(&self) -> PeerName {
         name_of_key(&self.public)
     }
 }
 
-/// The name that follows from a public key.
+/// Derives a peer name from a public key.
 pub fn name_of_key(public: &[u8; 32]) -> PeerName {
     let hash = digest(&SHA256, public);
     let first = hash.as_ref().first_chunk().copied();
@@ -63,7 +63,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// The public half of an X25519 secret (RFC 7748).
+/// Computes the public key of an X25519 secret (RFC 7748).
 pub(crate) fn public_of(secret: &[u8; 32]) -> [u8; 32] {
     x25519(*secret, X25519_BASEPOINT_BYTES)
 }
@@ -72,13 +72,13 @@ pub(crate) fn public_of(secret: &[u8; 32]) -> [u8; 32] {
 #[derive(Clone)]
 pub struct Psk(Zeroizing<[u8; 32]>);
 
-/// Why no key can be derived from a password.
+/// An error in deriving a key from a password.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PskError {
     /// An empty password would look like protection and be none.
     #[error("the password is empty; leave it out to let anybody in, or set one")]
     Empty,
-    /// Longer than Argon2 takes (4 GiB).
+    /// The password or the cluster name is longer than Argon2 accepts (4 GiB).
     #[error("the password or the cluster name is too long")]
     TooLong,
 }
@@ -95,7 +95,8 @@ impl Psk {
         if password.is_empty() {
             return Err(PskError::Empty);
         }
-        let params = Params::new(MEMORY_KIB, PASSES, LANES, None).map_err(|_| PskError::TooLong)?;
+        let params =
+            Params::new(ARGON2_MEMORY_KIB, ARGON2_PASSES, ARGON2_LANES, None).map_err(|_| PskError::TooLong)?;
         let mut memory = vec![Block::new(); params.block_count()];
         let mut key = Zeroizing::new([0; 32]);
         let salt = [SALT, cluster.as_bytes()].concat();
@@ -112,7 +113,7 @@ impl Psk {
         Ok(Self(key))
     }
 
-    /// The well-known placeholder key of a cluster without a password.
+    /// Returns the well-known placeholder key of a cluster without a password.
     pub(crate) fn open() -> Self {
         Self(Zeroizing::new([0; 32]))
     }
@@ -122,12 +123,12 @@ impl Psk {
         Self(key)
     }
 
-    /// The key, to be kept where only root can read.
+    /// Returns the bytes of the key. Store them where only root can read them.
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// The password's identifier.
+    /// Returns the identifier of the password that this key was derived from.
     pub fn id(&self) -> PasswordId {
         let hash = digest(&SHA256, &[ID_SALT, self.bytes().as_slice()].concat());
         let first = hash.as_ref().first_chunk::<4>().copied().unwrap_or_default();
@@ -135,16 +136,17 @@ impl Psk {
     }
 }
 
-/// A password as people and peers refer to it, without giving it away: the first 32 bits of its key's SHA-256, in hex.
+/// An identifier by which users and peers refer to a password without revealing it: the first 32 bits of its key's
+/// SHA-256, in hex.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PasswordId(String);
 
 impl PasswordId {
-    /// Reads one back.
+    /// Parses an identifier of eight hexadecimal digits, in either case.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
-        let hex = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        hex.then_some(Self(text))
+        let is_valid = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_valid.then_some(Self(text))
     }
 }
 
@@ -162,10 +164,10 @@ impl fmt::Debug for Psk {
 
 const SALT: &[u8] = b"weft-psk-v1";
 const ID_SALT: &[u8] = b"weft-psk-id-v1 ";
-/// 19 MiB, two passes, one lane: the least OWASP recommends for Argon2id.
-const MEMORY_KIB: u32 = 19 * 1024;
-const PASSES: u32 = 2;
-const LANES: u32 = 1;
+/// The memory cost of Argon2id. With two passes and one lane, 19 MiB is the least that OWASP recommends.
+const ARGON2_MEMORY_KIB: u32 = 19 * 1024;
+const ARGON2_PASSES: u32 = 2;
+const ARGON2_LANES: u32 = 1;
 
 #[cfg(test)]
 mod tests {
@@ -175,17 +177,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_comes_back_from_its_secret() {
-        let one = Identity::generate(&mut ChaCha20Rng::seed_from_u64(1));
-        let back = Identity::from_secret(one.secret().clone());
-        assert_eq!(back.public(), one.public());
-        assert_eq!(back.peer_name(), one.peer_name());
+    fn an_identity_is_restored_from_its_secret() {
+        let identity = Identity::generate(&mut ChaCha20Rng::seed_from_u64(1));
+        let restored = Identity::from_secret(identity.secret().clone());
+        assert_eq!(restored.public(), identity.public());
+        assert_eq!(restored.peer_name(), identity.peer_name());
         let other = Identity::generate(&mut ChaCha20Rng::seed_from_u64(2));
-        assert_ne!(other.peer_name(), one.peer_name());
+        assert_ne!(other.peer_name(), identity.peer_name());
     }
 
     #[test]
-    fn the_public_key_is_what_rfc_7748_says() {
+    fn the_public_key_matches_the_test_vector_of_rfc_7748() {
         let secret = hex("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a");
         let public = hex("8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a");
         assert_eq!(public_of(&secret), public);
@@ -193,7 +195,6 @@ mod tests {
 
     #[test]
     fn a_psk_depends_on_password_and_cluster_alone() {
-        let key = |password, cluster| *Psk::derive(password, cluster).unwrap().bytes();
         assert_eq!(key("secret", "weft"), key("secret", "weft"));
         assert_ne!(key("secret", "weft"), key("Secret", "weft"));
         assert_ne!(key("secret", "weft"), key("secret", "other"));
@@ -203,9 +204,13 @@ mod tests {
 
     #[test]
     fn secrets_do_not_show_in_debug_output() {
-        let one = Identity::from_secret(Zeroizing::new([0xab; 32]));
+        let identity = Identity::from_secret(Zeroizing::new([0xab; 32]));
         let psk = Psk::derive("secret", "weft").unwrap();
-        assert!(!format!("{one:?}{psk:?}").contains("171"));
+        assert!(!format!("{identity:?}{psk:?}").contains("171"));
+    }
+
+    fn key(password: &str, cluster: &str) -> [u8; 32] {
+        *Psk::derive(password, cluster).unwrap().bytes()
     }
 
     fn hex(text: &str) -> [u8; 32] {

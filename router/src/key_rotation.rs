@@ -1,4 +1,4 @@
-//! The keys that seal one connection's datagrams: when a new one is due, when an old one goes.
+//! Rotates the keys that seal one connection's datagrams: schedules new keys, and retires old ones.
 //!
 //! Each side chooses the key it *receives* with and sends it over the control connection, so the two
 //! sides rekey independently. But a side that gets a new key replies with one of its own, unless that
@@ -14,29 +14,29 @@ use weft_wire::control::{SessionKey, Suite};
 use weft_wire::lane::Lane;
 use weft_wire::packet::ReceiverIndex;
 
-use crate::dialling::backoff::spread;
+use crate::dialling::backoff::with_jitter;
 
 /// The session keys of one connection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Keys<Time = Instant> {
     suite: Suite,
-    /// What we receive with, and when it was offered.
+    /// The receiver index of our current receiving key, and the time at which it was offered.
     receiving: Option<(ReceiverIndex, Time)>,
+    /// Earlier receiving keys, each with the time at which it expires.
     retiring: Vec<(ReceiverIndex, Time)>,
-    /// When the next key is offered anyway.
+    /// The time of the next regular key rotation.
     rekey_at: Time,
-    /// The peer has offered a key, so we can send.
+    /// True once the peer has offered a key, so that we can send.
     can_send: bool,
 }
 
 impl<Time: Copy> Keys<Time> {
-    /// The same by another clock, for a handover.
-    pub(crate) fn by_clock<New>(&self, convert: impl Fn(Time) -> New) -> Keys<New> {
-        let timed = |(receiver, at)| (receiver, convert(at));
+    /// Returns a copy with all times converted to another clock, for a handover.
+    pub(crate) fn convert_times<New>(&self, convert: impl Fn(Time) -> New) -> Keys<New> {
         Keys {
             suite: self.suite,
-            receiving: self.receiving.map(timed),
-            retiring: self.retiring.iter().copied().map(timed).collect(),
+            receiving: self.receiving.map(|(receiver, at)| (receiver, convert(at))),
+            retiring: self.retiring.iter().copied().map(|(receiver, at)| (receiver, convert(at))).collect(),
             rekey_at: convert(self.rekey_at),
             can_send: self.can_send,
         }
@@ -44,12 +44,13 @@ impl<Time: Copy> Keys<Time> {
 }
 
 impl Keys {
-    /// Keys for a cipher that both ends take.
+    /// Creates the key state for the agreed cipher. The first key is due at once.
     pub(crate) fn new(suite: Suite, now: Instant) -> Self {
         Self { suite, receiving: None, retiring: Vec::new(), rekey_at: now, can_send: false }
     }
 
-    /// Makes a new receiving key; the one before is on its way out. `taken` tells numbers in use.
+    /// Generates a new receiving key, and schedules the previous one for retirement. `taken` says whether another
+    /// connection uses a receiver index.
     pub(crate) fn offer(
         &mut self,
         taken: impl Fn(ReceiverIndex) -> bool,
@@ -63,42 +64,42 @@ impl Keys {
         if let Some((old, _)) = self.receiving.replace((receiver, now)) {
             self.retiring.push((old, now + OLD_KEY_LIFETIME));
         }
-        self.rekey_at = now + INTERVAL - INTERVAL / 10 + spread(INTERVAL / 10, rng);
+        self.rekey_at =
+            now + KEY_ROTATION_INTERVAL - KEY_ROTATION_INTERVAL / 10 + with_jitter(KEY_ROTATION_INTERVAL / 10, rng);
         let mut key = [0; 32];
         rng.fill_bytes(&mut key);
         SessionKey { receiver, suite: self.suite, key }
     }
 
-    /// The peer has offered a key; returns whether ours is to be renewed too.
+    /// Records that the peer has offered a key. Returns whether our key is to be renewed too.
     pub(crate) fn handle_offer(&mut self, now: Instant) -> bool {
         self.can_send = true;
         self.may_renew(now)
     }
 
-    /// Whether our key is old enough to be renewed out of turn.
+    /// Returns whether our key is old enough to be renewed ahead of schedule.
     pub(crate) fn may_renew(&self, now: Instant) -> bool {
         self.receiving.is_some_and(|(_, offered)| now >= offered + OLD_KEY_LIFETIME)
     }
 
-    /// Whether a new key is due.
+    /// Returns whether the regular key rotation is due.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         now >= self.rekey_at
     }
 
-    /// Old keys that are to be forgotten.
+    /// Removes the old keys that have expired, and returns their receiver indexes.
     pub(crate) fn retire(&mut self, now: Instant) -> Vec<ReceiverIndex> {
         let due: Vec<_>;
         (due, self.retiring) = self.retiring.drain(..).partition(|(_, at)| now >= *at);
         due.into_iter().map(|(receiver, _)| receiver).collect()
     }
 
-    /// When [`Self::is_due`] or [`Self::retire`] has something.
+    /// Returns the time of the next key rotation or retirement.
     pub(crate) fn poll_timeout(&self) -> Instant {
-        let retire = self.retiring.iter().map(|(_, at)| *at);
-        retire.fold(self.rekey_at, Instant::min)
+        self.retiring.iter().map(|(_, at)| *at).fold(self.rekey_at, Instant::min)
     }
 
-    /// Whether we receive by this number.
+    /// Returns whether one of our receiving keys has this receiver index.
     pub(crate) fn holds(&self, receiver: ReceiverIndex) -> bool {
         self.receiving.iter().chain(&self.retiring).any(|(held, _)| *held == receiver)
     }
@@ -112,9 +113,9 @@ impl Keys {
     }
 }
 
-/// About how long a key is used.
-const INTERVAL: Duration = Duration::from_secs(120);
-/// How long a receiving key stays good after its successor was offered; no key is renewed sooner.
+/// The mean time for which a session key is used; each rotation has a jitter of ±5%.
+const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(120);
+/// The time for which a receiving key stays valid after its successor was offered. No key is renewed sooner than this.
 const OLD_KEY_LIFETIME: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -127,19 +128,19 @@ mod tests {
     #[test]
     fn an_old_key_stays_for_ten_seconds() {
         let (mut keys, mut rng, now) = start();
-        let one = keys.offer(|_| false, &mut rng, now);
+        let old = keys.offer(|_| false, &mut rng, now);
         let later = now + Duration::from_secs(100);
-        let two = keys.offer(|_| false, &mut rng, later);
-        assert_ne!((one.receiver, one.key), (two.receiver, two.key));
-        assert!(keys.holds(one.receiver) && keys.holds(two.receiver));
+        let new = keys.offer(|_| false, &mut rng, later);
+        assert_ne!((old.receiver, old.key), (new.receiver, new.key));
+        assert!(keys.holds(old.receiver) && keys.holds(new.receiver));
         assert_eq!(keys.poll_timeout(), later + OLD_KEY_LIFETIME);
         assert!(keys.retire(later + OLD_KEY_LIFETIME - Duration::from_millis(1)).is_empty());
-        assert_eq!(keys.retire(later + OLD_KEY_LIFETIME), [one.receiver]);
-        assert!(!keys.holds(one.receiver));
+        assert_eq!(keys.retire(later + OLD_KEY_LIFETIME), [old.receiver]);
+        assert!(!keys.holds(old.receiver));
     }
 
     #[test]
-    fn a_new_key_is_due_after_two_minutes_more_or_less() {
+    fn a_new_key_is_due_after_about_two_minutes() {
         let (mut keys, mut rng, now) = start();
         assert!(keys.is_due(now));
         for _ in 0..50 {
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_is_answered_by_one_unless_ours_is_fresh() {
+    fn a_key_offer_renews_our_key_unless_that_is_fresh() {
         let (mut keys, mut rng, now) = start();
         assert!(!keys.can_send());
         keys.offer(|_| false, &mut rng, now);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_in_use_is_not_chosen_again() {
+    fn a_receiver_index_in_use_is_not_chosen_again() {
         let (mut keys, _, now) = start();
         let mut other = ChaCha20Rng::seed_from_u64(1);
         let first = keys.offer(|_| false, &mut ChaCha20Rng::seed_from_u64(1), now).receiver;

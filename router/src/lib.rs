@@ -18,10 +18,10 @@
 //! | `dialling` | whom to dial, where and when |
 //! | `control`, `ciphers`, `key_rotation` | the control connection, and the cipher and keys that seal frames |
 //! | `neighbours` | our connections, and which peers are worth one |
-//! | `paths` | all ways to one neighbour, and which of them frames take |
+//! | `paths` | all paths to one neighbour, and which of them frames take |
 //! | `probes` | whether one path answers and how well, how long its datagrams may be, and which lanes it has |
 //! | `routing` | who is connected with whom, and the routes that follow |
-//! | `fast_datapath` | which peers the kernel can carry frames to |
+//! | `fast_datapath` | whether the kernel can forward the frames to a peer |
 //! | `applicant` | the connection of a new host that redeems an invitation |
 //! | `reason` | why a connection is not established, and what to do about it |
 //! | `router` | puts all of these together |

@@ -11,8 +11,8 @@
 //!   its numbers that is free                                2nd
 //! ```
 //!
-//! With a hundred networks there is a collision with a probability of 0.0003; then, until a peer has heard
-//! of the other network, frames of the two meet.
+//! With a hundred networks there is a collision with a probability of 0.0003; then, until a peer has learned
+//! of the other network, frames of the two are mixed.
 //!
 //! Invariants: no two keys have one number; the default network is number 0, and no other is; at most
 //! [`MAX_NETWORKS`] keys are known, and of one peer [`MAX_NETWORKS_OF_PEER`].
@@ -22,25 +22,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use ring::digest::{Context, SHA256};
 use weft_wire::{Network, NetworkKey, PeerName};
 
-/// The keys in use, by whom, and their numbers.
+/// The networks in use, with the peers that use them and their numbers on the wire.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Networks {
     users: BTreeMap<NetworkKey, BTreeSet<PeerName>>,
-    /// A number for each key of `users`.
+    /// The wire number of each network in `users`.
     numbers: BTreeMap<NetworkKey, Network>,
 }
 
 /// The limit on the number of networks is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("there are {0} networks already, which is the maximum: leave one first")]
-pub struct TooMany(usize);
+pub struct TooManyNetworks(usize);
 
 impl Networks {
     /// Records that `peer` uses the network; returns whether numbers changed. The default network is implicit.
     ///
     /// # Errors
-    /// There are too many.
-    pub fn add(&mut self, peer: PeerName, key: &NetworkKey) -> Result<bool, TooMany> {
+    /// The limit on networks is reached, in total or for this peer.
+    pub fn add(&mut self, peer: PeerName, key: &NetworkKey) -> Result<bool, TooManyNetworks> {
         if *key == NetworkKey::Default {
             return Ok(false);
         }
@@ -48,17 +48,17 @@ impl Networks {
             return Ok(false);
         }
         if self.of(peer).count() >= MAX_NETWORKS_OF_PEER {
-            return Err(TooMany(MAX_NETWORKS_OF_PEER));
+            return Err(TooManyNetworks(MAX_NETWORKS_OF_PEER));
         }
         let is_new = !self.users.contains_key(key);
         if is_new && self.users.len() >= MAX_NETWORKS {
-            return Err(TooMany(MAX_NETWORKS));
+            return Err(TooManyNetworks(MAX_NETWORKS));
         }
         self.users.entry(key.clone()).or_default().insert(peer);
         Ok(is_new && self.renumber())
     }
 
-    /// `peer` no longer uses the network; returns whether numbers changed.
+    /// Records that `peer` no longer uses the network; returns whether numbers changed.
     pub fn remove(&mut self, peer: PeerName, key: &NetworkKey) -> bool {
         let Some(users) = self.users.get_mut(key) else {
             return false;
@@ -71,7 +71,7 @@ impl Networks {
         is_unused && self.renumber()
     }
 
-    /// `peer` is gone; returns whether numbers changed.
+    /// Removes `peer` from all networks; returns whether numbers changed.
     pub fn remove_peer(&mut self, peer: PeerName) -> bool {
         let before = self.users.len();
         self.users.retain(|_, users| {
@@ -81,7 +81,7 @@ impl Networks {
         self.users.len() != before && self.renumber()
     }
 
-    /// The number of a network somebody uses.
+    /// Returns a network's number on the wire; `None` if no peer uses the network.
     pub fn number(&self, key: &NetworkKey) -> Option<Network> {
         if *key == NetworkKey::Default {
             return Some(Network::DEFAULT);
@@ -89,17 +89,17 @@ impl Networks {
         self.numbers.get(key).copied()
     }
 
-    /// All networks that anybody uses beside the default one.
+    /// Returns all networks in use, except the default one.
     pub fn keys(&self) -> impl Iterator<Item = &NetworkKey> {
         self.users.keys()
     }
 
-    /// The networks a peer uses beside the default one.
+    /// Returns the networks that a peer uses, except the default one.
     pub fn of(&self, peer: PeerName) -> impl Iterator<Item = &NetworkKey> {
-        self.users.iter().filter_map(move |(key, users)| users.contains(&peer).then_some(key))
+        self.users.iter().filter(move |(_, users)| users.contains(&peer)).map(|(key, _)| key)
     }
 
-    /// Who uses a network.
+    /// Returns the peers that use a network.
     pub fn users(&self, key: &NetworkKey) -> impl Iterator<Item = PeerName> {
         self.users.get(key).into_iter().flatten().copied()
     }
@@ -109,16 +109,18 @@ impl Networks {
         let mut taken = BTreeSet::from([Network::DEFAULT]);
         let mut numbers = BTreeMap::new();
         for key in self.users.keys() {
-            let number = choices(key).find(|number| taken.insert(*number));
-            numbers.extend(number.map(|number| (key.clone(), number)));
+            if let Some(number) = choices(key).find(|number| !taken.contains(number)) {
+                taken.insert(number);
+                numbers.insert(key.clone(), number);
+            }
         }
         let before = std::mem::replace(&mut self.numbers, numbers);
         before != self.numbers
     }
 }
 
-/// The numbers a key may have, in the order it takes them. Far more than there are networks, so one
-/// of them is free.
+/// Returns the numbers that a key may have, in order of preference. There are far more than networks, so one of them is
+/// free.
 pub fn choices(key: &NetworkKey) -> impl Iterator<Item = Network> {
     let text = key.to_string();
     (0..u32::MAX).map(move |round| {
@@ -131,11 +133,11 @@ pub fn choices(key: &NetworkKey) -> impl Iterator<Item = Network> {
     })
 }
 
-/// Keeps these hashes apart from all others.
+/// The domain separator that keeps these hashes apart from all others.
 const DOMAIN: &[u8] = b"weft network 1";
-/// The most networks tracked in total.
+/// The maximum number of networks that all peers together may use.
 pub const MAX_NETWORKS: usize = 4096;
-/// The most networks of one peer; each needs a bridge and a TAP there.
+/// The maximum number of networks of one peer; each needs a bridge and a TAP device there.
 pub const MAX_NETWORKS_OF_PEER: usize = 256;
 
 #[cfg(test)]
@@ -149,11 +151,16 @@ mod tests {
     const US: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
     const THEM: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
+    fn peer(n: u8) -> PeerName {
+        PeerName::from_bytes([2, 0, 0, 0, 0, n])
+    }
+
     fn key(number: usize) -> NetworkKey {
         NetworkKey::named(&format!("net-{number}")).unwrap()
     }
 
-    /// The first two keys with one number, the smaller one first. Found once: it takes thousands of hashes.
+    /// Returns the first two keys whose numbers collide, the smaller one first. The search takes thousands of hashes,
+    /// so it is cached.
     fn colliding() -> (NetworkKey, NetworkKey) {
         static FOUND: LazyLock<(NetworkKey, NetworkKey)> = LazyLock::new(find_colliding);
         FOUND.clone()
@@ -171,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn a_number_follows_from_the_key_alone() {
+    fn a_network_number_depends_only_on_the_key() {
         let mut networks = Networks::default();
         assert_eq!(networks.add(US, &key(1)), Ok(true));
         assert_eq!(networks.number(&key(1)), choices(&key(1)).next());
         assert_eq!(networks.number(&key(2)), None);
-        let by_hand = NetworkKey::named("blue").unwrap();
+        let blue = NetworkKey::named("blue").unwrap();
         assert_eq!(
-            choices(&by_hand).next().map(Network::to_bytes),
+            choices(&blue).next().map(Network::to_bytes),
             Some([0x85, 0x2d, 0x9c]),
             "another number on the wire cuts hosts of two versions off each other"
         );
@@ -193,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_keys_with_one_number_the_larger_moves_and_comes_back() {
+    fn the_larger_of_two_colliding_keys_is_renumbered_while_the_collision_lasts() {
         let (smaller, larger) = colliding();
         let number = choices(&smaller).next();
         let mut networks = Networks::default();
@@ -220,25 +227,24 @@ mod tests {
     }
 
     #[test]
-    fn one_peer_cannot_use_up_the_memory() {
+    fn the_number_of_networks_of_one_peer_is_bounded() {
         let mut networks = Networks::default();
         for number in 0..MAX_NETWORKS_OF_PEER {
             networks.add(THEM, &key(number)).unwrap();
         }
         let more = key(MAX_NETWORKS_OF_PEER);
         let refused = networks.add(THEM, &more);
-        assert_eq!(refused, Err(TooMany(MAX_NETWORKS_OF_PEER)));
+        assert_eq!(refused, Err(TooManyNetworks(MAX_NETWORKS_OF_PEER)));
         assert_eq!(networks.add(THEM, &key(0)), Ok(false));
         assert_eq!(networks.add(US, &more), Ok(true));
     }
 
     proptest! {
         #[test]
-        fn whoever_knows_the_same_keys_has_the_same_numbers(
+        fn peers_that_know_the_same_keys_compute_the_same_numbers(
             uses in prop::collection::vec((0_u8..4, 0_usize..40), 0..60),
             order in any::<prop::sample::Index>(),
         ) {
-            let peer = |n| PeerName::from_bytes([2, 0, 0, 0, 0, n]);
             let (colliding, moved) = colliding();
             let mut ours = Networks::default();
             let mut theirs = Networks::default();
@@ -248,7 +254,7 @@ mod tests {
             for (by, number) in &uses {
                 ours.add(peer(*by), &key(*number)).unwrap();
             }
-            // The other one hears of it in another order, and of some that went since.
+            // The other peer learns the same keys in another order, and also one that is removed again.
             theirs.add(peer(9), &key(99)).unwrap();
             let (later, sooner) = uses.split_at(order.index(uses.len().max(1)).min(uses.len()));
             for (by, number) in sooner.iter().chain(later) {

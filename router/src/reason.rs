@@ -1,4 +1,4 @@
-//! Why a connection is not established, has ended, or is slower than it could be.
+//! The reasons why a connection is not established, has ended, or is slower than it could be.
 //!
 //! Each [`Reason`] has one text and at most one remedy. Code matches on the variants, never on the text.
 
@@ -15,7 +15,7 @@ pub enum Reason {
     /// The target's name could not be resolved.
     #[error("cannot resolve {host}: {error}")]
     Unresolved {
-        /// The name.
+        /// The host name that was looked up.
         host: String,
         /// The resolver's error.
         error: String,
@@ -37,9 +37,9 @@ pub enum Reason {
     DialTimeout {
         /// The name or address that was dialled.
         host: String,
-        /// The TCP port.
+        /// The TCP port that was dialled.
         port: u16,
-        /// The timeout.
+        /// The time that the dial was allowed.
         waited: Duration,
     },
     /// An address that gossip gave for one peer leads to this other one.
@@ -91,7 +91,7 @@ pub enum Reason {
         "UDP packets of 576 bytes are dropped, so frames take TCP or a detour: check the network between the hosts"
     )]
     LongDatagramsDropped,
-    /// This address has worked, and no longer does, but another one has taken over.
+    /// This address has stopped answering, and another address of the peer has taken over.
     #[error("{0} does not answer any more, so frames take another address: check that link")]
     OnBackup(IpAddr),
     /// The control connection has fallen silent while UDP works, and no data stream to this port has answered since.
@@ -144,7 +144,7 @@ pub enum Reason {
     /// The dialled host ended the connection for this reason without having sent a byte.
     #[error("{0}; it may be busy, or not answering after wrong passwords")]
     Mute(Box<Self>),
-    /// Two reasons hold, of which the first matters more.
+    /// Two reasons apply, of which the first matters more.
     #[error("{0}; {1}")]
     Both(Box<Self>, Box<Self>),
 }
@@ -154,20 +154,20 @@ pub enum Reason {
 pub struct RemedyContext {
     /// This host's port, if it was dialled because the target names none.
     pub implied_port: Option<u16>,
-    /// Whether this host has a password.
+    /// True if this host has a password.
     pub has_password: bool,
-    /// Whether this host has a certificate, so that no password is of any use.
+    /// True if this host has a certificate, so that no password is of any use.
     pub has_certificate: bool,
 }
 
 impl Reason {
-    /// This reason, followed by one that matters less.
+    /// Combines this reason with one that matters less.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self::Both(Box::new(self), Box::new(other))
     }
 
-    /// The text for the user: the reason, with its remedy.
+    /// Returns the text for the user: the reason, with its remedy.
     pub fn explain(&self, context: RemedyContext) -> String {
         let Some(remedy) = self.remedy(context) else {
             return self.to_string();
@@ -180,7 +180,7 @@ impl Reason {
         }
     }
 
-    /// Why either end has refused the connection, if one has.
+    /// Returns the refusal reason, if either end has refused the connection.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons are no refusals")]
     pub fn refusal(&self) -> Option<RefusalReason> {
         match self {
@@ -191,18 +191,19 @@ impl Reason {
         }
     }
 
-    /// The first of several reasons, or the only one.
+    /// Returns the first of several reasons, or the only one.
     pub fn primary(&self) -> &Self {
         if let Self::Both(first, _) = self { first.primary() } else { self }
     }
 
-    /// Whether the passwords may differ. A host that has seen too many wrong ones stops answering.
+    /// Returns whether the passwords may differ. Silence suggests that too, because a host stops answering after too
+    /// many wrong passwords.
     pub fn suggests_wrong_password(&self) -> bool {
         matches!(self.refusal(), Some(RefusalReason::WrongPassword | RefusalReason::Throttled))
             || matches!(self.primary(), Self::Mute(_))
     }
 
-    /// What to do about it, unless the text says so.
+    /// Returns advice for the user, unless the reason's text already has it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have their remedy in their text, or none")]
     fn remedy(&self, context: RemedyContext) -> Option<String> {
         if self.refusal() == Some(RefusalReason::PasswordOnOneSide) {
@@ -274,10 +275,13 @@ mod tests {
 
     #[test]
     fn a_wrong_password_is_suspected_by_the_kind_of_reason_and_not_by_its_text() {
-        let refused = |reason, text| Reason::RefusedByPeer(Refusal::new(reason, text));
         assert!(refused(RefusalReason::WrongPassword, "").suggests_wrong_password());
         assert!(refused(RefusalReason::Throttled, "").suggests_wrong_password());
         assert!(Reason::Mute(Box::new(Reason::RelayClosed)).suggests_wrong_password());
         assert!(!refused(RefusalReason::OtherCluster, "wrong password").suggests_wrong_password());
+    }
+
+    fn refused(reason: RefusalReason, text: &str) -> Reason {
+        Reason::RefusedByPeer(Refusal::new(reason, text))
     }
 }

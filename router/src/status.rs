@@ -12,54 +12,54 @@ use crate::{DatapathStatus, Reason, Target};
 /// The state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConnectionState {
-    /// Connected, but not ready for frames; the reason says what it waits for.
+    /// The peer is connected, but not ready for frames; the reason says what the connection waits for.
     Pending,
     /// Frames may flow.
     Established,
-    /// It failed or has ended; the reason says why, and it may be retried.
+    /// The connection has failed or ended; the reason says why, and it may be retried.
     Failed,
-    /// Being dialled again after a failure; the reason says what that was.
+    /// The peer is being dialled again after a failure; the reason describes that failure.
     Retrying,
-    /// Being dialled for the first time.
+    /// The peer is being dialled for the first time.
     Connecting,
 }
 
 /// A connection that exists, is wanted, or failed recently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionStatus {
-    /// Whether we dial, or dialled.
+    /// True if this host is the dialling side.
     pub outbound: bool,
     /// The address at the other end, once known; that of the path in use if frames have moved to another.
     pub remote: Option<SocketAddr>,
     /// The target that was configured or discovered.
     pub target: Option<Target>,
-    /// Its state.
+    /// The state of the connection.
     pub state: ConnectionState,
-    /// Who is at the other end, once known.
+    /// The name and nickname of the peer at the other end, once known.
     pub peer: Option<(PeerName, Nickname)>,
-    /// The cipher that seals its frames, once agreed.
+    /// The cipher that seals the connection's frames, once agreed.
     pub suite: Option<Suite>,
     /// The round-trip time, once measured.
     pub rtt: Option<Duration>,
-    /// Whether its frames take a data stream.
+    /// True if frames take a data stream over TCP.
     pub is_over_tcp: bool,
     /// The largest packet that fits one datagram, in bytes, capped at the network's MTU; larger ones are
     /// fragmented.
     pub mtu: Option<u16>,
-    /// Who carries its frames.
+    /// The datapath that the connection's frames take.
     pub datapath_status: DatapathStatus,
-    /// Where the peer's datagrams come from, once they do.
+    /// The source address of the peer's datagrams, once some have arrived.
     pub datagrams: Option<SocketAddr>,
-    /// Whether control goes over other peers, since neither end can dial the other.
+    /// True if control messages are relayed by other peers, since neither end can dial the other.
     pub relayed: bool,
-    /// What it waits for or why it failed, if there is anything to say.
+    /// The reason why the connection waits, has failed or is degraded, if any.
     pub reason: Option<Reason>,
-    /// When it will be dialled next.
+    /// The time of the next dial.
     pub retry_at: Option<Instant>,
 }
 
 impl ConnectionStatus {
-    /// The address to display: the remote address, or else the target.
+    /// Returns the address to display: the remote address, or else the target.
     pub fn address(&self) -> String {
         match (self.remote, &self.target) {
             (Some(remote), _) => remote.to_string(),
@@ -68,7 +68,7 @@ impl ConnectionStatus {
         }
     }
 
-    /// The text of the reason; empty if there is none.
+    /// Returns the text of the reason; empty if there is none.
     #[cfg(test)]
     pub(crate) fn info(&self) -> String {
         self.reason.as_ref().map(Reason::to_string).unwrap_or_default()
@@ -78,12 +78,12 @@ impl ConnectionStatus {
 /// One of our connections, as it is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnLink {
-    /// What routes are worked out from.
+    /// The state from which routes are computed.
     pub state: LinkState,
-    /// Whether we dialled.
+    /// True if this host dialled the connection.
     pub outbound: bool,
-    /// Where the peer can be dialled; for a relayed connection, which has no dialled address, where the peer is seen.
+    /// The address at which the peer can be dialled; for a punched connection, the source of the peer's datagrams.
     pub address: SocketAddr,
-    /// Where the peer's datagrams come from, if that is another address.
+    /// The source address of the peer's datagrams, if it differs from `address`.
     pub datagrams: Option<SocketAddr>,
 }

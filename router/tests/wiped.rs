@@ -1,5 +1,5 @@
-//! Keys do not outlive their session: when one is dropped, its key is nowhere in the memory of the process that
-//! was allocated. A program of its own, because it looks at all of it.
+//! Tests that keys do not outlive their session: after a drop, the key is nowhere in the allocated memory of the
+//! process. This is a test program of its own, because it scans all of that memory.
 //!
 //! The test keeps the key only behind a mask, so that what it looks for is not its own copy. The stack it runs on is
 //! left out: what calls leave there is overwritten by the next ones, not wiped.
@@ -19,11 +19,10 @@ fn a_key_is_wiped_when_its_session_is_dropped() {
     for suite in Suite::ALL {
         for seed in [1, 2] {
             let masked = key(seed, &MASK);
-            let with_key = |key: &[u8; 32]| match seed {
-                1 => Session::Send(Box::new(SendSession::new(suite, key, ReceiverIndex(1)))),
-                _ => Session::Receive(Box::new(RecvSession::new(suite, key))),
+            let session = match seed {
+                1 => Session::Send(Box::new(SendSession::new(suite, &key(seed, &[0; 32]), ReceiverIndex(1)))),
+                _ => Session::Receive(Box::new(RecvSession::new(suite, &key(seed, &[0; 32])))),
             };
-            let session = with_key(&key(seed, &[0; 32]));
             assert!(in_memory(&masked) > 0, "{suite:?}: this test does not see a key that is there");
             match session {
                 Session::Send(session) => drop(session),
@@ -41,7 +40,7 @@ enum Session {
 
 const MASK: [u8; 32] = [0xa5; 32];
 
-/// The same for the same seed, behind a mask.
+/// Derives a key from a seed, and returns it XORed with a mask.
 fn key(seed: u64, mask: &[u8; 32]) -> [u8; 32] {
     let mut key = [0; 32];
     ChaCha20Rng::seed_from_u64(seed).fill_bytes(&mut key);
@@ -51,7 +50,7 @@ fn key(seed: u64, mask: &[u8; 32]) -> [u8; 32] {
     key
 }
 
-/// How often a key is in memory that can be written to, but for this thread's stack.
+/// Counts the copies of a key in writable memory, except for this thread's stack.
 fn in_memory(masked: &[u8; 32]) -> usize {
     let here = (&raw const masked).addr() as u64;
     let memory = File::open("/proc/self/mem").unwrap();

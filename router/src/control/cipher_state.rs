@@ -1,11 +1,12 @@
 //! One direction of a connection after its handshake: Noise's `CipherState` (section 5.1).
 //!
-//! `snow` has one too, but does not let it out of the process, as a handover must.
+//! `snow` has this type too, but cannot export its state, which a handover needs.
 //!
 //! Invariant: a nonce is used once, and the last one never: it is reserved for `REKEY`.
 
 use serde::{Deserialize, Serialize};
 use snow::Error;
+use snow::error::StateProblem;
 use snow::types::Cipher;
 use weft_wire::handover::Bytes;
 
@@ -40,7 +41,7 @@ impl CipherState {
         Ok(len)
     }
 
-    /// Replaces the key by one from which it cannot be recovered.
+    /// Replaces the key with a new one from which the old key cannot be recovered.
     pub(super) fn rekey(&mut self) {
         if let Ok(cipher) = self.cipher() {
             self.key = next_key(&cipher).as_slice().into();
@@ -48,9 +49,12 @@ impl CipherState {
     }
 
     fn cipher(&self) -> Result<Aead, Error> {
-        let key = self.key.key().filter(|_| self.nonce < u64::MAX);
+        if self.nonce == u64::MAX {
+            return Err(StateProblem::Exhausted.into());
+        }
+        let key = self.key.key().ok_or(StateProblem::Exhausted)?;
         let mut cipher = Aead::default();
-        cipher.set(&key.ok_or(snow::error::StateProblem::Exhausted)?);
+        cipher.set(&key);
         Ok(cipher)
     }
 }

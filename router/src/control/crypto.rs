@@ -25,7 +25,7 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    /// The seed must serve one handshake only.
+    /// Creates a resolver. The seed must be used for one handshake only.
     pub(super) fn new(seed: Zeroizing<[u8; 32]>) -> Self {
         Self { seed }
     }
@@ -33,12 +33,12 @@ impl Resolver {
 
 impl CryptoResolver for Resolver {
     fn resolve_rng(&self) -> Option<Box<dyn Random>> {
-        Some(Box::new(Seeded(ChaCha20Rng::from_seed(*self.seed))))
+        Some(Box::new(SeededRng(ChaCha20Rng::from_seed(*self.seed))))
     }
 
     fn resolve_dh(&self, selection: &DHChoice) -> Option<Box<dyn Dh>> {
         match selection {
-            DHChoice::Curve25519 => Some(Box::new(Agreement::default())),
+            DHChoice::Curve25519 => Some(Box::new(X25519::default())),
             DHChoice::Curve448 => None,
         }
     }
@@ -58,9 +58,9 @@ impl CryptoResolver for Resolver {
     }
 }
 
-struct Seeded(ChaCha20Rng);
+struct SeededRng(ChaCha20Rng);
 
-impl Random for Seeded {
+impl Random for SeededRng {
     fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), Error> {
         self.0.fill_bytes(dest);
         Ok(())
@@ -68,12 +68,12 @@ impl Random for Seeded {
 }
 
 #[derive(Default)]
-struct Agreement {
+struct X25519 {
     secret: Zeroizing<[u8; KEY_LEN]>,
     public: [u8; KEY_LEN],
 }
 
-impl Dh for Agreement {
+impl Dh for X25519 {
     fn name(&self) -> &'static str {
         "25519"
     }
@@ -87,7 +87,7 @@ impl Dh for Agreement {
     }
 
     fn set(&mut self, privkey: &[u8]) {
-        // Of another length: the public half stays zero, and every agreement fails.
+        // With a key of another length the public half stays zero, and every agreement fails.
         if let Ok(secret) = privkey.try_into() {
             self.secret = Zeroizing::new(secret);
             self.public = public_of(&self.secret);
@@ -112,12 +112,12 @@ impl Dh for Agreement {
         // Snow hands over buffers of its largest key length, of which ours are the first bytes.
         let theirs = pubkey.first_chunk().ok_or(Error::Dh)?;
         let shared = Zeroizing::new(x25519(*self.secret, *theirs));
-        // From a point of small order, which would make a secret that everybody knows (RFC 7748, section 6.1).
+        // A point of small order yields zero, a secret that everybody knows (RFC 7748, section 6.1).
         if *shared == [0; KEY_LEN] {
             return Err(Error::Dh);
         }
-        let room = out.first_chunk_mut().ok_or(Error::Dh)?;
-        *room = *shared;
+        let destination = out.first_chunk_mut().ok_or(Error::Dh)?;
+        *destination = *shared;
         Ok(())
     }
 }
@@ -153,7 +153,7 @@ impl Hash for Sha256 {
     }
 }
 
-/// Without a key before the first one is set: then nothing seals and nothing opens.
+/// ChaCha20-Poly1305 for Noise. Until a key is set, sealing and opening fail.
 #[derive(Default)]
 pub(super) struct Aead(Option<AeadKey>);
 
@@ -162,11 +162,11 @@ impl Aead {
         let (body, rest) = out.split_at_mut_checked(plaintext.len())?;
         body.copy_from_slice(plaintext);
         let sealed = self.0.as_ref()?.seal_in_place_separate_tag(nonce_of(nonce), Aad::from(ad), body);
-        let (Ok(tag), Some(room)) = (sealed, rest.first_chunk_mut::<TAG_LEN>()) else {
+        let (Ok(tag), Some(tag_space)) = (sealed, rest.first_chunk_mut::<TAG_LEN>()) else {
             body.zeroize();
             return None;
         };
-        room.copy_from_slice(tag.as_ref());
+        tag_space.copy_from_slice(tag.as_ref());
         Some(plaintext.len() + TAG_LEN)
     }
 }
@@ -180,14 +180,14 @@ impl Cipher for Aead {
         self.0 = Some(AeadKey::new(&CHACHA20_POLY1305, key));
     }
 
-    /// Snow leaves no way to fail; 0 bytes written is a message the other side refuses.
+    /// Encrypts a message. Snow's interface cannot fail, so an error yields 0 bytes, which the other side refuses.
     fn encrypt(&self, nonce: u64, authtext: &[u8], plaintext: &[u8], out: &mut [u8]) -> usize {
         self.seal(nonce, authtext, plaintext, out).unwrap_or(0)
     }
 
     fn decrypt(&self, nonce: u64, authtext: &[u8], ciphertext: &[u8], out: &mut [u8]) -> Result<usize, Error> {
         let key = self.0.as_ref().ok_or(Error::Decrypt)?;
-        // Not in `out`, which has no room for the tag; and nothing forged is left in it.
+        // Decrypt in a copy: `out` has no space for the tag, and forged data must not be left in it.
         let mut buffer = Zeroizing::new(ciphertext.to_vec());
         let opened =
             key.open_in_place(nonce_of(nonce), Aad::from(authtext), &mut buffer).map_err(|_| Error::Decrypt)?;
@@ -200,14 +200,14 @@ impl Cipher for Aead {
     }
 }
 
-/// Noise's `REKEY` (section 4.2).
+/// Derives the next key by Noise's `REKEY` (section 4.2).
 pub(super) fn next_key(cipher: &Aead) -> Zeroizing<[u8; KEY_LEN]> {
     let mut sealed = Zeroizing::new([0; KEY_LEN + TAG_LEN]);
     cipher.encrypt(u64::MAX, &[], &[0; KEY_LEN], sealed.as_mut_slice());
     Zeroizing::new(sealed.first_chunk().copied().unwrap_or_default())
 }
 
-/// Four zero bytes and the counter, little-endian (Noise specification, section 12.3).
+/// Builds a nonce from four zero bytes and the counter, little-endian (Noise specification, section 12.3).
 fn nonce_of(counter: u64) -> Nonce {
     let mut nonce = [0; 12];
     if let Some(end) = nonce.last_chunk_mut() {
@@ -222,6 +222,13 @@ mod tests {
 
     use super::*;
 
+    fn draw(seed: u8) -> [u8; 40] {
+        let mut bytes = [0; 40];
+        let mut rng = resolver(seed).resolve_rng().unwrap();
+        rng.try_fill_bytes(&mut bytes).unwrap();
+        bytes
+    }
+
     fn resolver(seed: u8) -> Resolver {
         Resolver::new(Zeroizing::new([seed; 32]))
     }
@@ -233,7 +240,8 @@ mod tests {
         let mut b = resolver(1).resolve_dh(&DHChoice::Curve25519).unwrap();
         a.generate(rng.as_mut()).unwrap();
         b.generate(rng.as_mut()).unwrap();
-        let (mut ab, mut ba) = ([0; 56], [0; 56]);
+        let mut ab = [0; 56];
+        let mut ba = [0; 56];
         a.dh(b.pubkey(), &mut ab).unwrap();
         b.dh(a.pubkey(), &mut ba).unwrap();
         assert_eq!(ab, ba);
@@ -243,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_with_the_same_counter_and_data_only() {
+    fn a_ciphertext_opens_only_with_the_same_key_nonce_and_associated_data() {
         let mut cipher = resolver(1).resolve_cipher(&CipherChoice::ChaChaPoly).unwrap();
         let mut out = [0; 64];
         assert_eq!(cipher.encrypt(0, b"ad", b"text", &mut out), 0, "no key yet");
@@ -262,12 +270,6 @@ mod tests {
 
     #[test]
     fn randomness_is_a_function_of_the_seed() {
-        let draw = |seed| {
-            let mut bytes = [0; 40];
-            let mut rng = resolver(seed).resolve_rng().unwrap();
-            rng.try_fill_bytes(&mut bytes).unwrap();
-            bytes
-        };
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
     }

@@ -6,7 +6,7 @@
 use thiserror::Error;
 use weft_wire::control::PREAMBLE_LEN;
 
-/// One chunk's kind and what is in it.
+/// One chunk of a control connection: its kind and its body.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Chunk {
     Handshake(Vec<u8>),
@@ -14,7 +14,7 @@ pub(super) enum Chunk {
     Transport(Vec<u8>),
 }
 
-/// Bytes that are no chunk.
+/// An error in the framing of received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum ChunkError {
     #[error("a chunk of {0} bytes is longer than allowed at this time")]
@@ -23,30 +23,30 @@ pub(crate) enum ChunkError {
     Empty,
     #[error("a chunk has the unknown kind {0}")]
     Kind(u8),
-    #[error("more than {MAX_HELD} bytes arrived while the connection was paused")]
+    #[error("more than {MAX_BUFFERED} bytes arrived while the connection was paused")]
     Overrun,
 }
 
-/// The longest chunk there can be, its kind included.
+/// The maximum length of a chunk, its kind included: the range of the 16-bit length field.
 pub(super) const MAX_CHUNK: usize = u16::MAX as usize;
 
 /// Received bytes that have not been consumed yet.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     bytes: Vec<u8>,
-    /// Where the untaken ones begin.
-    at: usize,
+    /// The offset of the first unread byte.
+    read_offset: usize,
 }
 
 impl Inbox {
-    /// Adds what was received.
+    /// Appends received bytes.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), ChunkError> {
-        self.bytes.drain(..self.at.min(self.bytes.len()));
-        self.at = 0;
-        if self.bytes.is_empty() && self.bytes.capacity() > MAX_IDLE {
+        self.bytes.drain(..self.read_offset.min(self.bytes.len()));
+        self.read_offset = 0;
+        if self.bytes.is_empty() && self.bytes.capacity() > MAX_IDLE_CAPACITY {
             self.bytes = Vec::new();
         }
-        if self.bytes.len() + bytes.len() > MAX_HELD {
+        if self.bytes.len() + bytes.len() > MAX_BUFFERED {
             return Err(ChunkError::Overrun);
         }
         self.bytes.extend_from_slice(bytes);
@@ -56,7 +56,7 @@ impl Inbox {
     /// Takes the preamble once it is complete.
     pub(super) fn preamble(&mut self) -> Option<[u8; PREAMBLE_LEN]> {
         let preamble = self.rest().first_chunk().copied()?;
-        self.at += PREAMBLE_LEN;
+        self.read_offset += PREAMBLE_LEN;
         Some(preamble)
     }
 
@@ -79,13 +79,13 @@ impl Inbox {
             TRANSPORT => Chunk::Transport(body.to_vec()),
             kind => return Err(ChunkError::Kind(kind)),
         };
-        self.at += 2 + len;
+        self.read_offset += 2 + len;
         Ok(Some(chunk))
     }
 
-    /// The bytes that were not taken yet.
+    /// Returns the unread bytes.
     pub(super) fn rest(&self) -> &[u8] {
-        self.bytes.get(self.at..).unwrap_or_default()
+        self.bytes.get(self.read_offset..).unwrap_or_default()
     }
 }
 
@@ -107,10 +107,11 @@ impl Chunk {
 const HANDSHAKE: u8 = 0;
 const REFUSAL: u8 = 1;
 const TRANSPORT: u8 = 2;
-/// Four of the longest messages; reached only while a connection is held back for some seconds.
-const MAX_HELD: usize = 4 * weft_wire::control::MAX_CONTROL;
+/// The maximum number of buffered bytes: four of the longest messages. It is reached only while a connection is paused
+/// for some seconds.
+const MAX_BUFFERED: usize = 4 * weft_wire::control::MAX_CONTROL;
 /// The buffer capacity kept while idle; anything more was only needed for one long message.
-const MAX_IDLE: usize = 4096;
+const MAX_IDLE_CAPACITY: usize = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -137,16 +138,16 @@ mod tests {
     }
 
     #[test]
-    fn bytes_held_back_are_bounded() {
+    fn bytes_buffered_while_a_connection_is_paused_are_bounded() {
         let mut inbox = Inbox::default();
         for _ in 0..4 {
-            inbox.push(&vec![0; MAX_HELD / 4]).unwrap();
+            inbox.push(&vec![0; MAX_BUFFERED / 4]).unwrap();
         }
         assert_eq!(inbox.push(&[0]), Err(ChunkError::Overrun));
     }
 
     #[test]
-    fn room_for_a_long_message_is_given_back_after_it() {
+    fn the_buffer_is_freed_after_a_long_message() {
         let mut inbox = Inbox::default();
         let mut long = vec![TRANSPORT, 0, 0, 0];
         long.splice(..0, 60_000_u16.to_be_bytes());
@@ -154,12 +155,12 @@ mod tests {
         inbox.push(&long).unwrap();
         assert!(matches!(inbox.chunk(60_000), Ok(Some(_))));
         inbox.push(&[0]).unwrap();
-        assert!(inbox.bytes.capacity() <= MAX_IDLE);
+        assert!(inbox.bytes.capacity() <= MAX_IDLE_CAPACITY);
     }
 
     proptest! {
         #[test]
-        fn chunks_come_out_as_they_went_in_however_they_are_cut(
+        fn chunks_are_read_back_however_the_stream_is_split(
             bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..8),
             cut in 1usize..50,
         ) {

@@ -29,40 +29,41 @@ use zeroize::Zeroizing;
 use super::crypto::Resolver;
 use crate::{Identity, Psk};
 
-/// Which side of a connection we are.
+/// Our role in a connection: the dialling or the accepting side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// We dialled.
+    /// This router has dialled the connection.
     Initiator,
-    /// We accepted.
+    /// This router has accepted the connection.
     Responder,
 }
 
-/// Our inputs to every handshake.
+/// The keys and settings that this host brings to every handshake.
 #[derive(Debug, Clone)]
 pub(crate) struct Credentials {
     pub(crate) identity: Identity,
     /// The peer must know one of these keys; if empty, any peer may join.
     pub(crate) psks: Vec<Psk>,
     pub(crate) cluster: String,
-    /// The ciphers that we seal frames with, a byte each. A release that does not know this list skips it.
+    /// The handshake list: a byte for each cipher that we seal frames with, and for each capability. A release that
+    /// does not know this list skips it.
     pub(crate) ciphers: Vec<u8>,
     pub(crate) joining: Joining,
 }
 
-/// Our part in redeeming invitations.
+/// This host's role in the redemption of invitations.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Joining {
-    /// None: our network has no certificates.
+    /// We take no part, because our network has no certificates.
     #[default]
     No,
     /// We are a new host, and our only password is the key of this invitation.
     Applicant(Fingerprint, InvitationId),
-    /// These are our network's invitations.
+    /// We are a member, and accept the keys of these invitations.
     Host(Fingerprint, BTreeMap<InvitationId, Psk>),
 }
 
-/// Why two preambles do not fit together.
+/// A mismatch between the preambles of the two sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum PreambleError {
     #[error("not a weft router: {0}")]
@@ -82,7 +83,7 @@ pub(crate) enum PreambleError {
 }
 
 impl PreambleError {
-    /// The reason sent to the other side; none if that side does not speak weft.
+    /// Returns the refusal reason for the other side; `None` if that side does not speak weft.
     pub(crate) fn reason(self) -> Option<RefusalReason> {
         match self {
             Self::NotWeft(_) => None,
@@ -95,7 +96,7 @@ impl PreambleError {
 }
 
 impl Credentials {
-    /// What we send first.
+    /// Builds our preamble, the first bytes that we send.
     pub(super) fn preamble(&self) -> Preamble {
         let hash = digest(&SHA256, &[b"weft-cluster-v1 ", self.cluster.as_bytes()].concat());
         let tag = match self.joining {
@@ -112,7 +113,7 @@ impl Credentials {
         }
     }
 
-    /// The key of the invitation that an applicant names.
+    /// Returns the key of the invitation that an applicant's preamble names.
     fn invitation(&self, theirs: Preamble) -> Result<&Psk, PreambleError> {
         match &self.joining {
             Joining::Host(network, invitations) if theirs.cluster.starts_with(&network.short()) => {
@@ -132,14 +133,18 @@ impl Credentials {
         seed: Zeroizing<[u8; 32]>,
         attempt: usize,
     ) -> Result<Result<HandshakeState, snow::Error>, PreambleError> {
-        let (ours, other, open) = (self.preamble(), Preamble::parse(theirs)?, Psk::open());
-        check(ours, other)?;
+        let ours = self.preamble();
+        let other = Preamble::parse(theirs)?;
+        check_compatible(ours, other)?;
+
+        let no_password = Psk::open();
         let (cluster, psk) = if other.is_applicant {
             ("", self.invitation(other)?)
         } else {
-            let psk = attempt.checked_rem(self.psks.len()).and_then(|at| self.psks.get(at));
-            (self.cluster.as_str(), psk.unwrap_or(&open))
+            let psk = attempt.checked_rem(self.psks.len()).and_then(|index| self.psks.get(index));
+            (self.cluster.as_str(), psk.unwrap_or(&no_password))
         };
+
         let ours = ours.emit();
         let (first, second) = match side {
             Side::Initiator => (ours.as_slice(), theirs.as_slice()),
@@ -156,7 +161,7 @@ impl Credentials {
         seed: Zeroizing<[u8; 32]>,
         psk: &Psk,
     ) -> Result<HandshakeState, snow::Error> {
-        let params: NoiseParams = PATTERN.parse()?;
+        let params: NoiseParams = NOISE_PATTERN.parse()?;
         let builder = Builder::with_resolver(params, Box::new(Resolver::new(seed)))
             .local_private_key(self.identity.secret().as_slice())?
             .psk(3, psk.bytes())?
@@ -168,17 +173,19 @@ impl Credentials {
     }
 }
 
-/// The control connection carries little, so one cipher that is fast everywhere will do.
-const PATTERN: &str = "Noise_XXpsk3_25519_ChaChaPoly_SHA256";
+/// The Noise protocol name. The control connection carries little data, so one cipher that is fast everywhere will do.
+const NOISE_PATTERN: &str = "Noise_XXpsk3_25519_ChaChaPoly_SHA256";
 
-/// The invitation that a preamble names, if it is an applicant's.
+/// Returns the invitation that a preamble names, if it is an applicant's.
 pub(super) fn invitation_of(preamble: Preamble) -> Option<InvitationId> {
-    let id = preamble.cluster.last_chunk().filter(|_| preamble.is_applicant)?;
-    Some(InvitationId(*id))
+    if !preamble.is_applicant {
+        return None;
+    }
+    preamble.cluster.last_chunk().copied().map(InvitationId)
 }
 
-fn check(ours: Preamble, theirs: Preamble) -> Result<(), PreambleError> {
-    let (oldest, newest) = (theirs.oldest, theirs.newest);
+fn check_compatible(ours: Preamble, theirs: Preamble) -> Result<(), PreambleError> {
+    let Preamble { oldest, newest, .. } = theirs;
     if oldest > ours.newest || newest < ours.oldest {
         return Err(PreambleError::Version { oldest, newest });
     }

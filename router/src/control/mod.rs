@@ -4,7 +4,7 @@
 //!   Preamble ──▶ Handshake ──▶ Sealed
 //! ```
 //!
-//! Knows nothing of peers, time or routes. Any input yields a [`Step`] or an error; after an error
+//! This module knows nothing of peers, time or routes. Any input yields a [`Step`] or an error; after an error
 //! the connection can only be used to send the reason ([`Channel::refuse`]).
 //!
 //! Invariants: a message is handed on only if it came sealed under the handshake; the key of each
@@ -34,7 +34,7 @@ use crypto::TAG_LEN;
 use framing::{Chunk, ChunkError, Inbox, MAX_CHUNK};
 pub(crate) use handshake::{Credentials, Joining, PreambleError, Side};
 
-/// Names one control connection, from the dial or the accept to its end; never used twice.
+/// The ID of one control connection or data stream, from the dial or the accept to its end; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConnId(pub u64);
 
@@ -49,11 +49,11 @@ pub(crate) struct Channel {
     side: Side,
     stage: Stage,
     inbox: Inbox,
-    /// To be written to the stream.
+    /// Bytes that wait to be written to the stream.
     output: Vec<u8>,
     /// Pieces of a message that is not complete yet.
     assembly: Vec<u8>,
-    /// How many sealed pieces were opened.
+    /// The number of sealed pieces that were opened.
     opened: u64,
     /// The invitation whose key the other side knows in place of the network's.
     invitation: Option<InvitationId>,
@@ -64,14 +64,14 @@ enum Stage {
     Preamble {
         credentials: Arc<Credentials>,
         seed: Zeroizing<[u8; 32]>,
-        /// How many passwords the other side has refused.
+        /// The number of passwords that the other side has refused.
         attempt: usize,
     },
     Handshake {
         noise: Box<HandshakeState>,
-        /// How many handshake messages were read.
-        read: u8,
-        begun: Begun,
+        /// The number of handshake messages that were read.
+        messages_read: u8,
+        inputs: HandshakeInputs,
     },
     Sealed {
         sending: CipherState,
@@ -85,24 +85,23 @@ enum Stage {
 }
 
 /// The inputs of a handshake, from which it can be replayed byte for byte with another password.
-struct Begun {
+struct HandshakeInputs {
     credentials: Arc<Credentials>,
     seed: Zeroizing<[u8; 32]>,
     preamble: [u8; PREAMBLE_LEN],
-    /// The first message read.
+    /// The first handshake message from the other side.
     message: Vec<u8>,
 }
 
-impl Begun {
+impl HandshakeInputs {
     /// Retries the password-dependent message with each of our other passwords; also returns its payload.
     fn with_another_password(&self, message: &[u8]) -> Option<(HandshakeState, Vec<u8>)> {
-        let (others, ciphers) = (1..self.credentials.psks.len(), &self.credentials.ciphers);
-        others.into_iter().find_map(|attempt| {
-            let (side, seed) = (Side::Responder, self.seed.clone());
-            let mut noise = self.credentials.handshake(side, &self.preamble, seed, attempt).ok()?.ok()?;
+        (1..self.credentials.psks.len()).find_map(|attempt| {
+            let seed = self.seed.clone();
+            let mut noise = self.credentials.handshake(Side::Responder, &self.preamble, seed, attempt).ok()?.ok()?;
             let mut payload = [0; MAX_CLEAR_CHUNK];
             noise.read_message(&self.message, &mut payload).ok()?;
-            noise.write_message(ciphers, &mut payload).ok()?;
+            noise.write_message(&self.credentials.ciphers, &mut payload).ok()?;
             let len = noise.read_message(message, &mut payload).ok()?;
             Some((noise, payload.get(..len)?.to_vec()))
         })
@@ -114,37 +113,38 @@ impl Begun {
 pub(crate) struct HandedChannel {
     sending: CipherState,
     receiving: CipherState,
-    /// The start of a chunk, and the pieces of a message, whose rest is still to come.
+    /// The start of a chunk whose rest has not arrived yet.
     unread: Bytes,
+    /// The pieces of a message that is not complete yet.
     assembly: Bytes,
 }
 
-/// What came out of the bytes received.
+/// One item that a [`Channel`] has decoded from the received bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// The handshake is done: messages can be sent.
     Secured {
         /// The other side's static key.
         key: [u8; 32],
-        /// Its ciphers, one byte each; empty for a release that lists none.
+        /// The other side's ciphers and capabilities, one byte each; empty for a release that lists none.
         ciphers: Vec<u8>,
     },
-    /// A message.
+    /// A decrypted control message.
     Message(Control),
-    /// The other side refuses, in clear: anybody in between could have written it.
+    /// A refusal in clear. Anybody on the path could have forged it.
     Refused(Refusal),
-    /// This is no control connection, but a data stream with this ticket.
+    /// The TCP connection is a data stream with this ticket, not a control connection.
     DataStream(Ticket),
 }
 
-/// Why a connection cannot go on.
+/// An error that ends a control connection.
 #[derive(Debug, PartialEq, Error)]
 pub(crate) enum ChannelError {
     #[error(transparent)]
     Preamble(#[from] PreambleError),
     #[error(transparent)]
     Chunk(#[from] ChunkError),
-    /// The third handshake message does not open.
+    /// The third handshake message, which depends on the password, cannot be decrypted.
     #[error("the two passwords differ; both ends need the same --password")]
     WrongPassword,
     #[error("the handshake failed: {0}")]
@@ -152,7 +152,7 @@ pub(crate) enum ChannelError {
     #[error("a record cannot be decrypted: {0}")]
     Sealed(snow::Error),
     #[error("{0} was not due")]
-    NotDue(&'static str),
+    Unexpected(&'static str),
     #[error("a message is longer than {MAX_CONTROL} bytes")]
     TooLong,
     #[error(transparent)]
@@ -160,7 +160,7 @@ pub(crate) enum ChannelError {
 }
 
 impl ChannelError {
-    /// What to tell the other side, if anything.
+    /// Returns the refusal to send to the other side, if any.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         let reason = match self {
             Self::Preamble(error) => error.reason()?,
@@ -168,7 +168,7 @@ impl ChannelError {
             Self::Chunk(_)
             | Self::Handshake(_)
             | Self::Sealed(_)
-            | Self::NotDue(_)
+            | Self::Unexpected(_)
             | Self::TooLong
             | Self::Message(_) => RefusalReason::Protocol,
         };
@@ -181,8 +181,8 @@ impl ChannelError {
 pub(crate) struct CannotSend;
 
 impl Channel {
-    /// A fresh connection; its first bytes wait in [`Channel::take_output`]. `seed` must not be reused; `attempt`
-    /// is how many passwords the remote end has refused.
+    /// Creates a channel whose preamble waits in [`Channel::take_output`]. `seed` must not be reused; `attempt` is the
+    /// number of passwords that the remote end has refused.
     pub(crate) fn new(side: Side, credentials: Arc<Credentials>, seed: [u8; 32], attempt: usize) -> Self {
         let output = credentials.preamble().emit();
         Self {
@@ -196,19 +196,21 @@ impl Channel {
         }
     }
 
-    /// Takes bytes from the stream; what is in them comes out of [`Channel::step`].
+    /// Buffers bytes from the stream, for [`Channel::step`] to decode.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), ChannelError> {
         Ok(self.inbox.push(bytes)?)
     }
 
-    /// The next thing in the bytes received, if one is complete.
+    /// Decodes the next item in the received bytes, if one is complete.
     pub(crate) fn step(&mut self) -> Result<Option<Step>, ChannelError> {
         if matches!(self.stage, Stage::Preamble { .. }) {
             let Some(theirs) = self.inbox.preamble() else {
                 return Ok(None);
             };
-            if let Some(ticket) = Ticket::of_opening(&theirs).filter(|_| self.side == Side::Responder) {
-                return Ok(Some(Step::DataStream(ticket)));
+            if self.side == Side::Responder {
+                if let Some(ticket) = Ticket::of_opening(&theirs) {
+                    return Ok(Some(Step::DataStream(ticket)));
+                }
             }
             self.read_preamble(theirs)?;
         }
@@ -253,36 +255,37 @@ impl Channel {
         Ok(())
     }
 
-    /// Tells the other side why the connection ends: sealed if it can be, else in clear.
+    /// Queues a refusal for the other side: sealed if possible, else in clear.
     pub(crate) fn refuse(&mut self, refusal: &Refusal) {
         if self.send(&Control::Refusal(refusal.clone())).is_err() {
-            let mut w = Writer::new();
-            refusal.write(&mut w);
-            Chunk::Refusal(w.into_bytes()).write(&mut self.output);
+            let mut writer = Writer::new();
+            refusal.write(&mut writer);
+            Chunk::Refusal(writer.into_bytes()).write(&mut self.output);
         }
     }
 
-    /// Bytes to be written to the stream, in order; empty if there are none.
+    /// Takes the bytes that are to be written to the stream; empty if there are none.
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
 
-    /// How many sealed pieces were opened; an increase shows that the other side is alive.
+    /// Returns the number of sealed pieces opened so far; an increase shows that the other side is alive.
     pub(crate) fn opened(&self) -> u64 {
         self.opened
     }
 
-    /// How many of the bytes received follow the last message.
+    /// Returns the number of received bytes that follow the last decoded message.
     pub(crate) fn unread(&self) -> usize {
         self.inbox.rest().len()
     }
 
-    /// The invitation that the other side has named, if it is an applicant.
+    /// Returns the invitation that the other side has named, if it is an applicant.
     pub(crate) fn invitation(&self) -> Option<InvitationId> {
         self.invitation
     }
 
-    /// The state of a channel that is past its handshake. Only one of the two may send afterwards.
+    /// Exports the state of a channel that is past its handshake. Afterwards either this channel or its copy may send,
+    /// but never both.
     pub(crate) fn hand_over(&self) -> Option<HandedChannel> {
         let Stage::Sealed { sending, receiving, .. } = &self.stage else {
             return None;
@@ -295,7 +298,7 @@ impl Channel {
         })
     }
 
-    /// Continues where [`Self::hand_over`] was called.
+    /// Restores a channel from the result of [`Self::hand_over`].
     pub(crate) fn resume(side: Side, handed: HandedChannel) -> Option<Self> {
         let mut inbox = Inbox::default();
         inbox.push(&handed.unread.0).ok()?;
@@ -320,42 +323,49 @@ impl Channel {
             write_handshake(&mut noise, &[], &mut self.output)?;
         }
         self.invitation = handshake::invitation_of(Preamble::parse(&theirs)?);
-        let begun =
-            Begun { credentials: credentials.clone(), seed: seed.clone(), preamble: theirs, message: Vec::new() };
-        self.stage = Stage::Handshake { noise: Box::new(noise), read: 0, begun };
+        let inputs = HandshakeInputs {
+            credentials: credentials.clone(),
+            seed: seed.clone(),
+            preamble: theirs,
+            message: Vec::new(),
+        };
+        self.stage = Stage::Handshake { noise: Box::new(noise), messages_read: 0, inputs };
         Ok(())
     }
 
     fn read_handshake(&mut self, message: &[u8]) -> Result<Option<Step>, ChannelError> {
-        let Stage::Handshake { mut noise, read, mut begun } = std::mem::replace(&mut self.stage, Stage::Broken) else {
-            return Err(ChannelError::NotDue("a handshake message"));
+        let Stage::Handshake { mut noise, messages_read, mut inputs } =
+            std::mem::replace(&mut self.stage, Stage::Broken)
+        else {
+            return Err(ChannelError::Unexpected("a handshake message"));
         };
         let mut payload = [0; MAX_CLEAR_CHUNK];
         let ciphers = match noise.read_message(message, &mut payload) {
             Ok(len) => payload.get(..len).unwrap_or_default().to_vec(),
             // The accepting side's second message is the one the password goes into.
-            Err(snow::Error::Decrypt) if read == 1 => {
-                let another = begun.with_another_password(message);
-                let (another, ciphers) = another.ok_or(ChannelError::WrongPassword)?;
-                noise = Box::new(another);
+            Err(snow::Error::Decrypt) if messages_read == 1 => {
+                let (retried, ciphers) = inputs.with_another_password(message).ok_or(ChannelError::WrongPassword)?;
+                noise = Box::new(retried);
                 ciphers
             }
             Err(error) => return Err(ChannelError::Handshake(error)),
         };
-        if read == 0 {
-            begun.message = message.to_vec();
+
+        if messages_read == 0 {
+            inputs.message = message.to_vec();
         }
         if !noise.is_handshake_finished() {
-            write_handshake(&mut noise, &begun.credentials.ciphers, &mut self.output)?;
+            write_handshake(&mut noise, &inputs.credentials.ciphers, &mut self.output)?;
         }
         if !noise.is_handshake_finished() {
-            self.stage = Stage::Handshake { noise, begun, read: read + 1 };
+            self.stage = Stage::Handshake { noise, inputs, messages_read: messages_read + 1 };
             return Ok(None);
         }
+
         let key = noise
             .get_remote_static()
             .and_then(|key| key.try_into().ok())
-            .ok_or(ChannelError::NotDue("a handshake without a key"))?;
+            .ok_or(ChannelError::Unexpected("a handshake without a key"))?;
         let (first, second) = noise.dangerously_get_raw_split();
         let (sending, receiving) = match self.side {
             Side::Initiator => (first, second),
@@ -371,7 +381,7 @@ impl Channel {
 
     fn read_refusal(&self, body: &[u8]) -> Result<Step, ChannelError> {
         if let Stage::Sealed { confirmed: true, .. } = self.stage {
-            return Err(ChannelError::NotDue("a refusal in clear"));
+            return Err(ChannelError::Unexpected("a refusal in clear"));
         }
         let mut reader = Reader::new(body);
         let refusal = Refusal::read(&mut reader)?;
@@ -379,24 +389,25 @@ impl Channel {
         Ok(Step::Refused(refusal))
     }
 
-    /// Returns the message this piece completes, if it does.
+    /// Opens a sealed piece. Returns the message that the piece completes, if any.
     fn read_sealed(&mut self, sealed: &[u8]) -> Result<Option<Control>, ChannelError> {
         let Stage::Sealed { receiving, confirmed, .. } = &mut self.stage else {
-            return Err(ChannelError::NotDue("a sealed piece"));
+            return Err(ChannelError::Unexpected("a sealed piece"));
         };
         let mut plain = Zeroizing::new(vec![0; sealed.len()]);
         let len = receiving.decrypt(sealed, &mut plain).map_err(ChannelError::Sealed)?;
         *confirmed = true;
         self.opened += 1;
+
         let (more, piece) =
-            plain.get(..len).and_then(<[u8]>::split_first).ok_or(ChannelError::NotDue("an empty piece"))?;
+            plain.get(..len).and_then(<[u8]>::split_first).ok_or(ChannelError::Unexpected("an empty piece"))?;
         if self.assembly.len() + piece.len() > MAX_CONTROL {
             return Err(ChannelError::TooLong);
         }
         self.assembly.extend_from_slice(piece);
         match *more {
             // An endless stream of empty pieces would waste our CPU time.
-            1 if piece.is_empty() => Err(ChannelError::NotDue("an empty piece")),
+            1 if piece.is_empty() => Err(ChannelError::Unexpected("an empty piece")),
             1 => Ok(None),
             0 => {
                 let message = Control::parse(&Zeroizing::new(std::mem::take(&mut self.assembly)))?;
@@ -430,9 +441,10 @@ fn write_handshake(noise: &mut HandshakeState, payload: &[u8], output: &mut Vec<
     Ok(())
 }
 
-/// What fits into a chunk with its kind, the tag and the flag of the piece.
+/// The maximum length of a piece: a chunk, less its kind, the tag and the piece's flag.
 const MAX_PIECE: usize = MAX_CHUNK - 1 - TAG_LEN - 1;
-/// Before the handshake ends nothing is longer than a refusal (515 bytes) or a handshake message (96).
+/// The maximum length of a chunk during the handshake, when nothing is longer than a refusal (515 bytes) or a handshake
+/// message (96).
 const MAX_CLEAR_CHUNK: usize = 1024;
 
 #[cfg(test)]
@@ -447,7 +459,7 @@ mod tests {
     use crate::{Identity, Psk};
 
     #[test]
-    fn both_ends_learn_each_others_key_and_can_talk() {
+    fn both_ends_learn_each_others_key_and_exchange_messages() {
         let mut pair = Pair::new(None, None);
         let (a, b) = pair.handshake();
         assert_eq!(a, Ok(vec![secured(2)]));
@@ -463,9 +475,9 @@ mod tests {
     }
 
     #[test]
-    fn while_a_password_is_replaced_either_lets_a_peer_in() {
+    fn during_password_rotation_either_password_admits_a_peer() {
         let both = ["old", "new"];
-        for (a, attempt, b, lets_in) in [
+        for (a, attempt, b, is_admitted) in [
             (&["old"][..], 0, &both[..], true),
             (&["new"], 0, &both, true),
             (&["other"], 0, &both, false),
@@ -473,9 +485,9 @@ mod tests {
             (&both, 1, &["new"], true),
             (&both, 2, &["old"], true),
         ] {
-            let (of_a, of_b) = Pair::with(a, attempt, b).handshake();
+            let (of_a, of_b) = Pair::with_passwords(a, attempt, b).handshake();
             let case = format!("{a:?} {attempt} {b:?}");
-            if lets_in {
+            if is_admitted {
                 assert_eq!(of_b, Ok(vec![secured(1)]), "{case}");
                 assert!(of_a.is_ok(), "{case}");
             } else {
@@ -485,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_changes_the_key_of_its_direction_and_talk_goes_on() {
+    fn messages_still_arrive_after_a_key_message_rekeys_their_direction() {
         let mut pair = Pair::new(None, None);
         let _ = pair.handshake();
         let key = Control::Key(SessionKey { receiver: ReceiverIndex(1), suite: Suite::ChaCha20Poly1305, key: [9; 32] });
@@ -510,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_password_is_found_by_the_accepting_side_which_says_so() {
+    fn the_accepting_side_detects_and_reports_a_wrong_password() {
         let mut pair = Pair::new(Some("one"), Some("two"));
         let (a, b) = pair.handshake();
         assert_eq!(a, Ok(vec![secured(2)]));
@@ -521,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn preambles_that_do_not_fit_are_found_by_both_sides() {
+    fn both_sides_detect_incompatible_preambles() {
         let mut pair = Pair::new(Some("one"), None);
         let one_sided = Err(ChannelError::Preamble(PreambleError::PasswordOnOneSide));
         assert_eq!(pair.handshake(), (one_sided, Err(ChannelError::Preamble(PreambleError::PasswordOnOneSide))));
@@ -538,18 +550,15 @@ mod tests {
         assert_eq!(error, ChannelError::Preamble(PreambleError::Version { oldest: 3, newest: 4 }));
         assert_eq!(error.refusal().unwrap().reason, RefusalReason::Version);
         let mut a = channel(1, Side::Initiator, None, "weft");
-        a.push(
-            b"HTTP/1.1 400 Bad Request
-",
-        )
-        .unwrap();
+        a.push(b"HTTP/1.1 400 Bad Request\n").unwrap();
         assert_eq!(a.step().unwrap_err().refusal(), None);
     }
 
     #[test]
-    fn a_preamble_changed_on_the_way_breaks_the_handshake() {
+    fn a_preamble_changed_in_transit_breaks_the_handshake() {
         let mut pair = Pair::new(None, None);
-        let (mut from_a, from_b) = (pair.a.take_output(), pair.b.take_output());
+        let mut from_a = pair.a.take_output();
+        let from_b = pair.b.take_output();
         // A reserved flag means nothing to the reader, but it is in the prologue.
         from_a[7] ^= 0x80;
         pair.a.push(&from_b).unwrap();
@@ -560,17 +569,17 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_in_clear_does_not_count_once_the_other_side_has_sealed() {
+    fn a_refusal_in_clear_is_rejected_after_the_first_sealed_message() {
         let mut pair = Pair::new(None, None);
         let _ = pair.handshake();
         pair.b.send(&Control::Heartbeat).unwrap();
         let _ = pair.exchange();
-        let mut w = Writer::new();
-        Refusal::new(RefusalReason::Limit, "forged").write(&mut w);
+        let mut writer = Writer::new();
+        Refusal::new(RefusalReason::Limit, "forged").write(&mut writer);
         let mut forged = vec![];
-        Chunk::Refusal(w.into_bytes()).write(&mut forged);
+        Chunk::Refusal(writer.into_bytes()).write(&mut forged);
         pair.a.push(&forged).unwrap();
-        assert_eq!(pair.a.step(), Err(ChannelError::NotDue("a refusal in clear")));
+        assert_eq!(pair.a.step(), Err(ChannelError::Unexpected("a refusal in clear")));
     }
 
     #[test]
@@ -608,15 +617,16 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seeds_make_the_same_bytes() {
-        let run = || {
-            let mut pair = Pair::new(Some("one"), Some("one"));
-            let _ = pair.handshake();
-            pair.trace
-        };
-        let trace = run();
+    fn the_same_seeds_produce_the_same_handshake_bytes() {
+        let trace = handshake_trace();
         assert!(trace.len() > 2 * PREAMBLE_LEN);
-        assert_eq!(trace, run());
+        assert_eq!(trace, handshake_trace());
+    }
+
+    fn handshake_trace() -> Vec<u8> {
+        let mut pair = Pair::new(Some("one"), Some("one"));
+        let _ = pair.handshake();
+        pair.trace
     }
 
     proptest! {
@@ -643,9 +653,9 @@ mod tests {
         }
     }
 
-    type Got = Result<Vec<Step>, ChannelError>;
+    type Received = Result<Vec<Step>, ChannelError>;
 
-    /// Two channels with their output carried to each other.
+    /// Two channels, each of which receives the other's output.
     struct Pair {
         a: Channel,
         b: Channel,
@@ -657,8 +667,8 @@ mod tests {
             Self { a: channel(1, Side::Initiator, a, "weft"), b: channel(2, Side::Responder, b, "weft"), trace: vec![] }
         }
 
-        /// Each has several passwords, and so many were refused before.
-        fn with(a: &[&str], attempt: usize, b: &[&str]) -> Self {
+        /// Creates a pair with several passwords on each side. `attempt` is the number of passwords refused before.
+        fn with_passwords(a: &[&str], attempt: usize, b: &[&str]) -> Self {
             Self {
                 a: with_passwords(1, Side::Initiator, a, "weft", attempt),
                 b: with_passwords(2, Side::Responder, b, "weft", 0),
@@ -666,15 +676,17 @@ mod tests {
             }
         }
 
-        /// Carries what each has to say to the other, once.
-        fn exchange(&mut self) -> (Got, Got) {
-            let (from_a, from_b) = (self.a.take_output(), self.b.take_output());
+        /// Delivers each channel's pending output to the other, once.
+        fn exchange(&mut self) -> (Received, Received) {
+            let from_a = self.a.take_output();
+            let from_b = self.b.take_output();
             self.trace.extend([&from_a[..], &from_b].concat());
-            (take(&mut self.a, &from_b), take(&mut self.b, &from_a))
+            (receive(&mut self.a, &from_b), receive(&mut self.b, &from_a))
         }
 
-        fn handshake(&mut self) -> (Got, Got) {
-            let (mut a, mut b) = (Ok(vec![]), Ok(vec![]));
+        fn handshake(&mut self) -> (Received, Received) {
+            let mut a = Ok(vec![]);
+            let mut b = Ok(vec![]);
             for _ in 0..4 {
                 let (more_a, more_b) = self.exchange();
                 a = a.and_then(|steps| more_a.map(|more| [steps, more].into_iter().flatten().collect()));
@@ -684,7 +696,7 @@ mod tests {
         }
     }
 
-    fn take(channel: &mut Channel, bytes: &[u8]) -> Got {
+    fn receive(channel: &mut Channel, bytes: &[u8]) -> Received {
         channel.push(bytes)?;
         let mut steps = vec![];
         while let Some(step) = channel.step()? {
@@ -697,7 +709,7 @@ mod tests {
         Identity::generate(&mut ChaCha20Rng::seed_from_u64(n))
     }
 
-    /// What the other end of this peer's handshake sees.
+    /// Returns the step that ends a handshake with peer `n`.
     fn secured(n: u64) -> Step {
         Step::Secured { key: *identity(n).public(), ciphers: vec![1, 2, u8::try_from(n).unwrap()] }
     }

@@ -8,29 +8,30 @@ use std::net::{IpAddr, SocketAddr};
 
 use weft_wire::Subnet;
 
-/// A peer's addresses in the order to try them, without duplicates. `ours` are the subnets of this host.
+/// Returns a peer's addresses in the order to try them, without duplicates. `ours` are the subnets of this host.
 pub fn in_order(
     advertised: &[SocketAddr],
     seen: impl IntoIterator<Item = SocketAddr>,
     ours: &[Subnet],
 ) -> Vec<SocketAddr> {
-    let rank = |address: &SocketAddr| {
-        let ip = address.ip().to_canonical();
-        let is_near = ours.iter().any(|subnet| subnet.contains(ip.into()));
-        let is_foreign = !ours.is_empty() && !ours.iter().any(|s| s.is_ipv6() == ip.is_ipv6());
-        let is_advertised = advertised.contains(address);
-        (!is_near, is_foreign, !is_advertised, *address)
-    };
     let mut all: Vec<_> = advertised.iter().copied().chain(seen).collect();
-    all.sort_unstable_by_key(rank);
+    all.sort_unstable_by_key(|address| {
+        let ip = address.ip().to_canonical();
+        let is_on_our_subnet = ours.iter().any(|subnet| subnet.contains(ip.into()));
+        let is_other_family = !ours.is_empty() && !ours.iter().any(|subnet| subnet.is_ipv6() == ip.is_ipv6());
+        let is_advertised = advertised.contains(address);
+        (!is_on_our_subnet, is_other_family, !is_advertised, *address)
+    });
     all.dedup();
     all
 }
 
-/// The subnet of one of this host's addresses; `None` for loopback addresses.
+/// Returns the subnet of one of this host's addresses; `None` for a loopback address or an invalid prefix.
 pub fn subnet_of(ip: IpAddr, prefix: u8) -> Option<Subnet> {
-    let subnet = Subnet::around(ip, prefix)?;
-    (!ip.is_loopback()).then_some(subnet)
+    if ip.is_loopback() {
+        return None;
+    }
+    Subnet::around(ip, prefix)
 }
 
 #[cfg(test)]
@@ -38,16 +39,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn near_addresses_come_first_then_what_is_advertised_then_the_rest() {
+    fn addresses_on_our_subnets_come_first_then_advertised_ones_then_the_rest() {
         let ours = [subnet("192.0.2.7", 24), subnet("2001:db8:1::7", 64)];
         let advertised = ["203.0.113.1:6783", "198.51.100.1:7000"].map(addr);
-        let seen = ["10.0.0.9:6783", "2001:db8:1::9:6783", "192.0.2.9:6783", "203.0.113.1:6783", "2001:db8:2::9:6783"]
-            .map(|text| match text.strip_suffix(":6783") {
-                Some(ip) => SocketAddr::new(ip.parse().unwrap(), 6783),
-                None => addr(text),
-            });
-        let order = in_order(&advertised, seen, &ours);
-        let order: Vec<_> = order.iter().map(ToString::to_string).collect();
+        let seen =
+            ["10.0.0.9:6783", "[2001:db8:1::9]:6783", "192.0.2.9:6783", "203.0.113.1:6783", "[2001:db8:2::9]:6783"]
+                .map(addr);
+        let order: Vec<_> = in_order(&advertised, seen, &ours).iter().map(ToString::to_string).collect();
         assert_eq!(
             order,
             [
@@ -62,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_a_family_we_lack_come_last_and_nothing_is_known_of_no_subnets() {
+    fn addresses_of_a_family_that_this_host_lacks_come_last() {
         let seen = ["[2001:db8::1]:1", "192.0.2.1:1"].map(addr);
         let v6 = [subnet("2001:db8:9::1", 64)];
         assert_eq!(in_order(&[], seen, &v6), seen);

@@ -1,45 +1,47 @@
-//! How long to wait before the next dial.
+//! The back-off between the dials of one destination.
 
 use std::time::Duration;
 
 use rand_core::Rng;
 use weft_wire::Backoff;
 
-/// Waits that grow from one second to one minute, each spread by half either way, so that peers
-/// that lost the same neighbour do not all come back at once.
+/// Delays between dials that grow from one second to one minute. Each has a jitter of ±50%, so that peers that lost the
+/// same neighbour do not all come back at once.
 #[derive(Debug, Clone)]
 pub(crate) struct DialBackoff(Backoff);
 
 impl DialBackoff {
     pub(crate) fn new() -> Self {
-        Self(Backoff::growing_by_half(FIRST, LONGEST))
+        Self(Backoff::growing_by_half(FIRST_REDIAL_DELAY, MAX_REDIAL_DELAY))
     }
 
-    /// The next wait.
+    /// Returns the delay before the next dial.
     pub(crate) fn wait(&mut self, rng: &mut impl Rng) -> Duration {
-        spread(self.0.next_pause(), rng).min(LONGEST)
+        with_jitter(self.0.next_pause(), rng).min(MAX_REDIAL_DELAY)
     }
 
-    /// The wait after a connection ended. One that lasted resets the back-off.
-    pub(crate) fn wait_after(&mut self, lived: Option<Duration>, rng: &mut impl Rng) -> Duration {
-        if lived.is_some_and(|lived| lived > STABLE_AFTER) {
+    /// Returns the delay after a connection ended. A connection that was stable resets the back-off.
+    pub(crate) fn wait_after(&mut self, connected_for: Option<Duration>, rng: &mut impl Rng) -> Duration {
+        if connected_for.is_some_and(|connected_for| connected_for > CONNECTION_STABLE_AFTER) {
             self.0.reset();
         }
         self.wait(rng)
     }
 }
 
-/// `around`, half of it less or half of it more, evenly.
-pub(crate) fn spread(around: Duration, rng: &mut impl Rng) -> Duration {
+/// Returns a random duration, uniformly distributed between 50% and 150% of `around`.
+pub(crate) fn with_jitter(around: Duration, rng: &mut impl Rng) -> Duration {
     // 2^16 steps are fine enough, and the product stays far below the limit of Duration.
     let share = rng.next_u32() >> 16;
     around / 2 + around * share / (1 << 16)
 }
 
-const FIRST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(60);
+/// The mean delay before the first retry of a dial.
+const FIRST_REDIAL_DELAY: Duration = Duration::from_secs(1);
+/// The longest delay between dials, and so about the longest that a peer which is back waits to be dialled.
+const MAX_REDIAL_DELAY: Duration = Duration::from_secs(60);
 /// A connection that lasted longer than this resets the back-off.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
+const CONNECTION_STABLE_AFTER: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -49,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_by_half_up_to_a_minute_and_are_spread_by_half() {
+    fn dial_delays_grow_by_half_up_to_a_minute_with_jitter() {
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         let mut backoff = DialBackoff::new();
         let mut middle = 1.0_f64;
@@ -61,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_lived_starts_the_waits_anew() {
+    fn a_stable_connection_resets_the_back_off() {
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         let mut backoff = DialBackoff::new();
         for _ in 0..20 {

@@ -12,7 +12,7 @@ use crate::Reason;
 /// The latest failures, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
-    kept: VecDeque<Failure>,
+    recent: VecDeque<Failure>,
 }
 
 /// One inbound connection that failed.
@@ -27,37 +27,38 @@ pub(crate) struct Failure {
 impl Failures {
     /// Records a failure, replacing the previous one from the same host, since hosts keep retrying.
     pub(crate) fn add(&mut self, failure: Failure) {
-        let same = |kept: &Failure| kept.remote.ip() == failure.remote.ip() && kept.peer == failure.peer;
-        self.kept.retain(|kept| !same(kept));
-        if self.kept.len() >= MAX_FAILURES {
-            self.kept.pop_front();
+        self.recent.retain(|earlier| earlier.remote.ip() != failure.remote.ip() || earlier.peer != failure.peer);
+        if self.recent.len() >= MAX_FAILURES {
+            self.recent.pop_front();
         }
-        self.kept.push_back(failure);
+        self.recent.push_back(failure);
     }
 
-    /// A peer has connected: clears its failures, and those of its host from before it was identified.
+    /// Clears the failures of a peer that has connected, and those of its host from before the peer was identified.
     pub(crate) fn connected(&mut self, peer: PeerName, remote: SocketAddr) {
-        self.kept.retain(|kept| match &kept.peer {
+        self.recent.retain(|failure| match &failure.peer {
             Some((name, _)) => *name != peer,
-            None => kept.remote.ip() != remote.ip(),
+            None => failure.remote.ip() != remote.ip(),
         });
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
-        self.kept.retain(|kept| now < kept.at + RETENTION);
+        self.recent.retain(|failure| now < failure.at + FAILURE_RETENTION);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.kept.front().map(|oldest| oldest.at + RETENTION)
+        self.recent.front().map(|oldest| oldest.at + FAILURE_RETENTION)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Failure> {
-        self.kept.iter()
+        self.recent.iter()
     }
 }
 
+/// The maximum number of failures that are kept; the oldest is dropped.
 const MAX_FAILURES: usize = 64;
-const RETENTION: Duration = Duration::from_secs(300);
+/// The time for which the status shows a failed inbound connection.
+const FAILURE_RETENTION: Duration = Duration::from_secs(300);
 
 #[cfg(test)]
 mod tests {
@@ -65,7 +66,8 @@ mod tests {
 
     #[test]
     fn failures_are_kept_one_per_host_a_bounded_number_for_a_bounded_time() {
-        let (mut failures, now) = (Failures::default(), crate::clock::start());
+        let mut failures = Failures::default();
+        let now = crate::clock::start();
         for round in 0..3 {
             for n in 0..100 {
                 failures.add(failure(n, now + Duration::from_secs(round)));
@@ -73,14 +75,15 @@ mod tests {
         }
         assert_eq!(failures.iter().count(), MAX_FAILURES);
         let due = failures.poll_timeout().unwrap();
-        assert_eq!(due, now + Duration::from_secs(2) + RETENTION);
+        assert_eq!(due, now + Duration::from_secs(2) + FAILURE_RETENTION);
         failures.handle_timeout(due);
         assert_eq!(failures.poll_timeout(), None);
     }
 
     #[test]
     fn a_peer_that_is_connected_has_no_failures() {
-        let (mut failures, now) = (Failures::default(), crate::clock::start());
+        let mut failures = Failures::default();
+        let now = crate::clock::start();
         let peer = PeerName::from_bytes([1; 6]);
         failures.add(failure(1, now));
         failures.add(Failure { peer: Some((peer, Nickname::new("one"))), ..failure(2, now) });

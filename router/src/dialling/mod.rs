@@ -1,4 +1,4 @@
-//! Whom to dial, where and when.
+//! Decides which peers to dial, at which addresses and when.
 //!
 //! *Targets* are named by an operator; *discovery* covers peers learned through gossip. Both keep a
 //! `schedule` for each destination.

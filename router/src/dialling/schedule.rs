@@ -20,13 +20,13 @@ use crate::{ConnId, Reason};
 /// The dial state of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetState {
-    /// It will be dialled when its time comes.
+    /// The target waits for its next dial.
     Waiting,
-    /// It is being dialled, or the handshake runs.
+    /// The target is being dialled, or its handshake is running.
     Dialling,
-    /// Its peer is connected.
+    /// The target's peer is connected.
     Connected,
-    /// It is not dialled: it leads to ourselves.
+    /// The target is not dialled, because it leads to this router itself.
     Suspended,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Dial {
     state: State,
     backoff: DialBackoff,
     error: Option<Reason>,
-    /// How many passwords were refused there.
+    /// The number of passwords that the destination has refused.
     refused: usize,
 }
 
@@ -48,35 +48,35 @@ enum State {
     Suspended,
 }
 
-/// How a dial, or the connection it made, ended.
+/// The outcome of a dial, or of the connection that it made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ended {
+pub(crate) struct DialOutcome {
     pub(crate) why: Reason,
-    /// The refusal that one of the two gave.
+    /// The refusal reason, if either end gave one.
     pub(crate) reason: Option<RefusalReason>,
-    /// How long the peer was connected, if it came that far.
-    pub(crate) lived: Option<Duration>,
-    /// It leads to ourselves.
-    pub(crate) ourselves: bool,
-    /// The next dial comes no sooner than this.
-    pub(crate) at_least: Duration,
+    /// The time for which the peer was connected, if it was.
+    pub(crate) connected_for: Option<Duration>,
+    /// True if the address leads to this router itself.
+    pub(crate) is_own_address: bool,
+    /// The minimum delay before the next dial.
+    pub(crate) min_delay: Duration,
 }
 
-impl Ended {
-    /// An ending that only calls for a retry.
+impl DialOutcome {
+    /// Returns an outcome that calls for an ordinary retry.
     pub(crate) fn because(why: Reason) -> Self {
-        Self { why, reason: None, lived: None, ourselves: false, at_least: Duration::ZERO }
+        Self { why, reason: None, connected_for: None, is_own_address: false, min_delay: Duration::ZERO }
     }
 }
 
 impl Dial {
-    /// To be dialled at that time.
+    /// Creates a schedule whose first dial is due at this time.
     pub(crate) fn at(at: Instant) -> Self {
         Self { state: State::Waiting { at }, backoff: DialBackoff::new(), error: None, refused: 0 }
     }
 
-    /// Dial at once, if nothing is under way.
-    pub(crate) fn hurry(&mut self, now: Instant) {
+    /// Makes the dial due now and resets the back-off, unless the destination is being dialled or is connected.
+    pub(crate) fn make_due(&mut self, now: Instant) {
         match self.state {
             State::Waiting { .. } | State::Suspended => {
                 self.state = State::Waiting { at: now };
@@ -86,63 +86,63 @@ impl Dial {
         }
     }
 
-    /// It is not to be dialled until it is woken.
-    pub(crate) fn park(&mut self) {
+    /// Suspends a waiting dial until [`Self::wake`] or [`Self::hurry`] is called.
+    pub(crate) fn suspend(&mut self) {
         if let State::Waiting { .. } = self.state {
             self.state = State::Suspended;
         }
     }
 
-    /// Dial then, if it was parked.
+    /// Schedules a suspended dial for this time.
     pub(crate) fn wake(&mut self, at: Instant) {
         if self.state == State::Suspended {
             self.state = State::Waiting { at };
         }
     }
 
-    /// It is being dialled.
+    /// Records that a dial has started.
     pub(crate) fn begin(&mut self, conn: ConnId) {
         self.state = State::Dialling(conn);
     }
 
     /// Postpones the dial until this time, for a local reason.
-    pub(crate) fn put_off(&mut self, until: Instant, why: Option<Reason>) {
+    pub(crate) fn postpone(&mut self, until: Instant, why: Option<Reason>) {
         self.state = State::Waiting { at: until };
         if let Some(why) = why {
             self.error = Some(why);
         }
     }
 
-    /// The peer there is connected, by `conn`.
+    /// Records that the destination's peer is connected by `conn`.
     pub(crate) fn connected(&mut self, conn: ConnId) {
-        // Another dial to the same peer goes on to its own end, which is to be found a duplicate.
+        // Another dial to the same peer runs on, and will be refused as a duplicate.
         if !matches!(self.state, State::Dialling(dial) if dial != conn) {
-            self.rest();
+            self.set_connected();
         }
     }
 
-    /// The dial led to a peer that is connected otherwise.
+    /// Records that the dial led to a peer that already has another connection.
     pub(crate) fn superfluous(&mut self, conn: ConnId) {
         if self.state == State::Dialling(conn) {
-            self.rest();
+            self.set_connected();
         }
     }
 
-    /// The peer has disconnected.
-    pub(crate) fn disconnected(&mut self, ended: &Ended, rng: &mut impl Rng, now: Instant) {
+    /// Schedules the next dial after the peer has disconnected.
+    pub(crate) fn disconnected(&mut self, outcome: &DialOutcome, rng: &mut impl Rng, now: Instant) {
         if self.state == State::Connected {
-            self.wait(ended, rng, now);
+            self.schedule_retry(outcome, rng, now);
         }
     }
 
-    /// The dial failed, or the connection it made ended before the peer was connected by it.
-    pub(crate) fn failed(&mut self, conn: ConnId, ended: &Ended, rng: &mut impl Rng, now: Instant) {
+    /// Schedules a retry after the dial failed, or its connection ended before it became the peer's active one.
+    pub(crate) fn failed(&mut self, conn: ConnId, outcome: &DialOutcome, rng: &mut impl Rng, now: Instant) {
         if self.state == State::Dialling(conn) {
-            self.wait(ended, rng, now);
+            self.schedule_retry(outcome, rng, now);
         }
     }
 
-    /// When it is to be dialled.
+    /// Returns the time of the next dial, if one is scheduled.
     pub(crate) fn due_at(&self) -> Option<Instant> {
         match self.state {
             State::Waiting { at } => Some(at),
@@ -154,7 +154,7 @@ impl Dial {
         self.due_at().is_some_and(|at| at <= now)
     }
 
-    /// The dial under way.
+    /// Returns the ID of the dial in progress.
     pub(crate) fn conn(&self) -> Option<ConnId> {
         match self.state {
             State::Dialling(conn) => Some(conn),
@@ -171,28 +171,28 @@ impl Dial {
         }
     }
 
-    /// How many passwords were refused there: another one is tried each time.
+    /// Returns the number of passwords that the destination has refused; each retry uses the next password.
     pub(crate) fn refused(&self) -> usize {
         self.refused
     }
 
-    /// Why it is not connected.
+    /// Returns the reason why the destination is not connected.
     pub(crate) fn error(&self) -> Option<&Reason> {
         self.error.as_ref()
     }
 
-    fn rest(&mut self) {
+    fn set_connected(&mut self) {
         self.state = State::Connected;
         self.error = None;
     }
 
-    fn wait(&mut self, ended: &Ended, rng: &mut impl Rng, now: Instant) {
-        self.error = Some(ended.why.clone());
-        if ended.reason == Some(RefusalReason::WrongPassword) {
+    fn schedule_retry(&mut self, outcome: &DialOutcome, rng: &mut impl Rng, now: Instant) {
+        self.error = Some(outcome.why.clone());
+        if outcome.reason == Some(RefusalReason::WrongPassword) {
             self.refused = self.refused.wrapping_add(1);
         }
-        let wait = self.backoff.wait_after(ended.lived, rng).max(ended.at_least);
-        self.state = if ended.ourselves { State::Suspended } else { State::Waiting { at: now + wait } };
+        let wait = self.backoff.wait_after(outcome.connected_for, rng).max(outcome.min_delay);
+        self.state = if outcome.is_own_address { State::Suspended } else { State::Waiting { at: now + wait } };
     }
 }
 
@@ -209,20 +209,20 @@ mod tests {
         assert!(dial.is_due(now));
         dial.begin(ConnId(1));
         assert!(!dial.is_due(now));
-        dial.failed(ConnId(1), &Ended::because(Reason::Evicted), &mut rng, now);
+        dial.failed(ConnId(1), &DialOutcome::because(Reason::Evicted), &mut rng, now);
         assert_eq!(dial.error(), Some(&Reason::Evicted));
         assert!(!dial.is_due(now));
         assert!(dial.is_due(now + Duration::from_secs(2)));
     }
 
     #[test]
-    fn an_end_can_ask_for_a_longer_wait() {
+    fn an_outcome_can_set_a_minimum_retry_delay() {
         let (mut dial, mut rng, now) = start();
         dial.begin(ConnId(1));
-        let at_least = Duration::from_secs(40);
-        dial.failed(ConnId(1), &Ended { at_least, ..Ended::because(Reason::Evicted) }, &mut rng, now);
-        assert_eq!(dial.due_at(), Some(now + at_least));
-        dial.hurry(now);
+        let min_delay = Duration::from_secs(40);
+        dial.failed(ConnId(1), &DialOutcome { min_delay, ..DialOutcome::because(Reason::Evicted) }, &mut rng, now);
+        assert_eq!(dial.due_at(), Some(now + min_delay));
+        dial.make_due(now);
         assert!(dial.is_due(now));
     }
 
@@ -230,7 +230,7 @@ mod tests {
     fn an_old_dial_that_fails_late_changes_nothing() {
         let (mut dial, mut rng, now) = start();
         dial.begin(ConnId(2));
-        dial.failed(ConnId(1), &Ended::because(Reason::Evicted), &mut rng, now);
+        dial.failed(ConnId(1), &DialOutcome::because(Reason::Evicted), &mut rng, now);
         dial.superfluous(ConnId(1));
         assert_eq!(dial.conn(), Some(ConnId(2)));
         dial.connected(ConnId(1));
@@ -238,12 +238,12 @@ mod tests {
     }
 
     #[test]
-    fn a_superfluous_dial_rests_until_the_peer_is_gone() {
+    fn a_duplicate_dial_is_not_retried_until_the_peer_disconnects() {
         let (mut dial, mut rng, now) = start();
         dial.begin(ConnId(1));
         dial.superfluous(ConnId(1));
         assert_eq!((dial.state(), dial.due_at()), (TargetState::Connected, None));
-        dial.disconnected(&Ended::because(Reason::RelayClosed), &mut rng, now);
+        dial.disconnected(&DialOutcome::because(Reason::RelayClosed), &mut rng, now);
         assert_eq!((dial.state(), dial.error()), (TargetState::Waiting, Some(&Reason::RelayClosed)));
     }
 

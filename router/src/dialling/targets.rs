@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::num::NonZeroU16;
 use std::str::FromStr;
 use std::time::Instant;
 
@@ -23,15 +24,15 @@ use rand_core::Rng;
 use thiserror::Error;
 use weft_wire::PeerName;
 
-use crate::dialling::schedule::{Dial, Ended, TargetState};
+use crate::dialling::schedule::{Dial, DialOutcome, TargetState};
 use crate::{ConnId, Reason};
 
-/// Where to connect to: a host name or an address, and a port unless it is the usual one.
+/// A destination to connect to: a host name or an address, with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Target {
     /// Host name, IPv4 or IPv6 address (without brackets).
     pub host: String,
-    /// The port, or ours if none is named.
+    /// The port; `None` means the port that this router listens on.
     pub port: Option<u16>,
 }
 
@@ -44,31 +45,41 @@ impl FromStr for Target {
     type Err = ParseTargetError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = || ParseTargetError(text.to_owned());
+        Self::parse(text).ok_or_else(|| ParseTargetError(text.to_owned()))
+    }
+}
+
+impl Target {
+    fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         if is_ipv6(text) {
-            let host = text.to_owned();
-            return Ok(Self { host, port: None });
+            return Some(Self { host: text.to_owned(), port: None });
         }
-        let (host, port) = match text.strip_prefix('[').map(|rest| rest.split_once(']')) {
-            Some(Some((host, rest))) if is_ipv6(host) => {
-                let port = (!rest.is_empty()).then(|| rest.strip_prefix(':').unwrap_or("?"));
-                (host, port)
+
+        let (host, port) = if let Some(bracketed) = text.strip_prefix('[') {
+            let (host, rest) = bracketed.split_once(']')?;
+            if !is_ipv6(host) {
+                return None;
             }
-            Some(_) => return Err(wrong()),
-            None => match text.split_once(':') {
-                Some((host, port)) => (host, Some(port)),
-                None => (text, None),
-            },
+            let port = if rest.is_empty() { None } else { Some(rest.strip_prefix(':')?) };
+            (host, port)
+        } else if let Some((host, port)) = text.split_once(':') {
+            (host, Some(port))
+        } else {
+            (text, None)
         };
-        let port = port.map(|p| p.parse().ok().filter(|p| *p != 0).ok_or_else(wrong)).transpose()?;
-        // The dot says that the name is whole, which resolvers find out by themselves.
+        let port = match port {
+            Some(digits) => Some(digits.parse::<NonZeroU16>().ok()?.get()),
+            None => None,
+        };
+
+        // A trailing dot marks a fully qualified name, which resolvers recognise without it.
         let host = host.strip_suffix('.').unwrap_or(host);
         if !is_host(host) {
-            return Err(wrong());
+            return None;
         }
         let host = if is_ipv6(host) { host.to_owned() } else { host.to_ascii_lowercase() };
-        Ok(Self { host, port })
+        Some(Self { host, port })
     }
 }
 
@@ -100,17 +111,17 @@ impl fmt::Display for Target {
 pub struct TargetStatus {
     /// The target as it was given.
     pub target: Target,
-    /// Its dial state.
+    /// The target's dial state.
     pub state: TargetState,
-    /// The peer it led to last.
+    /// The peer that the target last led to.
     pub peer: Option<PeerName>,
-    /// Why it is not connected.
+    /// The reason why the target is not connected.
     pub last_error: Option<Reason>,
-    /// When it will be dialled next.
+    /// The time of the next dial.
     pub retry_at: Option<Instant>,
 }
 
-/// All targets.
+/// The configured targets, each with its dial state.
 #[derive(Debug, Default)]
 pub(crate) struct Targets {
     entries: BTreeMap<Target, Entry>,
@@ -119,16 +130,16 @@ pub(crate) struct Targets {
 #[derive(Debug)]
 struct Entry {
     dial: Dial,
-    /// Whom it led to last.
+    /// The peer that the target last led to.
     peer: Option<PeerName>,
-    /// The static key that answered there last, even if it refused us.
+    /// The static key of the last handshake with the target, even if the peer refused us.
     key: Option<[u8; 32]>,
-    /// Where that was.
+    /// The remote address of that handshake.
     address: Option<SocketAddr>,
 }
 
 impl Targets {
-    /// Adds targets, to be dialled at once, waiting ones too; returns whether any is new.
+    /// Adds targets and makes them due at once, even those that wait for a retry. Returns whether any target is new.
     pub(crate) fn add(&mut self, targets: &[Target], now: Instant) -> bool {
         let before = self.entries.len();
         for target in targets {
@@ -138,113 +149,129 @@ impl Targets {
                 key: None,
                 address: None,
             });
-            entry.dial.hurry(now);
+            entry.dial.make_due(now);
         }
         self.entries.len() != before
     }
 
-    /// Drops the targets that are not to be kept; returns whether there were any, and their dials.
+    /// Drops the targets for which `keep` is false. Returns whether any was dropped, and their dials in progress.
     pub(crate) fn retain(&mut self, keep: impl Fn(&Target) -> bool) -> (bool, Vec<ConnId>) {
         let before = self.entries.len();
         let mut dials = Vec::new();
         self.entries.retain(|target, entry| {
-            let keep = keep(target);
-            dials.extend(entry.dial.conn().filter(|_| !keep));
-            keep
+            if keep(target) {
+                return true;
+            }
+            dials.extend(entry.dial.conn());
+            false
         });
         (self.entries.len() != before, dials)
     }
 
-    /// Those whose time has come.
+    /// Returns the targets that are due to be dialled.
     pub(crate) fn due(&self, now: Instant) -> Vec<Target> {
-        self.entries.iter().filter(|(_, e)| e.dial.is_due(now)).map(|(target, _)| target.clone()).collect()
+        self.entries.iter().filter(|(_, entry)| entry.dial.is_due(now)).map(|(target, _)| target.clone()).collect()
     }
 
-    /// What is being done about one target.
+    /// Returns the dial state of one target.
     pub(crate) fn dial(&mut self, target: &Target) -> Option<&mut Dial> {
         self.entries.get_mut(target).map(|entry| &mut entry.dial)
     }
 
-    /// A target's dial has led to a peer, which may be connected otherwise already.
+    /// Records the peer that a target leads to. That peer may already have another connection.
     pub(crate) fn leads_to(&mut self, target: &Target, peer: PeerName) {
         if let Some(entry) = self.entries.get_mut(target) {
             entry.peer = Some(peer);
         }
     }
 
-    /// A handshake with this target, at this address, has shown its key.
-    pub(crate) fn has_key(&mut self, target: &Target, address: SocketAddr, key: [u8; 32]) {
+    /// Records the address and the static key of a handshake with a target.
+    pub(crate) fn set_handshake_key(&mut self, target: &Target, address: SocketAddr, key: [u8; 32]) {
         if let Some(entry) = self.entries.get_mut(target) {
-            (entry.key, entry.address) = (Some(key), Some(address));
+            entry.key = Some(key);
+            entry.address = Some(address);
         }
     }
 
-    /// Where targets have led to a peer.
+    /// Returns the addresses at which targets have led to a peer.
     pub(crate) fn addresses_of(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
-        let entries = self.entries.values().filter(move |entry| entry.peer == Some(peer));
-        entries.filter_map(|entry| entry.address)
+        self.entries.values().filter(move |entry| entry.peer == Some(peer)).filter_map(|entry| entry.address)
     }
 
-    /// A peer has proved this key: a target that has refused us with it leads to that peer.
+    /// Records that `key` belongs to `peer`, so that a target which refused us with that key is known to lead to the
+    /// peer.
     pub(crate) fn identify(&mut self, key: [u8; 32], peer: PeerName) {
         for entry in self.entries.values_mut().filter(|entry| entry.key == Some(key)) {
             entry.peer.get_or_insert(peer);
         }
     }
 
-    /// A peer is connected by `conn`, in either direction: its targets are no longer dialled.
+    /// Stops dialling the targets of a peer that is connected by `conn`, in either direction.
     pub(crate) fn peer_connected(&mut self, peer: PeerName, conn: ConnId) {
-        for entry in self.of(peer) {
+        for entry in self.entries_of(peer) {
             entry.dial.connected(conn);
         }
     }
 
-    /// A peer has disconnected: its targets are dialled again.
-    pub(crate) fn peer_disconnected(&mut self, peer: PeerName, ended: &Ended, rng: &mut impl Rng, now: Instant) {
-        for entry in self.of(peer) {
-            entry.dial.disconnected(ended, rng, now);
+    /// Schedules the targets of a disconnected peer to be dialled again.
+    pub(crate) fn peer_disconnected(
+        &mut self,
+        peer: PeerName,
+        outcome: &DialOutcome,
+        rng: &mut impl Rng,
+        now: Instant,
+    ) {
+        for entry in self.entries_of(peer) {
+            entry.dial.disconnected(outcome, rng, now);
         }
     }
 
-    /// When the next one is due.
+    /// Returns the time at which the next target is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.entries.values().filter_map(|entry| entry.dial.due_at()).min()
     }
 
-    /// The status of each target.
+    /// Returns the status of each target.
     pub(crate) fn statuses(&self) -> Vec<TargetStatus> {
-        let status = |(target, entry): (&Target, &Entry)| TargetStatus {
-            target: target.clone(),
-            state: entry.dial.state(),
-            peer: entry.peer,
-            last_error: entry.dial.error().cloned(),
-            retry_at: entry.dial.due_at(),
-        };
-        self.entries.iter().map(status).collect()
+        self.entries
+            .iter()
+            .map(|(target, entry)| TargetStatus {
+                target: target.clone(),
+                state: entry.dial.state(),
+                peer: entry.peer,
+                last_error: entry.dial.error().cloned(),
+                retry_at: entry.dial.due_at(),
+            })
+            .collect()
     }
 
-    fn of(&mut self, peer: PeerName) -> impl Iterator<Item = &mut Entry> {
+    fn entries_of(&mut self, peer: PeerName) -> impl Iterator<Item = &mut Entry> {
         self.entries.values_mut().filter(move |entry| entry.peer == Some(peer))
     }
 }
 
-/// A host name (letters, digits, `-`, `_`, `.`; RFC 1123 and what people use) or an IP address.
+/// Returns whether the text is an IP address or a host name: letters, digits, `-`, `.` (RFC 1123) and the common `_`.
 fn is_host(text: &str) -> bool {
-    let name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    is_ipv6(text) || ((1..=253).contains(&text.len()) && text.chars().all(name) && !text.starts_with(['-', '.']))
+    if is_ipv6(text) {
+        return true;
+    }
+    (1..=253).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+        && !text.starts_with(['-', '.'])
 }
 
-/// An IPv6 address, with a zone suffix if it is link-local: `fe80::1%eth0`.
+/// Returns whether the text is an IPv6 address, with an optional zone as in `fe80::1%eth0`.
 fn is_ipv6(text: &str) -> bool {
-    let (addr, zone) = match text.split_once('%') {
-        Some((addr, zone)) => (addr, Some(zone)),
-        None => (text, None),
-    };
-    let is_zone = |zone: &str| {
-        let sign = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '@');
-        (1..=15).contains(&zone.len()) && zone.chars().all(sign)
-    };
-    addr.parse::<Ipv6Addr>().is_ok() && zone.is_none_or(is_zone)
+    match text.split_once('%') {
+        Some((address, zone)) => address.parse::<Ipv6Addr>().is_ok() && is_zone(zone),
+        None => text.parse::<Ipv6Addr>().is_ok(),
+    }
+}
+
+/// Returns whether the text can be the name or the index of a network interface.
+fn is_zone(text: &str) -> bool {
+    (1..=15).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '@'))
 }
 
 #[cfg(test)]
@@ -272,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn other_ways_to_write_a_target_mean_the_same() {
+    fn equivalent_spellings_of_a_target_are_normalised() {
         for (text, meant) in [
             ("Host1.Example.ORG.", "host1.example.org"),
             ("host1.:7000", "host1:7000"),
@@ -289,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_target_is_refused_with_the_form_it_should_have() {
+    fn an_invalid_target_is_refused_with_the_expected_syntax() {
         for text in [
             "",
             ":1",
@@ -312,13 +339,13 @@ mod tests {
     }
 
     #[test]
-    fn a_target_rests_while_its_peer_is_connected_by_anybody() {
+    fn a_target_is_not_dialled_while_its_peer_has_any_connection() {
         let (mut targets, mut rng, now) = start();
         targets.dial(&target()).unwrap().begin(ConnId(1));
         targets.leads_to(&target(), peer());
         targets.peer_connected(peer(), ConnId(1));
         assert_eq!(targets.statuses()[0].state, TargetState::Connected);
-        targets.peer_disconnected(peer(), &Ended::because(Reason::RelayClosed), &mut rng, now);
+        targets.peer_disconnected(peer(), &DialOutcome::because(Reason::RelayClosed), &mut rng, now);
         assert!(targets.poll_timeout().is_some());
         targets.peer_connected(peer(), ConnId(7));
         assert_eq!(targets.poll_timeout(), None);
@@ -329,11 +356,11 @@ mod tests {
         let (mut targets, mut rng, now) = start();
         let dial = targets.dial(&target()).unwrap();
         dial.begin(ConnId(1));
-        let ended = Ended {
-            ourselves: true,
-            ..Ended::because(Reason::Postponed(weft_wire::control::RefusalReason::OwnAddress))
+        let outcome = DialOutcome {
+            is_own_address: true,
+            ..DialOutcome::because(Reason::Postponed(weft_wire::control::RefusalReason::OwnAddress))
         };
-        dial.failed(ConnId(1), &ended, &mut rng, now);
+        dial.failed(ConnId(1), &outcome, &mut rng, now);
         assert_eq!(targets.poll_timeout(), None);
         assert_eq!(targets.statuses()[0].state, TargetState::Suspended);
         assert!(!targets.add(&[target()], now));
@@ -341,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_gives_back_the_dial_under_way() {
+    fn forgetting_a_target_returns_its_dial_in_progress() {
         let (mut targets, _, now) = start();
         targets.dial(&target()).unwrap().begin(ConnId(1));
         assert!(targets.add(&["other".parse().unwrap()], now));
@@ -351,7 +378,8 @@ mod tests {
     }
 
     fn start() -> (Targets, ChaCha20Rng, Instant) {
-        let (mut targets, now) = (Targets::default(), crate::clock::start());
+        let mut targets = Targets::default();
+        let now = crate::clock::start();
         assert!(targets.add(&[target()], now));
         assert_eq!(targets.due(now), [target()]);
         (targets, ChaCha20Rng::seed_from_u64(1), now)

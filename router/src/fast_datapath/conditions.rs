@@ -8,24 +8,24 @@ use crate::ConnId;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Conditions {
     pub(crate) conn: ConnId,
-    /// Where the peer's datagrams come from, once that is proven.
+    /// The source address of the peer's datagrams, once that is proven.
     pub(crate) addr: Option<IpAddr>,
-    /// Whether each end trusts the network between them (`--trusted-subnets`).
+    /// True if we trust the underlay between the two hosts (`--trusted-subnets`).
     pub(crate) we_trust: bool,
+    /// True if the peer trusts the underlay between the two hosts.
     pub(crate) they_trust: bool,
-    /// The MTU of each end.
     pub(crate) our_mtu: u16,
     pub(crate) their_mtu: u16,
-    /// Whether frames may flow at all.
+    /// True if the link is established, so that frames may flow at all.
     pub(crate) established: bool,
-    /// Whether the link is so bad that frames take another route.
+    /// True if the link is so bad that frames take another route.
     pub(crate) is_avoided: bool,
 }
 
-/// The port of our VXLAN, or why there is none.
+/// The UDP port of our VXLAN interface, or the reason why there is none.
 pub(crate) type Support = Result<u16, String>;
 
-/// Why the routers carry the frames, sealed.
+/// The reason why frames go sealed through the routers, and not through the kernels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum WhySealed {
     /// Neither end asked for the fast datapath.
@@ -45,7 +45,7 @@ pub(super) enum WhySealed {
 }
 
 impl WhySealed {
-    /// For people; `None` if neither end asked for it.
+    /// Returns the reason as text for the user; `None` if neither end asked for the fast datapath.
     pub(super) fn text(&self) -> Option<String> {
         Some(match self {
             Self::Unasked => return None,
@@ -63,13 +63,13 @@ impl WhySealed {
             Self::Waiting => "not proven yet".to_owned(),
             Self::Silent { mtu, port } => format!(
                 "frames of {mtu} bytes do not get through: is UDP port {port} open, and the path wide enough for {} bytes?",
-                mtu.saturating_add(AROUND)
+                mtu.saturating_add(VXLAN_OVERHEAD)
             ),
         })
     }
 }
 
-/// What keeps two peers from admitting each other's frames.
+/// Returns the first precondition of the fast datapath that is not met, if any.
 pub(super) fn obstacle(conditions: &Conditions, support: &Support) -> Option<WhySealed> {
     match (conditions.we_trust, conditions.they_trust) {
         (false, false) => return Some(WhySealed::Unasked),
@@ -86,9 +86,11 @@ pub(super) fn obstacle(conditions: &Conditions, support: &Support) -> Option<Why
     if conditions.is_avoided {
         return Some(WhySealed::Avoided);
     }
-    let (ours, theirs) = (conditions.our_mtu, conditions.their_mtu);
-    (ours != theirs).then_some(WhySealed::Mtu(ours, theirs))
+    if conditions.our_mtu != conditions.their_mtu {
+        return Some(WhySealed::Mtu(conditions.our_mtu, conditions.their_mtu));
+    }
+    None
 }
 
 /// VXLAN encapsulation overhead in bytes: Ethernet, VXLAN, UDP and IPv4 headers.
-const AROUND: u16 = 14 + 8 + 8 + 20;
+const VXLAN_OVERHEAD: u16 = 14 + 8 + 8 + 20;

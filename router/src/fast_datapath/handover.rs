@@ -10,7 +10,7 @@ use super::probe::{MIN_ACKS, Offer, ProbeKey, ProbeState};
 use super::{Datapath, FastDatapath};
 use crate::ConnId;
 
-/// What both ends have offered, and how far the probes have come.
+/// The state of a [`FastDatapath`] in a handover: the offers of both ends, and the probe counters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HandedDatapath {
     our_key: Option<Bytes>,
@@ -29,7 +29,7 @@ impl FastDatapath {
                 Some(Offer::Open(key)) => Some(key.bytes().into()),
                 Some(Offer::Closed(_)) | None => None,
             },
-            their_offer: { probes.their_offer.as_ref() }.map(|(port, key)| (*port, key.bytes().into())),
+            their_offer: probes.their_offer.as_ref().map(|(port, key)| (*port, key.bytes().into())),
             refused: probes.refused.clone(),
             newest: probes.newest,
             sent: probes.sent,
@@ -37,12 +37,12 @@ impl FastDatapath {
         })
     }
 
-    /// Nothing is admitted or used until [`Self::update`] has judged the successor's conditions.
+    /// Restores the state after a handover. Nothing is admitted or used until [`Self::update`] has checked the
+    /// successor's conditions.
     pub(crate) fn resume(peer: PeerName, conn: ConnId, handed: HandedDatapath, now: Instant) -> Self {
-        let key = |bytes: Bytes| bytes.key().map(ProbeKey::new);
         let probes = ProbeState {
-            our_offer: handed.our_key.and_then(key).map(Offer::Open),
-            their_offer: handed.their_offer.and_then(|(port, bytes)| Some((port, key(bytes)?))),
+            our_offer: handed.our_key.and_then(probe_key).map(Offer::Open),
+            their_offer: handed.their_offer.and_then(|(port, bytes)| Some((port, probe_key(bytes)?))),
             refused: handed.refused,
             newest: handed.newest,
             sent: handed.sent,
@@ -52,4 +52,8 @@ impl FastDatapath {
         };
         Self { probes: Some(probes), ..Self::new(peer) }
     }
+}
+
+fn probe_key(bytes: Bytes) -> Option<ProbeKey> {
+    bytes.key().map(ProbeKey::new)
 }

@@ -2,7 +2,7 @@
 //! the routers do, sealed.
 //!
 //! ```text
-//!              both ends trust the way and are open            3 probes acknowledged, link established
+//!              both ends trust the path and are open           3 probes acknowledged, link established
 //!   Sealed ──────────────────────────────────────▶ Probing ─────────────────────────────────────▶ Kernel
 //!     ▲ ▲                                           ▲   │                                          │   │
 //!     │ └── trust, address or the peer's consent ends ──┴──────────────────────────────────────────┘   │
@@ -15,8 +15,8 @@
 //! Each end decides for what it sends. Probes are frames as long as the network's MTU allows, sent through the
 //! VXLAN itself; acknowledgements come over the control connection. There is one probe a second, and four while
 //! an acknowledgement is missing, so that a path that is cut or has become narrow is left within four seconds.
-//! Heartbeats between the routers say nothing about it: a flood of sealed frames may drown them, and then the
-//! kernels are the only ones who still carry what others send.
+//! Heartbeats between the routers say nothing about that path: a flood of sealed frames may drown them, and then
+//! only the kernels still forward the traffic of other senders.
 //!
 //! The kernel goes on forwarding when its router dies, and peers go on sending to it: a router that is
 //! restarted within the hold time interrupts nothing.
@@ -44,16 +44,16 @@ use probe::{MAX_UNACKED, MIN_ACKS, Offer, PROBE_INTERVAL, ProbeKey, ProbeState};
 pub(crate) use conditions::{Conditions, Support};
 pub(crate) use handover::HandedDatapath;
 
-/// Who carries frames to a peer.
+/// The mechanism that forwards frames to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Datapath {
-    /// The routers, sealed.
+    /// The routers exchange the frames, sealed.
     Router,
-    /// The kernel, to a VXLAN there.
+    /// The kernel sends the frames to the peer's VXLAN interface.
     Kernel {
-        /// The peer's host.
+        /// The address of the peer's host.
         addr: Ipv4Addr,
-        /// The port its VXLAN listens on.
+        /// The UDP port of the peer's VXLAN interface.
         port: u16,
     },
 }
@@ -61,14 +61,14 @@ pub enum Datapath {
 /// The datapath to a peer, for `weft status`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DatapathStatus {
-    /// By the kernel.
+    /// The kernel forwards the frames.
     Kernel,
-    /// By the routers, sealed; with the reason if somebody asked for the fast datapath.
+    /// The routers forward the frames, sealed. The text gives the reason, if either end asked for the fast datapath.
     Sealed(Option<String>),
 }
 
 impl DatapathStatus {
-    /// Why the kernel does not carry them; empty if it does, or nobody asked for it.
+    /// Returns the reason why the kernel is not used; empty if it is used, or if neither end asked for it.
     pub(crate) fn why(self) -> String {
         match self {
             Self::Kernel => String::new(),
@@ -86,32 +86,32 @@ pub(crate) struct FastDatapath {
     /// The address that the peer's frames are admitted from.
     admitted: Option<Ipv4Addr>,
     probes: Option<ProbeState>,
-    /// When the last connection ended.
+    /// The time at which the last connection ended.
     disconnected_at: Option<Instant>,
-    /// Until when the kernel goes on without acknowledged probes.
+    /// The end of the hold time, during which the kernel forwards without acknowledged probes.
     held_until: Option<Instant>,
-    /// When to look for another route to a peer that is held.
-    alternative_at: Option<Instant>,
+    /// The time of the next check for another route to a peer that is held.
+    route_check_at: Option<Instant>,
     why_sealed: WhySealed,
-    /// Since when the kernel carries frames.
+    /// The time since which the kernel forwards the frames.
     in_use_since: Option<Instant>,
-    /// How often in a row the kernel's path was given up soon after it came into use.
+    /// The number of consecutive times that the kernel's path was given up soon after it came into use.
     flaps: u32,
     effects: VecDeque<Effect>,
 }
 
-/// What the router is to do.
+/// An action that the fast datapath asks the router to carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Send this over the control connection.
+    /// Send this message over the control connection.
     Send(ConnId, FastDatapathMessage),
     /// Admit frames from this address, before any later effect is carried out.
     Admit(Ipv4Addr),
-    /// Admit them no more.
+    /// Stop admitting frames from this address.
     Revoke(Ipv4Addr),
-    /// Send this probe to the VXLAN there.
+    /// Send this probe to the VXLAN interface at this address and port.
     Probe { addr: Ipv4Addr, port: u16, frame: Vec<u8> },
-    /// Frames go by this datapath from here on.
+    /// Send the peer's frames by this datapath from now on.
     Use(Datapath),
 }
 
@@ -124,7 +124,7 @@ impl FastDatapath {
             probes: None,
             disconnected_at: None,
             held_until: None,
-            alternative_at: None,
+            route_check_at: None,
             why_sealed: WhySealed::Unasked,
             in_use_since: None,
             flaps: 0,
@@ -132,15 +132,17 @@ impl FastDatapath {
         }
     }
 
-    /// The peer's connection is another one, or its conditions have changed.
+    /// Applies the conditions of the peer's connection, which may be a new one.
     pub(crate) fn update(&mut self, conditions: &Conditions, support: &Support, rng: &mut impl Rng, now: Instant) {
-        (self.disconnected_at, self.alternative_at) = (None, None);
+        self.disconnected_at = None;
+        self.route_check_at = None;
         let mut probes = match self.probes.take() {
             Some(probes) if probes.conn == conditions.conn => probes,
             Some(_) | None => ProbeState::new(conditions.conn, now),
         };
         probes.established = conditions.established;
         self.probes = Some(probes);
+
         match obstacle(conditions, support) {
             Some(why) => {
                 let expected = conditions.we_trust && conditions.they_trust;
@@ -157,13 +159,14 @@ impl FastDatapath {
         self.use_if_proven(now);
     }
 
-    /// The peer has disconnected. If the connection `broke`, its kernel may keep forwarding.
+    /// Handles the end of the peer's connection. If the connection `broke`, the peer's kernel may keep forwarding, so
+    /// the datapath is held.
     pub(crate) fn handle_disconnected(&mut self, broke: bool, now: Instant) {
         self.probes = None;
         self.disconnected_at = Some(now);
         if broke && matches!(self.datapath, Some(Datapath::Kernel { .. })) {
-            self.held_until.get_or_insert(now + HOLD_TIME);
-            self.alternative_at = Some(now + ALTERNATIVE_DELAY);
+            self.held_until.get_or_insert(now + FAST_DATAPATH_HOLD_TIME);
+            self.route_check_at = Some(now + ROUTE_CHECK_DELAY);
             return;
         }
         self.fall_back(WhySealed::Waiting, now);
@@ -172,7 +175,7 @@ impl FastDatapath {
         }
     }
 
-    /// A message of the peer about its end.
+    /// Handles a fast datapath message from the peer.
     pub(crate) fn handle_message(&mut self, message: FastDatapathMessage, now: Instant) {
         let Some(probes) = &mut self.probes else {
             return;
@@ -199,8 +202,8 @@ impl FastDatapath {
         }
     }
 
-    /// A probe that claims to be of this peer came through the VXLAN. It counts only if it is as long as the
-    /// network's MTU allows.
+    /// Handles a probe that came through the VXLAN interface in this peer's name. It is acknowledged only if it is new,
+    /// authentic and as long as the network's MTU allows.
     pub(crate) fn handle_vxlan_probe(&mut self, probe: VxlanProbe, tag: &[u8; TAG_LEN], mtu: u16) {
         let Some(probes) = &mut self.probes else {
             return;
@@ -208,28 +211,29 @@ impl FastDatapath {
         let Some(Offer::Open(key)) = &probes.our_offer else {
             return;
         };
-        let whole = probe.len == VxlanProbe::len_for(mtu);
-        if whole && probe.number > probes.newest && key.verify(&probe, tag) {
+        let is_full_size = probe.len == VxlanProbe::len_for(mtu);
+        if is_full_size && probe.number > probes.newest && key.verify(&probe, tag) {
             probes.newest = probe.number;
             let ack = FastDatapathMessage::ProbeAck(probe.number);
             self.effects.push_back(Effect::Send(probes.conn, ack));
         }
     }
 
-    /// Does what is due. `has_route` says whether a peer that is held can be reached over others: its router is
-    /// alive then, and frames take that route.
+    /// Handles the timers that are due. `has_route` says whether a peer that is held is reachable through other peers:
+    /// its router is alive then, and frames take that route.
     pub(crate) fn handle_timeout(&mut self, us: PeerName, mtu: u16, has_route: bool, now: Instant) {
-        let is_checked = self.alternative_at.is_some_and(|at| now >= at);
-        if is_checked {
-            self.alternative_at = Some(now + ALTERNATIVE_INTERVAL);
+        let is_route_check_due = self.route_check_at.is_some_and(|at| now >= at);
+        if is_route_check_due {
+            self.route_check_at = Some(now + ROUTE_CHECK_INTERVAL);
         }
         let expired = self.held_until.is_some_and(|until| now >= until);
-        if expired || (is_checked && has_route) {
+        if expired || (is_route_check_due && has_route) {
             self.fall_back(WhySealed::Waiting, now);
         }
         if self.is_over(now) {
             self.revoke();
         }
+
         let Some(probes) = self.probes.as_mut().filter(|probes| probes.is_due(now)) else {
             return;
         };
@@ -247,30 +251,28 @@ impl FastDatapath {
         }
     }
 
-    /// When [`Self::handle_timeout`] has something to do.
+    /// Returns the time at which [`Self::handle_timeout`] must be called next.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let probe = self
-            .probes
-            .as_ref()
-            .filter(|probes| probes.their_offer.is_some())
-            .filter(|_| self.admitted.is_some())
-            .map(|probes| probes.due);
-        let over = self.disconnected_at.map(|at| at + HOLD_TIME);
-        [probe, over, self.alternative_at, self.held_until].into_iter().flatten().min()
+        let probe = match &self.probes {
+            Some(probes) if probes.their_offer.is_some() && self.admitted.is_some() => Some(probes.due),
+            Some(_) | None => None,
+        };
+        let hold_ends = self.disconnected_at.map(|at| at + FAST_DATAPATH_HOLD_TIME);
+        [probe, hold_ends, self.route_check_at, self.held_until].into_iter().flatten().min()
     }
 
-    /// Whether this state can be discarded.
+    /// Returns whether the peer has been gone for long enough to discard this state.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
-        let nothing = self.admitted.is_none() && self.held_until.is_none();
-        self.disconnected_at.is_some_and(|at| nothing || now >= at + HOLD_TIME)
+        let is_idle = self.admitted.is_none() && self.held_until.is_none();
+        self.disconnected_at.is_some_and(|at| is_idle || now >= at + FAST_DATAPATH_HOLD_TIME)
     }
 
-    /// The next effect to carry out.
+    /// Takes the next effect to carry out.
     pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// The datapath in use, and why.
+    /// Returns the datapath in use, with the reason if it is not the kernel.
     pub(crate) fn status(&self) -> DatapathStatus {
         match self.datapath {
             Some(Datapath::Kernel { .. }) => DatapathStatus::Kernel,
@@ -278,6 +280,7 @@ impl FastDatapath {
         }
     }
 
+    /// Admits the peer's frames from `addr`, and sends our offer unless it is open already.
     fn open(&mut self, addr: Ipv4Addr, port: u16, rng: &mut impl Rng, now: Instant) {
         if self.admitted != Some(addr) {
             if self.admitted.is_some() {
@@ -304,17 +307,17 @@ impl FastDatapath {
         }
     }
 
-    /// Revokes the peer's admission, and says why unless the peer knows or does not `expect` an offer.
+    /// Revokes the peer's admission. Sends the reason, unless the peer has it already or no offer is `expected`.
     fn close(&mut self, why: WhySealed, expected: bool, now: Instant) {
         let text = why.text().unwrap_or_default();
         self.fall_back(why, now);
         if let Some(probes) = &mut self.probes {
-            let known = match &probes.our_offer {
+            let needs_no_message = match &probes.our_offer {
                 None => !expected,
                 Some(Offer::Open(_)) => false,
                 Some(Offer::Closed(reason)) => *reason == text,
             };
-            if !known {
+            if !needs_no_message {
                 let close = FastDatapathMessage::Closed(text.clone());
                 self.effects.push_back(Effect::Send(probes.conn, close));
                 probes.our_offer = Some(Offer::Closed(text));
@@ -335,30 +338,31 @@ impl FastDatapath {
         let (Some(addr), Some((port, _))) = (self.admitted, &probes.their_offer) else {
             return;
         };
-        let damping = self.flaps.checked_sub(1).map_or(Duration::ZERO, |steps| DAMPING.pause_after(steps));
+        let damping = self.flaps.checked_sub(1).map_or(Duration::ZERO, |steps| FLAP_DAMPING.pause_after(steps));
         let proven = probes.acks >= MIN_ACKS && now >= probes.acks_since + damping;
         if !proven || !probes.established {
             return;
         }
         let datapath = Datapath::Kernel { addr, port: *port };
         if self.held_until.take().is_some() {
-            // The caller checks again what went on without the peer.
+            // Report the datapath again, so that the caller rechecks what changed while the peer was held.
             self.datapath = None;
         }
         self.in_use_since.get_or_insert(now);
         self.switch_to(datapath);
     }
 
-    /// Switches to the routers.
+    /// Falls back from the kernel to sealed frames between the routers.
     fn fall_back(&mut self, why: WhySealed, now: Instant) {
         self.why_sealed = why;
-        (self.held_until, self.alternative_at) = (None, None);
+        self.held_until = None;
+        self.route_check_at = None;
         if let Some(probes) = &mut self.probes {
             probes.acks = 0;
         }
         if let Some(in_use_since) = self.in_use_since.take() {
             // A path that comes and goes must not make the datapath flap.
-            self.flaps = if now < in_use_since + MAX_DAMPING { self.flaps.saturating_add(1) } else { 0 };
+            self.flaps = if now < in_use_since + MAX_FLAP_DAMPING { self.flaps.saturating_add(1) } else { 0 };
         }
         self.switch_to(Datapath::Router);
     }
@@ -371,16 +375,18 @@ impl FastDatapath {
     }
 }
 
-/// How long frames still flow through the kernel after the peer's connection broke off.
-const HOLD_TIME: Duration = Duration::from_secs(60);
-/// By then gossip has spread that the peer's router is dead, if it is.
-const ALTERNATIVE_DELAY: Duration = Duration::from_secs(3);
-/// How often another route is looked for.
-const ALTERNATIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// If the kernel was given up sooner than this, the damping doubles each time, up to this long.
-const MAX_DAMPING: Duration = Duration::from_secs(60);
-/// How long a path that has flapped must work before it is used again.
-const DAMPING: Backoff = Backoff::doubling(PROBE_INTERVAL, MAX_DAMPING);
+/// The time for which the kernel keeps forwarding after the peer's connection broke off: enough for a router to
+/// restart.
+const FAST_DATAPATH_HOLD_TIME: Duration = Duration::from_secs(60);
+/// The delay before the first check for another route to a held peer. By then gossip has reported whether its router is
+/// dead.
+const ROUTE_CHECK_DELAY: Duration = Duration::from_secs(3);
+/// The interval between checks for another route to a held peer.
+const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The upper bound of the flap damping. A kernel path that is given up sooner than this counts as a flap.
+const MAX_FLAP_DAMPING: Duration = Duration::from_secs(60);
+/// The time for which a path that has flapped must work before it is used again; it doubles with each flap.
+const FLAP_DAMPING: Backoff = Backoff::doubling(PROBE_INTERVAL, MAX_FLAP_DAMPING);
 
 #[cfg(test)]
 mod tests;

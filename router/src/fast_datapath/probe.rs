@@ -10,12 +10,12 @@ use zeroize::Zeroizing;
 
 use crate::ConnId;
 
-/// What is known since the connection began.
+/// The offers and probe counters of the fast datapath on one connection.
 #[derive(Debug)]
 pub(super) struct ProbeState {
     pub(super) conn: ConnId,
     pub(super) established: bool,
-    /// What the peer knows of our end.
+    /// The offer that we last sent to the peer.
     pub(super) our_offer: Option<Offer>,
     /// The number of the peer's newest probe.
     pub(super) newest: u64,
@@ -23,12 +23,15 @@ pub(super) struct ProbeState {
     pub(super) their_offer: Option<(u16, ProbeKey)>,
     /// The peer's reason for not being open.
     pub(super) refused: Option<String>,
-    /// The numbers of the last probe sent and of the last one acknowledged.
+    /// The number of the last probe sent.
     pub(super) sent: u64,
+    /// The number of the last probe acknowledged.
     pub(super) acked: u64,
-    /// How many were acknowledged in a row, and since when.
+    /// The count of consecutively acknowledged probes.
     pub(super) acks: u32,
+    /// The time of the first of the consecutive acknowledgements.
     pub(super) acks_since: Instant,
+    /// The time of the next probe.
     pub(super) due: Instant,
 }
 
@@ -60,7 +63,7 @@ impl ProbeState {
         }
     }
 
-    /// The path may have changed: earlier acknowledgements no longer count.
+    /// Discards earlier acknowledgements and makes a probe due now, because the path may have changed.
     pub(super) fn restart(&mut self, now: Instant) {
         self.acked = self.sent;
         self.acks = 0;
@@ -75,31 +78,32 @@ impl ProbeState {
         self.sent - self.acked
     }
 
-    /// A probe arrived at the peer.
+    /// Handles the peer's acknowledgement of a probe.
     pub(super) fn handle_ack(&mut self, number: u64, in_use: bool, now: Instant) {
         if number <= self.acked || number > self.sent {
             return;
         }
         if number > self.acked + 1 || self.acks == 0 {
-            (self.acks, self.acks_since) = (0, now);
+            self.acks = 0;
+            self.acks_since = now;
         }
         self.acks = self.acks.saturating_add(1);
         self.acked = number;
         if !in_use {
-            // Probes had become rare.
-            self.due = self.due.min(now + RETRY_INTERVAL);
+            // The next probe may have been scheduled at the long interval of an unreachable peer.
+            self.due = self.due.min(now + PROBE_RETRY_INTERVAL);
         }
     }
 
-    /// The probe that is due.
+    /// Returns the next probe, and schedules the one after it.
     pub(super) fn next_probe(&mut self, us: PeerName, mtu: u16, in_use: bool, now: Instant) -> VxlanProbe {
         let unacked = self.unacked();
         let pause = match (in_use, unacked) {
             (true, 0) => PROBE_INTERVAL,
-            (true, _) => RETRY_INTERVAL,
-            (false, 0..FIRST_PROBES) if self.acks < MIN_ACKS => FIRST_INTERVAL,
-            (false, 0..UNREACHABLE) => RETRY_INTERVAL * 2,
-            (false, UNREACHABLE..) => UNREACHABLE_INTERVAL,
+            (true, _) => PROBE_RETRY_INTERVAL,
+            (false, 0..INITIAL_PROBES) if self.acks < MIN_ACKS => INITIAL_PROBE_INTERVAL,
+            (false, 0..UNREACHABLE_AFTER_PROBES) => PROBE_RETRY_INTERVAL * 2,
+            (false, UNREACHABLE_AFTER_PROBES..) => UNREACHABLE_PROBE_INTERVAL,
         };
         self.sent += 1;
         self.due = now + pause;
@@ -136,18 +140,20 @@ impl fmt::Debug for ProbeKey {
     }
 }
 
-/// While the kernel carries frames and no acknowledgement is missing.
+/// The interval between VXLAN probes while the kernel is used and no acknowledgement is missing.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// While an acknowledgement is missing.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The first probes follow each other fast.
-const FIRST_INTERVAL: Duration = Duration::from_millis(100);
-const FIRST_PROBES: u64 = 5;
-/// After so many without an acknowledgement probes become rare.
-const UNREACHABLE: u64 = 40;
-const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(5);
-/// After so many without an acknowledgement the kernel is not used. On a path that loses one datagram in five
-/// that happens by chance once in days.
+/// The interval between VXLAN probes while an acknowledgement is missing.
+const PROBE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval between the first probes, short so that the fast datapath starts quickly.
+const INITIAL_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of unacknowledged probes that are sent at the initial interval.
+const INITIAL_PROBES: u64 = 5;
+/// The number of unacknowledged probes after which the peer counts as unreachable, and is probed rarely.
+const UNREACHABLE_AFTER_PROBES: u64 = 40;
+/// The interval between VXLAN probes to an unreachable peer.
+const UNREACHABLE_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of consecutive unacknowledged probes after which the kernel is no longer used. On a path that loses one
+/// datagram in five, that happens by chance once in days.
 pub(super) const MAX_UNACKED: u64 = 8;
-/// After this many consecutive acknowledgements the kernel is used.
+/// The number of consecutive acknowledgements after which the kernel is used.
 pub(super) const MIN_ACKS: u32 = 3;

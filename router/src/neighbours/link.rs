@@ -22,7 +22,7 @@ use weft_wire::{Nickname, PeerName};
 use crate::control::{Channel, ChannelError, Side};
 use crate::dialling::discovery::Candidate;
 use crate::key_rotation::Keys;
-use crate::neighbours::relayed::{Allowance, MESSAGES, RELAYED};
+use crate::neighbours::relayed::{MESSAGE_RATE, RELAYED_RATE, RateLimiter};
 use crate::neighbours::segments::Segments;
 use crate::neighbours::tickets::Tickets;
 use crate::paths::cost::PublishedCost;
@@ -30,7 +30,7 @@ use crate::paths::{Paths, Selection, Start};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event, Reason, Target};
 
-/// One control connection.
+/// One control connection: its encrypted channel, what is known of the other side, and its stage.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) side: Side,
@@ -41,53 +41,54 @@ pub(crate) struct Link {
     pub(crate) key: Option<[u8; 32]>,
     /// The ciphers that the other side listed in the handshake; older releases list none.
     pub(crate) ciphers: Vec<Suite>,
-    /// Whether the other side reassembles fragmented packets.
-    pub(crate) joins: bool,
-    /// Whether it knows lanes and data streams.
+    /// True if the other side reassembles fragmented packets.
+    pub(crate) reassembles: bool,
+    /// True if the other side supports lanes and data streams.
     pub(crate) knows_paths: bool,
-    /// Whether it is known to read path options.
+    /// True if the other side is known to read path options.
     pub(crate) reads_path_options: bool,
-    /// Whether it reads introductions.
+    /// True if the other side reads introductions.
     pub(crate) reads_introductions: bool,
-    /// The certificate in its own, not checked yet.
+    /// The certificate that the other side has shown or published, not necessarily valid.
     pub(crate) certificate: Option<Box<Certificate>>,
-    /// We have sent our `Hello`.
+    /// True once we have sent our `Hello`.
     pub(crate) greeted: bool,
-    /// Who the other side is; from then on it is not `Greeting`.
+    /// The other side's `Hello`, whose arrival ends the `Greeting` stage.
     pub(crate) hello: Option<Hello>,
     pub(crate) stage: Stage,
-    /// When sealed data last arrived, and how much had arrived by then. Bytes that cannot be opened
-    /// are no sign of life: otherwise a stream that is out of sync would never be detected.
-    received: Option<Instant>,
+    /// The time at which sealed data last arrived. Bytes that cannot be opened are no sign of life: otherwise a stream
+    /// that is out of sync would never be detected.
+    last_received: Option<Instant>,
+    /// The number of sealed pieces that had been opened at that time.
     opened: u64,
-    /// Nothing was ever received.
-    mute: bool,
-    began: Instant,
+    /// True until the first byte is received.
+    has_received_nothing: bool,
+    opened_at: Instant,
 }
 
-/// Why a connection was opened.
+/// The side that opened a connection, and its reason.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Origin {
-    /// They dialled.
+    /// The other side dialled us.
     Inbound,
-    /// We dialled a target.
+    /// We dialled a target that the operator has configured.
     Target(Target),
     /// We dialled a peer learned through gossip.
     Discovered(Candidate),
-    /// They dialled through other peers, and this neighbour relayed it to us.
+    /// The other side dialled through other peers, and the neighbour `via` relayed the connection to us.
     Relayed { via: PeerName },
 }
 
 /// The stage of a connection.
 #[derive(Debug)]
 pub(crate) enum Stage {
-    /// Handshake, then waiting for `Hello`.
+    /// The handshake is running, or the other side's `Hello` has not arrived yet.
     Greeting { deadline: Instant },
     /// The peer of the connection `over` must prove that it is alive before this one is refused.
     Contest { over: ConnId, deadline: Instant },
     /// The other side decides whether this connection or `over` is kept.
     Standby { over: ConnId, deadline: Instant },
-    /// It is the connection of its peer.
+    /// The connection is the active one for its peer.
     Up(Box<Up>),
 }
 
@@ -97,40 +98,42 @@ pub(crate) struct Up {
     pub(crate) since: Instant,
     pub(crate) keys: Keys,
     pub(crate) paths: Paths,
-    /// What the data plane was last told to send frames by.
+    /// The path for frames, as last reported to the data plane.
     pub(crate) selection: Selection,
-    /// Whether it may have further lanes. A relayed one has a single hole in a NAT.
+    /// True if the link may have further lanes. A punched link has only a single hole in a NAT.
     pub(crate) has_lanes: bool,
     pub(crate) lanes: LaneProbes,
     pub(crate) cost: PublishedCost,
     pub(crate) tickets: Tickets,
-    /// What the neighbour's operator has set; `None` from a release that keeps no list of paths.
+    /// The neighbour's path options; `None` from a release that keeps no list of paths.
     pub(crate) their_options: Option<PathOptions>,
     pub(crate) segments: Segments,
-    /// TCP has ended for this reason. The connection ends at this time too, unless the neighbour goes on in segments.
+    /// Set when TCP has ended: the time at which the connection ends too, unless the neighbour continues in segments,
+    /// and the reason.
     pub(crate) in_doubt: Option<(Instant, Reason)>,
-    /// Whether the neighbour has said that its router exits.
+    /// True if the neighbour has announced that its router exits.
     pub(crate) is_exiting: bool,
-    /// Whether a predecessor made it, so that the neighbour may have been upgraded since the handshake.
+    /// True if a predecessor made the connection, so that the neighbour may have been upgraded since the handshake.
     pub(crate) is_resumed: bool,
-    /// When the next control heartbeat is due.
+    /// The time at which the next keepalive is due.
     pub(crate) keepalive_at: Instant,
-    /// The rings are equal, as far as we see.
+    /// True once the caller has reported that both ends have equal address rings and policies.
     pub(crate) synced: bool,
-    /// Whether we, and whether the other side, last said that frames may flow.
+    /// True if our last `Ready` message said that frames may flow.
     pub(crate) we_ready: bool,
+    /// True if the neighbour's last `Ready` message said that frames may flow.
     pub(crate) they_ready: bool,
-    /// The connection may be announced; a relayed one only once datagrams get through.
+    /// True if the connection may be reported to the caller; for a relayed one, only once datagrams get through.
     pub(crate) announced: bool,
-    /// Whether gossip tells all peers of it: from when it is established, or [`PUBLISH_DELAY`] old.
+    /// True if gossip publishes the link: once it is established, or [`LINK_PUBLISH_DELAY`] old.
     pub(crate) is_public: bool,
-    /// The rate limit for relayed traffic received over it.
-    pub(crate) allowance: Allowance,
+    /// The rate limit for pieces of relayed connections from the neighbour.
+    pub(crate) relay_limit: RateLimiter,
     /// The rate limit for routed messages sent to the neighbour.
-    pub(crate) messages: Allowance,
-    /// The rate limit for routed messages from it; separate, so that traffic we forward cannot starve them.
-    pub(crate) received_messages: Allowance,
-    /// Another connection contests this one.
+    pub(crate) messages: RateLimiter,
+    /// The rate limit for routed messages from the neighbour; separate, so that traffic we forward cannot starve them.
+    pub(crate) received_messages: RateLimiter,
+    /// True while another connection contests this one.
     pub(crate) challenged: bool,
 }
 
@@ -143,7 +146,7 @@ impl Link {
             channel,
             key: None,
             ciphers: Vec::new(),
-            joins: false,
+            reassembles: false,
             knows_paths: false,
             reads_path_options: false,
             reads_introductions: false,
@@ -151,20 +154,20 @@ impl Link {
             greeted: false,
             hello: None,
             stage: Stage::Greeting { deadline: now + HELLO_TIMEOUT },
-            received: None,
+            last_received: None,
             opened: 0,
-            mute: true,
-            began: now,
+            has_received_nothing: true,
+            opened_at: now,
         }
     }
 
-    /// Takes bytes from the stream.
+    /// Passes received bytes to the channel.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), ChannelError> {
-        self.mute = false;
+        self.has_received_nothing = false;
         self.channel.push(bytes)
     }
 
-    /// The same for bytes that did not come in segments.
+    /// Passes bytes that did not arrive in segments to the channel, and counts them for the acknowledgements.
     pub(crate) fn push_attached(&mut self, bytes: &[u8]) -> Result<(), ChannelError> {
         if let Some(up) = self.up_mut() {
             up.segments.count_received(bytes.len());
@@ -172,43 +175,43 @@ impl Link {
         self.push(bytes)
     }
 
-    /// Whether sealed data has arrived since the last call.
-    pub(crate) fn has_heard(&mut self, now: Instant) -> bool {
+    /// Returns whether sealed data has arrived since the last call, and restarts the keepalive timeout if so.
+    pub(crate) fn update_last_received(&mut self, now: Instant) -> bool {
         let opened = self.channel.opened();
-        let received = opened > self.opened;
-        if received {
+        let has_new_data = opened > self.opened;
+        if has_new_data {
             self.opened = opened;
-            self.received = Some(now);
+            self.last_received = Some(now);
         }
-        received
+        has_new_data
     }
 
-    /// Whether nothing was ever received.
-    pub(crate) fn is_mute(&self) -> bool {
-        self.mute
+    /// Returns whether no byte was ever received.
+    pub(crate) fn has_received_nothing(&self) -> bool {
+        self.has_received_nothing
     }
 
-    /// Whether nothing was received for too long.
+    /// Returns whether the keepalive timeout has expired.
     pub(crate) fn is_silent(&self, now: Instant) -> bool {
         now >= self.silent_at()
     }
 
-    /// Gives the other side the whole timeout again.
+    /// Restarts the keepalive timeout.
     pub(crate) fn restart_silence(&mut self, now: Instant) {
-        self.received = Some(now);
+        self.last_received = Some(now);
     }
 
-    /// Whether its handshake went over other peers, since neither end could dial the other.
+    /// Returns whether the handshake was relayed by other peers, since neither end could dial the other.
     pub(crate) fn is_punched(&self) -> bool {
         matches!(self.origin, Origin::Relayed { .. } | Origin::Discovered(Candidate { relayed: true, .. }))
     }
 
-    /// Whether its bytes travel in segments.
+    /// Returns whether the connection's bytes travel in segments.
     pub(crate) fn is_detached(&self) -> bool {
         self.up().is_some_and(|up| up.segments.is_detached())
     }
 
-    /// What its paths start with.
+    /// Returns the initial settings of the connection's paths.
     pub(crate) fn first_paths(&self, mtu: u16, epoch: Instant) -> Start {
         let udp = self.datagrams_to();
         Start {
@@ -221,8 +224,8 @@ impl Link {
         }
     }
 
-    /// Bytes must wait until it is decided what this connection is.
-    pub(crate) fn is_held(&self) -> bool {
+    /// Returns whether received bytes must wait until this connection's contest is decided.
+    pub(crate) fn is_paused(&self) -> bool {
         matches!(self.stage, Stage::Contest { .. })
     }
 
@@ -240,7 +243,7 @@ impl Link {
         }
     }
 
-    /// The connection whose fate this one waits for.
+    /// Returns the connection that this one contests, or stands by for.
     pub(crate) fn waits_for(&self) -> Option<ConnId> {
         match &self.stage {
             Stage::Contest { over, .. } | Stage::Standby { over, .. } => Some(*over),
@@ -252,26 +255,29 @@ impl Link {
         self.up().is_some_and(Up::is_established)
     }
 
-    /// Name and nickname of the other side.
+    /// Returns the name and nickname of the other side, once its `Hello` has arrived.
     pub(crate) fn peer(&self) -> Option<(PeerName, Nickname)> {
         self.hello.as_ref().map(|hello| (hello.name, hello.nickname.clone()))
     }
 
-    /// The peer's name, once it has said hello.
+    /// Returns the peer's name, once its `Hello` has arrived.
     pub(crate) fn name(&self) -> Option<PeerName> {
         Some(self.hello.as_ref()?.name)
     }
 
-    /// The peer's presumed UDP address until a datagram arrives from it: at its announced port,
-    /// unless an operator gave another.
+    /// Returns the peer's presumed UDP address until a datagram arrives from it. The port is the one in its `Hello`,
+    /// unless the target or discovery named a port.
     fn datagrams_to(&self) -> SocketAddr {
         let mut to = self.remote;
-        let explicit = match &self.origin {
+        let is_port_explicit = match &self.origin {
             Origin::Inbound => false,
             Origin::Target(target) => target.port.is_some(),
             Origin::Discovered(_) | Origin::Relayed { .. } => true,
         };
-        if let (false, Some(hello)) = (explicit, &self.hello) {
+        if is_port_explicit {
+            return to;
+        }
+        if let Some(hello) = &self.hello {
             to.set_port(hello.port);
         }
         to
@@ -279,10 +285,12 @@ impl Link {
 
     fn silent_at(&self) -> Instant {
         let timeout = self.up().map_or(KEEPALIVE_TIMEOUT, Up::keepalive_timeout);
-        self.up().map(|up| up.since).max(self.received).unwrap_or(self.began) + timeout
+        let up_since = self.up().map(|up| up.since);
+        let last_sign_of_life = up_since.max(self.last_received).unwrap_or(self.opened_at);
+        last_sign_of_life + timeout
     }
 
-    /// Its next deadline, and the reason.
+    /// Returns the connection's next deadline, and the name of that timer.
     pub(crate) fn poll_timeout(&self) -> (Instant, &'static str) {
         match &self.stage {
             Stage::Greeting { deadline } => (*deadline, "handshake"),
@@ -318,9 +326,9 @@ impl Up {
             they_ready: false,
             announced: true,
             is_public: false,
-            allowance: Allowance::new(RELAYED, now),
-            messages: Allowance::new(MESSAGES, now),
-            received_messages: Allowance::new(MESSAGES, now),
+            relay_limit: RateLimiter::new(RELAYED_RATE, now),
+            messages: RateLimiter::new(MESSAGE_RATE, now),
+            received_messages: RateLimiter::new(MESSAGE_RATE, now),
             challenged: false,
         }
     }
@@ -329,31 +337,32 @@ impl Up {
         self.we_ready && self.they_ready
     }
 
-    /// Whether it has just become old enough to be published though it is not established.
+    /// Marks a link as public that has reached [`LINK_PUBLISH_DELAY`] without being established. Returns whether this
+    /// call did so.
     pub(crate) fn becomes_public(&mut self, now: Instant) -> bool {
-        let is_due = !self.is_public && now >= self.since + PUBLISH_DELAY;
+        let is_due = !self.is_public && now >= self.since + LINK_PUBLISH_DELAY;
         self.is_public |= is_due;
         is_due
     }
 
-    /// Something was sent on the control connection, which does the work of a keepalive.
-    pub(crate) fn put_off_keepalive(&mut self, now: Instant) {
+    /// Postpones the next keepalive, because something else was sent on the control connection.
+    pub(crate) fn postpone_keepalive(&mut self, now: Instant) {
         let interval = if self.paths.is_metered() { METERED_KEEPALIVE_INTERVAL } else { KEEPALIVE_INTERVAL };
         self.keepalive_at = now + interval;
     }
 
-    /// How long the neighbour may be silent on the control connection.
+    /// Returns the time for which the neighbour may be silent on the control connection.
     pub(crate) fn keepalive_timeout(&self) -> Duration {
         if self.paths.is_metered() { METERED_KEEPALIVE_TIMEOUT } else { KEEPALIVE_TIMEOUT }
     }
 
-    /// Lets the cost follow the path that frames take, if there is one; returns whether it has changed.
+    /// Updates the link's cost from the path in use, if that is alive. Returns whether the cost has changed.
     pub(crate) fn update_cost(&mut self, now: Instant) -> bool {
         let liveness = self.paths.liveness();
         liveness.is_alive() && self.cost.update(self.paths.cost(), liveness.quality.delay().is_some(), now)
     }
 
-    /// The events that send the segments that are due on this connection.
+    /// Returns the events that send the segments that are due on this connection.
     pub(crate) fn due_segments(&mut self, conn: ConnId, now: Instant) -> Vec<Event> {
         if !self.keys.can_send() {
             return Vec::new();
@@ -364,29 +373,38 @@ impl Up {
     }
 
     fn timeouts(&self) -> impl Iterator<Item = (Instant, &'static str)> {
+        let publish_at = if self.is_public { None } else { Some(self.since + LINK_PUBLISH_DELAY) };
         let always = [
-            ((!self.is_public).then(|| self.since + PUBLISH_DELAY), "link is published"),
+            (publish_at, "link is published"),
             (Some(self.keepalive_at), "control heartbeat"),
             (self.in_doubt.as_ref().map(|(until, _)| *until), "control in doubt"),
             (Some(self.paths.dead_at()), "no heartbeat"),
             (Some(self.keys.poll_timeout()), "rekey"),
         ];
-        let sealed = [(self.lanes.poll_timeout(), "lanes"), (self.segments.poll_timeout(), "control segments")];
-        let sealed = sealed.into_iter().filter_map(|(at, why)| Some((at?, why))).chain(self.paths.poll_timeout());
         // Without the peer's key we cannot send datagrams; a key that never comes is detected later.
-        let sealed = self.keys.can_send().then_some(sealed).into_iter().flatten();
-        always.into_iter().filter_map(|(at, why)| Some((at?, why))).chain(sealed)
+        let for_datagrams = if self.keys.can_send() { Some(self.datagram_timeouts()) } else { None };
+        always.into_iter().filter_map(|(at, why)| Some((at?, why))).chain(for_datagrams.into_iter().flatten())
+    }
+
+    /// Returns the timers that send datagrams when they expire.
+    fn datagram_timeouts(&self) -> impl Iterator<Item = (Instant, &'static str)> {
+        [(self.lanes.poll_timeout(), "lanes"), (self.segments.poll_timeout(), "control segments")]
+            .into_iter()
+            .filter_map(|(at, why)| Some((at?, why)))
+            .chain(self.paths.poll_timeout())
     }
 }
 
-/// How long the handshake and `Hello` may take.
+/// The time allowed for the handshake and the `Hello`.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait before a connection that is not established is published. Most are established sooner, and then
-/// gossip carries one change instead of two.
-const PUBLISH_DELAY: Duration = Duration::from_secs(1);
-/// How long we may be silent on a control connection before a keepalive is sent. Gossip sends something a little sooner.
+/// The delay before a connection that is not established is published. Most are established sooner, and then gossip
+/// carries one change instead of two.
+const LINK_PUBLISH_DELAY: Duration = Duration::from_secs(1);
+/// The idle time on a control connection after which a keepalive is sent. Gossip sends something a little sooner.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(5500);
+/// The keepalive interval on a metered link, where each byte costs money.
 const METERED_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(35);
-/// How long the neighbour may be silent: about three keepalives are missing then.
+/// The time for which a neighbour may be silent on the control connection: about three keepalives are missing then.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The keepalive timeout on a metered link: two keepalives are missing then.
 const METERED_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(90);

@@ -16,15 +16,16 @@ use crate::ConnId;
 pub(crate) struct Relay {
     /// The peer at the other end.
     pub(crate) peer: PeerName,
-    /// The number its dialler gave it.
+    /// The number that the dialling side gave the connection.
     pub(crate) stream: u64,
-    /// Whether that was us.
+    /// True if we are the dialling side.
     pub(crate) we_dialled: bool,
 }
 
 /// Our ends of relayed connections.
 #[derive(Debug, Default)]
 pub(crate) struct Relays {
+    /// Each connection's name, and whether a piece of it has been sent.
     by_conn: BTreeMap<ConnId, (Relay, bool)>,
     by_name: BTreeMap<Relay, ConnId>,
 }
@@ -39,12 +40,12 @@ impl Relays {
         self.by_name.get(&relay).copied()
     }
 
-    /// The name of a connection, if it is relayed.
+    /// Returns the name of a connection, if it is relayed.
     pub(crate) fn name(&self, conn: ConnId) -> Option<Relay> {
         Some(self.by_conn.get(&conn)?.0)
     }
 
-    /// The peer at the other end, if the connection is relayed.
+    /// Returns the peer at the other end, if the connection is relayed.
     pub(crate) fn peer(&self, conn: ConnId) -> Option<PeerName> {
         Some(self.name(conn)?.peer)
     }
@@ -53,10 +54,10 @@ impl Relays {
         self.by_conn.contains_key(&conn)
     }
 
-    /// The connection's name for a piece that is to be sent, and whether that is the first one.
+    /// Records that a piece is sent. Returns the connection's name, and whether this piece opens the connection.
     pub(crate) fn next_piece(&mut self, conn: ConnId) -> Option<(Relay, bool)> {
-        let (relay, reported) = self.by_conn.get_mut(&conn)?;
-        let first = !std::mem::replace(reported, true);
+        let (relay, has_sent) = self.by_conn.get_mut(&conn)?;
+        let first = !std::mem::replace(has_sent, true);
         Some((*relay, first && relay.we_dialled))
     }
 
@@ -69,25 +70,25 @@ impl Relays {
 
 /// A token bucket for one kind of traffic on a connection, in bytes.
 #[derive(Debug)]
-pub(crate) struct Allowance {
+pub(crate) struct RateLimiter {
     rate: Rate,
     left: usize,
-    filled: Instant,
+    refilled_at: Instant,
 }
 
-impl Allowance {
+impl RateLimiter {
     pub(crate) fn new(rate: Rate, now: Instant) -> Self {
-        Self { rate, left: rate.burst, filled: now }
+        Self { rate, left: rate.burst, refilled_at: now }
     }
 
-    /// Accounts for a piece of this size; `false` if it must be dropped.
+    /// Accounts for a piece of this size. Returns false if the piece must be dropped.
     pub(crate) fn take(&mut self, bytes: usize, now: Instant) -> bool {
-        let steps = now.saturating_duration_since(self.filled).as_millis() / STEP.as_millis();
+        let steps = now.saturating_duration_since(self.refilled_at).as_millis() / REFILL_INTERVAL.as_millis();
         let steps = u32::try_from(steps).unwrap_or(u32::MAX);
         let gained = usize::try_from(steps).unwrap_or(usize::MAX);
         self.left = self.left.saturating_add(gained.saturating_mul(self.rate.per_step)).min(self.rate.burst);
-        self.filled += STEP * steps;
-        match self.left.checked_sub(bytes + self.rate.each) {
+        self.refilled_at += REFILL_INTERVAL * steps;
+        match self.left.checked_sub(bytes + self.rate.cost_per_piece) {
             Some(left) => {
                 self.left = left;
                 true
@@ -102,28 +103,30 @@ impl Allowance {
 pub(crate) struct Rate {
     /// The burst size in bytes.
     burst: usize,
-    /// Bytes that are added in each [`STEP`].
+    /// Bytes that are added in each [`REFILL_INTERVAL`].
     per_step: usize,
     /// The fixed cost per piece, since short ones take work too.
-    each: usize,
+    cost_per_piece: usize,
 }
 
-/// For relayed connections. A handshake is about 1 KiB each way, and a connection that is up 100 bytes in five seconds: this
-/// is some hundred handshakes at once, then a dozen a second.
-pub(crate) const RELAYED: Rate = Rate { burst: 256 << 10, per_step: 3 << 10, each: 128 };
-/// For messages between peers: at once half of what may wait for a neighbour, or 8,000 short ones, then 2,000 a second.
-pub(crate) const MESSAGES: Rate = Rate { burst: 4 << 20, per_step: 100 << 10, each: 512 };
-const STEP: Duration = Duration::from_millis(100);
+/// The rate limit for relayed connections. A handshake is about 1 KiB each way, and a connection that is up sends 100
+/// bytes in five seconds, so this allows some hundred handshakes at once, then a dozen a second.
+pub(crate) const RELAYED_RATE: Rate = Rate { burst: 256 << 10, per_step: 3 << 10, cost_per_piece: 128 };
+/// The rate limit for messages between peers. The burst is half of what may be queued for a neighbour, or 8,000 short
+/// messages; after that 2,000 a second pass.
+pub(crate) const MESSAGE_RATE: Rate = Rate { burst: 4 << 20, per_step: 100 << 10, cost_per_piece: 512 };
+/// The interval at which token buckets are refilled.
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_neighbour_may_send_a_burst_and_then_a_steady_trickle() {
+    fn the_rate_limit_allows_a_burst_and_then_a_steady_rate() {
         let start = crate::clock::start();
-        let mut allowance = Allowance::new(RELAYED, start);
-        let mut taken = |now| (0..10_000).filter(|_| allowance.take(896, now)).count();
+        let mut limiter = RateLimiter::new(RELAYED_RATE, start);
+        let mut taken = |now| (0..10_000).filter(|_| limiter.take(896, now)).count();
         assert_eq!(taken(start), 256);
         assert_eq!(taken(start + Duration::from_secs(1)), 30);
         assert_eq!(taken(start + Duration::from_millis(1099)), 0);
@@ -131,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_known_by_its_whole_name() {
+    fn relayed_connections_with_one_number_differ_by_their_dialler() {
         let mut relays = Relays::default();
         let relay = Relay { peer: PeerName::from_bytes([2, 0, 0, 0, 0, 1]), stream: 7, we_dialled: true };
         relays.add(ConnId(1), relay);

@@ -26,21 +26,21 @@ use crate::probes::path_mtu::BASE_SIZE;
 /// The numbered bytes of one control connection.
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
-    /// How many of our bytes the neighbour has acknowledged; `None` until they are numbered.
+    /// The number of our bytes that the neighbour has acknowledged; `None` until they are numbered.
     acknowledged: Option<u64>,
     unacknowledged: VecDeque<u8>,
-    /// How many of those have been sent in segments since the last timeout.
+    /// The number of unacknowledged bytes that were sent in segments since the last timeout.
     in_flight: usize,
     resend_at: Option<Instant>,
-    /// Timeouts since the last progress.
+    /// The number of retransmission timeouts since the last progress.
     timeouts: u32,
-    /// How many of the neighbour's bytes have come in order; `None` until they are numbered.
+    /// The number of the neighbour's bytes that have arrived in order; `None` until they are numbered.
     received: Option<u64>,
-    /// How many of those it has been told of, and whether it waits to be told.
+    /// The value of `received` in our last acknowledgement.
     reported: u64,
     owes_acknowledgement: bool,
     /// Segments that have overtaken others, by offset.
-    early: BTreeMap<u64, Vec<u8>>,
+    out_of_order: BTreeMap<u64, Vec<u8>>,
     is_detached: bool,
 }
 
@@ -53,29 +53,30 @@ pub(crate) struct HandedSegments {
     pub(crate) is_detached: bool,
 }
 
-/// The neighbour does not acknowledge what is sent to it.
+/// The error that too many bytes are unacknowledged by the neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Overflow;
 
 impl Segments {
-    /// Numbers our bytes from here on, unless they are numbered already. Returns whether that is new.
+    /// Starts to number our bytes, unless they are numbered already. Returns whether this call started it.
     pub(crate) fn begin_sending(&mut self) -> bool {
         let is_new = self.acknowledged.is_none();
         self.acknowledged.get_or_insert(0);
         is_new
     }
 
-    /// Numbers the neighbour's bytes, of which so many have come already, unless they are numbered already.
+    /// Starts to number the neighbour's bytes, unless they are numbered already. `received` is the number that have
+    /// arrived so far.
     pub(crate) fn begin_receiving(&mut self, received: usize) {
         self.received.get_or_insert(received as u64);
     }
 
-    /// Whether our bytes are numbered.
+    /// Returns whether our bytes are numbered.
     pub(crate) fn is_sending(&self) -> bool {
         self.acknowledged.is_some()
     }
 
-    /// Whether both ends number their bytes, and TCP still carries them.
+    /// Returns whether both ends number their bytes, and TCP still carries them.
     pub(crate) fn can_detach(&self) -> bool {
         self.is_sending() && self.received.is_some() && !self.is_detached
     }
@@ -97,7 +98,7 @@ impl Segments {
         if self.unacknowledged.len() > MAX_UNACKNOWLEDGED { Err(Overflow) } else { Ok(()) }
     }
 
-    /// Counts bytes that TCP has brought.
+    /// Counts bytes that have arrived over TCP.
     pub(crate) fn count_received(&mut self, len: usize) {
         if let Some(received) = &mut self.received {
             *received += len as u64;
@@ -105,7 +106,8 @@ impl Segments {
         }
     }
 
-    /// Whether an acknowledgement covers bytes that were never sent, as when something has written into the TCP connection.
+    /// Returns whether an acknowledgement covers bytes that were never sent, as when a third party has written into the
+    /// TCP connection.
     pub(crate) fn is_unsent(&self, received: u64) -> bool {
         self.acknowledged.is_some_and(|acknowledged| received > acknowledged + self.unacknowledged.len() as u64)
     }
@@ -113,42 +115,50 @@ impl Segments {
     /// Handles a segment, and returns the bytes that follow those received so far.
     pub(crate) fn handle(&mut self, header: SegmentHeader, payload: &[u8]) -> Vec<u8> {
         self.handle_acknowledgement(header.received);
-        let Some(received) = self.received.as_mut().filter(|_| self.is_detached && !payload.is_empty()) else {
+        if !self.is_detached || payload.is_empty() {
+            return Vec::new();
+        }
+        let Some(received) = &mut self.received else {
             return Vec::new();
         };
+
         self.owes_acknowledgement = true;
         // The neighbour's window begins at the last byte that it knows to have arrived.
         let fits = header.offset < *received + WINDOW as u64 && payload.len() <= MAX_PAYLOAD;
-        if fits && (self.early.len() < MAX_EARLY || header.offset <= *received) {
-            self.early.insert(header.offset, payload.to_vec());
+        if fits && (self.out_of_order.len() < MAX_OUT_OF_ORDER || header.offset <= *received) {
+            self.out_of_order.insert(header.offset, payload.to_vec());
         }
+
         let mut bytes = Vec::new();
-        while let Some(next) = self.early.first_entry().filter(|entry| *entry.key() <= *received) {
+        while let Some(next) = self.out_of_order.first_entry().filter(|entry| *entry.key() <= *received) {
             let (offset, payload) = next.remove_entry();
-            let known = usize::try_from(*received - offset).unwrap_or(usize::MAX);
-            let new = payload.get(known..).unwrap_or_default();
+            let duplicate_len = usize::try_from(*received - offset).unwrap_or(usize::MAX);
+            let new = payload.get(duplicate_len..).unwrap_or_default();
             bytes.extend_from_slice(new);
             *received += new.len() as u64;
         }
         bytes
     }
 
-    /// The next segment to send on a path with this round trip.
+    /// Returns the next segment to send, if any. `rtt` is the round-trip time of the path.
     pub(crate) fn poll_segment(&mut self, rtt: Duration, now: Instant) -> Option<(SegmentHeader, Vec<u8>)> {
         let (acknowledged, received) = self.acknowledged.zip(self.received)?;
         if self.resend_at.take_if(|at| *at <= now).is_some() {
             self.in_flight = 0;
             self.timeouts = self.timeouts.saturating_add(1);
         }
+
         let sendable = if self.is_detached { self.unacknowledged.len().min(WINDOW) } else { 0 };
         let end = sendable.min(self.in_flight + MAX_PAYLOAD).max(self.in_flight);
         let payload: Vec<u8> = self.unacknowledged.range(self.in_flight..end).copied().collect();
         let offset = acknowledged + self.in_flight as u64;
         self.in_flight = end;
         if self.in_flight > 0 && self.resend_at.is_none() {
-            let timeout = Backoff::doubling(MIN_TIMEOUT.max(rtt * 2), MAX_TIMEOUT).pause_after(self.timeouts);
+            let timeout = Backoff::doubling(MIN_RETRANSMISSION_TIMEOUT.max(rtt * 2), MAX_RETRANSMISSION_TIMEOUT)
+                .pause_after(self.timeouts);
             self.resend_at = Some(now + timeout);
         }
+
         if !std::mem::take(&mut self.owes_acknowledgement) && payload.is_empty() {
             return None;
         }
@@ -156,13 +166,13 @@ impl Segments {
         Some((SegmentHeader { is_detached: self.is_detached, is_last: false, received, offset }, payload))
     }
 
-    /// The header that tells the neighbour that we exit; `None` unless it reads segments.
+    /// Returns the header that announces our exit to the neighbour; `None` unless the neighbour reads segments.
     pub(crate) fn last_header(&self) -> Option<SegmentHeader> {
         let (offset, received) = self.acknowledged.zip(self.received)?;
         Some(SegmentHeader { is_detached: self.is_detached, is_last: true, received, offset })
     }
 
-    /// When segments are to be sent again.
+    /// Returns the time of the next retransmission.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.resend_at
     }
@@ -205,16 +215,19 @@ impl Segments {
 
 /// The longest payload: its datagram has the size that every path carries.
 const MAX_PAYLOAD: usize = BASE_SIZE as usize - OVERHEAD - SEGMENT_LEN;
-/// The most bytes in flight, and the most segments that wait for an earlier one.
+/// The maximum number of bytes in flight.
 const WINDOW: usize = 32 * MAX_PAYLOAD;
-const MAX_EARLY: usize = 64;
-/// While TCP carries the bytes, they are acknowledged only so that the sender can forget them.
+/// The maximum number of segments that wait for an earlier one: two windows of full segments.
+const MAX_OUT_OF_ORDER: usize = 64;
+/// The number of bytes per acknowledgement while TCP carries them. These acknowledgements only let the sender forget
+/// the bytes.
 const ACKNOWLEDGE_EVERY: u64 = 4096;
-/// Twice what may wait to be written to a TCP connection.
+/// The maximum number of unacknowledged bytes: twice what may wait to be written to a TCP connection.
 const MAX_UNACKNOWLEDGED: usize = 16 * MAX_CONTROL;
-/// The bounds of the retransmission timeout.
-const MIN_TIMEOUT: Duration = Duration::from_millis(100);
-const MAX_TIMEOUT: Duration = Duration::from_secs(2);
+/// The lower bound of the retransmission timeout, which is otherwise twice the round-trip time.
+const MIN_RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(100);
+/// The upper bound of the retransmission timeout, which doubles with each loss.
+const MAX_RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -231,7 +244,7 @@ mod tests {
         segments
     }
 
-    /// The segments that are due, of which some are lost, some repeated, and all shuffled.
+    /// Returns the segments that are due, shuffled, with some lost and some repeated.
     fn transmit(from: &mut Segments, rng: &mut ChaCha8Rng, now: Instant) -> Vec<(SegmentHeader, Vec<u8>)> {
         let mut arriving = Vec::new();
         while let Some(segment) = from.poll_segment(Duration::ZERO, now) {
@@ -266,14 +279,14 @@ mod tests {
                     prop_assert!(sender.handle(header, &payload).is_empty());
                 }
                 sender = Segments::resume(sender.hand_over());
-                now += MAX_TIMEOUT;
+                now += MAX_RETRANSMISSION_TIMEOUT;
             }
             prop_assert!(arrived == sent);
             prop_assert!(sender.unacknowledged.is_empty());
         }
 
         #[test]
-        fn no_segment_makes_it_panic_or_grow(headers: Vec<(u64, u16, u16)>) {
+        fn arbitrary_segments_cause_no_panic_and_no_unbounded_buffering(headers: Vec<(u64, u16, u16)>) {
             let mut segments = numbered();
             segments.detach();
             segments.send(&[0; 1000]).unwrap();
@@ -281,7 +294,7 @@ mod tests {
                 let header = SegmentHeader { is_detached: true, is_last: false, received, offset: offset.into() };
                 segments.handle(header, &vec![0; usize::from(len % 600)]);
                 segments.poll_segment(Duration::ZERO, crate::clock::start());
-                prop_assert!(segments.early.len() <= MAX_EARLY);
+                prop_assert!(segments.out_of_order.len() <= MAX_OUT_OF_ORDER);
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Which peers to have a connection with: all of them while they are few, else the neighbours on a few rings, and
-//! those that frames are sent to.
+//! Selects the peers to connect to: all of them while they are few, else the neighbours on a few rings, and the peers
+//! that frames are sent to.
 //!
 //! On a *ring* all peers stand in the order of a hash of their names, and each is connected with the next one on
 //! either side. Several rings, each in another order, make a sparse graph. Every peer computes them by itself, and
@@ -28,38 +28,39 @@ use weft_wire::PeerName;
 #[derive(Debug)]
 pub(crate) struct NeighbourSelection {
     us: PeerName,
-    /// The most connections; 0 for no limit.
+    /// The maximum number of connections; 0 for no limit.
     limit: usize,
-    /// Whether there are more peers than connections allowed.
+    /// True if there are more peers than connections allowed.
     is_sparse: bool,
     /// Our neighbours on all rings.
     ring_neighbours: BTreeSet<PeerName>,
-    /// Those on all rings but the first.
+    /// Our neighbours on all rings but the first.
     outer: BTreeSet<PeerName>,
     churn: Churn,
     /// Peers that frames of this host are sent to.
     demand: BTreeMap<PeerName, Demand>,
-    /// When to review the selection.
-    review_at: Option<Instant>,
+    /// The time of the next update of the selection.
+    update_at: Option<Instant>,
 }
 
-/// Peers joining and leaving.
+/// The recent changes of membership, which decide when it counts as settled.
 #[derive(Debug, Default)]
 struct Churn {
-    /// All peers at the last review.
+    /// All peers at the last update.
     peers: BTreeSet<PeerName>,
-    /// When the last of them joined or left, and the first one since membership was settled.
+    /// The time of the latest join or leave.
     last: Option<Instant>,
+    /// The time of the first join or leave since membership was last settled.
     first: Option<Instant>,
 }
 
-/// Frames sent to one peer.
+/// The recent traffic from this host to one peer.
 #[derive(Debug)]
 struct Demand {
-    /// When they began to flow; a gap starts this anew.
+    /// The time at which frames began to flow; a gap resets it.
     since: Instant,
     last: Instant,
-    /// Whether they have flowed long enough for a connection.
+    /// True if frames have flowed for long enough to justify a connection.
     is_wanted: bool,
 }
 
@@ -73,28 +74,28 @@ impl NeighbourSelection {
             outer: BTreeSet::new(),
             churn: Churn::default(),
             demand: BTreeMap::new(),
-            review_at: None,
+            update_at: None,
         }
     }
 
     /// Sets the connection limit.
     pub(crate) fn set_limit(&mut self, limit: usize, now: Instant) {
         self.limit = limit;
-        self.review_at = Some(now);
+        self.update_at = Some(now);
     }
 
-    /// A peer joined, left, or became reachable or unreachable; `peers` is how many there are now, us included. The
-    /// first one above the limit is acted on at once: a newcomer to a large mesh learns of all peers at once, and
-    /// would otherwise dial as many as the limit allows and drop most of them again.
+    /// Schedules an update after a peer joined, left, or became reachable or unreachable. `peers` is their number, us
+    /// included. The first peer above the limit causes an update at once: a newcomer to a large mesh learns of all
+    /// peers together, and would otherwise dial as many as the limit allows and drop most of them again.
     pub(crate) fn peers_changed(&mut self, peers: usize, now: Instant) {
         if self.limit > 0 {
-            let at = if !self.is_sparse && peers > self.limit + 1 { now } else { now + COALESCE_DELAY };
-            self.review_at = Some(self.review_at.map_or(at, |before| before.min(at)));
+            let at = if !self.is_sparse && peers > self.limit + 1 { now } else { now + MEMBERSHIP_COALESCE_DELAY };
+            self.update_at = Some(self.update_at.map_or(at, |before| before.min(at)));
         }
     }
 
-    /// Frames of this host were sent to this peer a moment ago. Returns whether it is worth a connection from now
-    /// on.
+    /// Records that this host has just sent frames to a peer. Returns whether the peer has thereby become worth a
+    /// connection.
     pub(crate) fn handle_demand(&mut self, peer: PeerName, now: Instant) -> bool {
         if !self.is_sparse {
             return false;
@@ -107,14 +108,14 @@ impl NeighbourSelection {
         let is_new = !demand.is_wanted && now.saturating_duration_since(demand.since) >= DEMAND_DELAY;
         if is_new {
             demand.is_wanted = true;
-            self.review_at = Some(now);
+            self.update_at = Some(now);
         }
         is_new
     }
 
-    /// Reviews the selection; returns the new ring neighbours. `peers` are all there are, us included; `is_usable`
-    /// says whether one is connected or can probably be.
-    pub(crate) fn review(
+    /// Updates the selection, and returns the new ring neighbours. `peers` includes us; `is_usable` says whether a peer
+    /// is connected or probably can be.
+    pub(crate) fn update(
         &mut self,
         peers: &BTreeSet<PeerName>,
         is_usable: impl Fn(PeerName) -> bool,
@@ -125,7 +126,7 @@ impl NeighbourSelection {
         self.is_sparse =
             if self.is_sparse { others > self.dense_limit() } else { self.limit > 0 && others > self.limit };
         if self.is_sparse {
-            let settled_at = self.churn.review(peers, now);
+            let settled_at = self.churn.update(peers, now);
             if settled_at.is_none() {
                 let rings = 1..self.rings(peers.len());
                 self.outer = ring_neighbours(self.us, peers, rings, &is_usable);
@@ -134,41 +135,41 @@ impl NeighbourSelection {
             self.ring_neighbours = ring_neighbours(self.us, peers, 0..1, is_usable);
             self.ring_neighbours.extend(&self.outer);
             self.demand.retain(|_, demand| now.saturating_duration_since(demand.last) < DEMAND_TIMEOUT);
-            self.review_at = Some(settled_at.unwrap_or(now + REVIEW_INTERVAL));
+            self.update_at = Some(settled_at.unwrap_or(now + SELECTION_UPDATE_INTERVAL));
         } else {
             self.outer.clear();
             self.churn = Churn::default();
             self.demand.clear();
-            self.review_at = None;
+            self.update_at = None;
         }
         self.ring_neighbours.difference(&before).copied().collect()
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.review_at
+        self.update_at
     }
 
-    /// Whether there are too many peers to have a connection with each.
+    /// Returns whether there are too many peers to have a connection with each.
     pub(crate) fn is_sparse(&self) -> bool {
         self.is_sparse
     }
 
-    /// Whether the mesh is sparse and membership settled, so that all rings are up to date.
+    /// Returns whether the mesh is sparse and membership has settled, so that all rings are up to date.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_sparse && self.churn.first.is_none()
     }
 
-    /// Whether to have a connection with this peer.
+    /// Returns whether we want a connection with this peer.
     pub(crate) fn wants(&self, peer: PeerName) -> bool {
         !self.is_sparse || self.is_ring_neighbour(peer) || self.is_demanded(peer)
     }
 
-    /// Whether this peer is next to us on a ring.
+    /// Returns whether this peer is next to us on a ring.
     pub(crate) fn is_ring_neighbour(&self, peer: PeerName) -> bool {
         self.ring_neighbours.contains(&peer)
     }
 
-    /// The peers next to us on the rings.
+    /// Returns the peers next to us on the rings.
     pub(crate) fn ring_neighbours(&self) -> impl Iterator<Item = PeerName> {
         self.ring_neighbours.iter().copied()
     }
@@ -177,12 +178,12 @@ impl NeighbourSelection {
         self.demand.get(&peer).is_some_and(|demand| demand.is_wanted)
     }
 
-    /// The number of other peers at or below which the mesh becomes full again.
+    /// Returns the number of other peers at or below which the mesh becomes full again.
     fn dense_limit(&self) -> usize {
         self.limit - self.limit / 4
     }
 
-    /// How many rings a mesh of so many peers has. They leave some connections for other uses.
+    /// Returns the number of rings in a mesh of this size, capped to leave some connections for other uses.
     fn rings(&self, peers: usize) -> usize {
         let enough = peers.next_power_of_two().trailing_zeros() as usize;
         enough.min(self.limit * 3 / 8).max(1)
@@ -191,21 +192,22 @@ impl NeighbourSelection {
 
 impl Churn {
     /// Records the current peers. Returns when membership may be settled, or `None` if it is.
-    fn review(&mut self, peers: &BTreeSet<PeerName>, now: Instant) -> Option<Instant> {
+    fn update(&mut self, peers: &BTreeSet<PeerName>, now: Instant) -> Option<Instant> {
         if self.peers != *peers {
             self.peers.clone_from(peers);
             self.last = Some(now);
             self.first.get_or_insert(now);
         }
-        let settled_at = (self.last? + SETTLE_DELAY).min(self.first? + MAX_SETTLE_DELAY);
+        let settled_at = (self.last? + MEMBERSHIP_SETTLE_DELAY).min(self.first? + MAX_MEMBERSHIP_SETTLE_DELAY);
         if now >= settled_at {
             self.first = None;
+            return None;
         }
-        (now < settled_at).then_some(settled_at)
+        Some(settled_at)
     }
 }
 
-/// Our neighbours on these rings; behind one that cannot be used, the next ones too.
+/// Returns our neighbours on these rings. Where a neighbour is unusable, the peers beyond it are included too.
 fn ring_neighbours(
     us: PeerName,
     peers: &BTreeSet<PeerName>,
@@ -214,26 +216,27 @@ fn ring_neighbours(
 ) -> BTreeSet<PeerName> {
     let mut ring_neighbours = BTreeSet::new();
     for ring in rings {
-        let position = |peer: PeerName| (position(ring, peer), peer);
-        let mut order: Vec<_> = peers.iter().map(|peer| position(*peer)).collect();
+        let mut order: Vec<_> = peers.iter().map(|peer| (position(ring, *peer), *peer)).collect();
         order.sort_unstable();
-        let ours = order.partition_point(|at| *at < position(us));
+        let our_position = (position(ring, us), us);
+        let ours = order.partition_point(|entry| *entry < our_position);
         let (before, from_us) = order.split_at(ours);
         let after = from_us.get(1..).unwrap_or_default();
         let clockwise = after.iter().chain(before);
         let counterclockwise = before.iter().rev().chain(after.iter().rev());
-        take_reachable(clockwise, &is_usable, &mut ring_neighbours);
-        take_reachable(counterclockwise, &is_usable, &mut ring_neighbours);
+        add_until_usable(clockwise, &is_usable, &mut ring_neighbours);
+        add_until_usable(counterclockwise, &is_usable, &mut ring_neighbours);
     }
     ring_neighbours
 }
 
-fn take_reachable<'a>(
-    way: impl Iterator<Item = &'a (u64, PeerName)>,
+/// Adds the peers in one direction of a ring, up to and including the first usable one.
+fn add_until_usable<'a>(
+    direction: impl Iterator<Item = &'a (u64, PeerName)>,
     is_usable: impl Fn(PeerName) -> bool,
     ring_neighbours: &mut BTreeSet<PeerName>,
 ) {
-    for (_, peer) in way.take(MAX_SKIPPED) {
+    for (_, peer) in direction.take(MAX_SKIPPED) {
         ring_neighbours.insert(*peer);
         if is_usable(*peer) {
             return;
@@ -241,31 +244,30 @@ fn take_reachable<'a>(
     }
 }
 
-/// A peer's position on a ring: the final mix of SplitMix64, which maps no two inputs to one output. It is part of
-/// the protocol, since all peers must compute the same.
+/// Returns a peer's position on a ring: the final mix of SplitMix64, which maps no two inputs to one output. It is part
+/// of the protocol, since all peers must compute the same.
 fn position(ring: usize, peer: PeerName) -> u64 {
-    let name = peer.to_bytes().into_iter();
-    let name = name.fold(0, |bits, byte| bits << 8 | u64::from(byte));
+    let name = peer.to_bytes().into_iter().fold(0, |bits, byte| bits << 8 | u64::from(byte));
     let mut bits = name << 16 ^ ring as u64;
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ bits >> 31
 }
 
-/// How long frames must flow before they are worth a connection.
+/// The time for which frames must flow to a peer before it is worth a connection.
 const DEMAND_DELAY: Duration = Duration::from_secs(3);
-/// A gap this long, a few intervals of the caller's traffic check, restarts that delay.
+/// The pause in traffic that restarts [`DEMAND_DELAY`]: a few intervals of the caller's traffic check.
 const DEMAND_GAP: Duration = Duration::from_millis(1600);
-/// After this long without frames the connection is not needed any more.
+/// The time without frames after which an on-demand connection is no longer needed.
 pub(crate) const DEMAND_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long changes of membership are gathered.
-const COALESCE_DELAY: Duration = Duration::from_millis(500);
-/// Membership is settled after this long without a change.
-const SETTLE_DELAY: Duration = Duration::from_secs(2);
-/// After this long all rings are updated even if membership still changes.
-const MAX_SETTLE_DELAY: Duration = Duration::from_secs(15);
-/// How often the selection is reviewed, since demand ends with time alone.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for which changes of membership are gathered before one update.
+const MEMBERSHIP_COALESCE_DELAY: Duration = Duration::from_millis(500);
+/// The time without a join or leave after which membership counts as settled.
+const MEMBERSHIP_SETTLE_DELAY: Duration = Duration::from_secs(2);
+/// The time after which all rings are updated even if membership still changes.
+const MAX_MEMBERSHIP_SETTLE_DELAY: Duration = Duration::from_secs(15);
+/// The interval between updates of the selection, which are needed because demand expires with time.
+const SELECTION_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 /// The most peers considered on one side of a ring to find a reachable one.
 const MAX_SKIPPED: usize = 8;
 
@@ -274,71 +276,71 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_peers_are_all_wanted_and_the_change_back_comes_later_than_the_change_there() {
+    fn the_mesh_switches_between_full_and_sparse_with_hysteresis() {
         let mut selection = NeighbourSelection::new(peer(0), 8);
         for (count, sparse) in [(9, false), (10, true), (9, true), (8, true), (7, false), (9, false)] {
-            selection.review(&peers(count), |_| true, crate::clock::start());
+            selection.update(&peers(count), |_| true, crate::clock::start());
             assert_eq!(selection.is_sparse(), sparse, "{count}");
             assert_eq!((1..count).all(|n| selection.wants(peer(n))), !sparse, "{count}");
         }
         let mut unlimited = NeighbourSelection::new(peer(0), 0);
-        unlimited.review(&peers(1000), |_| true, crate::clock::start());
+        unlimited.update(&peers(1000), |_| true, crate::clock::start());
         assert!(unlimited.wants(peer(999)));
         unlimited.peers_changed(1000, crate::clock::start());
         assert_eq!(unlimited.poll_timeout(), None);
     }
 
     #[test]
-    fn the_first_peer_too_many_is_looked_at_before_anybody_is_dialled() {
+    fn the_first_peer_above_the_limit_updates_the_selection_at_once() {
         let now = crate::clock::start();
         let mut selection = NeighbourSelection::new(peer(0), 8);
         selection.peers_changed(9, now);
-        assert_eq!(selection.poll_timeout(), Some(now + COALESCE_DELAY));
+        assert_eq!(selection.poll_timeout(), Some(now + MEMBERSHIP_COALESCE_DELAY));
         selection.peers_changed(10, now);
         assert_eq!(selection.poll_timeout(), Some(now));
-        selection.review(&peers(10), |_| true, now);
+        selection.update(&peers(10), |_| true, now);
         assert!(selection.is_sparse());
         selection.peers_changed(11, now);
-        assert_eq!(selection.poll_timeout(), Some(now + COALESCE_DELAY));
+        assert_eq!(selection.poll_timeout(), Some(now + MEMBERSHIP_COALESCE_DELAY));
     }
 
     #[test]
-    fn only_the_first_ring_follows_while_peers_join() {
+    fn only_the_first_ring_is_updated_while_peers_join() {
         let start = crate::clock::start();
         let mut selection = NeighbourSelection::new(peer(0), 100);
-        let mut review = |count, now| {
-            selection.review(&peers(count), |_| true, now);
+        let mut update = |count, now| {
+            selection.update(&peers(count), |_| true, now);
             (selection.ring_neighbours.clone(), selection.is_settled(), selection.poll_timeout())
         };
         let rings = |count, rings| ring_neighbours(peer(0), &peers(count), rings, |_| true);
-        let (ring_neighbours, is_settled, again) = review(200, start);
+        let (ring_neighbours, is_settled, next_update) = update(200, start);
         assert_eq!((ring_neighbours, is_settled), (rings(200, 0..1), false));
-        assert_eq!(again, Some(start + SETTLE_DELAY));
-        let (ring_neighbours, is_settled, again) = review(200, start + SETTLE_DELAY);
+        assert_eq!(next_update, Some(start + MEMBERSHIP_SETTLE_DELAY));
+        let (ring_neighbours, is_settled, next_update) = update(200, start + MEMBERSHIP_SETTLE_DELAY);
         assert_eq!((ring_neighbours, is_settled), (rings(200, 0..8), true));
-        assert_eq!(again, Some(start + SETTLE_DELAY + REVIEW_INTERVAL));
+        assert_eq!(next_update, Some(start + MEMBERSHIP_SETTLE_DELAY + SELECTION_UPDATE_INTERVAL));
 
-        // One a second: it is never quiet, and after a while not waited for any more.
+        // One peer joins each second, so membership never settles, and the wait for that ends after a while.
         let mut now = start + Duration::from_secs(60);
         for count in 201..=215 {
-            let (ring_neighbours, is_settled, _) = review(count, now);
+            let (ring_neighbours, is_settled, _) = update(count, now);
             let both = &rings(count, 0..1) | &rings(200, 1..8);
             assert_eq!((ring_neighbours, is_settled), (both, false), "{count}");
             now += Duration::from_secs(1);
         }
-        let (ring_neighbours, is_settled, _) = review(216, now);
+        let (ring_neighbours, is_settled, _) = update(216, now);
         assert_eq!((ring_neighbours, is_settled), (rings(216, 0..8), true));
 
-        // Who is gone is not waited for.
+        // A peer that has left is removed from all rings at once.
         let other = *rings(216, 1..8).first().unwrap();
         let mut left = peers(216);
         left.remove(&other);
-        selection.review(&left, |_| true, now + REVIEW_INTERVAL);
+        selection.update(&left, |_| true, now + SELECTION_UPDATE_INTERVAL);
         assert!(!selection.is_ring_neighbour(other) && !selection.is_settled());
     }
 
     #[test]
-    fn both_ends_come_to_the_same_graph_with_two_ways_round_any_peer() {
+    fn the_ring_graph_is_symmetric_and_survives_the_loss_of_any_peer() {
         for count in [12, 100, 1000] {
             let graph = graph(count, 100, |_, _| true);
             let most = graph.values().map(BTreeSet::len).max().unwrap();
@@ -358,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_comes_changes_only_its_ring_neighbours() {
+    fn a_joining_peer_affects_only_its_ring_neighbours() {
         let before = graph(500, 100, |_, _| true);
         let after = graph(501, 100, |_, _| true);
         let changed = before.iter().filter(|(us, ring_neighbours)| after[us] != **ring_neighbours);
@@ -366,8 +368,8 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_be_reached_is_gone_round() {
-        // Those of one half dial nobody in the other half but peer 0.
+    fn unreachable_ring_neighbours_are_skipped() {
+        // The two halves cannot reach each other, except for peer 0.
         let apart = |a: usize, b: usize| a != 0 && b != 0 && (a < 50) != (b < 50);
         let graph = graph(100, 24, |a, b| !apart(a, b));
         let open: BTreeMap<_, BTreeSet<_>> = graph
@@ -385,14 +387,13 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_go_on_make_a_connection_wanted_until_they_cease_for_long() {
+    fn sustained_traffic_makes_a_connection_wanted_until_the_demand_times_out() {
         let now = crate::clock::start();
         let mut selection = NeighbourSelection::new(peer(0), 8);
-        let review = |selection: &mut NeighbourSelection, now| selection.review(&peers(100), |_| true, now);
-        review(&mut selection, now);
+        selection.update(&peers(100), |_| true, now);
         let other = (1..100).map(peer).find(|peer| !selection.wants(*peer)).unwrap();
         let ms = Duration::from_millis;
-        // One here and there is not enough.
+        // Occasional frames are not enough.
         for second in 0..20 {
             selection.handle_demand(other, now + ms(second * 2000));
         }
@@ -405,9 +406,9 @@ mod tests {
         assert!(selection.wants(other));
         let last = now + ms(3000);
         assert_eq!(selection.poll_timeout(), Some(last));
-        review(&mut selection, last + DEMAND_TIMEOUT / 2);
+        selection.update(&peers(100), |_| true, last + DEMAND_TIMEOUT / 2);
         assert!(selection.wants(other));
-        review(&mut selection, last + DEMAND_TIMEOUT);
+        selection.update(&peers(100), |_| true, last + DEMAND_TIMEOUT);
         assert!(!selection.wants(other));
     }
 
@@ -415,7 +416,7 @@ mod tests {
     fn a_small_limit_leaves_slots_for_connections_off_the_rings() {
         for limit in 1..40 {
             let mut selection = NeighbourSelection::new(peer(0), limit);
-            selection.review(&peers(1000), |_| true, crate::clock::start());
+            selection.update(&peers(1000), |_| true, crate::clock::start());
             let most = selection.ring_neighbours().count();
             assert!(most <= (limit * 3 / 4).max(2), "{limit}: {most}");
         }
@@ -426,8 +427,12 @@ mod tests {
     fn graph(count: usize, limit: usize, usable: impl Fn(usize, usize) -> bool) -> Graph {
         let peers = peers(count);
         let rings = NeighbourSelection::new(peer(0), limit).rings(count);
-        let of = |n: usize| ring_neighbours(peer(n), &peers, 0..rings, |other| usable(n, number(other)));
-        (0..count).map(|n| (peer(n), of(n))).collect()
+        let mut graph = Graph::new();
+        for n in 0..count {
+            let neighbours = ring_neighbours(peer(n), &peers, 0..rings, |other| usable(n, number(other)));
+            graph.insert(peer(n), neighbours);
+        }
+        graph
     }
 
     fn distances(graph: &Graph, from: PeerName, without: Option<PeerName>) -> BTreeMap<PeerName, usize> {

@@ -9,18 +9,18 @@ use rand_core::Rng;
 use serde::{Deserialize, Serialize};
 use weft_wire::data_stream::Ticket;
 
-/// The tickets of both ends.
+/// The data stream tickets that the two ends of a connection have issued.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Tickets {
     issued: VecDeque<Ticket>,
-    /// The newest one that the neighbour has sent.
+    /// The newest ticket that the neighbour has sent.
     pub(crate) theirs: Option<Ticket>,
 }
 
 impl Tickets {
     pub(crate) fn issue(&mut self, rng: &mut impl Rng) -> Ticket {
         let ticket = Ticket(rng.next_u64());
-        self.issued.truncate(VALID - 1);
+        self.issued.truncate(MAX_VALID_TICKETS - 1);
         self.issued.push_front(ticket);
         ticket
     }
@@ -34,5 +34,5 @@ impl Tickets {
     }
 }
 
-/// How many of the newest tickets are valid.
-const VALID: usize = 4;
+/// The number of the newest tickets that are valid.
+const MAX_VALID_TICKETS: usize = 4;

@@ -1,4 +1,4 @@
-//! Admission: how a connection that has its keys becomes the one of its peer, or is refused.
+//! Admission: after its handshake, a connection becomes the active one for its peer, or is refused.
 //!
 //! `verdict.rs` makes the decision, and this file carries it out. It also has the calls that change who may be a
 //! neighbour in a network with certificates.
@@ -24,14 +24,15 @@ use crate::{Application, ConnId, Event, Psk};
 
 impl Router {
     /// Handles the other side's `Introduction`.
-    pub(super) fn take_introduction(&mut self, conn: ConnId, introduction: Introduction, now: Instant) {
+    pub(super) fn handle_introduction(&mut self, conn: ConnId, introduction: Introduction, now: Instant) {
         if let Some(link) = self.conns.links.get_mut(&conn) {
             link.certificate = Certificate::parse(&introduction.certificate).ok().map(Box::new);
         }
         self.adopt(conn, introduction.settings, now);
     }
 
-    /// Stops, to start again with the settings of a target, if this host would adopt some that differ.
+    /// Stops the router so that it restarts with a target's settings, if these differ from ours and this host may adopt
+    /// them.
     fn adopt(&mut self, conn: ConnId, theirs: Vec<(String, String)>, now: Instant) {
         if !self.conns.links.get(&conn).is_some_and(|link| matches!(link.origin, Origin::Target(_))) {
             return;
@@ -44,13 +45,15 @@ impl Router {
     }
 
     /// Handles the other side's `Hello`.
-    pub(super) fn meet(&mut self, conn: ConnId, hello: Hello, now: Instant) {
+    pub(super) fn handle_hello(&mut self, conn: ConnId, hello: Hello, now: Instant) {
         if hello.port == 0 {
-            return self.not_due(conn, "hello without a port", now);
+            self.refuse_unexpected(conn, "hello without a port", now);
+            return;
         }
         if self.conns.links.get(&conn).is_some_and(|link| !link.reads_introductions) {
             self.adopt(conn, NetworkSettings::in_hello(&hello), now);
         }
+
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
@@ -66,8 +69,7 @@ impl Router {
 
     /// Decides whether to admit a connection; called again when the one it waited for is gone.
     pub(super) fn admit(&mut self, conn: ConnId, now: Instant) {
-        let link = self.conns.links.get(&conn);
-        let Some(verdict) = link.and_then(|link| self.judge().verdict(conn, link)) else {
+        let Some(verdict) = self.conns.links.get(&conn).and_then(|link| self.judge().verdict(conn, link)) else {
             return;
         };
         match &verdict {
@@ -85,7 +87,7 @@ impl Router {
                 self.install(conn, InheritedState::default(), now);
             }
             Verdict::Standby(over) => {
-                let deadline = now + STANDBY;
+                let deadline = now + STANDBY_TIMEOUT;
                 self.set_stage(conn, Stage::Standby { over, deadline });
             }
             Verdict::Contest(over) => self.contest(over, conn, now),
@@ -94,48 +96,48 @@ impl Router {
 
     /// Makes `conn` the peer's connection in place of `old`, which is refused.
     pub(super) fn replace(&mut self, old: ConnId, conn: ConnId, now: Instant) {
-        let up = self.conns.links.up(old);
-        let before = up.map(InheritedState::of).unwrap_or_default();
-        // Unlisted first, so that closing it does not disconnect the peer.
-        self.conns.peers.retain(|_, held| *held != old);
-        self.install(conn, before, now);
+        let inherited = self.conns.links.up(old).map(InheritedState::of).unwrap_or_default();
+        // The old connection is unlisted first, so that closing it does not disconnect the peer.
+        self.conns.peers.retain(|_, active| *active != old);
+        self.install(conn, inherited, now);
         let text = "another connection between the two was kept";
         self.refuse(old, RefusalReason::Duplicate, text, now);
     }
 
-    /// The peer of a connection has proved alive, which settles a contest for it. Against another connection of the same
-    /// run, a path that has worked must also prove that it still does both ways, by a reply.
-    pub(super) fn sign_of_life(&mut self, held: ConnId, is_reply: bool, now: Instant) {
-        let Some(up) = self.conns.links.up(held).filter(|up| up.challenged) else {
+    /// Settles the contests over a connection whose peer has proved to be alive. Against another connection of the same
+    /// run, a path that has worked must also prove by a reply that it still works in both directions.
+    pub(super) fn handle_sign_of_life(&mut self, active: ConnId, is_reply: bool, now: Instant) {
+        let Some(up) = self.conns.links.up(active).filter(|up| up.challenged) else {
             return;
         };
         let settles_duplicate = is_reply || !up.paths.has_worked();
-        if let Some(up) = self.conns.links.up_mut(held) {
+        if let Some(up) = self.conns.links.up_mut(active) {
             up.challenged = !settles_duplicate;
         }
-        for conn in self.waiting_for(held) {
-            let Some((holder, link)) = self.conns.links.get(&held).zip(self.conns.links.get(&conn)) else {
+
+        for conn in self.waiting_for(active) {
+            let Some((active_link, link)) = self.conns.links.get(&active).zip(self.conns.links.get(&conn)) else {
                 return;
             };
-            let (ours, theirs) = (run_of(holder), run_of(link));
-            let (there, here) = (holder.remote, link.remote);
-            if !link.is_held() {
+            if !link.is_paused() {
                 continue;
             }
-            if ours.1 == theirs.1 {
+            let active_run = run_of(active_link);
+            let new_run = run_of(link);
+            if active_run.uid == new_run.uid {
                 if settles_duplicate {
                     let text = "the existing connection works";
                     self.refuse(conn, RefusalReason::Duplicate, text, now);
                 }
-            } else if ours < theirs {
-                self.end(conn, End::Refuse(clone_of(there)), now);
+            } else if active_run < new_run {
+                self.end(conn, End::Refuse(clone_refusal(active_link.remote)), now);
             } else {
-                self.end(held, End::Refuse(clone_of(here)), now);
+                self.end(active, End::Refuse(clone_refusal(link.remote)), now);
             }
         }
     }
 
-    /// Connections that wait for a decision on this one.
+    /// Returns the connections that wait for a decision on this one.
     pub(super) fn waiting_for(&self, over: ConnId) -> Vec<ConnId> {
         self.conns.links.iter().filter(|(_, link)| link.waits_for() == Some(over)).map(|(conn, _)| *conn).collect()
     }
@@ -150,25 +152,28 @@ impl Router {
         }
     }
 
+    /// Pauses `conn` until the peer of the active connection `over` has proved to be alive, or has failed to do so in
+    /// time.
     fn contest(&mut self, over: ConnId, conn: ConnId, now: Instant) {
-        let run = |conn| self.conns.links.get(&conn).map(run_of);
-        let is_same_run = run(over) == run(conn);
+        let is_same_run = self.conns.links.get(&over).map(run_of) == self.conns.links.get(&conn).map(run_of);
         let Some(up) = self.conns.links.up_mut(over) else {
             return;
         };
         up.challenged = true;
+
         // A peer that dials again may have lost the path of the old connection, and frames wait for the new one.
         let liveness = up.paths.liveness();
-        let patience = match liveness.rtt() {
+        let timeout = match liveness.rtt() {
             _ if up.in_doubt.is_some() && !is_same_run => Duration::ZERO,
             Some(_) if is_same_run && !liveness.is_alive() => Duration::ZERO,
-            Some(rtt) if is_same_run => SHORT_CONTEST + rtt * 2,
+            Some(rtt) if is_same_run => SHORT_CONTEST_TIMEOUT + rtt * 2,
             // Nothing but that path could bring a sign of life.
-            Some(rtt) if up.segments.is_detached() => (SHORT_CONTEST + rtt) * 2,
-            Some(_) | None => CONTEST,
+            Some(rtt) if up.segments.is_detached() => (SHORT_CONTEST_TIMEOUT + rtt) * 2,
+            Some(_) | None => CONTEST_TIMEOUT,
         };
+
         let can_send = up.keys.can_send();
-        let deadline = now + patience;
+        let deadline = now + timeout;
         self.set_stage(conn, Stage::Contest { over, deadline });
         if can_send {
             self.update_paths(over, |paths| paths.challenge(now), now);
@@ -176,46 +181,51 @@ impl Router {
     }
 
     /// Makes a connection the active one for its peer.
-    pub(super) fn install(&mut self, conn: ConnId, before: InheritedState, now: Instant) {
-        let link = self.conns.links.get(&conn);
-        let Some(hello) = link.and_then(|link| link.hello.clone()) else {
+    pub(super) fn install(&mut self, conn: ConnId, inherited: InheritedState, now: Instant) {
+        let Some(hello) = self.conns.links.get(&conn).and_then(|link| link.hello.clone()) else {
             return;
         };
-        // A connection without one was refused.
+        // A connection without a common cipher has been refused already.
         let Ok(suite) = self.judge().cipher(conn, &hello) else {
             return;
         };
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
+
         let keys = Keys::new(suite, now);
         let mut up = Up::new(keys, Paths::new(link.first_paths(self.config.mtu, self.epoch), now), now);
         up.has_lanes = link.knows_paths && !link.is_punched();
-        up.synced = before.synced;
-        up.is_public = before.is_public;
-        up.announced = before.announced || !self.conns.relays.contains(conn);
+        up.synced = inherited.synced;
+        up.is_public = inherited.is_public;
+        up.announced = inherited.announced || !self.conns.relays.contains(conn);
         let announced = up.announced;
         let reads_path_options = link.reads_path_options;
         link.stage = Stage::Up(Box::new(up));
-        let (peer, remote, origin) = (hello.name, link.remote, link.origin.clone());
+
+        let peer = hello.name;
+        let remote = link.remote;
+        let origin = link.origin.clone();
         if let Some(key) = link.key {
             self.targets.identify(key, peer);
         }
         if origin == Origin::Inbound {
-            self.handshakes.let_in(remote.ip(), now);
+            self.handshakes.record_admission(remote.ip(), now);
         }
-        self.found_another(&origin, conn, peer, now);
+        self.fail_if_other_peer(&origin, conn, peer, now);
         self.conns.peers.insert(peer, conn);
         self.targets.peer_connected(peer, conn);
         self.discovery.peer_connected(peer, conn);
         self.failures.connected(peer, remote);
+
         if announced {
             self.announce(conn, hello, now);
         }
         self.conns.released.push(conn);
         self.links_changed = true;
         self.peers_changed(now);
-        // Before the key, so that the neighbour knows them when it can first send a datagram.
+
+        // The options precede the key, so that the neighbour has them before it can send a datagram.
         if reads_path_options {
             self.send_path_options(conn, now);
         }
@@ -230,25 +240,29 @@ impl Router {
         }
     }
 
-    /// Another live router with our name started before us: ends all connections and makes none for a minute.
+    /// Ends all connections and makes none for a minute, because another live router with our name started before us.
     pub fn hold_off(&mut self, why: &str, now: Instant) {
-        self.holds_off = Some((now + HOLD_OFF, why.to_owned()));
+        self.holds_off = Some((now + NAME_CLASH_HOLD_OFF, why.to_owned()));
         self.refuse_all(RefusalReason::Clone, why, now);
         self.finish(now);
     }
 
-    /// This host, if it has a certificate.
+    /// Returns this host's membership, if it has a certificate.
     pub fn member(&self) -> Option<&Member> {
         self.trust.member()
     }
 
-    /// Shows this certificate and judges by this authority from now on, and ends the connections that it does not allow.
+    /// Sets the certificate that this host presents and the authority that it checks peers against, and ends the
+    /// connections that the authority does not allow.
     pub fn set_member(&mut self, member: Arc<Member>, now: Instant) {
         self.trust.set_member(member, &mut self.rng, &mut self.events, now);
-        let links = self.conns.links.iter();
-        let mut refused: Vec<_> = links
-            .filter_map(|(conn, link)| Some((link.up().is_some(), *conn, self.trust.check_certificate(link).err()?)))
-            .collect();
+
+        let mut refused = Vec::new();
+        for (&conn, link) in self.conns.links.iter() {
+            if let Err(refusal) = self.trust.check_certificate(link) {
+                refused.push((link.up().is_some(), conn, refusal));
+            }
+        }
         // Connections waiting to replace another one are ended first.
         refused.sort_by_key(|(is_up, ..)| *is_up);
         for (_, conn, refusal) in refused {
@@ -265,14 +279,15 @@ impl Router {
         }
     }
 
-    /// The certificates that other peers publish.
+    /// Returns the certificates that other peers publish.
     pub fn certificates(&self) -> &BTreeMap<PeerName, Certificate> {
         &self.trust.certificates
     }
 
-    /// A peer publishes this certificate, or none any more.
+    /// Records the certificate that a peer publishes; `None` if it no longer publishes one.
     pub fn handle_certificate(&mut self, peer: PeerName, certificate: Option<Certificate>) {
-        // A connection from before a conversion has shown none, and may outlast what gossip knows of its peer.
+        // A connection from before a conversion has presented no certificate, and may outlast its peer's entry in
+        // gossip.
         let link = self.conns.peers.get(&peer).and_then(|conn| self.conns.links.get_mut(conn));
         if let Some((link, certificate)) = link.zip(certificate.as_ref()) {
             link.certificate = Some(Box::new(certificate.clone()));
@@ -283,22 +298,35 @@ impl Router {
         };
     }
 
-    /// A peer publishes these keys for relayed frames, or none any more.
+    /// Records the keys that a peer publishes for relayed frames; `None` if it no longer publishes any.
     pub fn handle_relay_keys(&mut self, peer: PeerName, keys: Option<PeerKeys>) {
         self.trust.tunnels.set_peer(peer, keys);
     }
 
-    /// What relayed frames are sealed and opened with.
+    /// Returns the tunnels that seal and open relayed frames.
     pub fn tunnels(&self) -> &Tunnels {
         &self.trust.tunnels
     }
 
-    /// A message from an applicant, which may send just one.
-    pub(super) fn take_application(&mut self, conn: ConnId, invitation: InvitationId, message: Control, now: Instant) {
-        let link = self.conns.links.get_mut(&conn);
-        let key = link.and_then(|link| link.key.filter(|_| !std::mem::replace(&mut link.greeted, true)));
+    /// Handles a message from an applicant, which may send only one.
+    pub(super) fn handle_application(
+        &mut self,
+        conn: ConnId,
+        invitation: InvitationId,
+        message: Control,
+        now: Instant,
+    ) {
+        let mut key = None;
+        if let Some(link) = self.conns.links.get_mut(&conn) {
+            // An applicant is sent no `Hello`, so `greeted` records that its one message has come.
+            if !link.greeted {
+                key = link.key;
+            }
+            link.greeted = true;
+        }
         let (Control::Join(body), Some(static_key)) = (message, key) else {
-            return self.not_due(conn, "message of an applicant", now);
+            self.refuse_unexpected(conn, "message of an applicant", now);
+            return;
         };
         self.events.push_back(Event::Application(Application { conn, invitation, static_key, body }));
     }
@@ -316,25 +344,31 @@ impl Router {
     }
 }
 
-fn clone_of(other: SocketAddr) -> Refusal {
+fn clone_refusal(other: SocketAddr) -> Refusal {
     let text = format!(
         "with {other}, which has the same key too, as after cloning a disk; run `weft reset --identity` on one of them"
     );
     Refusal::new(RefusalReason::Clone, text)
 }
 
-/// The precedence of a peer's runs: by start time, then by number.
-fn run_of(link: &Link) -> (Option<u64>, Option<PeerUid>) {
-    let hello = link.hello.as_ref();
-    (hello.map(|hello| hello.started), hello.map(|hello| hello.uid))
+/// One run of a peer. Runs are ordered by start time, then by ID, and the earlier run has precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Run {
+    started: Option<u64>,
+    uid: Option<PeerUid>,
 }
 
-/// How long the other side may take to decide; longer than a contest there.
-const STANDBY: Duration = Duration::from_secs(10);
-/// How long the peer of a contested connection has to show that it lives. Over UDP it is asked at
-/// once; if that is broken, a control heartbeat comes within 5.5 s.
-const CONTEST: Duration = Duration::from_secs(6);
-/// The same for a second connection of the same run, where a mistake costs little.
-const SHORT_CONTEST: Duration = Duration::from_secs(1);
-/// How long to hold off: by then the other router may be gone or renamed.
-const HOLD_OFF: Duration = Duration::from_secs(60);
+fn run_of(link: &Link) -> Run {
+    let hello = link.hello.as_ref();
+    Run { started: hello.map(|hello| hello.started), uid: hello.map(|hello| hello.uid) }
+}
+
+/// The time that the other side has to choose between two connections; longer than a contest there.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that the peer of a contested connection has to prove that it is alive. It is asked over UDP at once; if UDP
+/// is broken, a keepalive comes within 5.5 s.
+const CONTEST_TIMEOUT: Duration = Duration::from_secs(6);
+/// The contest timeout for a second connection of the same run, where a mistake costs little.
+const SHORT_CONTEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for which a router stays off the mesh after a name clash; by then the other router may be gone or renamed.
+const NAME_CLASH_HOLD_OFF: Duration = Duration::from_secs(60);

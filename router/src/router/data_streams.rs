@@ -20,7 +20,7 @@ use crate::control::Side;
 use crate::{ConnId, Event, Reason, Target};
 
 impl Router {
-    /// Gets a stream to an address under way.
+    /// Starts to open a data stream to an address, by dialling it or by asking the neighbour to dial.
     pub(super) fn open_stream(&mut self, conn: ConnId, to: SocketAddr, is_first: bool, now: Instant) {
         let Some(link) = self.conns.links.get(&conn) else {
             return;
@@ -34,8 +34,8 @@ impl Router {
         }
     }
 
-    /// The neighbour wants a stream beside this connection.
-    pub(super) fn take_stream_request(&mut self, conn: ConnId, now: Instant) {
+    /// Handles the neighbour's request for a data stream beside this connection.
+    pub(super) fn handle_stream_request(&mut self, conn: ConnId, now: Instant) {
         match self.conns.links.get(&conn).map(|link| (link.side, link.remote)) {
             Some((Side::Initiator, remote)) => self.dial_stream(conn, remote, now),
             Some((Side::Responder, _)) => self.issue_ticket(conn, now),
@@ -43,8 +43,8 @@ impl Router {
         }
     }
 
-    /// The neighbour has sent a ticket.
-    pub(super) fn take_ticket(&mut self, conn: ConnId, ticket: Ticket, now: Instant) {
+    /// Handles a ticket from the neighbour.
+    pub(super) fn handle_ticket(&mut self, conn: ConnId, ticket: Ticket, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
@@ -67,23 +67,24 @@ impl Router {
         }
     }
 
-    /// Bytes of the accepting side's preamble came over a stream that we have dialled.
-    pub(super) fn take_stream_preamble(&mut self, conn: ConnId, stream: ConnId, len: usize) {
+    /// Handles bytes of the accepting side's preamble on a stream that we have dialled.
+    pub(super) fn handle_stream_preamble(&mut self, conn: ConnId, stream: ConnId, len: usize) {
         let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
         if up.paths.handle_preamble(stream, len) {
             // Without a ticket the stream stays silent, and is closed for that.
-            let install =
-                up.tickets.theirs.map(|ticket| Event::InstallStream { conn, stream, opening: ticket.opening() });
-            self.events.extend(install);
+            if let Some(ticket) = up.tickets.theirs {
+                self.events.push_back(Event::InstallStream { conn, stream, opening: ticket.opening() });
+            }
         }
     }
 
-    /// An inbound connection has turned out to be a data stream.
+    /// Passes an inbound connection that has turned out to be a data stream to the data plane.
     pub(super) fn accept_stream(&mut self, stream: ConnId, ticket: Ticket, now: Instant) {
         let Some(conn) = self.issuer(stream, ticket) else {
-            return self.hang_up(stream, Reason::UnknownTicket, now);
+            self.disconnect(stream, Reason::UnknownTicket, now);
+            return;
         };
         let Some(link) = self.conns.links.remove(&stream) else {
             return;
@@ -98,7 +99,7 @@ impl Router {
         self.update_paths(conn, |paths| paths.handle_accepted(stream, link.remote, now), now);
     }
 
-    /// Tells a stream's path that it has ended, if `stream` is one.
+    /// Notifies the path of a data stream that the stream has ended. Does nothing for any other ID.
     pub(super) fn stream_ended(&mut self, stream: ConnId, now: Instant) {
         if let Some(&conn) = self.conns.streams.get(&stream) {
             self.update_paths(conn, |paths| paths.handle_closed(stream, now), now);
@@ -112,8 +113,9 @@ impl Router {
 
     /// Closes the streams of a connection that has ended.
     pub(super) fn close_streams_of(&mut self, conn: ConnId) {
-        let streams = self.conns.streams.iter().filter(|(_, owner)| **owner == conn);
-        for stream in streams.map(|(stream, _)| *stream).collect::<Vec<_>>() {
+        let streams: Vec<ConnId> =
+            self.conns.streams.iter().filter(|(_, owner)| **owner == conn).map(|(stream, _)| *stream).collect();
+        for stream in streams {
             self.close_stream(stream);
         }
     }
@@ -126,12 +128,16 @@ impl Router {
         }
     }
 
-    /// The connection that issued the ticket which an inbound connection shows. A relayed one cannot be a stream.
+    /// Returns the connection that issued the ticket which an inbound stream presents. A relayed connection cannot be a
+    /// stream.
     fn issuer(&self, stream: ConnId, ticket: Ticket) -> Option<ConnId> {
         if self.conns.relays.contains(stream) {
             return None;
         }
-        let mut connections = self.conns.peers.values().copied();
-        connections.find(|conn| self.conns.links.up(*conn).is_some_and(|up| up.tickets.admits(ticket)))
+        self.conns
+            .peers
+            .values()
+            .copied()
+            .find(|conn| self.conns.links.up(*conn).is_some_and(|up| up.tickets.admits(ticket)))
     }
 }

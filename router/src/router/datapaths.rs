@@ -34,18 +34,22 @@ impl Router {
     /// connection whose trust changes is re-established.
     pub fn set_trusted(&mut self, trusted: Vec<Subnet>, now: Instant) {
         let before = std::mem::replace(&mut self.config.trusted, trusted);
-        let is_in = |subnets: &[Subnet], ip| subnets.iter().any(|subnet| subnet.contains(ip));
-        let links = self.conns.links.iter().filter(|(_, link)| {
-            let ip = link.remote.ip().into();
-            link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
-        });
-        for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-            self.hang_up(conn, Reason::TrustedSubnetsChanged, now);
+        let mut changed = Vec::new();
+        for (&conn, link) in self.conns.links.iter() {
+            let ip = link.remote.ip();
+            let was_trusted = before.iter().any(|subnet| subnet.contains(ip.into()));
+            if link.up().is_some() && was_trusted != self.config.trusts(ip) {
+                changed.push(conn);
+            }
+        }
+        for conn in changed {
+            self.disconnect(conn, Reason::TrustedSubnetsChanged, now);
         }
         self.finish(now);
     }
 
-    /// Our bridge received a frame with the probe ethertype; only the frame itself identifies the sender.
+    /// Handles a frame with the probe ethertype that our bridge has received. Only the frame itself identifies the
+    /// sender.
     pub fn handle_vxlan_probe(&mut self, frame: &[u8], now: Instant) {
         if let Some(peer) = self.datapaths.handle_vxlan_probe(frame, self.config.mtu) {
             self.carry_out_datapath(peer, now);
@@ -53,14 +57,14 @@ impl Router {
         self.finish(now);
     }
 
-    /// Who carries frames to this peer.
+    /// Returns the datapath that frames to this peer take.
     pub fn datapath_status(&self, peer: PeerName) -> DatapathStatus {
         self.datapaths.status(peer)
     }
 
-    /// The conditions of a peer's connection may have changed.
+    /// Passes the current conditions of a connection to its peer's fast datapath.
     pub(super) fn update_datapath(&mut self, conn: ConnId, now: Instant) {
-        // The ends of a punched connection have told each other of no trust.
+        // The ends of a punched connection never announce trust, so it has no fast datapath.
         let Some(link) = self.conns.links.get(&conn).filter(|link| !link.is_punched()) else {
             return;
         };
@@ -77,10 +81,10 @@ impl Router {
     }
 }
 
-/// Which peers the kernel carries frames to.
+/// The fast datapath state of all peers.
 #[derive(Debug)]
 pub(super) struct Datapaths {
-    /// Whether our kernel can carry frames.
+    /// The port of our VXLAN interface, or the reason why our kernel cannot forward frames.
     support: Support,
     /// Peers that have a connection, or had one a short while ago.
     by_peer: BTreeMap<PeerName, FastDatapath>,
@@ -91,7 +95,7 @@ impl Datapaths {
         Self { support: Err("the fast datapath is not set up".to_owned()), by_peer: BTreeMap::new() }
     }
 
-    /// Returns whether the support has changed.
+    /// Sets our VXLAN port, or the reason why there is none. Returns whether that is a change.
     pub(super) fn set_support(&mut self, support: Support) -> bool {
         let has_changed = self.support != support;
         self.support = support;
@@ -145,7 +149,8 @@ impl Datapaths {
         }
     }
 
-    /// The peer has disconnected; `broke` if that was unintended. Returns whether it has a datapath.
+    /// Handles the end of a peer's connection; `broke` is true if that was unintended. Returns whether the peer has a
+    /// datapath.
     pub(super) fn handle_disconnected(&mut self, peer: PeerName, broke: bool, now: Instant) -> bool {
         let Some(datapath) = self.by_peer.get_mut(&peer) else {
             return false;
@@ -158,10 +163,13 @@ impl Datapaths {
         self.by_peer.values().filter_map(FastDatapath::poll_timeout).min()
     }
 
-    /// The peers for which [`Self::handle_timeout`] is to be called.
+    /// Returns the peers for which [`Self::handle_timeout`] is to be called.
     pub(super) fn due(&self, now: Instant) -> Vec<PeerName> {
-        let due = self.by_peer.iter().filter(|(_, datapath)| datapath.poll_timeout().is_some_and(|at| at <= now));
-        due.map(|(peer, _)| *peer).collect()
+        self.by_peer
+            .iter()
+            .filter(|(_, datapath)| datapath.poll_timeout().is_some_and(|at| at <= now))
+            .map(|(peer, _)| *peer)
+            .collect()
     }
 
     pub(super) fn handle_timeout(&mut self, peer: PeerName, config: &Config, routes: &Routes, now: Instant) {
@@ -175,7 +183,8 @@ impl Datapaths {
         self.by_peer.retain(|_, datapath| !datapath.is_over(now));
     }
 
-    /// The next message for a peer, with the connection that it goes over. The effects before it become events.
+    /// Takes the next message for a peer, with the connection that it goes over. The effects before that message become
+    /// events.
     pub(super) fn poll_message(
         &mut self,
         peer: PeerName,

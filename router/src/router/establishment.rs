@@ -1,4 +1,4 @@
-//! A connection that is up: keys both ways, heartbeats both ways, ready both ways.
+//! Takes a connection from up to established: both ends exchange keys, heartbeats and `Ready`.
 //!
 //! ```text
 //!   Connected ─▶ Key ⇄ Key ─▶ heartbeat answered ─▶ state in sync ─▶ Ready ⇄ Ready ─▶ Established
@@ -20,56 +20,58 @@ use super::{Router, relayed_control};
 
 impl Router {
     /// Handles a message on a connection that is past `Hello`.
-    pub(super) fn take_message(&mut self, conn: ConnId, message: Control, now: Instant) {
+    pub(super) fn handle_message(&mut self, conn: ConnId, message: Control, now: Instant) {
         // The other side decides between two connections by going on with one of them.
-        let over = self.conns.links.get(&conn).and_then(Link::waits_for);
-        if let Some(over) = over {
+        if let Some(over) = self.conns.links.get(&conn).and_then(Link::waits_for) {
             self.replace(over, conn, now);
         }
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
         };
         match message {
-            Control::StreamRequest => self.take_stream_request(conn, now),
-            Control::StreamTicket(ticket) => self.take_ticket(conn, ticket, now),
-            Control::PathOptions(options) => self.take_path_options(conn, options, now),
+            Control::StreamRequest => self.handle_stream_request(conn, now),
+            Control::StreamTicket(ticket) => self.handle_ticket(conn, ticket, now),
+            Control::PathOptions(options) => self.handle_path_options(conn, options, now),
             Control::Gossip(_) | Control::Routed(_) | Control::FastDatapath(_) | Control::Relayed(_)
                 if self.conns.relays.contains(conn) =>
             {
-                self.not_due(conn, name_of(&message), now);
+                self.refuse_unexpected(conn, name_of(&message), now);
             }
             Control::Hello(_) | Control::Introduction(_) | Control::Join(_) => {
-                self.not_due(conn, name_of(&message), now);
+                self.refuse_unexpected(conn, name_of(&message), now);
             }
             Control::Refusal(refusal) => self.end(conn, End::Refused(refusal), now),
             Control::Heartbeat => {}
-            Control::Key(key) => self.take_key(conn, key, now),
+            Control::Key(key) => self.handle_key(conn, key, now),
             Control::Ready(ready) => {
-                let before = up.is_established();
+                let was_established = up.is_established();
                 up.they_ready = ready;
-                self.note_established(conn, before, now);
+                self.update_established(conn, was_established, now);
             }
             Control::Gossip(bytes) => self.events.push_back(Event::Gossip { from: peer, bytes }),
-            Control::Routed(routed) => self.take_routed(conn, routed, now),
-            Control::FastDatapath(word) => {
-                self.datapaths.handle_message(peer, word, now);
+            Control::Routed(routed) => self.handle_routed(conn, routed, now),
+            Control::FastDatapath(datapath_message) => {
+                self.datapaths.handle_message(peer, datapath_message, now);
                 self.carry_out_datapath(peer, now);
             }
-            Control::Relayed(relayed) => self.take_relayed(conn, relayed, now),
+            Control::Relayed(relayed) => self.handle_relayed(conn, relayed, now),
         }
     }
 
     /// Generates a receiving key and sends it to the peer.
     pub(super) fn offer_key(&mut self, conn: ConnId, now: Instant) {
+        // The link is taken out of the table so that the others can be read while it changes.
         let Some(mut link) = self.conns.links.remove(&conn) else {
             return;
         };
-        let others = &self.conns.links;
-        let taken = |receiver| others.values().filter_map(Link::up).any(|up| up.keys.holds(receiver));
+
         let peer = link.name();
         let has_lanes = link.up().is_some_and(|up| up.has_lanes);
-        let key = link.up_mut().map(|up| up.keys.offer(taken, &mut self.rng, now));
+        let key = link
+            .up_mut()
+            .map(|up| up.keys.offer(|receiver| self.conns.links.uses_receiver(receiver), &mut self.rng, now));
         self.conns.links.insert(conn, link);
+
         if let (Some(peer), Some(key)) = (peer, key) {
             let offer = Control::Key(key.clone());
             self.events.push_back(Event::InstallReceive { conn, peer, key, has_lanes });
@@ -77,22 +79,22 @@ impl Router {
         }
     }
 
-    /// Tells the other side when we become ready for frames, or cease to be.
+    /// Sends `Ready` to the other side when we become ready for frames, or cease to be.
     pub(super) fn update_ready(&mut self, conn: ConnId, now: Instant) {
         let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
         let ready = up.synced && up.paths.liveness().is_alive();
         if ready != up.we_ready {
-            let before = up.is_established();
+            let was_established = up.is_established();
             up.we_ready = ready;
             self.send_control(conn, &Control::Ready(ready), now);
-            self.note_established(conn, before, now);
+            self.update_established(conn, was_established, now);
         }
     }
 
     /// Handles the timers of one connection.
-    pub(super) fn link_timeout(&mut self, conn: ConnId, now: Instant) {
+    pub(super) fn handle_link_timeout(&mut self, conn: ConnId, now: Instant) {
         let Some(link) = self.conns.links.get(&conn) else {
             return;
         };
@@ -100,10 +102,10 @@ impl Router {
             Stage::Greeting { deadline } | Stage::Contest { deadline, .. } | Stage::Standby { deadline, .. }
                 if now < *deadline => {}
             Stage::Greeting { .. } => {
-                self.hang_up(conn, Reason::HandshakeTimeout(HELLO_TIMEOUT), now);
+                self.disconnect(conn, Reason::HandshakeTimeout(HELLO_TIMEOUT), now);
             }
             Stage::Contest { over, .. } => {
-                self.hang_up(*over, Reason::Superseded, now);
+                self.disconnect(*over, Reason::Superseded, now);
             }
             Stage::Standby { .. } => {
                 let text = "the other connection between the two is kept";
@@ -111,23 +113,23 @@ impl Router {
             }
             Stage::Up(up) => {
                 if let Some((_, why)) = up.in_doubt.as_ref().filter(|(until, _)| now >= *until) {
-                    self.hang_up(conn, why.clone(), now);
+                    self.disconnect(conn, why.clone(), now);
                 } else if link.is_silent(now) {
-                    self.transport_silent(conn, now);
-                } else if Self::is_hopeless(up, now) {
-                    let refusal = relayed_control::in_vain(up.selection.remote);
+                    self.handle_transport_silent(conn, now);
+                } else if Self::has_hole_punch_timed_out(up, now) {
+                    let refusal = relayed_control::hole_punch_refusal(up.selection.remote);
                     self.end(conn, End::Refuse(refusal), now);
                 } else if now >= up.paths.dead_at() {
                     let text = format!("is UDP port {} open?", up.selection.remote.port());
                     self.refuse(conn, RefusalReason::NoHeartbeat, &text, now);
                 } else {
-                    self.up_timeout(conn, now);
+                    self.handle_up_timeout(conn, now);
                 }
             }
         }
     }
 
-    fn up_timeout(&mut self, conn: ConnId, now: Instant) {
+    fn handle_up_timeout(&mut self, conn: ConnId, now: Instant) {
         self.probe_paths(conn, now);
         let Some(up) = self.conns.links.up_mut(conn) else {
             return;
@@ -135,28 +137,32 @@ impl Router {
         if up.becomes_public(now) {
             self.events.push_back(Event::LinksChanged);
         }
-        let retired = up.keys.retire(now).into_iter();
-        self.events.extend(retired.map(|receiver| Event::RetireReceive { receiver }));
-        let (keepalive, rekey) = (now >= up.keepalive_at, up.keys.is_due(now));
-        if keepalive {
+        for receiver in up.keys.retire(now) {
+            self.events.push_back(Event::RetireReceive { receiver });
+        }
+
+        let is_keepalive_due = now >= up.keepalive_at;
+        let is_rekey_due = up.keys.is_due(now);
+        if is_keepalive_due {
             self.send_control(conn, &Control::Heartbeat, now);
         }
-        if rekey {
+        if is_rekey_due {
             self.offer_key(conn, now);
         }
         self.send_segments(conn, now);
     }
 
-    fn take_key(&mut self, conn: ConnId, key: SessionKey, now: Instant) {
+    fn handle_key(&mut self, conn: ConnId, key: SessionKey, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        let joins = link.joins;
+        let joins = link.reassembles;
         let Some((peer, up)) = link.name().zip(link.up_mut()) else {
             return;
         };
         let renew = up.keys.handle_offer(now);
-        let (remote, limit) = (up.selection.remote, up.selection.limit);
+        let remote = up.selection.remote;
+        let limit = up.selection.limit;
         // Every router that sends path options reads bundles, and it sends them before its first key.
         let reads_bundles = up.their_options.is_some();
         let has_lanes = up.has_lanes;
@@ -166,21 +172,22 @@ impl Router {
         }
     }
 
-    fn note_established(&mut self, conn: ConnId, before: bool, now: Instant) {
+    /// Reports whether a connection has become established or ceased to be; `was_established` is its earlier state.
+    fn update_established(&mut self, conn: ConnId, was_established: bool, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        let after = link.is_established();
+        let is_established_now = link.is_established();
         if let Some(up) = link.up_mut() {
-            up.is_public |= after;
+            up.is_public |= is_established_now;
         }
-        self.links_changed |= before != after;
-        match (before, after, link.name()) {
+        self.links_changed |= was_established != is_established_now;
+        match (was_established, is_established_now, link.name()) {
             (false, true, Some(peer)) => self.events.push_back(Event::Established { peer }),
             (true, false, Some(peer)) => self.events.push_back(Event::Interrupted { peer }),
             _ => {}
         }
-        if after && self.conns.relays.contains(conn) {
+        if is_established_now && self.conns.relays.contains(conn) {
             self.detach(conn, now);
         }
         self.update_datapath(conn, now);

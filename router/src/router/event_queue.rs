@@ -10,7 +10,7 @@ use crate::Event;
 /// Events that the caller has not been given yet.
 #[derive(Debug, Default)]
 pub(super) struct EventQueue {
-    /// Bytes for neighbours, and what must be in place before these arrive.
+    /// Bytes for neighbours, and the events that must take effect before those bytes arrive.
     urgent: VecDeque<Event>,
     others: VecDeque<Event>,
 }
@@ -24,7 +24,11 @@ impl EventQueue {
                 | Event::RetireReceive { .. }
                 | Event::FastDatapath { .. }
         );
-        if is_urgent { self.urgent.push_back(event) } else { self.others.push_back(event) }
+        if is_urgent {
+            self.urgent.push_back(event);
+        } else {
+            self.others.push_back(event);
+        }
     }
 
     pub(super) fn pop_front(&mut self) -> Option<Event> {
@@ -34,6 +38,8 @@ impl EventQueue {
 
 impl Extend<Event> for EventQueue {
     fn extend<T: IntoIterator<Item = Event>>(&mut self, events: T) {
-        events.into_iter().for_each(|event| self.push_back(event));
+        for event in events {
+            self.push_back(event);
+        }
     }
 }

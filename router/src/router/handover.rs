@@ -31,7 +31,7 @@ use crate::paths::{HandedLiveness, HandedPath, Paths};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event, Identity, Target};
 
-/// A [`Router`] in a handover. It holds keys.
+/// The state that a [`Router`] passes to its successor. It contains secret keys.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HandedRouter {
     membership: Membership,
@@ -40,27 +40,27 @@ pub struct HandedRouter {
     last_conn: u64,
     /// The peer that each target is known to lead to.
     targets: Vec<(Target, PeerName)>,
-    connections: Vec<Connection>,
-    /// Those that end with the predecessor. The data plane may have keys for them.
+    connections: Vec<HandedConnection>,
+    /// The connections that end with the predecessor. The data plane may have keys for them.
     #[serde(default)]
     ended: Vec<ConnId>,
-    /// The secret of the tunnels that nothing was sent with. Release 0.2.0 passes it on under another name, and without
-    /// its replay windows, so that one is not taken.
+    /// The secret tunnel key that nothing has been sent with yet. Release 0.2.0 passes its key on under another name
+    /// and without its replay windows, so that key is ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel_key: Option<Bytes>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tunnel_windows: Vec<HandedWindows>,
 }
 
-/// Which network a router is in.
+/// The identity of the network that a router belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Membership {
     cluster: String,
-    /// The ids of the passwords that it accepts.
+    /// The IDs of the passwords that the router accepts.
     passwords: BTreeSet<String>,
 }
 
-/// What all neighbours were told when they connected, and rely on.
+/// The settings that were announced to all neighbours when they connected, and that they rely on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Terms {
     port: u16,
@@ -70,17 +70,19 @@ struct Terms {
     capabilities: BTreeSet<u8>,
 }
 
+/// One connection in a handover.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Connection {
+struct HandedConnection {
     conn: ConnId,
     remote: SocketAddr,
     origin: Origin,
     relay: Option<Relay>,
     channel: HandedChannel,
-    /// The neighbour's static key, and its `Hello` as on the wire.
+    /// The neighbour's static key.
     key: Bytes,
+    /// The neighbour's `Hello`, as encoded on the wire.
     hello: Bytes,
-    /// In a network with certificates.
+    /// The neighbour's certificate, in a network with certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     certificate: Option<Certificate>,
     joins: bool,
@@ -88,8 +90,9 @@ struct Connection {
     paths: HandedPaths,
     is_trusted: bool,
     keys: Keys<Moment>,
-    /// The one path by UDP that release 0.2.0 has, and its longest datagram.
+    /// The liveness of the single UDP path that release 0.2.0 has.
     liveness: HandedLiveness,
+    /// The maximum datagram size of that UDP path.
     limit: u16,
     #[serde(default)]
     segments: Option<HandedSegments>,
@@ -104,32 +107,37 @@ struct Connection {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct HandedPaths {
-    /// Whether the neighbour knows lanes and data streams.
+    /// True if the neighbour supports lanes and data streams.
     has_more: bool,
     lanes: Lanes,
     cost: u16,
     list: Vec<HandedPath>,
     tickets: Tickets,
     their_options: Option<PathOptions>,
-    /// Release 0.2.0 has these two in place of a list.
+    /// The single data stream that release 0.2.0 sends in place of `list`.
     #[serde(skip_serializing)]
     stream: Option<(ConnId, HandedLiveness)>,
+    /// The data stream that frames take, as release 0.2.0 sends it.
     #[serde(skip_serializing)]
     in_use: Option<ConnId>,
 }
 
 impl HandedRouter {
-    /// The control connections and data streams that need a TCP connection.
+    /// Returns the control connections and data streams that need a TCP connection.
     pub fn streams(&self) -> impl Iterator<Item = ConnId> {
-        self.connections.iter().flat_map(Connection::streams)
+        self.connections.iter().flat_map(HandedConnection::streams)
     }
 }
 
-impl Connection {
+impl HandedConnection {
     fn streams(&self) -> Vec<ConnId> {
         let is_detached = self.segments.as_ref().is_some_and(|segments| segments.is_detached);
-        let control = (self.relay.is_none() && !is_detached).then_some(self.conn);
-        control.into_iter().chain(self.path_list().iter().filter_map(HandedPath::stream)).collect()
+        let mut streams = Vec::new();
+        if self.relay.is_none() && !is_detached {
+            streams.push(self.conn);
+        }
+        streams.extend(self.path_list().iter().filter_map(HandedPath::stream));
+        streams
     }
 
     fn path_list(&self) -> Vec<HandedPath> {
@@ -143,18 +151,30 @@ impl Connection {
 }
 
 impl Router {
-    /// What a successor needs. Call it when all events have been carried out.
+    /// Exports the state that a successor needs. Call it when all events have been carried out.
     pub fn hand_over(&self, now: Instant) -> HandedRouter {
         // A muted neighbour has to prove anew that it knows the password.
-        let peers = self.conns.peers.iter().filter(|(peer, _)| !self.is_muted(**peer));
-        let targets = self.targets().into_iter();
-        let connections: Vec<_> = peers.filter_map(|(_, conn)| self.hand_over_connection(*conn, now)).collect();
-        let all = self.conns.links.iter().map(|(conn, _)| *conn);
+        let connections: Vec<_> = self
+            .conns
+            .peers
+            .iter()
+            .filter(|(peer, _)| !self.is_muted(**peer))
+            .filter_map(|(_, conn)| self.hand_over_connection(*conn, now))
+            .collect();
+        let ended = self
+            .conns
+            .links
+            .keys()
+            .copied()
+            .filter(|conn| connections.iter().all(|handed| handed.conn != *conn))
+            .collect();
+
         let mut terms = self.terms();
         // Release 0.2.0 can go on with connections on which nobody has used what it lacks.
         if !self.conns.links.values().filter_map(Link::up).any(|up| up.segments.is_sending()) {
             terms.capabilities.remove(&PATH_OPTIONS);
         }
+
         HandedRouter {
             terms,
             membership: self.membership(),
@@ -162,8 +182,8 @@ impl Router {
             last_conn: self.conns.last,
             tunnel_windows: self.tunnels().hand_over(),
             tunnel_key: self.tunnels().unused_key().map(|key| key.secret().as_slice().into()),
-            ended: all.filter(|conn| connections.iter().all(|one| one.conn != *conn)).collect(),
-            targets: targets.filter_map(|status| Some((status.target, status.peer?))).collect(),
+            ended,
+            targets: self.targets().into_iter().filter_map(|status| Some((status.target, status.peer?))).collect(),
             connections,
         }
     }
@@ -173,37 +193,45 @@ impl Router {
     ///
     /// Returns whether both are in the same network. If not, nothing that the predecessor has learned may be used.
     pub fn resume(&mut self, mut handed: HandedRouter, now: Instant) -> bool {
-        (self.epoch, self.conns.last) = (handed.epoch.at(now), handed.last_conn);
+        self.epoch = handed.epoch.at(now);
+        self.conns.last = handed.last_conn;
         for (target, peer) in handed.targets {
             self.targets.add(std::slice::from_ref(&target), now);
             self.targets.leads_to(&target, peer);
         }
+
         let is_same_network = handed.membership == self.membership();
-        if let Some(secret) = handed.tunnel_key.and_then(|key| key.key()).filter(|_| is_same_network) {
-            self.trust.tunnels.add_key(Identity::from_secret(secret.into()));
-            for windows in &handed.tunnel_windows {
-                self.trust.tunnels.set_peer(windows.peer, None);
+        if is_same_network {
+            if let Some(secret) = handed.tunnel_key.and_then(|key| key.key()) {
+                self.trust.tunnels.add_key(Identity::from_secret(secret.into()));
+                for windows in &handed.tunnel_windows {
+                    self.trust.tunnels.set_peer(windows.peer, None);
+                }
+                self.trust.tunnels.resume(&handed.tunnel_windows);
             }
-            self.trust.tunnels.resume(&handed.tunnel_windows);
         }
+
         handed.terms.capabilities.insert(PATH_OPTIONS);
-        let may_go_on = is_same_network && handed.terms == self.terms();
+        let has_same_terms = is_same_network && handed.terms == self.terms();
         self.events.extend(handed.ended.into_iter().map(|conn| Event::Uninstall { conn }));
         for connection in handed.connections {
-            let (conn, streams) = (connection.conn, connection.streams());
-            let is_same = may_go_on && connection.is_trusted == self.config.trusts(connection.remote.ip());
-            if !is_same || self.resume_connection(connection, now).is_none() {
+            let conn = connection.conn;
+            let streams = connection.streams();
+            let can_continue = has_same_terms && connection.is_trusted == self.config.trusts(connection.remote.ip());
+            if !can_continue || self.resume_connection(connection, now).is_none() {
                 self.events.push_back(Event::Uninstall { conn });
                 self.events.extend(streams.into_iter().map(|conn| Event::Close { conn }));
             }
         }
+
         self.links_changed = true;
         self.peers_changed(now);
         self.finish(now);
         is_same_network
     }
 
-    /// Follows [`Self::resume`] once the router has been told of all peers: frames cannot wait for their routes.
+    /// Completes [`Self::resume`] once the router has learned of all peers. Computes the routes at once, because frames
+    /// are already flowing.
     pub fn finish_resuming(&mut self, now: Instant) {
         if self.mesh.compute() {
             self.events.push_back(Event::RoutesChanged);
@@ -229,10 +257,11 @@ impl Router {
         }
     }
 
-    fn hand_over_connection(&self, conn: ConnId, now: Instant) -> Option<Connection> {
+    fn hand_over_connection(&self, conn: ConnId, now: Instant) -> Option<HandedConnection> {
         let link = self.conns.links.get(&conn)?;
-        let (up, hello) = (link.up().filter(|up| up.announced && up.in_doubt.is_none())?, link.hello.clone()?);
-        Some(Connection {
+        let up = link.up().filter(|up| up.announced && up.in_doubt.is_none())?;
+        let hello = link.hello.clone()?;
+        Some(HandedConnection {
             conn,
             remote: link.remote,
             origin: link.origin.clone(),
@@ -240,7 +269,7 @@ impl Router {
             channel: link.channel.hand_over()?,
             key: link.key?.into(),
             certificate: link.certificate.as_deref().or(self.certificates().get(&hello.name)).cloned(),
-            joins: link.joins,
+            joins: link.reassembles,
             paths: HandedPaths {
                 has_more: up.has_lanes,
                 lanes: up.lanes.open(),
@@ -252,7 +281,7 @@ impl Router {
             },
             segments: Some(up.segments.hand_over()),
             is_trusted: self.config.trusts(link.remote.ip()),
-            keys: up.keys.by_clock(|at| Moment::of(at, now)),
+            keys: up.keys.convert_times(|at| Moment::of(at, now)),
             liveness: up.paths.hand_over_udp(now),
             limit: up.selection.limit,
             synced: up.synced,
@@ -264,24 +293,27 @@ impl Router {
         })
     }
 
-    fn resume_connection(&mut self, handed: Connection, now: Instant) -> Option<()> {
+    fn resume_connection(&mut self, handed: HandedConnection, now: Instant) -> Option<()> {
         let Ok(Control::Hello(hello)) = Control::parse(&handed.hello.0) else {
             return None;
         };
-        let (conn, peer) = (handed.conn, hello.name);
+        let conn = handed.conn;
+        let peer = hello.name;
         let side = match handed.origin {
             Origin::Target(_) | Origin::Discovered(_) => Side::Initiator,
             Origin::Inbound | Origin::Relayed { .. } => Side::Responder,
         };
-        let keys = handed.keys.by_clock(|moment| moment.at(now));
+        let keys = handed.keys.convert_times(|moment| moment.at(now));
         let list = handed.path_list();
+
         let channel = Channel::resume(side, handed.channel)?;
         let mut link = Link::new(side, handed.remote, handed.origin, channel, now);
         link.key = Some(handed.key.key()?);
         link.hello = Some(hello.clone());
-        link.joins = handed.joins;
+        link.reassembles = handed.joins;
         link.knows_paths = handed.paths.has_more;
         link.greeted = true;
+
         let paths = Paths::resume(link.first_paths(self.config.mtu, self.epoch), list, now)?;
         self.conns.streams.extend(paths.streams().map(|stream| (stream, conn)));
         let segments = handed.segments.map(Segments::resume).unwrap_or_default();
@@ -294,7 +326,7 @@ impl Router {
             their_options: handed.paths.their_options,
             segments,
             is_resumed: true,
-            // The neighbour's patience began with the predecessor's last one.
+            // The neighbour's keepalive timeout has been running since the predecessor's last message.
             keepalive_at: now,
             synced: handed.synced,
             we_ready: handed.we_ready,
@@ -304,16 +336,18 @@ impl Router {
         }));
         link.reads_introductions = handed.certificate.is_some();
         link.certificate = handed.certificate.map(Box::new);
+
         self.conns.links.insert(conn, link);
         self.conns.peers.insert(peer, conn);
         if let Some(relay) = handed.relay {
             self.conns.relays.add(conn, relay);
-            // The piece that opens it was sent long ago.
+            // The predecessor has sent the piece that opens the connection.
             self.conns.relays.next_piece(conn);
         }
         if let Some(datapath) = handed.datapath {
             self.datapaths.resume(peer, conn, datapath, now);
         }
+
         self.targets.peer_connected(peer, conn);
         self.announce(conn, hello, now);
         if let Some(theirs) = handed.paths.their_options {

@@ -1,7 +1,8 @@
-//! What two routers tell each other before their hellos: their certificates, and the settings of their networks.
+//! The introduction that two routers exchange before their hellos: their certificates, and the settings of their
+//! networks.
 //!
-//! A new host that was told no settings adopts those of the first target that it reaches. It does so before the
-//! connection is up, so that the network never hears of the range that it had by default.
+//! A new host that was given no settings adopts those of the first target that it reaches. It does so before the
+//! connection is up, so that the network never learns of its default address range.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,42 +12,42 @@ use weft_wire::control::{Hello, Introduction};
 /// The settings that all hosts of a network share, by the names of their flags.
 #[derive(Debug, Clone, Default)]
 pub struct NetworkSettings {
-    /// As this host has them.
+    /// This host's value for each setting.
     pub values: BTreeMap<String, String>,
-    /// Those for which it would take a target's value.
+    /// The settings for which this host would adopt a target's value.
     pub adoptable: BTreeSet<String>,
 }
 
 impl NetworkSettings {
-    /// The name of the containers' MTU.
+    /// The name of the setting for the containers' MTU.
     pub const MTU: &str = "mtu";
-    /// The name of the address ranges.
+    /// The name of the setting for the address ranges.
     pub const RANGES: &str = "ipalloc-range";
-    /// The name of the default subnet.
+    /// The name of the setting for the default subnet.
     pub const SUBNET: &str = "ipalloc-default-subnet";
-    /// The name of the domain of containers.
+    /// The name of the setting for the domain of containers.
     pub const DOMAIN: &str = "dns-domain";
 
-    /// Our introduction, if there is anything to say.
+    /// Builds our introduction; `None` if it would be empty.
     pub(super) fn introduction(&self, member: Option<&Member>) -> Option<Introduction> {
         let introduction = Introduction {
             certificate: member.map(|member| member.certificate.emit()).unwrap_or_default(),
             settings: self.values.clone().into_iter().collect(),
         };
-        (introduction != Introduction::default()).then_some(introduction)
+        if introduction == Introduction::default() { None } else { Some(introduction) }
     }
 
-    /// Release 0.2.0 sends no introduction, but its hello has some of the settings.
+    /// Extracts the settings from a `Hello`, for release 0.2.0, which sends no introduction.
     pub(super) fn in_hello(hello: &Hello) -> Vec<(String, String)> {
         let settings = [(Self::MTU, hello.mtu.to_string()), (Self::RANGES, hello.pools.join(","))];
         let given = settings.into_iter().filter(|(_, value)| !value.is_empty());
         given.map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
-    /// Those settings of a target that this host would adopt, unless it has all of them already.
+    /// Returns the settings of a target that this host would adopt; `None` if it has all of them already.
     pub(super) fn to_adopt(&self, mut theirs: Vec<(String, String)>) -> Option<BTreeMap<String, String>> {
         theirs.retain(|(name, _)| self.adoptable.contains(name));
         let differs = theirs.iter().any(|(name, value)| self.values.get(name) != Some(value));
-        differs.then(|| theirs.into_iter().collect())
+        if differs { Some(theirs.into_iter().collect()) } else { None }
     }
 }

@@ -3,12 +3,12 @@
 //! Any step may end a connection, and an end may admit the next one. So [`Router`] itself leads a connection through
 //! its life, in these files:
 //!
-//! * `mod.rs`: what the peer calls, the bytes of control connections, and messages to peers further away.
+//! * `mod.rs`: the main public calls, the bytes of control connections, and messages to peers further away.
 //! * `outbound.rs`: connections that we dial.
 //! * `admission.rs`: from the handshake to the peer's connection; contests, certificates and applicants.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
 //! * `paths.rs`, `data_streams.rs`: the path that its frames take.
-//! * `detachment.rs`: how it goes on when its transport fails.
+//! * `detachment.rs`: how it continues when its transport fails.
 //! * `relayed_control.rs`: control connections that go over peers in between.
 //! * `teardown.rs`: how a connection ends, and who is notified.
 //! * `handover.rs`: connections that go on in a successor.
@@ -16,9 +16,9 @@
 //! These parts have their own types. They decide or keep state, and never send on a connection or end one:
 //!
 //! * `verdict.rs`: which connection to a peer is kept; refusals, clones, duplicates.
-//! * `connection_budget.rs`: who is worth a connection when there are too many for all.
+//! * `connection_budget.rs`: which peers are worth a connection when there are too many for all.
 //! * `introduction.rs`, `trust.rs`, `revocation.rs`: the network's settings, certificates, and revoked peers.
-//! * `datapaths.rs`: which peers the kernel carries frames to.
+//! * `datapaths.rs`: the fast datapath to each peer.
 //! * `report.rs`: status reports.
 //! * `event_queue.rs`: the order in which events reach the caller.
 //!
@@ -62,7 +62,6 @@ use weft_wire::control::{Control, MAX_CONTROL, Refusal, RefusalReason, Routed};
 use weft_wire::message::HOP_LIMIT;
 use zeroize::Zeroizing;
 
-use crate::ciphers::{emit, joins, knows_paths, parse, reads_introductions, reads_path_options};
 use crate::control::{Channel, Credentials, Joining, Side, Step};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
@@ -75,7 +74,7 @@ use crate::neighbours::selection::NeighbourSelection;
 use crate::routing::mesh::Mesh;
 use crate::routing::routes::Routes;
 use crate::routing::topology::{LinkState, Topology};
-use crate::{Config, ConnId, ConnectionStatus, Event, OwnLink, Psk, Reason};
+use crate::{Config, ConnId, ConnectionStatus, Event, OwnLink, Psk, Reason, ciphers};
 use connection_budget::Budget;
 use datapaths::Datapaths;
 use event_queue::EventQueue;
@@ -96,7 +95,7 @@ pub struct Router {
     settings: NetworkSettings,
     trust: trust::Trust,
     rng: ChaCha20Rng,
-    /// When we started; heartbeat stamps count from it.
+    /// The time at which the router started; heartbeat timestamps count from it.
     epoch: Instant,
     conns: Conns,
     targets: Targets,
@@ -107,22 +106,25 @@ pub struct Router {
     mesh: Mesh,
     datapaths: Datapaths,
     events: EventQueue,
-    /// Another router with our name came first: until when we keep off the mesh, and why.
+    /// Set while another router with our name has precedence: the time until which we stay off the mesh, and the
+    /// reason.
     holds_off: Option<(Instant, String)>,
     muted: Muted,
-    /// Some address led to ourselves: when it may have moved on to another host.
-    ours_until: Option<Instant>,
-    /// Messages, and pieces of relayed connections, that came too fast.
+    /// The time at which addresses that led to this router itself are dialled again, since they may have moved to
+    /// another host.
+    redial_own_addresses_at: Option<Instant>,
+    /// The number of messages, and of pieces of relayed connections, that a rate limit has dropped.
     relayed_dropped: u64,
-    /// What to publish of our connections may differ from what was published.
+    /// True if our links may differ from those last published.
     links_changed: bool,
-    /// [`Router::shutdown`] was called: no more connections are dialled or accepted.
+    /// True once the router is stopping: no more connections are dialled or accepted.
     stopping: bool,
 }
 
 /// All connections, by stage.
 #[derive(Debug, Default)]
 struct Conns {
+    /// The last connection ID that was assigned.
     last: u64,
     /// TCP connections the caller is opening.
     dials: BTreeMap<ConnId, Origin>,
@@ -131,30 +133,31 @@ struct Conns {
     peers: BTreeMap<PeerName, ConnId>,
     /// Data streams, each with the connection whose frames it carries.
     streams: BTreeMap<ConnId, ConnId>,
-    /// Those of `links` and `lingering` whose bytes go over other peers.
+    /// The connections in `links` and `lingering` whose bytes other peers relay.
     relays: Relays,
     /// Refused connections; closed when the other side closes, or at their deadline.
     lingering: BTreeMap<ConnId, Lingering>,
-    /// Released from waiting, with bytes to be read.
+    /// Connections with buffered bytes that [`Router::finish`] is to read.
     released: Vec<ConnId>,
 }
 
+/// A refused connection that stays open so that the other side can read the reason.
 #[derive(Debug)]
 struct Lingering {
     until: Instant,
-    /// The address whose handshake slot it still occupies.
-    place: Option<IpAddr>,
+    /// The address whose handshake slot the connection still occupies.
+    slot: Option<IpAddr>,
 }
 
 impl Router {
-    /// A router without connections. `seed` is the source of all its keys: fresh from the system,
+    /// Creates a router without connections. `seed` is the source of all its keys: it must be fresh from the system,
     /// and never used again.
     pub fn new(config: Config, seed: [u8; 32], now: Instant) -> Self {
         let credentials = Credentials {
             identity: config.identity.clone(),
             psks: config.psks.clone(),
             cluster: config.cluster.clone(),
-            ciphers: emit(&config.ciphers),
+            ciphers: ciphers::emit(&config.ciphers),
             joining: Joining::No,
         };
         let seed = Zeroizing::new(seed);
@@ -175,7 +178,7 @@ impl Router {
             events: EventQueue::default(),
             holds_off: None,
             muted: Muted::default(),
-            ours_until: None,
+            redial_own_addresses_at: None,
             relayed_dropped: 0,
             links_changed: false,
             stopping: false,
@@ -188,12 +191,12 @@ impl Router {
         Arc::make_mut(&mut self.credentials).psks = psks;
     }
 
-    /// The settings that neighbours are told.
+    /// Returns the network settings that are sent to neighbours.
     pub fn settings(&self) -> &NetworkSettings {
         &self.settings
     }
 
-    /// Changes them, for the connections to come.
+    /// Returns the network settings for modification. A change applies to future connections only.
     pub fn settings_mut(&mut self) -> &mut NetworkSettings {
         &mut self.settings
     }
@@ -209,45 +212,46 @@ impl Router {
         self.rng = ChaCha20Rng::from_seed(*seed);
     }
 
-    /// Somebody has connected to our port. `None`: close it at once.
+    /// Handles an inbound TCP connection and returns its ID; `None` means that the caller must close it at once.
     pub fn handle_accepted(&mut self, remote: SocketAddr, now: Instant) -> Option<ConnId> {
         if self.stopping {
             return None;
         }
         match self.handshakes.accept(remote.ip(), now) {
-            Ok(loses) => {
-                if let Some(loses) = loses {
-                    self.make_room(loses, now);
+            Ok(evicted) => {
+                if let Some(evicted) = evicted {
+                    self.free_handshake_slot(evicted, now);
                 }
                 let conn = self.conns.next();
                 self.open(conn, Side::Responder, remote, Origin::Inbound, now);
                 Some(conn)
             }
-            Err(HandshakeRefusal::Silent { first: true }) => {
+            Err(HandshakeRefusal::LockedOut { first: true }) => {
                 let text = format!("{} is not answered for {} s", remote.ip(), LOCKOUT_TIME.as_secs());
                 let refusal = Refusal::new(RefusalReason::Throttled, text);
-                self.note_refusal(remote, refusal, false);
+                self.report_refusal(remote, refusal, false);
                 None
             }
-            Err(HandshakeRefusal::Busy | HandshakeRefusal::Silent { first: false }) => None,
+            Err(HandshakeRefusal::Busy | HandshakeRefusal::LockedOut { first: false }) => None,
         }
     }
 
-    /// Control connections that were closed before their handshake was done, because too many came.
+    /// Returns the number of inbound connections that were closed before the end of their handshake, because too many
+    /// came.
     pub fn turned_away(&self) -> u64 {
         self.handshakes.turned_away
     }
 
-    /// Whether an inbound connection found all handshake slots taken within the last minute.
+    /// Returns whether an inbound connection found all handshake slots taken within the last minute.
     pub fn is_crowded(&self, now: Instant) -> bool {
-        let since = |at| now.saturating_duration_since(at);
-        self.handshakes.crowded.map(since).is_some_and(|ago| ago < Duration::from_secs(60))
+        self.handshakes.crowded.is_some_and(|at| now.saturating_duration_since(at) < CROWDED_WARNING_TIME)
     }
 
-    /// Bytes came over a control connection.
+    /// Handles bytes that have arrived on a control connection.
     pub fn handle_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
         if let Some(&owner) = self.conns.streams.get(&conn) {
-            return self.take_stream_preamble(owner, conn, bytes.len());
+            self.handle_stream_preamble(owner, conn, bytes.len());
+            return;
         }
         let Some(link) = self.conns.links.get_mut(&conn).filter(|link| !link.is_detached()) else {
             // The connection is lingering, or its stream was closed while these bytes were in flight.
@@ -260,20 +264,19 @@ impl Router {
         self.finish(now);
     }
 
-    /// A control connection or a data stream has ended, not by [`Event::Close`].
+    /// Handles the end of a control connection or a data stream that [`Event::Close`] did not ask for.
     pub fn handle_closed(&mut self, conn: ConnId, why: String, now: Instant) {
         self.stream_ended(conn, now);
         if let Some(lingering) = self.conns.lingering.remove(&conn) {
-            self.close(conn, lingering.place, now);
+            self.close(conn, lingering.slot, now);
         }
-        self.transport_ended(conn, Reason::Closed(why), now);
+        self.handle_transport_ended(conn, Reason::Closed(why), now);
         self.finish(now);
     }
 
-    /// The data plane has sealed about as much with the connection's key as one key should.
+    /// Renews a connection's keys, because the data plane has sealed about as much as one key should.
     pub fn handle_rekey_due(&mut self, conn: ConnId, now: Instant) {
-        let up = self.conns.links.up(conn);
-        if up.is_some_and(|up| up.keys.may_renew(now)) {
+        if self.conns.links.up(conn).is_some_and(|up| up.keys.may_renew(now)) {
             self.offer_key(conn, now);
         }
         self.finish(now);
@@ -286,13 +289,13 @@ impl Router {
         }
     }
 
-    /// The set of peers to connect to may have changed.
+    /// Schedules an update of the neighbour selection, because the set of peers may have changed.
     fn peers_changed(&mut self, now: Instant) {
         let peers = self.mesh.topology().count();
         self.selection.peers_changed(peers, now);
     }
 
-    /// A peer is gone from gossip: it is not dialled by discovery, and no route leads there.
+    /// Removes a peer that is gone from gossip: discovery stops dialling it, and no route leads to it.
     pub fn handle_peer_gone(&mut self, peer: PeerName, now: Instant) {
         if self.mesh.remove(peer, now) {
             self.peers_changed(now);
@@ -303,7 +306,8 @@ impl Router {
         self.finish(now);
     }
 
-    /// Our rings and this peer's are equal, and its policies are in force: as far as we are concerned frames may flow.
+    /// Records that our address rings equal this peer's and that its policies are in force, so that our end may let
+    /// frames flow.
     pub fn set_synced(&mut self, peer: PeerName, now: Instant) {
         let Some(conn) = self.conns.peers.get(&peer).copied() else {
             return;
@@ -323,13 +327,14 @@ impl Router {
         self.finish(now);
     }
 
-    /// Does what is due.
+    /// Handles all timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.close_lingering(|lingering| lingering.until <= now, now);
         for conn in self.conns.links.due(now) {
-            self.link_timeout(conn, now);
+            self.handle_link_timeout(conn, now);
         }
         self.failures.handle_timeout(now);
+
         for peer in self.datapaths.due(now) {
             self.datapaths.handle_timeout(peer, &self.config, self.mesh.routes(), now);
             self.carry_out_datapath(peer, now);
@@ -339,22 +344,22 @@ impl Router {
         if self.mesh.handle_timeout(now) {
             self.events.push_back(Event::RoutesChanged);
         }
+
         self.holds_off.take_if(|(until, _)| *until <= now);
-        if self.ours_until.take_if(|until| *until <= now).is_some() {
-            self.dial_ours_again(now);
+        if self.redial_own_addresses_at.take_if(|until| *until <= now).is_some() {
+            self.redial_own_addresses(now);
         }
-        self.review_neighbours(now);
+        self.update_neighbour_selection(now);
         self.dial_due(now);
         self.finish(now);
     }
 
-    /// When [`Router::handle_timeout`] is to be called, and what for.
+    /// Returns the time at which [`Router::handle_timeout`] is to be called, and the name of the timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         if self.stopping {
             return None;
         }
-        let timer = |at: Option<Instant>, why| at.map(|at| (at, why));
-        let lingering = self.conns.lingering.values().map(|l| l.until);
+        let lingering = self.conns.lingering.values().map(|lingering| lingering.until);
         [
             timer(lingering.min(), "linger"),
             timer(self.selection.poll_timeout(), "neighbour selection"),
@@ -366,53 +371,52 @@ impl Router {
             timer(self.mesh.poll_timeout(), "routes"),
             timer(self.datapaths.poll_timeout(), "fast datapath"),
             timer(self.trust.poll_timeout(), "relay key"),
-            timer(self.ours_until, "own addresses"),
+            timer(self.redial_own_addresses_at, "own addresses"),
         ]
         .into_iter()
         .flatten()
         .min_by_key(|(at, _)| *at)
     }
 
-    /// The next event, if any.
+    /// Takes the next event, if any.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Which neighbour frames for each peer go to.
+    /// Returns the routes: the next hop to each peer, and the broadcast trees.
     pub fn routes(&self) -> &Routes {
         self.mesh.routes()
     }
 
-    /// The connections that all peers have published.
+    /// Returns the connections that all peers have published.
     pub fn topology(&self) -> &Topology {
         self.mesh.topology()
     }
 
-    /// Peers whose connection with us is established.
+    /// Returns the peers whose connection with us is established.
     pub fn neighbours(&self) -> Vec<PeerName> {
         self.own_links().into_iter().filter(|(_, link)| link.established).map(|(peer, _)| peer).collect()
     }
 
-    /// Peers that have a connection with us, established or not: those to gossip with. Relayed ones are
-    /// for frames only.
+    /// Returns the peers to gossip with: those that have a connection with us, established or not. Relayed connections
+    /// are left out, since they are for frames only.
     pub fn connected(&self) -> Vec<PeerName> {
-        let peers = self.conns.peers.iter();
-        peers.filter(|(_, conn)| !self.conns.relays.contains(**conn)).map(|(peer, _)| *peer).collect()
+        self.conns.peers.iter().filter(|(_, conn)| !self.conns.relays.contains(**conn)).map(|(peer, _)| *peer).collect()
     }
 
-    /// The connections to publish; relayed ones count only while frames may flow.
+    /// Returns the state of each of our links. Relayed ones are included only while they are established.
     pub fn own_links(&self) -> BTreeMap<PeerName, LinkState> {
         self.conns.link_states(&self.config)
     }
 
-    /// Every connection that is there or being made, every target and discovered peer that failed, and
-    /// inbound connections that failed in the last five minutes.
+    /// Returns the status of every connection that exists or is being made, of every target and discovered peer that
+    /// failed, and of the inbound connections that failed in the last five minutes.
     pub fn connections(&self) -> Vec<ConnectionStatus> {
         self.report().connections()
     }
 
-    /// The connections to publish: those that are or were established, or are a second old. A peer that
-    /// dialled us can be dialled at the port it says it listens on, which `listens` knows.
+    /// Returns the links to publish: those that are or were established, or are a second old. `listens` gives the port
+    /// that a peer listens on, which is needed for a peer that dialled us.
     pub fn published_links(&self, listens: impl Fn(PeerName) -> Option<u16>) -> BTreeMap<PeerName, OwnLink> {
         self.report().published_links(listens)
     }
@@ -433,7 +437,7 @@ impl Router {
         Budget { config: &self.config, conns: &self.conns, mesh: &self.mesh, selection: &self.selection }
     }
 
-    /// Ends each `handle_*`: resumes reading on released connections until none is left.
+    /// Completes each `handle_*` call: reads the released connections until none is left, and reports changed links.
     fn finish(&mut self, now: Instant) {
         while let Some(conn) = self.conns.released.pop() {
             self.read(conn, now);
@@ -445,12 +449,16 @@ impl Router {
         if !std::mem::take(&mut self.links_changed) {
             return;
         }
-        let (links, routes) = self.mesh.set_own(self.own_links(), now);
-        let links = links.then_some(Event::LinksChanged);
-        let routes = routes.then_some(Event::RoutesChanged);
-        self.events.extend(links.into_iter().chain(routes));
+        let (links_changed, routes_changed) = self.mesh.set_own(self.own_links(), now);
+        if links_changed {
+            self.events.push_back(Event::LinksChanged);
+        }
+        if routes_changed {
+            self.events.push_back(Event::RoutesChanged);
+        }
     }
 
+    /// Creates the link for a new connection, and sends our preamble.
     fn open(&mut self, conn: ConnId, side: Side, remote: SocketAddr, origin: Origin, now: Instant) {
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
@@ -469,39 +477,39 @@ impl Router {
     /// Processes what a connection has received, in order.
     fn read(&mut self, conn: ConnId, now: Instant) {
         while let Some(link) = self.conns.links.get_mut(&conn) {
-            if link.is_held() {
+            if link.is_paused() {
                 return;
             }
             match link.channel.step() {
-                Ok(Some(step)) => self.take_step(conn, step, now),
+                Ok(Some(step)) => self.handle_step(conn, step, now),
                 Ok(None) => break,
                 Err(error) => self.end(conn, End::Broken(error), now),
             }
         }
         self.transmit(conn, now);
-        let link = self.conns.links.get_mut(&conn);
-        if link.is_some_and(|link| link.has_heard(now)) {
-            self.sign_of_life(conn, false, now);
+        if self.conns.links.get_mut(&conn).is_some_and(|link| link.update_last_received(now)) {
+            self.handle_sign_of_life(conn, false, now);
         }
     }
 
-    fn take_step(&mut self, conn: ConnId, step: Step, now: Instant) {
+    fn handle_step(&mut self, conn: ConnId, step: Step, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
         let greeting = matches!(link.stage, Stage::Greeting { .. });
         let invitation = link.channel.invitation();
         match step {
-            Step::Secured { key, ciphers } => {
+            Step::Secured { key, ciphers: codes } => {
                 link.key = Some(key);
                 if let Origin::Target(target) = &link.origin {
-                    self.targets.has_key(target, link.remote, key);
+                    self.targets.set_handshake_key(target, link.remote, key);
                 }
-                link.ciphers = parse(&ciphers);
-                link.joins = joins(&ciphers);
-                link.knows_paths = knows_paths(&ciphers);
-                link.reads_path_options = reads_path_options(&ciphers);
-                link.reads_introductions = reads_introductions(&ciphers);
+                link.ciphers = ciphers::parse(&codes);
+                link.reassembles = ciphers::reassembles(&codes);
+                link.knows_paths = ciphers::knows_paths(&codes);
+                link.reads_path_options = ciphers::reads_path_options(&codes);
+                link.reads_introductions = ciphers::reads_introductions(&codes);
+
                 let side = link.side;
                 if link.reads_introductions && invitation.is_none() {
                     if let Some(introduction) = self.settings.introduction(self.trust.member()) {
@@ -519,11 +527,13 @@ impl Router {
                 self.end(conn, End::Refused(refusal), now);
             }
             Step::Message(message) => match (message, invitation) {
-                (message, Some(invitation)) => self.take_application(conn, invitation, message, now),
-                (Control::Introduction(it), None) if greeting => self.take_introduction(conn, it, now),
-                (Control::Hello(hello), None) if greeting => self.meet(conn, hello, now),
-                (message, None) if greeting => self.not_due(conn, name_of(&message), now),
-                (message, None) => self.take_message(conn, message, now),
+                (message, Some(invitation)) => self.handle_application(conn, invitation, message, now),
+                (Control::Introduction(introduction), None) if greeting => {
+                    self.handle_introduction(conn, introduction, now)
+                }
+                (Control::Hello(hello), None) if greeting => self.handle_hello(conn, hello, now),
+                (message, None) if greeting => self.refuse_unexpected(conn, name_of(&message), now),
+                (message, None) => self.handle_message(conn, message, now),
             },
         }
     }
@@ -536,13 +546,14 @@ impl Router {
         if !std::mem::replace(&mut link.greeted, true) {
             let remote = link.remote.ip();
             let mut hello = self.config.hello(remote);
-            // Where frames will go is not known yet.
+            // The address that the frames of a relayed connection will take is not known yet.
             hello.trusts &= !self.conns.relays.contains(conn);
             self.send_control(conn, &Control::Hello(hello), now);
         }
     }
 
-    fn not_due(&mut self, conn: ConnId, what: &str, now: Instant) {
+    /// Refuses a connection that has sent a message which is not allowed at its stage.
+    fn refuse_unexpected(&mut self, conn: ConnId, what: &str, now: Instant) {
         let refusal = Refusal::new(RefusalReason::Protocol, format!("a {what} was not due"));
         self.end(conn, End::Refuse(refusal), now);
     }
@@ -553,7 +564,7 @@ impl Router {
         };
         match link.channel.send(message) {
             Ok(()) => self.transmit(conn, now),
-            Err(_) => self.hang_up(conn, Reason::KeyExhausted, now),
+            Err(_) => self.disconnect(conn, Reason::KeyExhausted, now),
         }
     }
 
@@ -565,9 +576,10 @@ impl Router {
         let bytes = link.channel.take_output();
         if !bytes.is_empty() {
             if let Some(up) = link.up_mut() {
-                up.put_off_keepalive(now);
+                up.postpone_keepalive(now);
                 if up.segments.send(&bytes).is_err() {
-                    return self.hang_up(conn, Reason::NotAcknowledged, now);
+                    self.disconnect(conn, Reason::NotAcknowledged, now);
+                    return;
                 }
             }
             if !link.is_detached() {
@@ -583,10 +595,13 @@ impl Router {
     /// The peer cannot be reached, the rate limit is exceeded, or the message is too long.
     pub fn send(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
         let conn = self.connection_to(to).ok_or(SendError::NoRoute(to))?;
-        if self.has_room(conn, body.len(), now) { self.send_urgent(to, body, now) } else { Err(SendError::Busy(to)) }
+        if !self.charge_rate_limit(conn, body.len(), now) {
+            return Err(SendError::Busy(to));
+        }
+        self.send_urgent(to, body, now)
     }
 
-    /// The same for an essential message, which is sent however busy the route is.
+    /// Sends an essential message like [`Self::send`], but regardless of the rate limit.
     ///
     /// # Errors
     /// The peer cannot be reached, or the message is too long.
@@ -631,82 +646,92 @@ impl Router {
         self.muted.remove(peer)
     }
 
-    /// Whether this peer's gossip and address messages must be ignored.
+    /// Returns whether this peer's gossip and address messages must be ignored.
     pub fn is_muted(&self, peer: PeerName) -> bool {
         self.muted.contains(peer)
     }
 
-    /// A neighbour has passed a message to us.
-    fn take_routed(&mut self, from: ConnId, routed: Routed, now: Instant) {
-        let up = self.conns.links.up_mut(from);
-        if !up.is_some_and(|up| up.received_messages.take(0, now)) {
+    /// Delivers or forwards a routed message from a neighbour.
+    fn handle_routed(&mut self, from: ConnId, routed: Routed, now: Instant) {
+        if !self.conns.links.up_mut(from).is_some_and(|up| up.received_messages.take(0, now)) {
             self.relayed_dropped += 1;
             return;
         }
+
         let neighbour = self.conns.links.get(&from).and_then(|link| link.name());
         let is_direct = Some(routed.source) == neighbour && routed.destination == self.config.name;
         if !is_direct && neighbour.is_some_and(|peer| self.is_muted(peer)) {
             return;
         }
         if routed.destination == self.config.name {
-            let (from, body) = (routed.source, self.trust.authenticate(routed, is_direct));
-            return self.events.extend(body.map(|body| Event::Message { from, body }));
+            let source = routed.source;
+            if let Some(body) = self.trust.authenticate(routed, is_direct) {
+                self.events.push_back(Event::Message { from: source, body });
+            }
+            return;
         }
+
         // Looped, expired and unroutable messages are dropped: a sender that waits for a reply
         // needs a deadline anyway.
         let onward = self.onward(from, routed.source, routed.destination);
         let (Some(onward), Some(hops)) = (onward, routed.hops.checked_sub(1)) else {
             return;
         };
-        if self.has_room(onward, routed.body.len(), now) {
+        if self.charge_rate_limit(onward, routed.body.len(), now) {
             self.send_control(onward, &Control::Routed(Routed { hops, ..routed }), now);
         }
     }
 
-    /// Whether a connection's rate limit allows another message of this size. Senders are not authenticated, so the
-    /// limit is per connection: no peer can make others fill a third peer's queue.
-    fn has_room(&mut self, conn: ConnId, bytes: usize, now: Instant) -> bool {
-        let up = self.conns.links.up_mut(conn);
-        let has_room = up.is_some_and(|up| up.messages.take(bytes, now));
-        self.relayed_dropped += u64::from(!has_room);
-        has_room
+    /// Charges a message of this size to a connection's rate limit, and returns whether it may be sent. Senders are not
+    /// authenticated, so the limit is per connection: no peer can make others fill a third peer's queue.
+    fn charge_rate_limit(&mut self, conn: ConnId, bytes: usize, now: Instant) -> bool {
+        let is_allowed = self.conns.links.up_mut(conn).is_some_and(|up| up.messages.take(bytes, now));
+        if !is_allowed {
+            self.relayed_dropped += 1;
+        }
+        is_allowed
     }
 
-    /// The connection control messages for this peer go over, never a relayed one.
+    /// Returns the connection that control messages for this peer go over, never a relayed one.
     fn connection_to(&self, to: PeerName) -> Option<ConnId> {
         self.conns.towards(to, self.mesh.routes())
     }
 
-    /// Where to pass on a message that came by `from`; nowhere if it would go back, or if it is our own.
+    /// Returns the connection over which to forward a message that came by `from`; `None` if there is no route, if the
+    /// message would go back, or if it is our own.
     fn onward(&self, from: ConnId, source: PeerName, to: PeerName) -> Option<ConnId> {
-        let way = self.connection_to(to)?;
-        (way != from && source != self.config.name).then_some(way)
+        if source == self.config.name {
+            return None;
+        }
+        self.connection_to(to).filter(|next_hop| *next_hop != from)
     }
 }
 
 impl Conns {
-    /// The connection with a peer, if it is not relayed.
+    /// Returns the connection with a peer, if it is not relayed.
     fn direct(&self, peer: PeerName) -> Option<ConnId> {
         self.peers.get(&peer).copied().filter(|conn| !self.relays.contains(*conn))
     }
 
-    /// The connection with a peer, or else with the neighbour on the control route to it; never a relayed one.
+    /// Returns the connection with a peer, or else with the next hop of the control route to it; never a relayed one.
     fn towards(&self, peer: PeerName, routes: &Routes) -> Option<ConnId> {
         self.direct(peer).or_else(|| self.direct(*routes.control.get(&peer)?))
     }
 
-    /// The connections to publish; relayed ones count only while frames may flow.
+    /// Returns the state of each of our links. Relayed ones are included only while they are established.
     fn link_states(&self, config: &Config) -> BTreeMap<PeerName, LinkState> {
-        let state = |conn: &ConnId| LinkState {
-            established: self.links.get(conn).is_some_and(Link::is_established),
-            relayed: self.relays.contains(*conn),
-            cost: self.links.up(*conn).map(|up| up.cost.value() + config.surcharge()),
-        };
-        let peers = self.peers.iter();
-        peers
-            .map(|(peer, conn)| (*peer, state(conn)))
-            .filter(|(_, state)| state.established || !state.relayed)
-            .collect()
+        let mut states = BTreeMap::new();
+        for (&peer, &conn) in &self.peers {
+            let state = LinkState {
+                established: self.links.get(&conn).is_some_and(Link::is_established),
+                relayed: self.relays.contains(conn),
+                cost: self.links.up(conn).map(|up| up.cost.value() + config.surcharge()),
+            };
+            if state.established || !state.relayed {
+                states.insert(peer, state);
+            }
+        }
+        states
     }
 
     fn next(&mut self) -> ConnId {
@@ -715,9 +740,17 @@ impl Conns {
     }
 }
 
-/// How long a refused connection stays open, so that the other side can read the reason.
-const LINGER: Duration = Duration::from_secs(2);
+/// The time for which a refused connection stays open, so that the other side can read the reason.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which [`Router::is_crowded`] stays true after all handshake slots were taken.
+const CROWDED_WARNING_TIME: Duration = Duration::from_secs(60);
 
+/// Pairs a deadline, if there is one, with the name of its timer.
+fn timer(at: Option<Instant>, name: &'static str) -> Option<(Instant, &'static str)> {
+    Some((at?, name))
+}
+
+/// Returns the name of a kind of message, for the text of a refusal.
 fn name_of(message: &Control) -> &'static str {
     match message {
         Control::Hello(_) => "hello",
@@ -737,19 +770,20 @@ fn name_of(message: &Control) -> &'static str {
     }
 }
 
-/// A message cannot be sent.
+/// An error in sending a message to another peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SendError {
     /// There is no route to the peer.
     #[error("no route to peer {0}")]
     NoRoute(PeerName),
-    /// The rate limit of that route is exceeded.
+    /// The rate limit of the route to the peer is exceeded.
     #[error("too many messages go to peer {0}")]
     Busy(PeerName),
-    /// It is longer than a control message may be.
+    /// The message is longer than a control message may be.
     #[error("a message of {0} bytes is too long; {MAX_BODY} may be sent")]
     TooLong(usize),
 }
 
-/// The longest control message, less the fields of a routed message.
+/// The maximum length of a message body: the longest control message, less the fields of a routed message and a
+/// signature.
 const MAX_BODY: usize = MAX_CONTROL - 14 - trust::SIGNED_LEN;

@@ -8,9 +8,9 @@ use weft_wire::PeerName;
 use weft_wire::control::RefusalReason;
 
 use crate::control::Side;
-use crate::dialling::backoff::spread;
-use crate::dialling::schedule::Ended;
-use crate::neighbours::link::{Link, Origin, Up};
+use crate::dialling::backoff::with_jitter;
+use crate::dialling::schedule::DialOutcome;
+use crate::neighbours::link::{Link, Origin};
 use crate::{ConnId, Event, Reason, Target, TargetState, TargetStatus};
 
 use super::connection_budget::Slot;
@@ -19,24 +19,28 @@ use super::{Conns, Router};
 /// A peer's addresses, as learned through gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// TCP addresses it may listen at; the first 16 count.
+    /// The TCP addresses that the peer may listen at; only the first 16 are used.
     pub addresses: Vec<SocketAddr>,
-    /// Addresses others see its datagrams come from; the first four count.
+    /// The source addresses that other peers see on the peer's datagrams; only the first four are used.
     pub datagrams: Vec<SocketAddr>,
-    /// Further addresses of its own network cards. They are tried as paths, but not dialled for a connection.
+    /// Further addresses of the peer's network interfaces. They are tried as paths, but not dialled for a connection.
     pub cards: Vec<SocketAddr>,
-    /// Whether its router reads path options.
+    /// True if the peer's router reads path options.
     pub reads_path_options: bool,
 }
 
 impl Router {
-    /// Addresses that led to ourselves are dialled once more.
-    pub(super) fn dial_ours_again(&mut self, now: Instant) {
-        let targets = self.targets.statuses().into_iter();
-        let ours: Vec<Target> =
-            targets.filter(|status| status.state == TargetState::Suspended).map(|status| status.target).collect();
+    /// Dials the addresses that led to this router itself once more.
+    pub(super) fn redial_own_addresses(&mut self, now: Instant) {
+        let ours: Vec<Target> = self
+            .targets
+            .statuses()
+            .into_iter()
+            .filter(|status| status.state == TargetState::Suspended)
+            .map(|status| status.target)
+            .collect();
         self.targets.add(&ours, now);
-        self.discovery.forget_ours();
+        self.discovery.forget_own_addresses();
     }
 
     /// Adds these targets, and dials at once any that are waiting to retry. With `replace`, all
@@ -60,15 +64,16 @@ impl Router {
 
     /// Stops dialling these peers as targets.
     pub fn forget_peers(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
-        let targets = self.targets().into_iter();
-        let theirs: Vec<Target> = targets
+        let theirs: Vec<Target> = self
+            .targets()
+            .into_iter()
             .filter(|status| status.peer.is_some_and(|peer| peers.contains(&peer)))
             .map(|status| status.target)
             .collect();
         self.forget(&theirs, now);
     }
 
-    /// [`Event::Dial`] has led to a TCP connection.
+    /// Handles the TCP connection that an [`Event::Dial`] has opened.
     pub fn handle_dialed(&mut self, conn: ConnId, remote: SocketAddr, now: Instant) {
         match self.conns.dials.remove(&conn) {
             Some(origin) => self.open(conn, Side::Initiator, remote, origin, now),
@@ -77,10 +82,10 @@ impl Router {
         }
     }
 
-    /// [`Event::Dial`] has failed.
+    /// Handles the failure of an [`Event::Dial`].
     pub fn handle_dial_failed(&mut self, conn: ConnId, why: Reason, now: Instant) {
         if let Some(origin) = self.conns.dials.remove(&conn) {
-            self.dial_ended(&origin, conn, &Ended::because(why), now);
+            self.dial_ended(&origin, conn, &DialOutcome::because(why), now);
         }
         self.stream_ended(conn, now);
         self.finish(now);
@@ -90,43 +95,46 @@ impl Router {
     pub fn handle_peer_info(&mut self, peer: PeerName, info: PeerInfo, now: Instant) {
         let connected = self.conns.peers.get(&peer).copied();
         if self.config.discovery {
-            self.discovery.heard(peer, &info, connected, &mut self.rng, now);
+            self.discovery.handle_peer_info(peer, &info, connected, &mut self.rng, now);
             self.update_addresses(peer, now);
         }
         // A connection outlasts the upgrades of both its ends, and its handshake knows nothing of them.
-        let is_upgraded = |up: &Up| up.is_resumed && info.reads_path_options && !up.segments.is_sending();
-        if let Some(conn) = connected.filter(|conn| self.conns.links.up(*conn).is_some_and(is_upgraded)) {
-            self.send_path_options(conn, now);
+        if let Some(conn) = connected {
+            let lacks_our_options =
+                self.conns.links.up(conn).is_some_and(|up| up.is_resumed && !up.segments.is_sending());
+            if info.reads_path_options && lacks_our_options {
+                self.send_path_options(conn, now);
+            }
         }
         self.finish(now);
     }
 
-    /// The peers that discovery has dialled in vain, each with the address that is dialled next.
+    /// Returns the peers that discovery has failed to connect to, each with the address that is dialled next.
     pub fn unanswered(&self) -> impl Iterator<Item = (PeerName, SocketAddr)> {
         self.discovery.failing().map(|(candidate, _)| (candidate.peer, candidate.address))
     }
 
-    /// How often a peer was left out, and is not dialled, because discovery knows
-    /// [`MAX_DISCOVERED`](crate::MAX_DISCOVERED) already.
+    /// Returns how often a peer was ignored, and so is not dialled, because discovery already has
+    /// [`MAX_DISCOVERED`](crate::MAX_DISCOVERED) peers.
     pub fn undialled(&self) -> u64 {
         self.discovery.left_out()
     }
 
-    /// The configured targets, excluding discovered peers.
+    /// Returns the status of each configured target. Discovered peers are not included.
     pub fn targets(&self) -> Vec<TargetStatus> {
         self.targets.statuses()
     }
 
-    /// Frames captured on this host were sent to this peer a moment ago, directly or over others.
+    /// Records that frames from this host have just been sent to a peer, directly or through other peers.
     pub fn handle_demand(&mut self, peer: PeerName, now: Instant) {
         if let Some(&conn) = self.conns.peers.get(&peer) {
             self.update_paths(conn, |paths| paths.handle_demand(now), now);
             self.finish(now);
         }
-        // It may have been full when it was last dialled.
+        // The peer may have been at its connection limit when it was last dialled.
         if self.selection.handle_demand(peer, now) {
             if let Some(dial) = self.discovery.dial(peer) {
-                dial.hurry(now);
+                dial.make_due(now);
             }
         }
     }
@@ -138,101 +146,118 @@ impl Router {
         self.finish(now);
     }
 
-    /// Whether there are so many peers that we have connections with some of them only.
+    /// Returns whether there are so many peers that we have connections with only some of them.
     pub fn is_sparse(&self) -> bool {
         self.selection.is_sparse()
     }
 
-    pub(super) fn review_neighbours(&mut self, now: Instant) {
+    /// Updates the neighbour selection if that is due: wakes the dials of wanted peers, and drops unneeded connections.
+    pub(super) fn update_neighbour_selection(&mut self, now: Instant) {
         if self.stopping || self.selection.poll_timeout().is_none_or(|at| now < at) {
             return;
         }
         let mut peers = self.mesh.topology().peers();
         peers.extend(self.conns.peers.keys());
-        let (conns, discovery) = (&self.conns, &self.discovery);
-        // A relayed connection carries no gossip.
-        let is_usable = |peer| match conns.peers.get(&peer) {
-            Some(conn) => !conns.relays.contains(*conn),
-            None => discovery.is_hopeful(peer),
-        };
-        let new_ring_neighbours = self.selection.review(&peers, is_usable, now);
+        let new_ring_neighbours = self.selection.update(
+            &peers,
+            |peer| match self.conns.peers.get(&peer) {
+                // A relayed connection carries no gossip.
+                Some(conn) => !self.conns.relays.contains(*conn),
+                None => self.discovery.is_probably_reachable(peer),
+            },
+            now,
+        );
+
         for peer in new_ring_neighbours {
             // An earlier failure may be over.
             if let Some(dial) = self.discovery.dial(peer) {
                 if dial.error().is_some() {
-                    dial.hurry(now);
+                    dial.make_due(now);
                 }
             }
         }
-        let selection = &self.selection;
-        self.discovery.wake(|peer| selection.wants(peer), &mut self.rng, now);
+        self.discovery.wake(|peer| self.selection.wants(peer), &mut self.rng, now);
+
         for conn in self.budget().unneeded(now) {
             let text = "it carries nothing, and traffic is relayed by other peers";
             self.refuse(conn, RefusalReason::Unneeded, text, now);
         }
     }
 
-    /// How long to wait after a peer was full. It may be the only one we know, or a ring neighbour that will free
-    /// a slot once gossip has told it so.
+    /// Returns the delay before a peer at its connection limit is dialled again. The delay is short if we have no
+    /// neighbour, or if the peer is a ring neighbour, which will free a slot once it learns that from gossip.
     pub(super) fn retry_when_full(&mut self, dialled: &Origin) -> Duration {
-        let ring_neighbours = |peer| self.selection.is_ring_neighbour(peer);
-        let is_ring_neighbour = matches!(dialled, Origin::Discovered(found) if ring_neighbours(found.peer));
-        let others_do = !is_ring_neighbour && self.conns.links.values().any(Link::is_established);
-        let about = if others_do { RETRY_WHEN_CONNECTED } else { RETRY_WHEN_ALONE };
-        spread(about, &mut self.rng)
+        let is_ring_neighbour =
+            matches!(dialled, Origin::Discovered(candidate) if self.selection.is_ring_neighbour(candidate.peer));
+        let can_wait = !is_ring_neighbour && self.conns.links.values().any(Link::is_established);
+        let mean_delay = if can_wait { FULL_PEER_RETRY_DELAY } else { FULL_PEER_SHORT_RETRY_DELAY };
+        with_jitter(mean_delay, &mut self.rng)
     }
 
+    /// Dials the targets and the discovered peers that are due.
     pub(super) fn dial_due(&mut self, now: Instant) {
         if self.stopping {
             return;
         }
-        let off = self.holds_off.as_ref().map(|(until, _)| *until);
-        let full = self.budget().is_used_up();
+        self.dial_due_targets(now);
+        self.dial_due_discovered(now);
+    }
+
+    fn dial_due_targets(&mut self, now: Instant) {
+        let hold_off_until = self.holds_off.as_ref().map(|(until, _)| *until);
+        let is_full = self.budget().is_used_up();
         for target in self.targets.due(now) {
             let Some(dial) = self.targets.dial(&target) else {
                 continue;
             };
-            if let Some(until) = off {
-                dial.put_off(until, Some(Reason::Postponed(RefusalReason::Clone)));
+            if let Some(until) = hold_off_until {
+                dial.postpone(until, Some(Reason::Postponed(RefusalReason::Clone)));
                 continue;
             }
-            if full {
-                let until = now + spread(WHILE_FULL, &mut self.rng);
-                dial.put_off(until, Some(Reason::Postponed(RefusalReason::Limit)));
+            if is_full {
+                let until = now + with_jitter(CONN_LIMIT_DIAL_DELAY, &mut self.rng);
+                dial.postpone(until, Some(Reason::Postponed(RefusalReason::Limit)));
                 continue;
             }
             let conn = self.conns.next();
             dial.begin(conn);
             self.dial(conn, Origin::Target(target.clone()), target);
         }
-        // One that is relayed is tried by TCP now and then.
-        let relayed = |peer| !self.conns.peers.contains_key(&peer) && self.connection_to(peer).is_some();
-        for candidate in self.discovery.due(relayed, now) {
+    }
+
+    fn dial_due_discovered(&mut self, now: Instant) {
+        let hold_off_until = self.holds_off.as_ref().map(|(until, _)| *until);
+        // A peer that already has a relayed connection is only dialled directly.
+        let due =
+            self.discovery.due(|peer| !self.conns.peers.contains_key(&peer) && self.connection_to(peer).is_some(), now);
+        for candidate in due {
             let up = self.conns.peers.get(&candidate.peer).and_then(|conn| self.conns.links.up(*conn));
             if up.is_some_and(|up| up.selection.stream.is_some()) {
                 // A dialled connection gains nothing without UDP, and would lose frames until it has found that out.
                 self.discovery.relayed(candidate.peer, &mut self.rng, now);
                 continue;
             }
-            let busy = self.conns.discovering() >= MAX_DISCOVERING;
-            let wanted = self.selection.wants(candidate.peer);
-            let full = !matches!(self.budget().slot_for(candidate.peer), Slot::Free);
+
+            let is_busy = self.conns.discovering() >= MAX_DISCOVERY_DIALS;
+            let is_wanted = self.selection.wants(candidate.peer);
+            let is_full = !matches!(self.budget().slot_for(candidate.peer), Slot::Free);
             let Some(dial) = self.discovery.dial(candidate.peer) else {
                 continue;
             };
-            if !wanted {
-                dial.park();
+            if !is_wanted {
+                dial.suspend();
                 continue;
             }
-            if let Some(until) = off {
-                dial.put_off(until, None);
+            if let Some(until) = hold_off_until {
+                dial.postpone(until, None);
                 continue;
             }
-            if full || busy {
-                let wait = if full { WHILE_FULL } else { WHILE_BUSY };
-                dial.put_off(now + spread(wait, &mut self.rng), None);
+            if is_full || is_busy {
+                let wait = if is_full { CONN_LIMIT_DIAL_DELAY } else { BUSY_DIAL_DELAY };
+                dial.postpone(now + with_jitter(wait, &mut self.rng), None);
                 continue;
             }
+
             let conn = self.conns.next();
             dial.begin(conn);
             if candidate.relayed {
@@ -263,26 +288,27 @@ impl Router {
         if self.conns.dials.remove(&conn).is_some() {
             self.events.push_back(Event::Close { conn });
         } else if self.conns.links.get(&conn).is_some_and(|link| link.up().is_none()) {
-            self.hang_up(conn, Reason::Abandoned, now);
+            self.disconnect(conn, Reason::Abandoned, now);
         }
     }
 
-    /// A dial has ended, or its connection has ended before becoming the peer's active one.
-    pub(super) fn dial_ended(&mut self, origin: &Origin, conn: ConnId, ended: &Ended, now: Instant) {
+    /// Schedules a retry after a dial has failed, or its connection has ended before becoming the peer's active one.
+    pub(super) fn dial_ended(&mut self, origin: &Origin, conn: ConnId, outcome: &DialOutcome, now: Instant) {
         match origin {
             Origin::Inbound | Origin::Relayed { .. } => {}
             Origin::Target(target) => {
                 if let Some(dial) = self.targets.dial(target) {
-                    dial.failed(conn, ended, &mut self.rng, now);
+                    dial.failed(conn, outcome, &mut self.rng, now);
                 }
             }
             Origin::Discovered(candidate) => {
-                self.discovery.failed(*candidate, conn, ended, &mut self.rng, now);
+                self.discovery.failed(*candidate, conn, outcome, &mut self.rng, now);
                 self.peers_changed(now);
             }
         }
     }
 
+    /// Records that a dial has led to a peer that already has another connection.
     pub(super) fn dial_superfluous(&mut self, origin: &Origin, conn: ConnId, peer: PeerName, now: Instant) {
         match origin {
             Origin::Inbound | Origin::Relayed { .. } => {}
@@ -297,21 +323,21 @@ impl Router {
                     dial.superfluous(conn);
                 }
             }
-            Origin::Discovered(_) => self.found_another(origin, conn, peer, now),
+            Origin::Discovered(_) => self.fail_if_other_peer(origin, conn, peer, now),
         }
     }
 
-    /// An address gossip gave for one peer leads to another one: that address has failed.
-    pub(super) fn found_another(&mut self, origin: &Origin, conn: ConnId, found: PeerName, now: Instant) {
+    /// Counts a discovered address as failed if it has led to another peer than the one that gossip named.
+    pub(super) fn fail_if_other_peer(&mut self, origin: &Origin, conn: ConnId, found: PeerName, now: Instant) {
         if matches!(origin, Origin::Discovered(candidate) if candidate.peer != found) {
-            let ended = Ended::because(Reason::OtherPeer(found));
-            self.dial_ended(origin, conn, &ended, now);
+            let outcome = DialOutcome::because(Reason::OtherPeer(found));
+            self.dial_ended(origin, conn, &outcome, now);
         }
     }
 }
 
 impl Conns {
-    /// Dials of discovery that have not led to a peer yet.
+    /// Returns the number of discovery's dials that have not led to a peer yet.
     fn discovering(&self) -> usize {
         let dials = self.dials.values();
         let links = self.links.values().filter(|link| link.up().is_none());
@@ -319,12 +345,15 @@ impl Conns {
     }
 }
 
-/// Peers of discovery dialled at a time; in a large mesh a newcomer hears of hundreds at once.
-const MAX_DISCOVERING: usize = 16;
-/// About how long a dial is put off while too many are under way, and while the connection limit is reached.
-const WHILE_BUSY: Duration = Duration::from_secs(1);
-const WHILE_FULL: Duration = Duration::from_secs(30);
-/// About how long until a full peer is dialled again, by a peer with other neighbours and by one without, or one
-/// that is its ring neighbour.
-const RETRY_WHEN_CONNECTED: Duration = Duration::from_secs(300);
-const RETRY_WHEN_ALONE: Duration = Duration::from_secs(10);
+/// The maximum number of discovered peers that are dialled at a time; in a large mesh a newcomer learns of hundreds at
+/// once.
+const MAX_DISCOVERY_DIALS: usize = 16;
+/// The mean delay of a dial while too many others are in progress.
+const BUSY_DIAL_DELAY: Duration = Duration::from_secs(1);
+/// The mean delay of a dial while our own connection limit is reached.
+const CONN_LIMIT_DIAL_DELAY: Duration = Duration::from_secs(30);
+/// The mean delay before a peer at its connection limit is dialled again, if we have other neighbours.
+const FULL_PEER_RETRY_DELAY: Duration = Duration::from_secs(300);
+/// The mean delay before a peer at its connection limit is dialled again, if we have no neighbour or the peer is our
+/// ring neighbour.
+const FULL_PEER_SHORT_RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
 //! Connects each neighbour's [list of paths](crate::paths) with the data plane and with routing.
 //!
-//! Every input goes to the list first. [`Router::apply_paths`] then carries out what the list wants, and tells the data
-//! plane and the neighbour what has changed. Where both ends trust the underlay, the kernel carries the frames instead;
-//! see `datapaths.rs`.
+//! Every input goes to the list first. [`Router::apply_paths`] then carries out the list's actions, and reports changes
+//! to the data plane and the neighbour. Where both ends trust the underlay, the kernel forwards the frames instead; see
+//! `datapaths.rs`.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -17,34 +17,34 @@ use crate::paths::{Action, Addresses, PathStatus, Paths, Via};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event};
 
-/// What the data plane has seen of a connection's frames in the last half second.
+/// The data plane's observations of a connection's frames in the last half second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// Frames were sent lately, and nothing came back.
+    /// True if frames were sent recently, and nothing came back.
     pub is_unanswered: bool,
-    /// Several in a hundred of the peer's packets did not arrive.
+    /// True if several per cent of the peer's packets did not arrive.
     pub is_lossy: bool,
-    /// Enough was sent or received to fill a queue.
+    /// True if enough was sent or received to fill a queue.
     pub is_busy: bool,
     /// The lanes that the flows of the frames belong on, open or not.
     pub lanes: Lanes,
 }
 
 impl Router {
-    /// The data plane has opened a heartbeat, and has answered it if it was a request. `conn` is the data stream that
-    /// it came over, or else the connection whose session opened it.
+    /// Handles a heartbeat that the data plane has opened, and has already answered if it was a request. `conn` is the
+    /// data stream that it came over, or else the connection whose session opened it.
     pub fn handle_heartbeat(&mut self, conn: ConnId, from: SocketAddr, heartbeat: Heartbeat, now: Instant) {
         let (conn, via) = match self.conns.streams.get(&conn) {
             Some(&owner) => (owner, Via::Stream(conn)),
             None => (conn, Via::Udp(from)),
         };
         self.update_paths(conn, |paths| paths.handle_heartbeat(via, heartbeat, now), now);
-        self.sign_of_life(conn, heartbeat.reply, now);
+        self.handle_sign_of_life(conn, heartbeat.reply, now);
         self.update_datapath(conn, now);
         self.finish(now);
     }
 
-    /// The data plane has opened the answer to a probe.
+    /// Handles the answer to a probe, which the data plane has opened.
     pub fn handle_probed(&mut self, conn: ConnId, answer: Probe, now: Instant) {
         match answer.lane {
             Lane::MAIN => self.update_paths(conn, |paths| paths.handle_probed(answer, now), now),
@@ -53,13 +53,13 @@ impl Router {
         self.finish(now);
     }
 
-    /// The kernel refused to send a datagram of this size on this connection's path in use.
+    /// Handles the kernel's refusal to send a datagram of this size on the connection's path in use.
     pub fn handle_too_long(&mut self, conn: ConnId, size: u16, now: Instant) {
         self.update_paths(conn, |paths| paths.handle_too_long(size, now), now);
         self.finish(now);
     }
 
-    /// Frames went over this connection lately.
+    /// Handles the data plane's report on the recent frames of a connection.
     pub fn handle_traffic(&mut self, conn: ConnId, usage: Usage, now: Instant) {
         self.update_paths(conn, |paths| paths.handle_traffic(usage, now), now);
         self.update_lanes(conn, |lanes| lanes.handle_traffic(usage.lanes, now));
@@ -74,20 +74,23 @@ impl Router {
         self.finish(now);
     }
 
-    /// The paths to a neighbour, the one in use first; none if the peer is no neighbour.
+    /// Returns the paths to a neighbour, the one in use first; none if the peer is no neighbour.
     pub fn paths_to(&self, peer: PeerName, now: Instant) -> Vec<PathStatus> {
         let up = self.conns.peers.get(&peer).and_then(|conn| self.conns.links.up(*conn));
         up.filter(|up| up.announced).map(|up| up.paths.statuses(now)).unwrap_or_default()
     }
 
-    /// The neighbours to which as little as possible is to be sent, since they or we are metered.
+    /// Returns the neighbours to which as little as possible is to be sent, since they or we are metered.
     pub fn metered_neighbours(&self) -> impl Iterator<Item = PeerName> {
-        let metered = self.conns.links.values().filter(|link| link.up().is_some_and(|up| up.paths.is_metered()));
-        metered.filter_map(|link| link.name())
+        self.conns
+            .links
+            .values()
+            .filter(|link| link.up().is_some_and(|up| up.paths.is_metered()))
+            .filter_map(|link| link.name())
     }
 
-    /// Tells a neighbour what our operator has set. The first time, that also starts the numbering of our control bytes,
-    /// and gives the neighbour a ticket for data streams.
+    /// Sends our path options to a neighbour. The first call also starts the numbering of our control bytes, and gives
+    /// the neighbour a ticket for data streams.
     pub(super) fn send_path_options(&mut self, conn: ConnId, now: Instant) {
         self.send_control(conn, &Control::PathOptions(self.config.path_options), now);
         if self.conns.links.up_mut(conn).is_some_and(|up| up.segments.begin_sending()) {
@@ -95,8 +98,8 @@ impl Router {
         }
     }
 
-    /// A neighbour has told us what its operator has set.
-    pub(super) fn take_path_options(&mut self, conn: ConnId, theirs: PathOptions, now: Instant) {
+    /// Applies a neighbour's path options, and replies with ours unless they were sent already.
+    pub(super) fn handle_path_options(&mut self, conn: ConnId, theirs: PathOptions, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
@@ -135,9 +138,10 @@ impl Router {
         let mut reachability = up.paths.liveness().reachability();
         reachability.reliable &= selection.is_udp_alive;
         self.apply_paths(conn, now);
+
         let due = self.update_lanes(conn, |lanes| lanes.handle_timeout(reachability, now));
         for lane in due.iter() {
-            // As long as frames, since a lane may cross a narrower link.
+            // The probe is as long as the datagrams of frames, since a lane may cross a link with a smaller MTU.
             let probe = Probe { reply: false, lane, size: selection.limit, number: 0 };
             self.events.push_back(Event::SendProbe { conn, to: selection.remote, probe });
         }
@@ -155,7 +159,7 @@ impl Router {
         result.unwrap_or_default()
     }
 
-    /// Tells the data plane, routing and the neighbour of the path in use, and carries out what the paths want.
+    /// Reports the path in use to the data plane, routing and the neighbour, and carries out the actions of the paths.
     fn apply_paths(&mut self, conn: ConnId, now: Instant) {
         self.apply_selection(conn, now);
         while let Some(action) = self.conns.links.up_mut(conn).and_then(|up| up.paths.poll_action()) {
@@ -173,11 +177,13 @@ impl Router {
                 }
             }
         }
+
         self.links_changed |= self.conns.links.up_mut(conn).is_some_and(|up| up.update_cost(now));
-        self.proven(conn, now);
+        self.announce_if_punched(conn, now);
         self.update_ready(conn, now);
     }
 
+    /// Emits an event for each property of the path in use that has changed.
     fn apply_selection(&mut self, conn: ConnId, now: Instant) {
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;

@@ -5,7 +5,7 @@
 //! sides. While it is relayed it carries keys and heartbeats only. Once frames flow it [detaches](super::detachment) from
 //! the relaying peers, if both ends can, and is a connection like any other.
 //!
-//! Until datagrams get through it is an attempt that nobody else hears of, and it ends soon. Invariants: no relayed
+//! Until datagrams get through it is an attempt that is reported to nobody, and it ends soon. Invariants: no relayed
 //! connection is relayed over another relayed one; the peer at the other end has the key that its name is made from,
 //! so nobody in between can impersonate it; what others make us send is bounded.
 
@@ -13,7 +13,6 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
-use weft_wire::PeerName;
 use weft_wire::control::{Control, Hello, Refusal, RefusalReason};
 use weft_wire::message::HOP_LIMIT;
 use weft_wire::relayed::{MAX_RELAYED, Part, Relayed};
@@ -28,30 +27,28 @@ use super::Router;
 use super::teardown::End;
 
 impl Router {
-    /// Pieces of relayed connections that were dropped because a neighbour sent too many.
+    /// Returns the number of routed messages and pieces of relayed connections that a rate limit has dropped.
     pub fn relayed_dropped(&self) -> u64 {
         self.relayed_dropped
     }
 
-    /// Dials a peer over those in between.
+    /// Dials a peer through the peers on the route to it.
     pub(super) fn dial_relayed(&mut self, conn: ConnId, candidate: Candidate, now: Instant) {
         let relay = Relay { peer: candidate.peer, stream: self.rng.next_u64(), we_dialled: true };
         self.conns.relays.add(conn, relay);
-        let (side, remote) = (Side::Initiator, candidate.address);
-        self.open(conn, side, remote, Origin::Discovered(candidate), now);
+        self.open(conn, Side::Initiator, candidate.address, Origin::Discovered(candidate), now);
     }
 
-    /// A neighbour has handed us a piece of a relayed connection.
-    pub(super) fn take_relayed(&mut self, from: ConnId, relayed: Relayed, now: Instant) {
+    /// Delivers or forwards a piece of a relayed connection from a neighbour.
+    pub(super) fn handle_relayed(&mut self, from: ConnId, relayed: Relayed, now: Instant) {
         let bytes = match &relayed.part {
             Part::Open(bytes) | Part::Bytes(bytes) => bytes.len(),
             Part::End => 0,
         };
-        let up = self.conns.links.up_mut(from);
-        if !up.is_some_and(|up| up.allowance.take(bytes, now)) {
+        if !self.conns.links.up_mut(from).is_some_and(|up| up.relay_limit.take(bytes, now)) {
             self.relayed_dropped += 1;
         } else if relayed.destination == self.config.name {
-            self.take_piece(from, relayed, now);
+            self.handle_piece(from, relayed, now);
         } else if let Some(onward) = self.onward(from, relayed.source, relayed.destination) {
             if let Some(hops) = relayed.hops.checked_sub(1) {
                 let message = Control::Relayed(Relayed { hops, ..relayed });
@@ -60,19 +57,19 @@ impl Router {
         }
     }
 
-    fn take_piece(&mut self, from: ConnId, relayed: Relayed, now: Instant) {
+    fn handle_piece(&mut self, from: ConnId, relayed: Relayed, now: Instant) {
         let relay = Relay { peer: relayed.source, stream: relayed.stream, we_dialled: !relayed.by_dialler };
-        let known = self.conns.relays.conn(relay);
-        match (relayed.part, known) {
+        let existing = self.conns.relays.conn(relay);
+        match (relayed.part, existing) {
             (Part::Open(bytes), None) if relayed.by_dialler => {
                 if let Some(conn) = self.accept_relayed(from, relay, now) {
-                    self.take_relayed_bytes(conn, &bytes, now);
+                    self.handle_relayed_bytes(conn, &bytes, now);
                 }
             }
-            (Part::Bytes(bytes), Some(conn)) => self.take_relayed_bytes(conn, &bytes, now),
+            (Part::Bytes(bytes), Some(conn)) => self.handle_relayed_bytes(conn, &bytes, now),
             (Part::End, Some(conn)) => {
                 self.conns.lingering.remove(&conn);
-                self.transport_ended(conn, Reason::RelayClosed, now);
+                self.handle_transport_ended(conn, Reason::RelayClosed, now);
                 self.conns.relays.remove(conn);
             }
             // The peer still holds a connection that has ended here, or that predates our restart.
@@ -81,33 +78,35 @@ impl Router {
         }
     }
 
-    fn take_relayed_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
+    fn handle_relayed_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
         match self.conns.links.get_mut(&conn).map(|link| link.push_attached(bytes)) {
-            // Read after the enclosing message has been handled.
+            // The bytes are read after the enclosing message has been handled.
             Some(Ok(())) => self.conns.released.push(conn),
             Some(Err(error)) => self.end(conn, End::Broken(error), now),
-            // Already refused.
+            // The connection has been refused already.
             None => {}
         }
     }
 
     fn accept_relayed(&mut self, from: ConnId, relay: Relay, now: Instant) -> Option<ConnId> {
         let via = self.conns.links.get(&from)?.name()?;
-        let unfinished = |by: Option<PeerName>| {
-            let links = self.conns.links.values().filter(|link| link.up().is_none());
-            links
-                .filter_map(|link| match link.origin {
-                    Origin::Relayed { via } => Some(via),
-                    Origin::Inbound | Origin::Target(_) | Origin::Discovered(_) => None,
-                })
-                .filter(|via| by.is_none_or(|by| by == *via))
-                .count()
-        };
-        let full = unfinished(None) >= MAX_UNFINISHED || unfinished(Some(via)) >= MAX_EACH;
-        if self.stopping || full || relay.peer == self.config.name {
+        let mut handshakes = 0;
+        let mut handshakes_via_neighbour = 0;
+        for link in self.conns.links.values().filter(|link| link.up().is_none()) {
+            if let Origin::Relayed { via: neighbour } = link.origin {
+                handshakes += 1;
+                if neighbour == via {
+                    handshakes_via_neighbour += 1;
+                }
+            }
+        }
+        let is_full =
+            handshakes >= MAX_RELAYED_HANDSHAKES || handshakes_via_neighbour >= MAX_RELAYED_HANDSHAKES_PER_NEIGHBOUR;
+        if self.stopping || is_full || relay.peer == self.config.name {
             return None;
         }
-        // Without an address there is nothing to find out.
+
+        // Hole punching needs an address of the peer.
         let remote = *self.discovery.seen_at(relay.peer).first()?;
         let conn = self.conns.next();
         self.conns.relays.add(conn, relay);
@@ -118,7 +117,8 @@ impl Router {
     /// Sends bytes of a connection: over TCP, or in pieces over neighbours.
     pub(super) fn write(&mut self, conn: ConnId, bytes: Vec<u8>, now: Instant) {
         if !self.conns.relays.contains(conn) {
-            return self.events.push_back(Event::Transmit { conn, bytes });
+            self.events.push_back(Event::Transmit { conn, bytes });
+            return;
         }
         for piece in bytes.chunks(MAX_RELAYED) {
             if let Some((relay, first)) = self.conns.relays.next_piece(conn) {
@@ -129,9 +129,9 @@ impl Router {
         }
     }
 
-    /// A piece without a route is lost, and the connection times out.
+    /// Sends one piece of a relayed connection. Without a route the piece is lost, and the connection times out.
     pub(super) fn send_part(&mut self, relay: Relay, part: Part, now: Instant) {
-        if let Some(way) = self.connection_to(relay.peer) {
+        if let Some(next_hop) = self.connection_to(relay.peer) {
             let message = Control::Relayed(Relayed {
                 source: self.config.name,
                 destination: relay.peer,
@@ -140,12 +140,12 @@ impl Router {
                 by_dialler: relay.we_dialled,
                 part,
             });
-            self.send_control(way, &message, now);
+            self.send_control(next_hop, &message, now);
         }
     }
 
-    /// Datagrams get through: the attempt has become a connection.
-    pub(super) fn proven(&mut self, conn: ConnId, now: Instant) {
+    /// Announces a relayed attempt as a connection once datagrams get through.
+    pub(super) fn announce_if_punched(&mut self, conn: ConnId, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
@@ -168,14 +168,14 @@ impl Router {
         self.events.push_back(Event::Connected { peer, conn, hello });
     }
 
-    /// Whether an attempt has taken so long that no datagram will get through.
-    pub(super) fn is_hopeless(up: &Up, now: Instant) -> bool {
-        !up.announced && now >= up.since + ATTEMPT
+    /// Returns whether a hole-punching attempt has timed out without a datagram getting through.
+    pub(super) fn has_hole_punch_timed_out(up: &Up, now: Instant) -> bool {
+        !up.announced && now >= up.since + HOLE_PUNCH_TIMEOUT
     }
 }
 
-/// The reason shown for an attempt that failed.
-pub(super) fn in_vain(to: SocketAddr) -> Refusal {
+/// Returns the refusal for a hole-punching attempt that has failed.
+pub(super) fn hole_punch_refusal(to: SocketAddr) -> Refusal {
     let text = format!(
         "nothing came from {to}: a firewall, or a NAT that gives each destination a port of its own; \
          frames are relayed by other peers"
@@ -183,8 +183,9 @@ pub(super) fn in_vain(to: SocketAddr) -> Refusal {
     Refusal::new(RefusalReason::NoHeartbeat, text)
 }
 
-/// The most inbound relayed handshakes: in total, and through one neighbour.
-const MAX_UNFINISHED: usize = 32;
-const MAX_EACH: usize = 8;
-/// How long an attempt may take.
-const ATTEMPT: Duration = Duration::from_secs(10);
+/// The maximum number of inbound relayed handshakes in progress.
+const MAX_RELAYED_HANDSHAKES: usize = 32;
+/// The maximum number of inbound relayed handshakes in progress through one neighbour.
+const MAX_RELAYED_HANDSHAKES_PER_NEIGHBOUR: usize = 8;
+/// The time that hole punching has to get a datagram through.
+const HOLE_PUNCH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -29,21 +29,19 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// See [`super::Router::connections`].
+    /// Builds the list that [`super::Router::connections`] returns.
     pub(super) fn connections(&self) -> Vec<ConnectionStatus> {
-        let links = self.conns.links.iter();
-        let mut all: Vec<_> = links.map(|(conn, link)| self.of_link(*conn, link)).collect();
-        let dials = self.conns.dials.values();
-        all.extend(dials.filter_map(|origin| self.of_dial(origin)));
-        all.extend(self.targets.statuses().iter().filter_map(of_target));
+        let mut all: Vec<_> = self.conns.links.iter().map(|(conn, link)| self.link_status(*conn, link)).collect();
+        all.extend(self.conns.dials.values().filter_map(|origin| self.dial_status(origin)));
+        all.extend(self.targets.statuses().iter().filter_map(target_status));
         // Relayed peers are still dialled, and are listed already.
         let discovered = self.discovery.failing().filter(|(to, _)| !self.conns.peers.contains_key(&to.peer));
-        all.extend(discovered.filter_map(of_discovered));
-        all.extend(self.failures.iter().map(of_failure));
+        all.extend(discovered.filter_map(discovered_status));
+        all.extend(self.failures.iter().map(failure_status));
         all
     }
 
-    /// See [`super::Router::published_links`].
+    /// Builds the links that [`super::Router::published_links`] returns.
     pub(super) fn published_links(&self, listens: impl Fn(PeerName) -> Option<u16>) -> BTreeMap<PeerName, OwnLink> {
         let mut states = self.conns.link_states(self.config);
         states.retain(|peer, _| self.is_published(*peer));
@@ -74,7 +72,7 @@ impl Report<'_> {
         conn.and_then(|conn| self.conns.links.get(conn)).and_then(Link::up).is_some_and(|up| up.is_public)
     }
 
-    fn of_link(&self, conn: ConnId, link: &Link) -> ConnectionStatus {
+    fn link_status(&self, conn: ConnId, link: &Link) -> ConnectionStatus {
         let state = if link.is_established() { ConnectionState::Established } else { ConnectionState::Pending };
         let up = link.up();
         // Frames may have moved to another address than the one at which the connection was made.
@@ -99,13 +97,20 @@ impl Report<'_> {
                 Stage::Greeting { .. } => Some(Reason::Handshake),
                 Stage::Contest { .. } => Some(Reason::Contest),
                 Stage::Standby { .. } => Some(Reason::Standby),
-                Stage::Up(up) => {
-                    waits_for(up).or_else(|| up.paths.flaw()).into_iter().chain(self.relay(conn)).reduce(Reason::and)
-                }
+                Stage::Up(up) => self.reason_while_up(conn, up),
             },
             datagrams: up.and_then(|up| up.paths.proven_udp_address()),
             relayed: self.conns.relays.contains(conn),
-            ..blank(link.side == Side::Initiator, state)
+            ..empty_status(link.side == Side::Initiator, state)
+        }
+    }
+
+    /// Returns the reason why a connection that is up waits or is degraded, followed by its relay if it has one.
+    fn reason_while_up(&self, conn: ConnId, up: &Up) -> Option<Reason> {
+        let problem = pending_reason(up).or_else(|| up.paths.flaw());
+        match (problem, self.relay(conn)) {
+            (Some(problem), Some(relay)) => Some(problem.and(relay)),
+            (problem, relay) => problem.or(relay),
         }
     }
 
@@ -117,23 +122,26 @@ impl Report<'_> {
         Some(self.relayed_via(conn).map_or(Reason::NoRelay, |(_, nickname)| Reason::Relayed(nickname)))
     }
 
-    /// The neighbour a relayed connection goes over, if it is one and there is a route now.
+    /// Returns the neighbour that relays a connection; `None` if the connection is not relayed or has no route.
     fn relayed_via(&self, conn: ConnId) -> Option<(PeerName, Nickname)> {
-        let way = self.conns.towards(self.conns.relays.peer(conn)?, self.routes)?;
-        self.conns.links.get(&way)?.peer()
+        let next_hop = self.conns.towards(self.conns.relays.peer(conn)?, self.routes)?;
+        self.conns.links.get(&next_hop)?.peer()
     }
 
-    fn of_dial(&self, origin: &Origin) -> Option<ConnectionStatus> {
+    fn dial_status(&self, origin: &Origin) -> Option<ConnectionStatus> {
         let (target, error) = match origin {
             Origin::Inbound | Origin::Relayed { .. } => return None,
             Origin::Target(target) => {
-                let targets = self.targets.statuses().into_iter();
-                let error = targets.filter(|status| status.target == *target).find_map(|status| status.last_error);
+                let error = self
+                    .targets
+                    .statuses()
+                    .into_iter()
+                    .filter(|status| status.target == *target)
+                    .find_map(|status| status.last_error);
                 (target.clone(), error)
             }
             Origin::Discovered(candidate) => {
-                let mut failing = self.discovery.failing();
-                let dial = failing.find(|(failing, _)| failing.peer == candidate.peer);
+                let dial = self.discovery.failing().find(|(failing, _)| failing.peer == candidate.peer);
                 let error = dial.and_then(|(_, dial)| dial.error());
                 (candidate.address.into(), error.cloned())
             }
@@ -142,30 +150,31 @@ impl Report<'_> {
             Some(_) => ConnectionState::Retrying,
             None => ConnectionState::Connecting,
         };
-        Some(ConnectionStatus { target: Some(target), reason: error, ..blank(true, state) })
+        Some(ConnectionStatus { target: Some(target), reason: error, ..empty_status(true, state) })
     }
 }
 
-/// What keeps frames from flowing, if anything does.
-fn waits_for(up: &Up) -> Option<Reason> {
+/// Returns the reason why frames do not flow yet, if any.
+fn pending_reason(up: &Up) -> Option<Reason> {
     let port = up.selection.remote.port();
-    Some(if !up.keys.can_send() {
-        Reason::AwaitingKey
+    if !up.keys.can_send() {
+        Some(Reason::AwaitingKey)
     } else if !up.paths.has_worked() {
-        Reason::AwaitingHeartbeat(port)
+        Some(Reason::AwaitingHeartbeat(port))
     } else if !up.synced {
-        Reason::AwaitingSync
+        Some(Reason::AwaitingSync)
     } else if !up.we_ready {
-        Reason::HeartbeatLost(port)
+        Some(Reason::HeartbeatLost(port))
     } else if !up.they_ready {
-        Reason::AwaitingPeer
+        Some(Reason::AwaitingPeer)
     } else {
-        return None;
-    })
+        None
+    }
 }
 
-/// Targets that are dialled or connected show as connections already.
-fn of_target(status: &TargetStatus) -> Option<ConnectionStatus> {
+/// Returns the status of a target; `None` if it is being dialled or is connected, since it is then listed as a
+/// connection.
+fn target_status(status: &TargetStatus) -> Option<ConnectionStatus> {
     let state = match (status.state, &status.last_error) {
         (TargetState::Dialling | TargetState::Connected, _) => return None,
         (TargetState::Waiting | TargetState::Suspended, Some(_)) => ConnectionState::Failed,
@@ -175,30 +184,30 @@ fn of_target(status: &TargetStatus) -> Option<ConnectionStatus> {
         target: Some(status.target.clone()),
         reason: status.last_error.clone(),
         retry_at: status.retry_at,
-        ..blank(true, state)
+        ..empty_status(true, state)
     })
 }
 
-fn of_discovered((candidate, dial): (Candidate, &Dial)) -> Option<ConnectionStatus> {
+fn discovered_status((candidate, dial): (Candidate, &Dial)) -> Option<ConnectionStatus> {
     Some(ConnectionStatus {
         target: Some(candidate.address.into()),
         reason: Some(dial.error()?.clone()),
         relayed: candidate.relayed,
         retry_at: Some(dial.due_at()?),
-        ..blank(true, ConnectionState::Failed)
+        ..empty_status(true, ConnectionState::Failed)
     })
 }
 
-fn of_failure(failure: &Failure) -> ConnectionStatus {
+fn failure_status(failure: &Failure) -> ConnectionStatus {
     ConnectionStatus {
         remote: Some(failure.remote),
         peer: failure.peer.clone(),
         reason: Some(failure.reason.clone()),
-        ..blank(false, ConnectionState::Failed)
+        ..empty_status(false, ConnectionState::Failed)
     }
 }
 
-fn blank(outbound: bool, state: ConnectionState) -> ConnectionStatus {
+fn empty_status(outbound: bool, state: ConnectionState) -> ConnectionStatus {
     ConnectionStatus {
         outbound,
         remote: None,

@@ -1,4 +1,4 @@
-//! Shutting out peers that know the password.
+//! Revokes peers that know the password.
 //!
 //! A peer can generate any number of keys, so refusing one key or name keeps nobody out. Only a new password does, sent
 //! to the remaining peers alone. That requires knowing for certain who is at the other end of each connection: its name
@@ -14,10 +14,10 @@ use crate::ConnId;
 use crate::identity::name_of_key;
 use crate::neighbours::link::Link;
 
-/// How long a neighbour may stay muted: longer than a silent connection lasts.
+/// The time for which a neighbour may stay muted before it is disconnected: longer than a silent connection lasts.
 const MUTE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The neighbours that may still listen to a revoked peer, and since when.
+/// The neighbours that may still listen to a revoked peer, each with the time at which it was muted.
 #[derive(Debug, Default)]
 pub(super) struct Muted(BTreeMap<PeerName, Instant>);
 
@@ -26,7 +26,7 @@ impl Muted {
         self.0.entry(peer).or_insert(now);
     }
 
-    /// Returns whether the peer was muted.
+    /// Unmutes a peer; returns whether it was muted.
     pub(super) fn remove(&mut self, peer: PeerName) -> bool {
         self.0.remove(&peer).is_some()
     }
@@ -35,7 +35,7 @@ impl Muted {
         self.0.contains_key(&peer)
     }
 
-    /// The peers that have been muted for too long.
+    /// Returns the peers that have been muted for [`MUTE_TIMEOUT`] or longer.
     pub(super) fn overdue(&self, now: Instant) -> Vec<PeerName> {
         let overdue = self.0.iter().filter(|(_, since)| now.saturating_duration_since(**since) >= MUTE_TIMEOUT);
         overdue.map(|(peer, _)| *peer).collect()
@@ -43,27 +43,27 @@ impl Muted {
 }
 
 impl Conns {
-    /// The connections that are not certain to be with one of these peers, in the order in which to end them.
+    /// Returns the connections that are not proved to be with one of these peers, in the order in which to end them.
     pub(super) fn not_with(&self, peers: &BTreeSet<PeerName>) -> Vec<ConnId> {
-        let others = self.links.iter().filter(|(_, link)| !proven(link).is_some_and(|peer| peers.contains(&peer)));
+        let others = self.links.iter().filter(|(_, link)| !proven_name(link).is_some_and(|peer| peers.contains(&peer)));
         let mut ended: Vec<(bool, ConnId)> = others.map(|(conn, link)| (link.up().is_some(), *conn)).collect();
         // Connections waiting to replace another one are ended first.
         ended.sort_unstable();
         ended.into_iter().map(|(_, conn)| conn).collect()
     }
 
-    /// The neighbours whose names are not derived from their keys.
+    /// Returns the neighbours whose names are not derived from their keys.
     pub(super) fn unproven(&self) -> impl Iterator<Item = PeerName> {
         self.peers
             .iter()
-            .filter(|(_, conn)| self.links.get(conn).is_some_and(|link| proven(link).is_none()))
+            .filter(|(_, conn)| self.links.get(conn).is_some_and(|link| proven_name(link).is_none()))
             .map(|(peer, _)| *peer)
     }
 }
 
-/// Who is at the other end of a connection, if that is certain.
-fn proven(link: &Link) -> Option<PeerName> {
+/// Returns the peer of a connection that is up, if its name is derived from its handshake key.
+fn proven_name(link: &Link) -> Option<PeerName> {
     link.up()?;
-    let peer = link.name()?;
-    (name_of_key(&link.key?) == peer).then_some(peer)
+    let key = link.key?;
+    link.name().filter(|name| *name == name_of_key(&key))
 }

@@ -1,4 +1,4 @@
-//! The router in a network with certificates: who may be a neighbour, and whose message it is.
+//! The router's checks in a network with certificates: which peers may be neighbours, and who has sent a message.
 //!
 //! A neighbour's certificate must name the key of its handshake. A message that others pass on takes the tunnel from its
 //! source to its destination. If either runs release 0.2.0 it is signed instead, and a relay can read and repeat it.
@@ -8,7 +8,7 @@
 //!  '!' (1) | signature of source, destination and message (64) | message
 //! ```
 //!
-//! Invariant: where certificates are enforced, every connection past its hello has one that counts now.
+//! Invariant: where certificates are enforced, every connection past its hello has one that is valid now.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,16 +30,17 @@ const SEALED: u8 = b'#';
 const SIGNED: u8 = b'!';
 /// The bytes that a signature adds to a message. A seal adds fewer.
 pub(super) const SIGNED_LEN: usize = 65;
-/// How long a key for relayed frames is sent with. Each new one is gossiped to all hosts.
+/// The time for which a key for relayed frames is used for sending. Each new one is gossiped to all hosts.
 const RELAY_KEY_LIFETIME: Duration = Duration::from_secs(3600);
-/// How long frames may still come without a tunnel once a conversion has ended, since hosts hear of that one by one.
+/// The time for which frames without a tunnel are still accepted after a conversion has ended, since hosts learn of
+/// that one by one.
 const CONVERSION_GRACE: Duration = Duration::from_secs(5);
 
-/// What the router has of certificates.
+/// The certificates and tunnel keys that the router holds.
 #[derive(Debug, Default)]
 pub(super) struct Trust {
     member: Option<Arc<Member>>,
-    /// As gossip has them.
+    /// The certificates that other peers publish by gossip.
     pub(super) certificates: BTreeMap<PeerName, Certificate>,
     pub(super) tunnels: Tunnels,
     rotate_at: Option<Instant>,
@@ -59,7 +60,7 @@ impl Trust {
         self.member.as_deref()
     }
 
-    /// Shows this certificate and judges by this authority from now on.
+    /// Sets the certificate that this host presents, and the authority that it checks peers against.
     pub(super) fn set_member(
         &mut self,
         member: Arc<Member>,
@@ -96,24 +97,28 @@ impl Trust {
         events.push_back(Event::TunnelsChanged);
     }
 
-    /// Refuses a connection that is past its hello, unless its peer has a certificate that counts. One that was
-    /// begun just before a conversion has shown none, but its peer publishes one.
+    /// Refuses a connection that is past its hello, unless its peer has a valid certificate. A connection that started
+    /// just before a conversion has presented none, so the certificate that its peer publishes is accepted too.
     pub(super) fn check_certificate(&self, link: &Link) -> Result<(), Refusal> {
         let (Some(member), Some(hello)) = (self.enforced(), &link.hello) else {
             return Ok(());
         };
-        let shown = link.certificate.as_deref().into_iter();
-        let certificates = shown.chain(self.certificates.get(&hello.name));
+
+        let presented = link.certificate.as_deref();
+        let published = self.certificates.get(&hello.name);
         let mut distrust = None;
-        for certificate in
-            certificates.filter(|it| (it.subject.name, Some(it.subject.static_key)) == (hello.name, link.key))
-        {
+        for certificate in presented.into_iter().chain(published) {
+            if certificate.subject.name != hello.name || Some(certificate.subject.static_key) != link.key {
+                continue;
+            }
             match member.authority.check(certificate, member.verify) {
                 Ok(()) => return Ok(()),
                 Err(why) => distrust = Some(why),
             }
         }
-        let (host, invite) = (&hello.nickname, "the line that `weft invite` prints on an admin host");
+
+        let host = &hello.nickname;
+        let invite = "the line that `weft invite` prints on an admin host";
         let text = match distrust {
             None => format!("{host} has no certificate of this network: on {host}, run {invite}"),
             Some(Distrust::Revoked) => {
@@ -145,28 +150,33 @@ impl Trust {
         [&[SIGNED], signature.emit().as_slice(), &body].concat()
     }
 
-    /// The body of a message for us, unless it may be of another peer than it says.
+    /// Returns the body of a message for us; `None` if its source must be proved and is not.
     pub(super) fn authenticate(&self, routed: Routed, is_from_source: bool) -> Option<Vec<u8>> {
-        let member = self.enforced().filter(|_| !is_from_source);
+        // A message that comes straight from its source is authenticated by the connection.
+        let member = if is_from_source { None } else { self.enforced() };
         let signed = match routed.body.split_first() {
             Some((&SEALED, sealed)) => return self.tunnels.open_message(routed.source, routed.destination, sealed),
-            // Its source would have sealed it, so it may be a recording from before an upgrade.
+            // This source seals its messages, so a signed one may be a recording from before an upgrade.
             Some((&SIGNED, _)) if member.is_some() && self.tunnels.carries_messages(routed.source) => return None,
             Some((&SIGNED, signed)) => signed,
-            Some(_) | None => return member.is_none().then_some(routed.body),
+            Some(_) | None if member.is_some() => return None,
+            Some(_) | None => return Some(routed.body),
         };
+
         let mut reader = Reader::new(signed);
-        let (signature, body) = (Signature::read(&mut reader).ok()?, reader.rest());
-        let is_signed = |member: &Member| {
+        let signature = Signature::read(&mut reader).ok()?;
+        let body = reader.rest();
+        if let Some(member) = member {
+            let certificate = self.certificates.get(&routed.source)?;
             let digest = digest(routed.source, routed.destination, body);
-            let certificate = self.certificates.get(&routed.source);
-            certificate.is_some_and(|it| (member.verify)(&it.subject.signing_key, &digest, &signature))
-        };
-        member.is_none_or(is_signed).then(|| body.to_vec())
+            if !(member.verify)(&certificate.subject.signing_key, &digest, &signature) {
+                return None;
+            }
+        }
+        Some(body.to_vec())
     }
 }
 
 fn digest(source: PeerName, destination: PeerName, body: &[u8]) -> Digest {
-    let hasher = Hasher::new(Purpose::Message).bytes(source.to_bytes());
-    hasher.bytes(destination.to_bytes()).bytes(body).finish()
+    Hasher::new(Purpose::Message).bytes(source.to_bytes()).bytes(destination.to_bytes()).bytes(body).finish()
 }

@@ -1,4 +1,4 @@
-//! Which connection to a peer is kept.
+//! Decides whether a connection is admitted, and which of two connections to a peer is kept.
 //!
 //! One connection per pair. When both dialled, the one begun by the smaller static key goes on; the
 //! peer with the smaller key decides and closes the other one, so that the two never decide
@@ -6,11 +6,9 @@
 //! before a second run of a peer is believed (a restart, or a clone of its disk?) the first one is
 //! asked for a sign of life.
 //!
-//! Two live routers with one name, as when a virtual machine is copied: the one that started later leaves the mesh for
-//! a while, so that peers need not choose.
-//!
-//! Peers that have connections with both refuse the later one themselves; this is for two routers
-//! without a common neighbour.
+//! If two live routers have one name, as when a virtual machine is copied, the one that started later leaves the mesh
+//! for a while, so that peers need not choose. A peer that has connections with both refuses the later one itself;
+//! `Router::hold_off` is for two routers without a common neighbour.
 
 use std::net::SocketAddr;
 
@@ -20,7 +18,7 @@ use weft_wire::{PeerName, Subnet};
 use super::Conns;
 use super::connection_budget::{Budget, Slot};
 use super::trust::Trust;
-use crate::ciphers::{agree, of_silent};
+use crate::ciphers::{agree, assumed_for_unlisted};
 use crate::control::Side;
 use crate::identity::name_of_key;
 use crate::neighbours::link::Link;
@@ -31,102 +29,112 @@ use crate::{Config, ConnId};
 pub(super) enum Verdict {
     Admit,
     Refuse(Refusal),
-    /// Replaces this connection.
+    /// The new connection replaces this one to the same peer.
     Replace(ConnId),
-    /// Evicts this less useful connection to another peer.
+    /// The new connection evicts this less useful one to another peer.
     Evict(ConnId),
-    /// Admitted unless this connection proves alive.
+    /// The new connection is admitted unless this one proves to be alive.
     Contest(ConnId),
-    /// The other side decides between it and this one.
+    /// The other side decides between the new connection and this one.
     Standby(ConnId),
 }
 
-/// Decides about connections, and changes nothing.
+/// A read-only view of the router that decides whether connections are admitted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Judge<'a> {
     pub(super) config: &'a Config,
     pub(super) conns: &'a Conns,
     pub(super) trust: &'a Trust,
     pub(super) budget: Budget<'a>,
-    /// Why every connection is refused, while this router holds off.
+    /// The reason for refusing every connection, while this router holds off.
     pub(super) holds_off: Option<&'a str>,
 }
 
 impl Judge<'_> {
-    /// The decision about a connection; `None` before its `Hello`.
+    /// Decides about a connection; `None` before its `Hello`.
     pub(super) fn verdict(&self, conn: ConnId, link: &Link) -> Option<Verdict> {
-        let (key, hello) = (link.key?, link.hello.as_ref()?);
+        let key = link.key?;
+        let hello = link.hello.as_ref()?;
         if let Some(why) = self.holds_off {
             return Some(Verdict::Refuse(Refusal::new(RefusalReason::Clone, why)));
         }
-        if let Err(refusal) = self
-            .check_us(&key, hello)
-            .and_then(|()| self.trust.check_certificate(link))
-            .and_then(|()| self.check_relayed(conn, &key, hello))
-            .and_then(|()| self.check_pools(hello))
-            .and_then(|()| self.cipher(conn, hello).map(drop))
-        {
+        if let Err(refusal) = self.check(conn, link, &key, hello) {
             return Some(Verdict::Refuse(refusal));
         }
-        let held = self.conns.peers.get(&hello.name).copied();
-        let Some((held, holder)) = held.and_then(|held| Some((held, self.conns.links.get(&held)?))) else {
+
+        let active = self.conns.peers.get(&hello.name).copied();
+        let Some((active, active_link)) = active.and_then(|active| Some((active, self.conns.links.get(&active)?)))
+        else {
             return Some(match self.budget.slot_for(hello.name) {
                 Slot::Free => Verdict::Admit,
                 Slot::InPlaceOf(other) => Verdict::Evict(other),
                 Slot::None => Verdict::Refuse(self.over_limit()),
             });
         };
-        if holder.key != Some(key) {
-            return Some(Verdict::Refuse(name_clash(holder.remote)));
+
+        if active_link.key != Some(key) {
+            return Some(Verdict::Refuse(name_clash(active_link.remote)));
         }
-        if holder.hello.as_ref().map(|holding| holding.uid) != Some(hello.uid) {
-            return Some(Verdict::Contest(held));
+        if active_link.hello.as_ref().map(|active_hello| active_hello.uid) != Some(hello.uid) {
+            return Some(Verdict::Contest(active));
         }
-        match (link.is_punched(), holder.is_punched()) {
+        match (link.is_punched(), active_link.is_punched()) {
             (true, false) => {
                 let text = "there is a connection that is not relayed";
                 let refusal = Refusal::new(RefusalReason::Duplicate, text);
                 return Some(Verdict::Refuse(refusal));
             }
-            (false, true) => return Some(Verdict::Replace(held)),
+            (false, true) => return Some(Verdict::Replace(active)),
             (true, true) | (false, false) => {}
         }
-        Some(self.choose(link, (key, hello.name), held, holder))
+        Some(self.choose(link, (key, hello.name), active, active_link))
     }
 
-    /// Two connections with the same run of a peer.
+    /// Runs the checks that do not depend on other connections.
+    fn check(&self, conn: ConnId, link: &Link, key: &[u8; 32], hello: &Hello) -> Result<(), Refusal> {
+        self.check_not_ourselves(key, hello)?;
+        self.trust.check_certificate(link)?;
+        self.check_relayed(conn, key, hello)?;
+        self.check_pools(hello)?;
+        self.cipher(conn, hello)?;
+        Ok(())
+    }
+
+    /// Chooses between two connections with the same run of a peer.
     ///
     /// The side with the smaller key keeps one that works, else the one it dialled itself,
     /// else the first one. The other side follows: it switches to the new one when the first
     /// message arrives on it, except where the first side would keep the older one anyhow. In that
     /// case messages may date from before it saw the older one, so only that one's silence counts.
-    fn choose(&self, link: &Link, peer: ([u8; 32], PeerName), held: ConnId, holder: &Link) -> Verdict {
+    fn choose(&self, link: &Link, peer: ([u8; 32], PeerName), active: ConnId, active_link: &Link) -> Verdict {
         let we_decide = (*self.config.identity.public(), self.config.name) < peer;
-        match (we_decide, link.side, holder.side) {
-            (true, _, _) if holder.is_established() || holder.up().is_some_and(|up| up.paths.is_failing()) => {
-                Verdict::Contest(held)
+        match (we_decide, link.side, active_link.side) {
+            (true, _, _)
+                if active_link.is_established() || active_link.up().is_some_and(|up| up.paths.is_failing()) =>
+            {
+                Verdict::Contest(active)
             }
-            (true, Side::Initiator, Side::Responder) => Verdict::Replace(held),
+            (true, Side::Initiator, Side::Responder) => Verdict::Replace(active),
             (true, _, _) => {
                 let text = "another connection between the two is being made";
                 Verdict::Refuse(Refusal::new(RefusalReason::Duplicate, text))
             }
-            (false, Side::Initiator, Side::Responder) => Verdict::Contest(held),
-            (false, _, _) => Verdict::Standby(held),
+            (false, Side::Initiator, Side::Responder) => Verdict::Contest(active),
+            (false, _, _) => Verdict::Standby(active),
         }
     }
 
     /// Refuses a connection to this router itself, or to another one with its key or name.
-    fn check_us(&self, key: &[u8; 32], hello: &Hello) -> Result<(), Refusal> {
-        let ours = key == self.config.identity.public();
-        if ours && hello.uid == self.config.uid {
+    fn check_not_ourselves(&self, key: &[u8; 32], hello: &Hello) -> Result<(), Refusal> {
+        let is_our_key = key == self.config.identity.public();
+        if is_our_key && hello.uid == self.config.uid {
             let text = "this address leads back to the router that dialled it";
             return Err(Refusal::new(RefusalReason::OwnAddress, text));
         }
         if hello.name != self.config.name {
             return Ok(());
         }
-        if ours {
+        if is_our_key {
             let text = "both ends have the same key and name, as after cloning a disk; \
                         run `weft reset --identity` on one of them";
             return Err(Refusal::new(RefusalReason::Clone, text));
@@ -135,15 +143,16 @@ impl Judge<'_> {
         Err(Refusal::new(RefusalReason::NameClash, text))
     }
 
-    /// The cipher for a connection's frames: one that both ends support.
+    /// Chooses the cipher for a connection's frames from those that both ends support.
     pub(super) fn cipher(&self, conn: ConnId, hello: &Hello) -> Result<Suite, Refusal> {
-        let link = self.conns.links.get(&conn);
-        let listed = link.map(|link| link.ciphers.as_slice());
-        let theirs = listed.filter(|listed| !listed.is_empty());
-        let (ours, theirs) = (&self.config.ciphers, theirs.unwrap_or(of_silent(hello.aes)));
+        let ours = &self.config.ciphers;
+        let theirs = match self.conns.links.get(&conn) {
+            Some(link) if !link.ciphers.is_empty() => link.ciphers.as_slice(),
+            Some(_) | None => assumed_for_unlisted(hello.aes),
+        };
         agree(ours, theirs).ok_or_else(|| {
-            let names = |of: &[Suite]| of.iter().map(|suite| suite.label()).collect::<Vec<_>>();
-            let (ours, theirs) = (names(ours).join(", "), names(theirs).join(", "));
+            let ours = cipher_names(ours);
+            let theirs = cipher_names(theirs);
             let text = format!(
                 "no cipher in common: {ours} here, {theirs} at the other end; give both one of the same with --ciphers"
             );
@@ -151,14 +160,11 @@ impl Judge<'_> {
         })
     }
 
-    /// The two peers' pools must be identical or disjoint; a pool that only one has is joined by the other.
+    /// Checks that the two peers' pools are identical or disjoint. A pool that only one peer has is joined by the
+    /// other.
     fn check_pools(&self, hello: &Hello) -> Result<(), Refusal> {
-        let clash = |ours: &str, theirs: &str| {
-            let both = ours.parse::<Subnet>().ok().zip(theirs.parse().ok());
-            ours != theirs && both.is_some_and(|(ours, theirs)| ours.overlaps(theirs))
-        };
         for ours in &self.config.pools {
-            if let Some(theirs) = hello.pools.iter().find(|theirs| clash(ours, theirs)) {
+            if let Some(theirs) = hello.pools.iter().find(|theirs| pools_clash(ours, theirs)) {
                 let text = format!("{ours} here, {theirs} at the other end; both need the same --ipalloc-range");
                 return Err(Refusal::new(RefusalReason::Range, text));
             }
@@ -187,6 +193,18 @@ impl Judge<'_> {
             return Err(Refusal::new(RefusalReason::NameClash, text));
         }
         Ok(())
+    }
+}
+
+fn cipher_names(suites: &[Suite]) -> String {
+    suites.iter().map(|suite| suite.label()).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns whether two pools in CIDR form overlap without being identical.
+fn pools_clash(ours: &str, theirs: &str) -> bool {
+    match (ours.parse::<Subnet>(), theirs.parse::<Subnet>()) {
+        (Ok(our_subnet), Ok(their_subnet)) => ours != theirs && our_subnet.overlaps(their_subnet),
+        _ => false,
     }
 }
 

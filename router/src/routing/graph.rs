@@ -13,51 +13,49 @@ use weft_wire::PeerName;
 
 use crate::routing::topology::{LinkState, MAX_PEERS, Topology};
 
-/// Decides whether a connection counts, given its state at one end.
-pub(crate) type Counts = fn(&LinkState) -> bool;
+/// A predicate that decides whether a graph includes a connection, given its state at one end.
+pub(crate) type LinkFilter = fn(&LinkState) -> bool;
 
 /// A peer's index in the sorted list of names.
 pub(crate) type Position = u16;
 
-const _: () = assert!(MAX_PEERS < Position::MAX as usize, "each has a place");
+const _: () = assert!(MAX_PEERS < Position::MAX as usize, "every peer needs a position");
 
-/// All peers, and the connections between them that count at both ends.
+/// All peers, and the connections between them that pass the filter at both ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Graph {
     names: Vec<PeerName>,
-    /// For each peer those it has a connection with, in order: symmetric, and without itself.
-    neighbours: Lists,
+    /// The sorted neighbours of each peer. The relation is symmetric, and no peer is its own neighbour.
+    neighbours: AdjacencyLists,
 }
 
 impl Graph {
     /// Builds the graph of a whole topology.
-    pub(crate) fn new(topology: &Topology, counts: Counts) -> Arc<Self> {
-        let mut graph = Self { names: topology.peers().into_iter().collect(), neighbours: Lists::default() };
-        let says = |name: &PeerName| -> Vec<Position> {
-            let links = topology.links(*name).into_iter().flatten();
-            links.filter(|(_, link)| counts(link)).filter_map(|(to, _)| graph.position(*to)).collect()
-        };
-        let claimed: Vec<_> = graph.names.iter().map(says).collect();
-        let mut neighbours = Lists::default();
+    pub(crate) fn new(topology: &Topology, is_included: LinkFilter) -> Arc<Self> {
+        let mut graph = Self { names: topology.peers().into_iter().collect(), neighbours: AdjacencyLists::default() };
+        let claimed: Vec<_> = graph.names.iter().map(|name| graph.claimed_by(*name, topology, is_included)).collect();
         for (at, own) in (0..).zip(&claimed) {
-            let of = |peer: &Position| claimed.get(usize::from(*peer));
-            let say_so = |to: &&Position| of(to).is_some_and(|of| of.binary_search(&at).is_ok());
-            let both = own.iter().filter(|to| **to != at).filter(say_so);
-            neighbours.push(&[&both.copied().collect::<Vec<_>>()]);
+            let mut mutual = Vec::new();
+            for &to in own {
+                let is_returned = claimed.get(usize::from(to)).is_some_and(|theirs| theirs.binary_search(&at).is_ok());
+                if to != at && is_returned {
+                    mutual.push(to);
+                }
+            }
+            graph.neighbours.push(&[&mutual]);
         }
-        graph.neighbours = neighbours;
         Arc::new(graph)
     }
 
     /// Applies the current links of `name`. The graph is copied if it is shared and they have changed.
-    pub(crate) fn update(this: &mut Arc<Self>, topology: &Topology, name: PeerName, counts: Counts) {
+    pub(crate) fn update(this: &mut Arc<Self>, topology: &Topology, name: PeerName, is_included: LinkFilter) {
         if this.position(name).is_none() {
             Arc::make_mut(this).insert(name);
         }
         let Some(at) = this.position(name) else {
             return;
         };
-        let linked = this.linked(at, topology, name, counts);
+        let linked = this.linked(at, topology, name, is_included);
         if this.of(at) != linked {
             Arc::make_mut(this).set(at, &linked);
         }
@@ -86,19 +84,19 @@ impl Graph {
         &self.names
     }
 
-    /// A peer's neighbours, in order.
+    /// Returns a peer's neighbours, in order.
     pub(crate) fn of(&self, peer: Position) -> &[Position] {
         self.neighbours.of(peer.into())
     }
 
-    /// The neighbours of each peer.
+    /// Returns the neighbours of each peer, in the order of the names.
     pub(crate) fn lists(&self) -> impl Iterator<Item = &[Position]> {
         (0..self.names.len()).map(|peer| self.neighbours.of(peer))
     }
 
-    /// The same graph without some links. `is_left_out` must not depend on the order of their ends.
+    /// Returns a copy of the graph without some links. `is_left_out` must not depend on the order of their ends.
     pub(crate) fn without(&self, is_left_out: impl Fn(Position, Position) -> bool) -> Self {
-        let mut neighbours = Lists::default();
+        let mut neighbours = AdjacencyLists::default();
         for (at, list) in (0..).zip(self.lists()) {
             let kept = list.iter().copied().filter(|to| !is_left_out(at, *to));
             neighbours.push(&[&kept.collect::<Vec<_>>()]);
@@ -115,31 +113,42 @@ impl Graph {
         }
     }
 
-    /// The peers that `name` lists as connected, and that list it in return.
-    fn linked(&self, at: Position, topology: &Topology, name: PeerName, counts: Counts) -> Vec<Position> {
-        let of_others = |to| topology.links(to)?.get(&name);
-        let says = topology.links(name).into_iter().flatten();
-        let counting = says.filter(|(to, link)| **to != name && counts(link));
-        let known = counting.filter_map(|(to, _)| Some((*to, self.position(*to)?)));
-        // Existing neighbours listed it before, and have not changed since.
-        known
-            .filter(|(to, position)| self.of(at).binary_search(position).is_ok() || of_others(*to).is_some_and(counts))
-            .map(|(_, position)| position)
-            .collect()
+    /// Returns the peers that `name` lists as connected, whether or not they list it in return.
+    fn claimed_by(&self, name: PeerName, topology: &Topology, is_included: LinkFilter) -> Vec<Position> {
+        let links = topology.links(name).into_iter().flatten();
+        links.filter(|(_, link)| is_included(link)).filter_map(|(to, _)| self.position(*to)).collect()
+    }
+
+    /// Returns the peers that `name` lists as connected, and that list it in return.
+    fn linked(&self, at: Position, topology: &Topology, name: PeerName, is_included: LinkFilter) -> Vec<Position> {
+        let mut linked = Vec::new();
+        for (&to, link) in topology.links(name).into_iter().flatten() {
+            if to == name || !is_included(link) {
+                continue;
+            }
+            let Some(position) = self.position(to) else {
+                continue;
+            };
+            // An existing neighbour listed this peer before, and has not changed since.
+            let is_neighbour = self.of(at).binary_search(&position).is_ok();
+            if is_neighbour || topology.links(to).and_then(|links| links.get(&name)).is_some_and(is_included) {
+                linked.push(position);
+            }
+        }
+        linked
     }
 
     /// Replaces all connections of one peer, at both ends of each.
     fn set(&mut self, peer: Position, linked: &[Position]) {
         let before = &self.neighbours;
         let old = before.of(peer.into());
-        let lacks = |list: &[Position], at: &Position| list.binary_search(at).is_err();
-        let lost = old.iter().filter(|at| lacks(linked, at));
-        let gained = linked.iter().filter(|at| lacks(old, at));
-        let mut others: Vec<_> = lost.chain(gained).chain([&peer]).copied().collect();
-        others.sort_unstable();
+        let lost = old.iter().filter(|at| linked.binary_search(at).is_err());
+        let gained = linked.iter().filter(|at| old.binary_search(at).is_err());
+        let mut affected: Vec<_> = lost.chain(gained).chain([&peer]).copied().collect();
+        affected.sort_unstable();
 
-        let mut after = Lists::with_room(before, 2 * linked.len());
-        for at in others {
+        let mut after = AdjacencyLists::with_capacity_of(before, 2 * linked.len());
+        for at in affected {
             after.copy(before, at.into());
             let list = before.of(at.into());
             let (smaller, greater) = list.split_at(list.partition_point(|n| *n < peer));
@@ -154,16 +163,16 @@ impl Graph {
     }
 }
 
-/// One list per peer, stored contiguously.
+/// The adjacency lists of all peers, stored contiguously.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Lists {
+struct AdjacencyLists {
     all: Vec<Position>,
-    /// Where each list ends; it begins where the one before it ends.
+    /// The end offset of each list in `all`; a list begins where the one before it ends.
     ends: Vec<usize>,
 }
 
-impl Lists {
-    fn with_room(like: &Self, more: usize) -> Self {
+impl AdjacencyLists {
+    fn with_capacity_of(like: &Self, more: usize) -> Self {
         Self { all: Vec::with_capacity(like.all.len() + more), ends: Vec::with_capacity(like.ends.len()) }
     }
 
@@ -176,7 +185,7 @@ impl Lists {
         at.checked_sub(1).and_then(|before| self.ends.get(before)).copied().unwrap_or_default()
     }
 
-    /// Adds a list made of these parts.
+    /// Appends the next peer's list, which is the concatenation of these parts.
     fn push(&mut self, parts: &[&[Position]]) {
         for part in parts {
             self.all.extend_from_slice(part);
@@ -184,17 +193,18 @@ impl Lists {
         self.ends.push(self.all.len());
     }
 
-    /// Adds the lists of `from` that are still missing here, up to that of `until`.
+    /// Appends the lists of `from` that are still missing here, up to but excluding the list at `until`.
     fn copy(&mut self, from: &Self, until: usize) {
         let first = self.ends.len();
-        let (start, base) = (from.start(first), self.all.len());
+        let start = from.start(first);
+        let base = self.all.len();
         let lists = from.all.get(start..from.start(until));
         self.all.extend_from_slice(lists.unwrap_or_default());
         let ends = from.ends.get(first..until).unwrap_or_default();
         self.ends.extend(ends.iter().map(|end| end - start + base));
     }
 
-    /// Makes room for a peer that has no connections yet.
+    /// Inserts a peer that has no connections yet, and renumbers the peers after it.
     fn insert(&mut self, at: Position) {
         for peer in self.all.iter_mut().filter(|peer| **peer >= at) {
             *peer += 1;
@@ -202,7 +212,7 @@ impl Lists {
         self.ends.insert(at.into(), self.start(at.into()));
     }
 
-    /// Takes out a peer that has no connections any more.
+    /// Removes a peer that has no connections any more, and renumbers the peers after it.
     fn remove(&mut self, at: Position) {
         self.ends.remove(at.into());
         for peer in self.all.iter_mut().filter(|peer| **peer > at) {
@@ -219,22 +229,21 @@ mod tests {
 
     use super::*;
 
-    /// What one peer says next; nothing more if it is gone.
-    type Word = (u8, Option<BTreeMap<u8, bool>>);
+    /// One peer and the links that it publishes next; `None` if it is gone.
+    type Update = (u8, Option<BTreeMap<u8, bool>>);
 
-    fn words() -> impl Strategy<Value = Vec<Word>> {
+    fn updates() -> impl Strategy<Value = Vec<Update>> {
         let links = prop::collection::btree_map(0..12_u8, prop::bool::weighted(0.8), 0..8);
-        let word = (0..12_u8, prop::option::weighted(0.85, links));
-        prop::collection::vec(word, 0..60)
+        let update = (0..12_u8, prop::option::weighted(0.85, links));
+        prop::collection::vec(update, 0..60)
     }
 
     proptest! {
         #[test]
-        fn a_graph_kept_up_to_date_is_the_one_made_anew(words in words()) {
-            let counts: Counts = |link| link.established;
+        fn an_incrementally_updated_graph_equals_a_rebuilt_one(updates in updates()) {
             let mut topology = Topology::new(peer(0));
-            let mut graph = Graph::new(&topology, counts);
-            for (from, links) in words {
+            let mut graph = Graph::new(&topology, is_established);
+            for (from, links) in updates {
                 let from = peer(from);
                 match links {
                     Some(links) if from == peer(0) => drop(topology.set_own(states(links))),
@@ -242,35 +251,38 @@ mod tests {
                     None => drop(topology.remove(from)),
                 }
                 match topology.links(from) {
-                    Some(_) => Graph::update(&mut graph, &topology, from, counts),
+                    Some(_) => Graph::update(&mut graph, &topology, from, is_established),
                     None => Graph::forget(&mut graph, from),
                 }
-                prop_assert_eq!(&graph, &Graph::new(&topology, counts));
+                prop_assert_eq!(&graph, &Graph::new(&topology, is_established));
                 for (at, name) in (0..).zip(graph.names()) {
-                    let linked = |to: &&PeerName| topology.linked_both_ways(*name, **to);
-                    let expected: Vec<_> = graph.names().iter().filter(linked).copied().collect();
-                    let of = graph.of(at).iter().filter_map(|to| graph.name(*to));
-                    prop_assert_eq!(of.collect::<Vec<_>>(), expected);
+                    let names = graph.names().iter().copied();
+                    let expected: Vec<_> = names.filter(|to| topology.linked_both_ways(*name, *to)).collect();
+                    let neighbours: Vec<_> = graph.of(at).iter().filter_map(|to| graph.name(*to)).collect();
+                    prop_assert_eq!(neighbours, expected);
                 }
             }
         }
     }
 
     #[test]
-    fn what_is_no_news_leaves_a_graph_that_others_hold_alone() {
-        let counts: Counts = |link| link.established;
+    fn an_update_without_effect_does_not_copy_a_shared_graph() {
         let mut topology = Topology::new(peer(0));
         topology.set_own(states(BTreeMap::from([(1, true)])));
         topology.set_links(peer(1), states(BTreeMap::from([(0, true)])));
-        let mut graph = Graph::new(&topology, counts);
-        let held = Arc::clone(&graph);
+        let mut graph = Graph::new(&topology, is_established);
+        let shared = Arc::clone(&graph);
         let more = BTreeMap::from([(0, true), (2, true), (3, false)]);
         topology.set_links(peer(1), states(more));
-        Graph::update(&mut graph, &topology, peer(1), counts);
-        assert!(Arc::ptr_eq(&held, &graph));
+        Graph::update(&mut graph, &topology, peer(1), is_established);
+        assert!(Arc::ptr_eq(&shared, &graph));
         topology.set_links(peer(1), BTreeMap::new());
-        Graph::update(&mut graph, &topology, peer(1), counts);
-        assert_eq!((graph.of(0), held.of(0)), (&[][..], &[1][..]));
+        Graph::update(&mut graph, &topology, peer(1), is_established);
+        assert_eq!((graph.of(0), shared.of(0)), (&[][..], &[1][..]));
+    }
+
+    fn is_established(link: &LinkState) -> bool {
+        link.established
     }
 
     fn states(links: BTreeMap<u8, bool>) -> BTreeMap<PeerName, LinkState> {

@@ -1,4 +1,4 @@
-//! The topology and the routes that follow from it, worked out once for many changes.
+//! The topology and its routes, which are recomputed once for a batch of changes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ pub(crate) struct Mesh {
     /// The graphs of the current topology; the routes may lag behind.
     graphs: Graphs,
     routes: Routes,
-    /// When to recompute the routes.
+    /// The time at which the routes are to be recomputed.
     due: Option<Instant>,
 }
 
@@ -34,10 +34,10 @@ impl Mesh {
             return (false, false);
         }
         self.graphs.update(&self.topology, self.topology.us());
-        if lost || self.topology.count() <= SMALL {
+        if lost || self.topology.count() <= SMALL_MESH_PEERS {
             return (true, self.compute());
         }
-        self.put_off(now);
+        self.schedule_compute(now);
         (true, false)
     }
 
@@ -46,22 +46,22 @@ impl Mesh {
         let before = self.topology.count();
         if self.topology.set_links(peer, links) {
             self.graphs.update(&self.topology, peer);
-            self.put_off(now);
+            self.schedule_compute(now);
         }
         self.topology.count() > before
     }
 
-    /// A peer is gone from gossip; returns whether it was there.
+    /// Removes a peer that is gone from gossip; returns whether it was known.
     pub(crate) fn remove(&mut self, peer: PeerName, now: Instant) -> bool {
         let was_there = self.topology.remove(peer);
         if was_there {
             self.graphs.forget(peer);
-            self.put_off(now);
+            self.schedule_compute(now);
         }
         was_there
     }
 
-    /// Works out the routes if that is due; returns whether they changed.
+    /// Recomputes the routes if that is due; returns whether they changed.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> bool {
         self.due.is_some_and(|due| due <= now) && self.compute()
     }
@@ -78,16 +78,16 @@ impl Mesh {
         &self.routes
     }
 
-    fn put_off(&mut self, now: Instant) {
+    fn schedule_compute(&mut self, now: Instant) {
         let peers = u32::try_from(self.topology.count()).unwrap_or(u32::MAX);
-        self.due.get_or_insert(now + COALESCE + COALESCE_PER_PEER * peers);
+        self.due.get_or_insert(now + ROUTE_UPDATE_DELAY + ROUTE_UPDATE_DELAY_PER_PEER * peers);
     }
 
-    /// Works out the routes; returns whether they changed.
+    /// Recomputes the routes; returns whether they changed.
     pub(crate) fn compute(&mut self) -> bool {
         self.due = None;
         let costs = self.graphs.costs(&self.topology);
-        let changed = !self.routes.follow_from(&self.graphs, &costs);
+        let changed = !self.routes.are_computed_from(&self.graphs, &costs);
         if changed {
             self.routes = self.graphs.routes(self.topology.us(), costs);
         }
@@ -95,27 +95,29 @@ impl Mesh {
     }
 }
 
-/// Gossip brings a change of the mesh from both its ends and in several parts.
-const COALESCE: Duration = Duration::from_millis(50);
-/// Extra delay per peer, since the cost of computing routes and the number of changes both grow with the mesh.
-/// The total delay is 0.3 s at 1,000 peers.
-const COALESCE_PER_PEER: Duration = Duration::from_micros(250);
-/// In a mesh of so many peers routes are worked out in less than a millisecond.
-const SMALL: usize = 64;
+/// The delay before routes are recomputed, since gossip brings a change of the mesh from both its ends and in several
+/// parts.
+const ROUTE_UPDATE_DELAY: Duration = Duration::from_millis(50);
+/// The extra delay per peer, since the cost of computing routes and the number of changes both grow with the mesh. The
+/// total delay is 0.3 s at 1,000 peers.
+const ROUTE_UPDATE_DELAY_PER_PEER: Duration = Duration::from_micros(250);
+/// The number of peers up to which routes are computed in less than a millisecond.
+const SMALL_MESH_PEERS: usize = 64;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_others_say_is_gathered_and_what_we_see_ourselves_counts_at_once() {
-        let (us, them, now) = (peer(1), peer(2), crate::clock::start());
+    fn published_links_change_routes_after_a_delay_and_our_own_at_once() {
+        let us = peer(1);
+        let them = peer(2);
+        let now = crate::clock::start();
         let mut mesh = Mesh::new(us);
-        let link = |to| BTreeMap::from([(to, LinkState::direct(true))]);
-        mesh.set_links(them, link(us), now);
-        assert_eq!(mesh.set_own(link(them), now), (true, true));
+        mesh.set_links(them, links(&[1]), now);
+        assert_eq!(mesh.set_own(links(&[2]), now), (true, true));
         assert_eq!(mesh.routes().unicast.get(&them), Some(&them));
-        assert_eq!(mesh.set_own(link(them), now), (false, false));
+        assert_eq!(mesh.set_own(links(&[2]), now), (false, false));
 
         mesh.set_links(them, BTreeMap::new(), now);
         let due = mesh.poll_timeout().unwrap();
@@ -126,20 +128,18 @@ mod tests {
     }
 
     #[test]
-    fn news_that_change_no_connection_change_no_routes() {
-        let (us, now) = (peer(1), crate::clock::start());
-        let mut mesh = Mesh::new(us);
-        let link = LinkState::direct(true);
-        let links = |to: &[u8]| to.iter().map(|n| (peer(*n), link)).collect();
-        let soon = now + COALESCE * 2;
+    fn updates_that_change_no_mutual_link_change_no_routes() {
+        let now = crate::clock::start();
+        let mut mesh = Mesh::new(peer(1));
+        let soon = now + ROUTE_UPDATE_DELAY * 2;
         mesh.set_own(links(&[2]), now);
         mesh.set_links(peer(2), links(&[1]), now);
         mesh.set_links(peer(9), links(&[]), now);
         assert!(mesh.handle_timeout(soon));
-        // One end alone tells of it.
+        // Only one end publishes the link.
         mesh.set_links(peer(2), links(&[1, 9]), now);
         assert!(!mesh.handle_timeout(soon));
-        // It comes, and goes again before anybody looks.
+        // The link appears and disappears before the routes are recomputed.
         mesh.set_links(peer(9), links(&[2]), now);
         mesh.set_links(peer(9), links(&[3]), now);
         assert!(!mesh.handle_timeout(soon));
@@ -150,20 +150,23 @@ mod tests {
     }
 
     #[test]
-    fn in_a_large_mesh_only_a_loss_counts_at_once() {
-        let (us, now) = (peer(0), crate::clock::start());
-        let mut mesh = Mesh::new(us);
-        let link = |to: &[PeerName]| -> BTreeMap<_, _> { to.iter().map(|to| (*to, LinkState::direct(true))).collect() };
+    fn in_a_large_mesh_only_a_lost_link_recomputes_routes_at_once() {
+        let now = crate::clock::start();
+        let mut mesh = Mesh::new(peer(0));
         for n in 1..=100 {
-            mesh.set_links(peer(n), link(&[us]), now);
+            mesh.set_links(peer(n), links(&[0]), now);
         }
         let due = mesh.poll_timeout().unwrap();
         mesh.handle_timeout(due);
-        assert_eq!(mesh.set_own(link(&[peer(1), peer(2)]), due), (true, false));
+        assert_eq!(mesh.set_own(links(&[1, 2]), due), (true, false));
         mesh.handle_timeout(mesh.poll_timeout().unwrap());
         assert_eq!(mesh.routes().unicast.len(), 2);
-        assert_eq!(mesh.set_own(link(&[peer(2), peer(3)]), due), (true, true));
+        assert_eq!(mesh.set_own(links(&[2, 3]), due), (true, true));
         assert!(!mesh.routes().unicast.contains_key(&peer(1)));
+    }
+
+    fn links(to: &[u8]) -> BTreeMap<PeerName, LinkState> {
+        to.iter().map(|n| (peer(*n), LinkState::direct(true))).collect()
     }
 
     fn peer(n: u8) -> PeerName {

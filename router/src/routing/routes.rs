@@ -24,16 +24,16 @@ use std::sync::{Arc, OnceLock};
 use weft_wire::PeerName;
 
 use crate::routing::costs::Costs;
-use crate::routing::graph::{Counts, Graph, Position};
+use crate::routing::graph::{Graph, LinkFilter, Position};
 use crate::routing::topology::Topology;
 
-/// Where frames go from here.
+/// This peer's routes: the next hop to each other peer, and the broadcast trees.
 #[derive(Debug, Clone)]
 pub struct Routes {
     /// For each reachable peer besides us, the neighbour that frames for it are sent to.
     pub unicast: Arc<BTreeMap<PeerName, PeerName>>,
-    /// For each peer that control messages get to, besides us, the neighbour they are passed to.
-    /// They go over connections that carry no frames yet, too, and not over those that are relayed themselves.
+    /// For each peer that control messages reach, besides us, the neighbour that they are passed to. They also use
+    /// connections that are not established yet, but no relayed ones.
     pub control: Arc<BTreeMap<PeerName, PeerName>>,
     us: PeerName,
     graphs: Graphs,
@@ -41,7 +41,7 @@ pub struct Routes {
     flood: OnceLock<BTreeMap<PeerName, Vec<PeerName>>>,
 }
 
-/// Computes our routes; the broadcast trees when somebody first asks for them.
+/// Computes our routes. The broadcast trees are computed lazily, on first use.
 ///
 /// For n peers with e connections between them the cost is O(e + n·log n), and O(n² + e·n / 64) for the
 /// trees, see `docs/internals/scale.md` for times.
@@ -59,22 +59,22 @@ pub(crate) struct Graphs {
 
 impl Graphs {
     pub(crate) fn new(topology: &Topology) -> Self {
-        Self { frames: Graph::new(topology, FRAMES), control: Graph::new(topology, CONTROL) }
+        Self { frames: Graph::new(topology, CARRIES_FRAMES), control: Graph::new(topology, CARRIES_CONTROL) }
     }
 
     /// Applies the current connections of `peer`.
     pub(crate) fn update(&mut self, topology: &Topology, peer: PeerName) {
-        Graph::update(&mut self.frames, topology, peer, FRAMES);
-        Graph::update(&mut self.control, topology, peer, CONTROL);
+        Graph::update(&mut self.frames, topology, peer, CARRIES_FRAMES);
+        Graph::update(&mut self.control, topology, peer, CARRIES_CONTROL);
     }
 
-    /// Removes `peer`.
+    /// Removes `peer` from both graphs.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         Graph::forget(&mut self.frames, peer);
         Graph::forget(&mut self.control, peer);
     }
 
-    /// The costs of the links that carry frames.
+    /// Returns the costs of the links that carry frames.
     pub(crate) fn costs(&self, topology: &Topology) -> Costs {
         Costs::new(&self.frames, topology)
     }
@@ -90,11 +90,11 @@ impl Graphs {
     }
 }
 
-const FRAMES: Counts = |link| link.established;
-const CONTROL: Counts = |link| !link.relayed;
+const CARRIES_FRAMES: LinkFilter = |link| link.established;
+const CARRIES_CONTROL: LinkFilter = |link| !link.relayed;
 
 impl Routes {
-    /// For each reachable origin, us included, the neighbours we send its flooded frames to, by
+    /// Returns, for each reachable origin including us, the neighbours that we pass its flooded frames to, sorted by
     /// name.
     pub fn flood(&self) -> &BTreeMap<PeerName, Vec<PeerName>> {
         self.flood.get_or_init(|| {
@@ -104,29 +104,29 @@ impl Routes {
         })
     }
 
-    /// What the route of frames to a peer costs, with its hops; `None` if there is none.
+    /// Returns the cost of the route of frames to a peer, hops included; `None` if there is no route.
     pub fn cost_to(&self, peer: PeerName) -> Option<u32> {
         let graph = &*self.graphs.frames;
         let (least, _) = shortest_paths(graph, &self.costs, graph.position(self.us)?);
         least.get(usize::from(graph.position(peer)?)).copied().filter(|cost| *cost != u32::MAX)
     }
 
-    /// Whether these routes still match `graphs` and `costs`: most changes in a large mesh do not affect them.
-    pub(crate) fn follow_from(&self, graphs: &Graphs, costs: &Costs) -> bool {
+    /// Returns whether these routes still match `graphs` and `costs`. Most changes in a large mesh affect neither.
+    pub(crate) fn are_computed_from(&self, graphs: &Graphs, costs: &Costs) -> bool {
         self.graphs == *graphs && *self.costs == *costs
     }
 }
 
-/// The other fields are derived from these.
+/// Compares only the inputs of the routes, since the other fields are derived from them.
 impl PartialEq for Routes {
     fn eq(&self, other: &Self) -> bool {
-        self.us == other.us && self.follow_from(&other.graphs, &other.costs)
+        self.us == other.us && self.are_computed_from(&other.graphs, &other.costs)
     }
 }
 
 impl Eq for Routes {}
 
-/// The next hop to each reachable peer.
+/// Returns the next hop to each reachable peer.
 fn next_hops(graph: &Graph, costs: &Costs, us: PeerName) -> BTreeMap<PeerName, PeerName> {
     let Some(us) = graph.position(us) else {
         return BTreeMap::new();
@@ -136,9 +136,10 @@ fn next_hops(graph: &Graph, costs: &Costs, us: PeerName) -> BTreeMap<PeerName, P
     named.filter_map(|(name, hop)| Some((*name, graph.name(hop?)?))).collect()
 }
 
-/// The least cost to each peer, and the first hop there, by Dijkstra's algorithm.
+/// Returns the least cost to each peer, and the first hop to it, by Dijkstra's algorithm.
 fn shortest_paths(graph: &Graph, costs: &Costs, us: Position) -> (Vec<u32>, Vec<Option<Position>>) {
-    // The least cost to each that is known so far, and the first hop to each whose cost is final.
+    // `least` holds the best cost found so far for each peer, and `hops` the first hop to each peer whose cost is
+    // final.
     let mut least = vec![u32::MAX; graph.names().len()];
     let mut hops: Vec<Option<Position>> = vec![None; least.len()];
     let mut queue = BinaryHeap::from([Reverse((0, us))]);
@@ -146,18 +147,20 @@ fn shortest_paths(graph: &Graph, costs: &Costs, us: Position) -> (Vec<u32>, Vec<
         *ours = 0;
     }
     while let Some(Reverse((cost, peer))) = queue.pop() {
-        let cost_of = |peer: Position| least.get(usize::from(peer)).copied();
-        if cost_of(peer) != Some(cost) {
+        if least.get(usize::from(peer)) != Some(&cost) {
             continue;
         }
-        let is_above =
-            |above| (above == us || costs.relays(above)) && cost_of(above) == cost.checked_sub(costs.of(above, peer));
-        // The first hop to a peer is the first hop to its parent, or itself beside us.
-        let hop = parent(graph, peer, peer, is_above)
-            .map(|parent| hops.get(usize::from(parent)).copied().flatten().unwrap_or(peer));
+
+        let previous = parent(graph, peer, peer, |candidate| {
+            let may_forward = candidate == us || costs.relays(candidate);
+            may_forward && least.get(usize::from(candidate)).copied() == cost.checked_sub(costs.of(candidate, peer))
+        });
+        // The first hop to a peer is the first hop to its parent, or the peer itself if we are its parent.
+        let hop = previous.map(|parent| hops.get(usize::from(parent)).copied().flatten().unwrap_or(peer));
         if let Some(own) = hops.get_mut(usize::from(peer)) {
             *own = hop;
         }
+
         if peer != us && !costs.relays(peer) {
             continue;
         }
@@ -172,61 +175,65 @@ fn shortest_paths(graph: &Graph, costs: &Costs, us: Position) -> (Vec<u32>, Vec<
     (least, hops)
 }
 
-/// Our children in the tree of each origin that reaches us.
+/// Returns our children in the broadcast tree of each origin that reaches us.
 fn children_by_origin(graph: &Graph, us: PeerName) -> BTreeMap<PeerName, Vec<PeerName>> {
     let mut by_origin = BTreeMap::new();
     let Some(us) = graph.position(us) else {
         return by_origin;
     };
     let mut first: Position = 0;
-    for origins in graph.names().chunks(usize::from(WORD)) {
+    for origins in graph.names().chunks(usize::from(ORIGINS_PER_WALK)) {
         let levels = walk(graph, first.into(), origins.len());
         let mut children: Vec<Option<Vec<PeerName>>> = vec![None; origins.len()];
         for (at, level) in levels.iter().enumerate() {
             let below = levels.get(at + 1).map_or(&[][..], Vec::as_slice);
             let reached = level.get(usize::from(us)).copied().unwrap_or_default();
-            for bit in ones(reached) {
+            for bit in set_bits(reached) {
                 if let Some(children) = children.get_mut(usize::from(bit)) {
-                    let own = children_of(graph, us, (first + bit, bit), level, below);
+                    let own = children_of(graph, us, first + bit, bit, level, below);
                     *children = Some(own);
                 }
             }
         }
         let named = origins.iter().zip(children);
         by_origin.extend(named.filter_map(|(name, children)| Some((*name, children?))));
-        first += WORD;
+        first += ORIGINS_PER_WALK;
     }
     by_origin
 }
 
-/// Those whose parent we are in one tree: `origin` is its origin's position, and that among the
-/// origins of the walk; we are on `level`.
+/// Returns our children in one broadcast tree. `origin` is the position of the tree's origin, and `bit` its bit in the
+/// words of the [`walk`]. We are on `level`, and `below` is the next level.
 fn children_of(
     graph: &Graph,
     us: Position,
-    (origin, bit): (Position, Position),
+    origin: Position,
+    bit: Position,
     level: &[u64],
     below: &[u64],
 ) -> Vec<PeerName> {
-    let ours = |peer: &&Position| {
-        holds(below, **peer, bit) && parent(graph, **peer, origin, |p| holds(level, p, bit)) == Some(us)
-    };
-    graph.of(us).iter().filter(ours).filter_map(|child| graph.name(*child)).collect()
+    graph
+        .of(us)
+        .iter()
+        .filter(|peer| is_on_level(below, **peer, bit))
+        .filter(|peer| parent(graph, **peer, origin, |candidate| is_on_level(level, candidate, bit)) == Some(us))
+        .filter_map(|child| graph.name(*child))
+        .collect()
 }
 
-/// The neighbour of `peer` in the level above it that it gets frames from: the first at or after the
-/// position `start`, around the end if need be.
+/// Returns the neighbour that `peer` gets frames from: the first one for which `above` is true, searching from the
+/// position `start` and wrapping around.
 fn parent(graph: &Graph, peer: Position, start: Position, above: impl Fn(Position) -> bool) -> Option<Position> {
     let neighbours = graph.of(peer);
     let (before, after) = neighbours.split_at(neighbours.partition_point(|n| *n < start));
     after.iter().chain(before).copied().find(|n| above(*n))
 }
 
-/// Walks through the graph away from several origins at once, one bit of a word for each: what would
-/// be a walk per origin is a few operations on words.
+/// Runs a breadth-first search from several origins at once. Each origin has one bit of a word, so that a step of all
+/// searches takes a few operations on words.
 ///
-/// The origins are the peers at position `first` and after it, at most [`WORD`] of them. The result says, for each
-/// distance and each peer, which origins it is that far from.
+/// The origins are the peers from position `first` on, at most [`ORIGINS_PER_WALK`] of them. The result says, for each
+/// distance and each peer, which origins the peer is that far from.
 fn walk(graph: &Graph, first: usize, origins: usize) -> Vec<Vec<u64>> {
     let mut level = vec![0_u64; graph.names().len()];
     for (at, peer) in level.iter_mut().skip(first).take(origins).enumerate() {
@@ -251,21 +258,25 @@ fn walk(graph: &Graph, first: usize, origins: usize) -> Vec<Vec<u64>> {
     levels
 }
 
-/// Whether a peer is on this level for the origin with this bit.
-fn holds(level: &[u64], peer: Position, bit: Position) -> bool {
+/// Returns whether a peer is on this level for the origin with this bit.
+fn is_on_level(level: &[u64], peer: Position, bit: Position) -> bool {
     level.get(usize::from(peer)).is_some_and(|origins| origins & (1 << bit) != 0)
 }
 
-/// Positions of the bits that are set.
-fn ones(mut word: u64) -> impl Iterator<Item = Position> {
+/// Returns the positions of the bits that are set.
+fn set_bits(mut word: u64) -> impl Iterator<Item = Position> {
     std::iter::from_fn(move || {
-        let at = word.trailing_zeros() as Position;
-        word &= word.wrapping_sub(1);
-        (at < WORD).then_some(at)
+        if word == 0 {
+            return None;
+        }
+        let lowest = word.trailing_zeros() as Position;
+        word &= word - 1;
+        Some(lowest)
     })
 }
 
-const WORD: Position = u64::BITS as Position;
+/// The number of origins in one [`walk`]: one for each bit of a word.
+const ORIGINS_PER_WALK: Position = u64::BITS as Position;
 
 #[cfg(test)]
 mod tests {
@@ -328,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn alone_we_flood_to_nobody() {
+    fn a_lone_peer_has_no_routes_and_floods_to_nobody() {
         let routes = compute(&Topology::new(peer(1)));
         assert!(routes.unicast.is_empty());
         assert_eq!(*routes.flood(), BTreeMap::from([(peer(1), vec![])]));
@@ -346,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_one_end_denies_carries_nothing() {
+    fn a_link_that_only_one_end_publishes_is_in_no_route() {
         let mut topology = topology(peer(1), &[(peer(1), peer(2)), (peer(2), peer(3))]);
         topology.set_links(peer(3), BTreeMap::new());
         let routes = compute(&topology);
@@ -405,11 +416,10 @@ mod tests {
 
     fn routes_of_all(edges: &[(PeerName, PeerName)]) -> BTreeMap<PeerName, Routes> {
         let peers: BTreeSet<_> = edges.iter().flat_map(|(a, b)| [*a, *b]).collect();
-        let routes = |us| (us, compute(&topology(us, edges)));
-        peers.into_iter().map(routes).collect()
+        peers.into_iter().map(|us| (us, compute(&topology(us, edges)))).collect()
     }
 
-    /// The one view all peers share, as seen by `us`.
+    /// Builds the topology that all peers share, as seen by `us`.
     fn topology(us: PeerName, edges: &[(PeerName, PeerName)]) -> Topology {
         let mut links: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for (a, b) in edges.iter().flat_map(|(a, b)| [(*a, *b), (*b, *a)]) {
@@ -424,7 +434,7 @@ mod tests {
         topology
     }
 
-    /// Hops from `from` to everybody it reaches, the naive way.
+    /// Returns the number of hops from `from` to each reachable peer, by a naive search.
     fn distances(edges: &[(PeerName, PeerName)], from: PeerName) -> BTreeMap<PeerName, u32> {
         let mut distances = BTreeMap::from([(from, 0)]);
         for hops in 1.. {

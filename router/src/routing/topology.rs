@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_wire::PeerName;
 
-/// The most other peers kept; further peers are ignored and counted.
+/// The maximum number of other peers that are kept; further peers are ignored and counted.
 ///
 /// About ten times the largest practical full mesh. It bounds the work that a misbehaving member
 /// can cause for all others: routes for this many peers take under a second.
@@ -23,17 +23,18 @@ pub const MAX_PEERS: usize = 2048;
 /// A connection's state as published by one end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LinkState {
-    /// Frames may flow over it.
+    /// True if frames may flow over the link.
     pub established: bool,
-    /// Its control connection is relayed: it carries frames, but no control messages of other peers.
+    /// True if the link's control connection is relayed: the link carries frames, but no control messages of other
+    /// peers.
     pub relayed: bool,
-    /// How much worse than a perfect link it is, in milliseconds; `None` from a peer that routes by hops alone.
+    /// The link's cost above that of a perfect link, in milliseconds; `None` from a peer that routes by hops alone.
     pub cost: Option<u16>,
 }
 
 #[cfg(test)]
 impl LinkState {
-    /// The state of a connection that is not relayed.
+    /// Returns the state of a connection that is not relayed.
     pub(crate) const fn direct(established: bool) -> Self {
         Self { established, relayed: false, cost: Some(0) }
     }
@@ -49,12 +50,12 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// A mesh in which we are alone.
+    /// Creates a topology that contains only us.
     pub fn new(us: PeerName) -> Self {
         Self { us, own: BTreeMap::new(), others: BTreeMap::new(), left_out: 0 }
     }
 
-    /// Whose topology this is.
+    /// Returns the name of the local peer.
     pub fn us(&self) -> PeerName {
         self.us
     }
@@ -88,34 +89,35 @@ impl Topology {
         self.others.remove(&peer).is_some()
     }
 
-    /// Whether one of our established connections is missing from `links`, or not established there.
+    /// Returns whether one of our established connections is missing from `links`, or not established there.
     pub(crate) fn lacks_one_of_ours(&self, links: &BTreeMap<PeerName, LinkState>) -> bool {
-        let established = self.own.iter().filter(|(_, link)| link.established);
-        let mut kept = established.map(|(to, _)| links.get(to).is_some_and(|l| l.established));
-        !kept.all(|kept| kept)
+        self.own
+            .iter()
+            .filter(|(_, link)| link.established)
+            .any(|(to, _)| links.get(to).is_none_or(|link| !link.established))
     }
 
-    /// How many peers there are, us included.
+    /// Returns the number of peers, us included.
     pub fn count(&self) -> usize {
         self.others.len() + 1
     }
 
-    /// The names of all peers that have published their connections, and our own.
+    /// Returns the names of all peers that have published their connections, and our own.
     pub fn peers(&self) -> BTreeSet<PeerName> {
         self.others.keys().copied().chain([self.us]).collect()
     }
 
-    /// The connections of `peer`; `None` if it has published nothing.
+    /// Returns the connections of `peer`; `None` if it has published nothing.
     pub fn links(&self, peer: PeerName) -> Option<&BTreeMap<PeerName, LinkState>> {
         if peer == self.us { Some(&self.own) } else { self.others.get(&peer) }
     }
 
-    /// Whether both `a` and `b` say that the connection between them is established.
+    /// Returns whether both `a` and `b` report the connection between them as established.
     pub fn linked_both_ways(&self, a: PeerName, b: PeerName) -> bool {
         a != b && self.says_established(a, b) && self.says_established(b, a)
     }
 
-    /// How many updates were ignored because of [`MAX_PEERS`].
+    /// Returns the number of updates that were ignored because of [`MAX_PEERS`].
     pub fn left_out(&self) -> u64 {
         self.left_out
     }
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_counts_only_when_both_ends_say_it_is_established() {
+    fn two_peers_are_linked_only_if_both_report_the_link_as_established() {
         let mut topology = Topology::new(peer(1));
         topology.set_own(links(&[(2, true), (3, true), (4, false)]));
         topology.set_links(peer(2), links(&[(1, true)]));
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn every_change_says_whether_it_was_one() {
+    fn each_update_returns_whether_it_changed_the_topology() {
         let mut topology = Topology::new(peer(1));
         assert!(topology.set_own(links(&[(2, true)])));
         assert!(!topology.set_own(links(&[(2, true)])));
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_speaks_for_us() {
+    fn gossip_cannot_change_or_remove_our_own_links() {
         let mut topology = Topology::new(peer(1));
         topology.set_own(links(&[(2, true)]));
         assert!(!topology.set_links(peer(1), links(&[(3, true)])));

@@ -1,4 +1,4 @@
-//! Two ends, of which one is ours, and what is between them.
+//! A test harness: our end of the fast datapath, a simulated peer, and the path between them.
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
@@ -13,18 +13,18 @@ pub(super) struct World {
     pub(super) now: Instant,
     pub(super) start: Instant,
     pub(super) connected: bool,
-    /// Whether probes get through.
-    pub(super) in_use: bool,
-    /// Of which a number in every so many is lost.
-    pub(super) loses: Option<u64>,
-    /// Whether another way leads to the peer.
-    pub(super) elsewhere: bool,
-    /// Answers on their way.
+    /// True if probes reach the peer.
+    pub(super) probes_pass: bool,
+    /// With `Some(n)`, every nth probe is lost.
+    pub(super) loses_every: Option<u64>,
+    /// True if another route leads to the peer.
+    pub(super) has_other_route: bool,
+    /// Acknowledgements in transit, each with its time of arrival.
     pub(super) acks: VecDeque<(Instant, u64)>,
     pub(super) sent: u64,
-    pub(super) our_offer: Vec<FastDatapathMessage>,
-    pub(super) carried: Vec<(Duration, Datapath)>,
-    /// How often it was said again that the kernel carries.
+    pub(super) sent_messages: Vec<FastDatapathMessage>,
+    pub(super) switches: Vec<(Duration, Datapath)>,
+    /// The number of times that the kernel datapath was reported again while it was in use.
     pub(super) confirmed: u32,
     pub(super) admitted: Option<Ipv4Addr>,
 }
@@ -49,24 +49,24 @@ impl World {
             now,
             start: now,
             connected: false,
-            in_use: true,
-            loses: None,
-            elsewhere: false,
+            probes_pass: true,
+            loses_every: None,
+            has_other_route: false,
             acks: VecDeque::new(),
             sent: 0,
-            our_offer: vec![],
-            carried: vec![],
+            sent_messages: vec![],
+            switches: vec![],
             confirmed: 0,
             admitted: None,
         }
     }
 
-    /// The kernel carries frames.
+    /// Creates a world in which the kernel already forwards frames.
     pub(super) fn up() -> Self {
         let mut world = Self::new();
         world.connect();
         world.run_ms(2000);
-        assert!(world.by_kernel());
+        assert!(world.uses_kernel());
         world
     }
 
@@ -75,26 +75,26 @@ impl World {
         self.connected = true;
         self.acks.clear();
         self.update();
-        self.hear(FastDatapathMessage::Open { port: PORT, key: KEY });
+        self.receive(FastDatapathMessage::Open { port: PORT, key: KEY });
     }
 
     pub(super) fn break_off(&mut self, broke: bool) {
         self.connected = false;
         self.fast.handle_disconnected(broke, self.now);
-        self.work();
+        self.apply_effects();
     }
 
     pub(super) fn update(&mut self) {
         self.fast.update(&self.conditions, &self.support, &mut self.rng, self.now);
-        self.work();
+        self.apply_effects();
     }
 
-    pub(super) fn hear(&mut self, message: FastDatapathMessage) {
+    pub(super) fn receive(&mut self, message: FastDatapathMessage) {
         self.fast.handle_message(message, self.now);
-        self.work();
+        self.apply_effects();
     }
 
-    pub(super) fn work(&mut self) {
+    pub(super) fn apply_effects(&mut self) {
         while let Some(effect) = self.fast.poll_effect() {
             match effect {
                 Effect::Send(conn, message) => {
@@ -102,21 +102,21 @@ impl World {
                     if matches!(message, FastDatapathMessage::Open { .. }) {
                         assert!(self.admitted.is_some(), "open before anybody is let in");
                     }
-                    self.our_offer.push(message);
+                    self.sent_messages.push(message);
                 }
                 Effect::Admit(addr) => assert_eq!(self.admitted.replace(addr), None),
                 Effect::Revoke(addr) => assert_eq!(self.admitted.take(), Some(addr)),
-                Effect::Probe { addr, port, frame } => self.take_probe(addr, port, &frame),
-                Effect::Use(Datapath::Kernel { .. }) if self.by_kernel() => self.confirmed += 1,
+                Effect::Probe { addr, port, frame } => self.handle_probe(addr, port, &frame),
+                Effect::Use(Datapath::Kernel { .. }) if self.uses_kernel() => self.confirmed += 1,
                 Effect::Use(datapath) => {
-                    assert_ne!(self.carried.last().map(|(_, last)| *last), Some(datapath));
-                    self.carried.push((self.now - self.start, datapath));
+                    assert_ne!(self.switches.last().map(|(_, last)| *last), Some(datapath));
+                    self.switches.push((self.now - self.start, datapath));
                 }
             }
         }
     }
 
-    pub(super) fn take_probe(&mut self, addr: Ipv4Addr, port: u16, frame: &[u8]) {
+    pub(super) fn handle_probe(&mut self, addr: Ipv4Addr, port: u16, frame: &[u8]) {
         assert_eq!((Some(IpAddr::from(addr)), port), (self.conditions.addr, PORT));
         assert_eq!(frame.len(), usize::from(MTU) + 14);
         assert_eq!(frame[..6], PEER.to_bytes());
@@ -125,8 +125,8 @@ impl World {
         assert!(hmac::verify(&key, &probe.signed(), &tag).is_ok());
         assert_eq!(probe.sender, US);
         self.sent += 1;
-        let lost = self.loses.is_some_and(|every| self.sent % every == 0);
-        if self.in_use && !lost {
+        let lost = self.loses_every.is_some_and(|every| self.sent % every == 0);
+        if self.probes_pass && !lost {
             self.acks.push_back((self.now + Duration::from_millis(10), probe.number));
         }
     }
@@ -136,7 +136,7 @@ impl World {
         loop {
             let answer = self.acks.front().map(|(at, _)| *at);
             let next = [self.fast.poll_timeout(), answer].into_iter().flatten().min();
-            // What is over is taken away, and has nothing more to do.
+            // The router discards a datapath that is over, so its timers no longer run.
             let Some(next) = next.filter(|next| *next <= end && !self.fast.is_over(self.now)) else {
                 break;
             };
@@ -144,18 +144,18 @@ impl World {
             match self.acks.front().copied().filter(|(at, _)| *at <= self.now) {
                 Some((_, number)) => {
                     self.acks.pop_front();
-                    self.hear(FastDatapathMessage::ProbeAck(number));
+                    self.receive(FastDatapathMessage::ProbeAck(number));
                 }
-                None => self.fast.handle_timeout(US, MTU, self.elsewhere, self.now),
+                None => self.fast.handle_timeout(US, MTU, self.has_other_route, self.now),
             }
-            self.work();
+            self.apply_effects();
         }
         self.now = end;
     }
 
-    pub(super) fn by_kernel(&self) -> bool {
+    pub(super) fn uses_kernel(&self) -> bool {
         let kernel = Datapath::Kernel { addr: HOST, port: PORT };
-        self.carried.last().is_some_and(|(_, last)| *last == kernel)
+        self.switches.last().is_some_and(|(_, last)| *last == kernel)
     }
 
     pub(super) fn text(&self) -> String {

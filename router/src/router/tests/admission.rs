@@ -1,4 +1,4 @@
-//! Who is let in, who is refused, and what both ends show of it.
+//! Tests which connections are admitted or refused, and the status that both ends show.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use weft_wire::PeerUid;
 use weft_wire::control::RefusalReason;
 
 use super::net::{Net, config, psk, refusals, target};
-use crate::{Config, ConnectionState, Event, Identity, PeerInfo, TargetState};
+use crate::{Config, ConnectionState, Event, PeerInfo, TargetState};
 
 #[test]
 fn one_connect_makes_an_established_connection_both_ends_agree_on() {
@@ -27,7 +27,7 @@ fn one_connect_makes_an_established_connection_both_ends_agree_on() {
 }
 
 #[test]
-fn when_both_dial_one_connection_stays_and_nobody_notices() {
+fn simultaneous_dials_leave_one_connection_without_a_disconnect() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.connect(1, "n0");
@@ -40,7 +40,7 @@ fn when_both_dial_one_connection_stays_and_nobody_notices() {
         assert_eq!((net.disconnects(n), net.dials(n)), (0, 1));
         assert_eq!(net.statuses(n).len(), 1, "{:?}", net.statuses(n));
     }
-    // The one begun by the smaller key.
+    // The connection that the smaller key dialled is kept.
     let smaller = if key(0) < key(1) { 0 } else { 1 };
     assert!(net.statuses(smaller)[0].outbound);
     assert!(!net.statuses(1 - smaller)[0].outbound);
@@ -57,14 +57,14 @@ fn a_dial_that_comes_later_never_replaces_an_established_connection() {
         assert!(net.established(0, 1));
         assert!(net.statuses(first)[0].outbound);
         assert_eq!((net.disconnects(0), net.disconnects(1)), (0, 0));
-        assert_eq!(net.count(0, |e| matches!(e, Event::Connected { .. })), 1);
+        assert_eq!(net.count(0, |event| matches!(event, Event::Connected { .. })), 1);
         assert_eq!((net.dials(0), net.dials(1)), (1, 1));
         assert_eq!(net.pipes(), 2);
     }
 }
 
 #[test]
-fn a_second_name_of_the_same_peer_rests_while_the_first_is_connected() {
+fn a_second_target_of_a_connected_peer_is_not_dialled_again() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.connect(0, "10.0.0.2");
@@ -77,7 +77,7 @@ fn a_second_name_of_the_same_peer_rests_while_the_first_is_connected() {
 }
 
 #[test]
-fn a_wrong_password_shows_on_both_ends_and_does_not_bring_silence() {
+fn a_wrong_password_shows_on_both_ends_and_retries_cause_no_lockout() {
     let mut net = Net::new([with_password(0, "one"), with_password(1, "two")]);
     net.connect(0, "n1");
     net.run_secs(1);
@@ -97,10 +97,10 @@ fn a_wrong_password_shows_on_both_ends_and_does_not_bring_silence() {
 }
 
 #[test]
-fn whoever_tries_passwords_is_not_answered_for_a_while() {
+fn repeated_wrong_passwords_lock_the_address_out_for_a_while() {
     let mut net = Net::new([with_password(0, "one"), with_password(1, "two")]);
     for _ in 0..4 {
-        // What `weft connect` does, again and again.
+        // Each `weft connect` dials at once, without a back-off.
         net.connect(0, "n1");
         net.run_secs(1);
     }
@@ -125,7 +125,7 @@ fn once_the_password_is_right_the_failure_is_forgotten() {
 }
 
 #[test]
-fn clusters_and_one_sided_passwords_are_told_apart_on_both_ends() {
+fn another_cluster_and_a_one_sided_password_are_reported_on_both_ends() {
     let other = Config { cluster: "other".to_owned(), ..config(1) };
     for (config1, words) in [(other, "other cluster"), (with_password(1, "two"), "password on one side only")] {
         let mut net = Net::new([config(0), config1]);
@@ -140,9 +140,7 @@ fn clusters_and_one_sided_passwords_are_told_apart_on_both_ends() {
 }
 
 #[test]
-fn pools_that_overlap_are_refused_and_pools_apart_are_not() {
-    let with_pools =
-        |pools: &[&str]| Config { pools: pools.iter().map(|pool| (*pool).to_owned()).collect(), ..config(1) };
+fn overlapping_pools_are_refused_and_disjoint_ones_are_accepted() {
     let mut net = Net::new([config(0), with_pools(&["10.40.0.0/16"])]);
     net.connect(0, "n1");
     net.run_secs(1);
@@ -159,7 +157,7 @@ fn pools_that_overlap_are_refused_and_pools_apart_are_not() {
 }
 
 #[test]
-fn a_name_given_twice_is_refused_while_the_first_lives() {
+fn a_second_peer_with_the_same_name_is_refused_while_the_first_is_connected() {
     let namesake = Config { name: config(1).name, ..config(2) };
     let mut net = Net::new([config(0), config(1), namesake]);
     net.connect(1, "n0");
@@ -185,9 +183,12 @@ fn a_peer_with_our_own_name_is_refused() {
 #[test]
 fn of_two_clones_the_one_that_started_first_keeps_its_connections() {
     for (earlier, later) in [(1, 2), (2, 1)] {
-        let run =
-            |n: usize| Config { uid: PeerUid(n as u64), started: if n == earlier { 1000 } else { 2000 }, ..config(1) };
-        let mut net = Net::new([config(0), run(1), run(2)]);
+        let [first, second] = [1, 2].map(|n| Config {
+            uid: PeerUid(n as u64),
+            started: if n == earlier { 1000 } else { 2000 },
+            ..config(1)
+        });
+        let mut net = Net::new([config(0), first, second]);
         net.connect(1, "n0");
         net.run_secs(2);
         assert!(net.established(0, 1));
@@ -199,7 +200,7 @@ fn of_two_clones_the_one_that_started_first_keeps_its_connections() {
         assert_eq!(status[0].state, ConnectionState::Established, "{status:?}");
         net.run_secs(300);
         assert_eq!(net.statuses(earlier)[0].state, ConnectionState::Established);
-        let connected = net.count(later, |e| matches!(e, Event::Connected { .. }));
+        let connected = net.count(later, |event| matches!(event, Event::Connected { .. }));
         assert_eq!(connected, usize::from(later == 1), "nobody is told it was connected who was not");
         let changes = net.disconnects(0);
         assert_eq!(changes, usize::from(later == 1), "it settles at once and for good");
@@ -222,7 +223,7 @@ fn an_address_that_leads_to_ourselves_is_kept_and_dialled_once_a_minute() {
     net.connect(0, "n0");
     net.run_secs(50);
     assert_eq!(net.dials(0), 1);
-    // It may have moved to another host.
+    // The address is retried, since it may have moved to another host.
     net.run_secs(550);
     let dials = net.dials(0);
     assert!((8..=10).contains(&dials), "{dials}");
@@ -235,7 +236,7 @@ fn an_address_that_leads_to_ourselves_is_kept_and_dialled_once_a_minute() {
 }
 
 #[test]
-fn a_connection_over_the_limit_is_refused_and_those_there_stay() {
+fn a_connection_over_the_limit_is_refused_and_existing_ones_stay() {
     let limited = Config { conn_limit: 1, ..config(0) };
     let mut net = Net::new([limited, config(1), config(2)]);
     net.connect(1, "n0");
@@ -247,16 +248,16 @@ fn a_connection_over_the_limit_is_refused_and_those_there_stay() {
     assert!(!net.established(0, 2));
     assert!(net.failure(2).info().starts_with("connection limit reached (peer says"), "{}", net.failure(2).info());
     assert_eq!(net.dials(0), 0, "no use in dialling what would be refused");
-    // Its place is free again when the first one goes.
+    // The slot becomes free when the first peer leaves.
     net.nodes[1].router.shutdown(net.now);
-    net.work(1);
+    net.process_events(1);
     net.nodes[1].alive = false;
     net.run_secs(90);
     assert!(net.established(0, 2));
 }
 
 #[test]
-fn a_restarted_peer_whose_end_was_seen_is_back_at_its_first_dial() {
+fn a_peer_that_restarts_after_closing_tcp_reconnects_at_the_first_dial() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.run_secs(120);
@@ -267,7 +268,7 @@ fn a_restarted_peer_whose_end_was_seen_is_back_at_its_first_dial() {
 }
 
 #[test]
-fn a_restarted_peer_whose_end_was_not_seen_is_let_in_when_the_old_run_keeps_silent() {
+fn a_peer_that_restarts_without_closing_tcp_is_admitted_once_its_old_run_stays_silent() {
     for dialler in [0, 1] {
         let mut net = Net::of(2);
         net.connect(0, "n1");
@@ -288,7 +289,7 @@ fn a_restarted_peer_whose_end_was_not_seen_is_let_in_when_the_old_run_keeps_sile
 }
 
 #[test]
-fn a_peer_that_lost_its_connection_unseen_comes_back_in_the_same_run() {
+fn a_connection_reset_at_one_end_only_is_established_again() {
     for dialler in [0, 1] {
         let mut net = Net::of(2);
         net.connect(dialler, &format!("n{}", 1 - dialler));
@@ -300,7 +301,7 @@ fn a_peer_that_lost_its_connection_unseen_comes_back_in_the_same_run() {
 }
 
 #[test]
-fn forgetting_stops_dialling_and_leaves_connections_alone() {
+fn forgetting_a_target_stops_its_dials_and_keeps_its_connection() {
     let mut net = Net::of(3);
     net.connect(0, "n1");
     net.run_secs(1);
@@ -309,14 +310,14 @@ fn forgetting_stops_dialling_and_leaves_connections_alone() {
     net.run_secs(5);
     assert!(net.failure(0).info().starts_with("no answer from n2"));
     net.nodes[0].router.forget(&[target("n1"), target("n2")], net.now);
-    net.work(0);
+    net.process_events(0);
     assert!(net.nodes[0].router.targets().is_empty());
     let dials = net.dials(0);
     net.run_secs(200);
     assert!(net.established(0, 1));
     assert_eq!(net.dials(0), dials);
     assert_eq!(net.statuses(0).len(), 1);
-    assert_eq!(net.count(0, |e| *e == Event::TargetsChanged), 3);
+    assert_eq!(net.count(0, |event| *event == Event::TargetsChanged), 3);
 }
 
 #[test]
@@ -324,7 +325,7 @@ fn replacing_targets_drops_the_others() {
     let mut net = Net::of(3);
     net.connect(0, "n1");
     net.nodes[0].router.connect(&[target("n2")], true, net.now);
-    net.work(0);
+    net.process_events(0);
     let targets = net.nodes[0].router.targets();
     assert_eq!(targets.iter().map(|t| t.target.to_string()).collect::<Vec<_>>(), ["n2"]);
     net.run_secs(5);
@@ -339,7 +340,7 @@ fn a_flood_of_connections_from_one_host_does_not_keep_others_out() {
     for n in 0..500_u16 {
         let from = std::net::SocketAddr::from(([192, 0, 2, 1], 1000 + n));
         taken += usize::from(net.nodes[1].router.handle_accepted(from, net.now).is_some());
-        net.work(1);
+        net.process_events(1);
     }
     assert!(taken <= 20, "{taken}");
     net.connect(0, "n1");
@@ -350,7 +351,7 @@ fn a_flood_of_connections_from_one_host_does_not_keep_others_out() {
 }
 
 #[test]
-fn discovery_connects_everybody_with_everybody_once() {
+fn discovery_makes_one_connection_between_each_pair_of_peers() {
     let mut net = Net::of(6);
     net.gossip_addresses();
     net.run_secs(30);
@@ -368,15 +369,14 @@ fn discovery_connects_everybody_with_everybody_once() {
 }
 
 #[test]
-fn an_address_that_leads_to_another_peer_is_no_dead_end() {
+fn discovery_tries_the_next_address_when_one_leads_to_another_peer() {
     let mut net = Net::of(3);
-    let (one, two) = (net.nodes[1].addr, net.nodes[2].addr);
-    let info = PeerInfo { addresses: vec![one, two], ..PeerInfo::default() };
+    let info = PeerInfo { addresses: vec![net.nodes[1].addr, net.nodes[2].addr], ..PeerInfo::default() };
     for connected in [false, true] {
-        // First the wrong address makes a connection, then it finds one that is there.
-        let (peer, now) = (net.nodes[2].name, net.now);
-        net.nodes[0].router.handle_peer_info(peer, info.clone(), now);
-        net.work(0);
+        // In the first round the wrong address makes a new connection; in the second it duplicates that connection.
+        let peer = net.nodes[2].name;
+        net.nodes[0].router.handle_peer_info(peer, info.clone(), net.now);
+        net.process_events(0);
         net.run_secs(30);
         assert!(net.established(0, 1) && net.established(0, 2), "{connected}");
         net.nodes[0].router.handle_peer_gone(peer, net.now);
@@ -389,8 +389,7 @@ fn an_address_that_leads_to_another_peer_is_no_dead_end() {
 
 #[test]
 fn discovery_keeps_to_the_limit_and_can_be_switched_off() {
-    let limited = |n| Config { conn_limit: 2, ..config(n) };
-    let mut net = Net::new([limited(0), config(1), config(2), config(3)]);
+    let mut net = Net::new([Config { conn_limit: 2, ..config(0) }, config(1), config(2), config(3)]);
     net.gossip_addresses();
     net.run_secs(100);
     assert_eq!(net.nodes[0].router.connected().len(), 2);
@@ -407,12 +406,16 @@ fn refusals_are_counted_by_their_reason() {
     let mut net = Net::new([with_password(0, "one"), with_password(1, "two")]);
     net.connect(0, "n1");
     net.run_secs(1);
-    let wrong = |by: bool| move |event: &Event| matches!(event, Event::Refused { reason: RefusalReason::WrongPassword, by_peer, .. } if *by_peer == by);
-    assert_eq!((net.count(0, wrong(true)), net.count(1, wrong(false))), (1, 1));
+    for (n, is_dialler) in [(0, true), (1, false)] {
+        let refusals = net.count(n, |event| {
+            matches!(event, Event::Refused { reason: RefusalReason::WrongPassword, by_peer, .. } if *by_peer == is_dialler)
+        });
+        assert_eq!(refusals, 1, "node {n}");
+    }
 }
 
 #[test]
-fn a_wrong_password_is_no_complaint_once_the_two_are_connected() {
+fn a_wrong_password_is_not_reported_once_the_peers_are_connected() {
     let mut net = Net::new([with_password(0, "old"), with_password(1, "new")]);
     net.connect(0, "n1");
     net.run_secs(60);
@@ -422,9 +425,13 @@ fn a_wrong_password_is_no_complaint_once_the_two_are_connected() {
     net.connect(1, "n0");
     for _ in 0..100 {
         net.run_secs(1);
-        let states: Vec<_> = net.statuses(0).iter().map(|one| one.state).collect();
+        let states: Vec<_> = net.statuses(0).iter().map(|status| status.state).collect();
         assert!(net.established(0, 1) && states.len() == 1, "{states:?}");
     }
+}
+
+fn with_pools(pools: &[&str]) -> Config {
+    Config { pools: pools.iter().map(|pool| (*pool).to_owned()).collect(), ..config(1) }
 }
 
 fn with_password(n: u8, password: &str) -> Config {
@@ -432,22 +439,21 @@ fn with_password(n: u8, password: &str) -> Config {
 }
 
 fn key(n: u8) -> [u8; 32] {
-    let identity: Identity = config(n).identity;
-    *identity.public()
+    *config(n).identity.public()
 }
 
 #[test]
-fn a_connection_that_works_one_way_only_gives_way_to_a_new_one() {
+fn a_connection_that_works_in_one_direction_only_is_replaced_by_a_new_one() {
     for (dialler, other) in [(0, 1), (1, 0)] {
-        for deaf in [(0, 1), (1, 0)] {
+        for blocked_direction in [(0, 1), (1, 0)] {
             let mut net = Net::of(2);
             net.connect(dialler, &format!("n{other}"));
             net.run_secs(10);
-            net.deaf.insert(deaf);
+            net.dropped_directions.insert(blocked_direction);
             net.connect(dialler, &format!("10.0.0.{}", other + 1));
             net.run_secs(3);
-            let connected = |n| net.count(n, |event| matches!(event, Event::Connected { .. }));
-            assert_eq!([0, 1].map(connected), [2; 2], "{dialler} {deaf:?}");
+            let connected = [0, 1].map(|n| net.count(n, |event| matches!(event, Event::Connected { .. })));
+            assert_eq!(connected, [2; 2], "{dialler} {blocked_direction:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Two routers whose kernels carry frames, or not.
+//! Tests the fast datapath between two routers.
 
 use std::net::IpAddr;
 
@@ -17,17 +17,17 @@ fn net(configs: impl IntoIterator<Item = Config>) -> Net {
     net
 }
 
-/// Two trusting nodes whose kernels carry their frames.
+/// Creates two nodes that trust the underlay, and whose kernels forward their frames.
 fn up() -> Net {
     let mut net = net([trusting(0), trusting(1)]);
     net.connect(0, "n1");
     net.run_secs(3);
     assert!(net.established(0, 1));
-    assert!(by_kernel(&net, 0, 1) && by_kernel(&net, 1, 0));
+    assert!(uses_kernel(&net, 0, 1) && uses_kernel(&net, 1, 0));
     net
 }
 
-fn by_kernel(net: &Net, from: usize, to: usize) -> bool {
+fn uses_kernel(net: &Net, from: usize, to: usize) -> bool {
     let IpAddr::V4(addr) = net.nodes[to].addr.ip() else {
         return false;
     };
@@ -40,7 +40,7 @@ fn datapath_status(net: &Net, n: usize) -> DatapathStatus {
 }
 
 #[test]
-fn kernels_carry_frames_between_trusting_peers_and_the_status_says_so() {
+fn trusting_peers_use_the_fast_datapath_and_report_it() {
     let net = up();
     assert_eq!((datapath_status(&net, 0), datapath_status(&net, 1)), (DatapathStatus::Kernel, DatapathStatus::Kernel));
 }
@@ -61,7 +61,7 @@ fn trust_at_one_end_is_not_enough_and_both_show_it() {
 }
 
 #[test]
-fn without_trust_nothing_is_said_of_it() {
+fn without_trust_the_status_gives_no_reason_for_sealed_frames() {
     let mut net = net([config(0), config(1)]);
     net.connect(0, "n1");
     net.run_secs(10);
@@ -70,71 +70,71 @@ fn without_trust_nothing_is_said_of_it() {
 }
 
 #[test]
-fn one_way_may_be_shut_and_the_other_not() {
+fn a_blocked_vxlan_port_affects_only_one_direction() {
     let mut net = up();
-    net.vxlan_shut.insert(1);
+    net.vxlan_blocked.insert(1);
     net.run_secs(5);
-    assert!(!by_kernel(&net, 0, 1) && by_kernel(&net, 1, 0));
-    net.vxlan_shut.clear();
+    assert!(!uses_kernel(&net, 0, 1) && uses_kernel(&net, 1, 0));
+    net.vxlan_blocked.clear();
     net.run_secs(10);
-    assert!(by_kernel(&net, 0, 1) && by_kernel(&net, 1, 0));
+    assert!(uses_kernel(&net, 0, 1) && uses_kernel(&net, 1, 0));
     assert!(net.established(0, 1));
 }
 
 #[test]
-fn who_cannot_keep_strangers_out_says_so_at_the_other_end() {
+fn a_host_without_fast_datapath_support_reports_the_reason_to_its_peer() {
     let mut net = up();
     net.nodes[1].router.set_fast_datapath(Err("no nft".to_owned()), net.now);
-    net.work(1);
+    net.process_events(1);
     net.run_secs(1);
     assert_eq!(datapath_status(&net, 0), DatapathStatus::Sealed(Some("peer says: no nft".to_owned())));
     assert_eq!(datapath_status(&net, 1), DatapathStatus::Sealed(Some("no nft".to_owned())));
     assert!(net.nodes[1].admitted.is_empty());
     net.nodes[1].router.set_fast_datapath(Ok(6784), net.now);
-    net.work(1);
+    net.process_events(1);
     net.run_secs(3);
-    assert!(by_kernel(&net, 0, 1) && by_kernel(&net, 1, 0));
+    assert!(uses_kernel(&net, 0, 1) && uses_kernel(&net, 1, 0));
 }
 
 #[test]
-fn a_router_that_dies_is_held_and_back_without_a_break() {
+fn the_fast_datapath_survives_a_router_crash_and_restart() {
     let mut net = up();
-    let (name, before) = (net.nodes[1].name, net.nodes[0].admitted.clone());
+    let name = net.nodes[1].name;
+    let before = net.nodes[0].admitted.clone();
     net.nodes[1].alive = false;
     net.restart(1, trusting(1), false);
     net.run_secs(30);
     assert!(!net.nodes[0].router.connected().contains(&name));
-    assert!(by_kernel(&net, 0, 1));
+    assert!(uses_kernel(&net, 0, 1));
     assert_eq!(net.nodes[0].admitted, before);
     net.nodes[1].alive = true;
     net.nodes[1].router.set_fast_datapath(Ok(6784), net.now);
     net.connect(1, "n0");
     net.run_secs(15);
     assert!(net.established(0, 1));
-    assert!(by_kernel(&net, 0, 1) && by_kernel(&net, 1, 0));
-    let sealed = |event: &Event| {
-        let carried = |datapath: &Datapath| *datapath == Datapath::Router;
-        matches!(event, Event::FastDatapath { event: FastDatapathEvent::Use { datapath, .. }, .. } if carried(datapath))
-    };
-    assert_eq!(net.count(0, sealed), 0);
+    assert!(uses_kernel(&net, 0, 1) && uses_kernel(&net, 1, 0));
+    let fallbacks = net.count(0, |event| {
+        matches!(event, Event::FastDatapath { event: FastDatapathEvent::Use { datapath: Datapath::Router, .. }, .. })
+    });
+    assert_eq!(fallbacks, 0);
 }
 
 #[test]
-fn a_router_that_stays_dead_is_given_up_after_a_minute() {
+fn the_fast_datapath_to_a_dead_router_ends_after_a_minute() {
     let mut net = up();
     net.nodes[1].alive = false;
     net.restart(1, trusting(1), false);
     net.run_secs(62);
-    assert!(!by_kernel(&net, 0, 1));
+    assert!(!uses_kernel(&net, 0, 1));
     assert!(net.nodes[0].admitted.is_empty());
 }
 
 #[test]
-fn a_router_that_is_stopped_in_order_is_not_held() {
+fn a_clean_shutdown_ends_the_fast_datapath_at_once() {
     let mut net = up();
     net.nodes[1].router.shutdown(net.now);
-    net.work(1);
+    net.process_events(1);
     net.run_secs(1);
-    assert!(!by_kernel(&net, 0, 1));
+    assert!(!uses_kernel(&net, 0, 1));
     assert!(net.nodes[0].admitted.is_empty());
 }

@@ -2,19 +2,19 @@
 
 mod admission;
 mod datapaths;
+mod established;
 mod lanes;
-mod life;
+mod misbehaving_peer;
 mod net;
 mod relayed_control;
 mod revocation;
 mod signatures;
-mod strangers;
 
 use super::*;
 use crate::neighbours::link::Up;
 
 impl Router {
-    /// The invariants of `mod.rs`.
+    /// Asserts the invariants that `router/mod.rs` states.
     fn check(&self) {
         let up: BTreeMap<_, _> = self
             .conns

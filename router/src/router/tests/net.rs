@@ -19,7 +19,7 @@ use crate::{
 
 pub(super) const LATENCY: Duration = Duration::from_millis(10);
 
-/// Routers and what is between them. Nodes are named `n0`, `n1`… and live at 10.0.0.1, 10.0.0.2…
+/// A simulated network of routers. Nodes are named `n0`, `n1`… and have the addresses 10.0.0.1, 10.0.0.2…
 pub(super) struct Net {
     pub(super) now: Instant,
     start: Instant,
@@ -31,24 +31,24 @@ pub(super) struct Net {
     /// Pairs of nodes, smaller first, between which nothing passes, not even the end of a stream.
     pub(super) cut: BTreeSet<(usize, usize)>,
     /// Nodes that no datagram reaches.
-    pub(super) udp_shut: BTreeSet<usize>,
-    /// Nodes that nobody can dial, and that datagrams reach only from where they have sent some to.
+    pub(super) udp_blocked: BTreeSet<usize>,
+    /// Nodes behind a NAT: they cannot be dialled, and receive datagrams only from nodes that they have sent some to.
     pub(super) natted: BTreeSet<usize>,
-    /// From whom to whom no datagram gets through.
-    pub(super) deaf: BTreeSet<(usize, usize)>,
-    /// Who has sent datagrams to whom.
+    /// The directions, as sender and receiver, in which datagrams are dropped.
+    pub(super) dropped_directions: BTreeSet<(usize, usize)>,
+    /// The directions, as sender and receiver, in which datagrams have been sent.
     pub(super) holes: BTreeSet<(usize, usize)>,
     /// The longest datagram that gets through.
-    pub(super) carries: u16,
+    pub(super) max_datagram: u16,
     /// The lanes on which nothing gets through.
-    pub(super) lanes_shut: Lanes,
-    /// Nodes to whose VXLAN nothing gets through.
-    pub(super) vxlan_shut: BTreeSet<usize>,
-    /// Whether rings are found equal as soon as two peers are connected.
+    pub(super) lanes_blocked: Lanes,
+    /// Nodes whose VXLAN port is blocked.
+    pub(super) vxlan_blocked: BTreeSet<usize>,
+    /// True if the barrier opens as soon as two peers are connected.
     pub(super) sync: bool,
     /// Bytes on all streams, in order.
     pub(super) trace: Vec<u8>,
-    /// Heartbeats that could not be opened, or came by an unknown number.
+    /// The number of datagrams for which the receiver had no matching key.
     pub(super) lost_keys: usize,
 }
 
@@ -56,14 +56,14 @@ pub(super) struct Node {
     pub(super) router: Router,
     pub(super) name: PeerName,
     pub(super) addr: SocketAddr,
-    /// Where its datagrams seem to come from.
+    /// The source address of the node's datagrams, as other nodes see it.
     pub(super) udp_from: SocketAddr,
     pub(super) log: Vec<Event>,
     sending: BTreeMap<ConnId, (SessionKey, SocketAddr)>,
     receiving: BTreeMap<ReceiverIndex, (ConnId, SessionKey)>,
-    /// Whose kernels may send to ours.
+    /// The peers whose kernels may send to this node's, with their addresses.
     pub(super) admitted: BTreeMap<PeerName, Ipv4Addr>,
-    /// Who carries frames to each peer, as it was said last.
+    /// The datapath to each peer, as last reported.
     pub(super) datapaths: BTreeMap<PeerName, Datapath>,
     /// The open lanes of the connection that reported them last.
     pub(super) lanes: Lanes,
@@ -75,21 +75,21 @@ enum Delivery {
     DialFailed(ConnId, Reason),
     Bytes(ConnId, Vec<u8>),
     Closed(ConnId),
-    Datagram(SessionKey, SocketAddr, Asked),
+    Datagram(SessionKey, SocketAddr, Datagram),
     VxlanProbe(Vec<u8>),
     Synced(PeerName),
     Links(PeerName, BTreeMap<PeerName, crate::routing::topology::LinkState>),
 }
 
-/// What datagrams carry here.
+/// The content of a simulated datagram.
 #[derive(Debug, Clone)]
-pub(super) enum Asked {
+pub(super) enum Datagram {
     Heartbeat(Heartbeat),
     Probe(Probe),
     Segment(SegmentHeader, Vec<u8>),
 }
 
-/// A node's configuration, by number; tests change what they are about.
+/// Returns the default configuration of node `n`; tests override the fields that they are about.
 pub(super) fn config(n: u8) -> Config {
     let identity = Identity::generate(&mut ChaCha20Rng::seed_from_u64(n.into()));
     Config {
@@ -132,13 +132,13 @@ impl Net {
             queue: BTreeMap::new(),
             sent: 0,
             cut: BTreeSet::new(),
-            udp_shut: BTreeSet::new(),
+            udp_blocked: BTreeSet::new(),
             natted: BTreeSet::new(),
-            deaf: BTreeSet::new(),
+            dropped_directions: BTreeSet::new(),
             holes: BTreeSet::new(),
-            carries: 1472,
-            lanes_shut: Lanes::NONE,
-            vxlan_shut: BTreeSet::new(),
+            max_datagram: 1472,
+            lanes_blocked: Lanes::NONE,
+            vxlan_blocked: BTreeSet::new(),
             sync: true,
             trace: vec![],
             lost_keys: 0,
@@ -149,7 +149,7 @@ impl Net {
         net
     }
 
-    /// The usual nodes 0, 1, … as many as asked for.
+    /// Creates a network of `count` nodes with the default configuration.
     pub(super) fn of(count: u8) -> Self {
         Self::new((0..count).map(config))
     }
@@ -173,7 +173,7 @@ impl Net {
         n.into()
     }
 
-    /// Stops a node as if its power failed, and starts another run of it.
+    /// Kills a node and starts another run of it. With `silently`, its peers do not see their TCP connections close.
     pub(super) fn restart(&mut self, n: usize, config: Config, silently: bool) {
         let pipes: Vec<_> = self.pipes.keys().filter(|(node, _)| *node == n).copied().collect();
         for end in pipes {
@@ -202,13 +202,14 @@ impl Net {
 
     pub(super) fn connect(&mut self, from: usize, to: &str) {
         self.nodes[from].router.connect(&[target(to)], false, self.now);
-        self.work(from);
+        self.process_events(from);
     }
 
-    /// Lets that much time pass.
+    /// Runs the network for this duration of virtual time.
     pub(super) fn run(&mut self, duration: Duration) {
         let end = self.now + duration;
-        let (mut at, mut times) = (self.now, 0);
+        let mut at = self.now;
+        let mut times = 0;
         while let Some(next) = self.next_time().filter(|next| *next <= end) {
             times = if next == at { times + 1 } else { 0 };
             assert!(times < 20_000, "busy at {:?}: {:?}", next - self.start, self.reasons());
@@ -224,16 +225,17 @@ impl Net {
     }
 
     pub(super) fn established(&self, a: usize, b: usize) -> bool {
-        let half = |a: usize, b: usize| self.nodes[a].router.neighbours().contains(&self.nodes[b].name);
-        assert_eq!(half(a, b), half(b, a), "one end says so and the other does not");
-        half(a, b)
+        let at_a = self.nodes[a].router.neighbours().contains(&self.nodes[b].name);
+        let at_b = self.nodes[b].router.neighbours().contains(&self.nodes[a].name);
+        assert_eq!(at_a, at_b, "one end says so and the other does not");
+        at_a
     }
 
     pub(super) fn statuses(&self, n: usize) -> Vec<ConnectionStatus> {
         self.nodes[n].router.connections()
     }
 
-    /// The one failed connection a node shows, which may be dialled again just now.
+    /// Returns the only failed connection that a node shows, which may be being retried.
     pub(super) fn failure(&self, n: usize) -> ConnectionStatus {
         let mut all = self.statuses(n);
         let failed = [ConnectionState::Failed, ConnectionState::Retrying];
@@ -242,8 +244,8 @@ impl Net {
         all.remove(0)
     }
 
-    pub(super) fn count(&self, n: usize, is: impl Fn(&Event) -> bool) -> usize {
-        self.nodes[n].log.iter().filter(|event| is(event)).count()
+    pub(super) fn count(&self, n: usize, predicate: impl Fn(&Event) -> bool) -> usize {
+        self.nodes[n].log.iter().filter(|event| predicate(event)).count()
     }
 
     pub(super) fn disconnects(&self, n: usize) -> usize {
@@ -254,19 +256,19 @@ impl Net {
         self.count(n, |event| matches!(event, Event::Dial { .. }))
     }
 
-    /// Both ends of every connection there is.
+    /// Returns the number of open TCP endpoints: two for each connection.
     pub(super) fn pipes(&self) -> usize {
         self.pipes.len()
     }
 
-    /// Puts bytes on a random end of a stream.
+    /// Delivers extra bytes to the TCP endpoint that `pick` selects.
     pub(super) fn inject(&mut self, pick: usize, bytes: Vec<u8>) {
         if let Some((node, conn)) = self.pipes.keys().nth(pick % self.pipes.len().max(1)).copied() {
             self.deliver(node, Delivery::Bytes(conn, bytes));
         }
     }
 
-    /// Tells every node where every other one listens, as gossip would.
+    /// Gives every node the addresses of all nodes, as gossip would.
     pub(super) fn gossip_addresses(&mut self) {
         let all: Vec<_> = self.nodes.iter().map(|node| (node.name, node.addr)).collect();
         for n in 0..self.nodes.len() {
@@ -274,11 +276,11 @@ impl Net {
                 let info = crate::PeerInfo { addresses: vec![*addr], ..crate::PeerInfo::default() };
                 self.nodes[n].router.handle_peer_info(*name, info, self.now);
             }
-            self.work(n);
+            self.process_events(n);
         }
     }
 
-    /// A TCP connection of this node is gone, and only this node has seen it.
+    /// Resets one TCP connection of this node, without the other end noticing.
     pub(super) fn reset_one_end(&mut self, n: usize) {
         let end = self.pipes.keys().find(|(node, _)| *node == n).copied();
         if let Some((node, conn)) = end {
@@ -302,19 +304,19 @@ impl Net {
             let due = self.nodes[n].router.poll_timeout();
             if self.nodes[n].alive && due.is_some_and(|(at, _)| at <= self.now) {
                 self.nodes[n].router.handle_timeout(self.now);
-                self.work(n);
+                self.process_events(n);
             }
         }
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now) {
             let (n, delivery) = entry.remove();
             if self.nodes[n].alive {
-                self.take(n, delivery);
-                self.work(n);
+                self.handle_delivery(n, delivery);
+                self.process_events(n);
             }
         }
     }
 
-    fn take(&mut self, n: usize, delivery: Delivery) {
+    fn handle_delivery(&mut self, n: usize, delivery: Delivery) {
         let now = self.now;
         let Node { router, receiving, .. } = &mut self.nodes[n];
         match delivery {
@@ -322,11 +324,11 @@ impl Net {
             Delivery::DialFailed(conn, why) => router.handle_dial_failed(conn, why, now),
             Delivery::Bytes(conn, bytes) => router.handle_bytes(conn, &bytes, now),
             Delivery::Closed(conn) => router.handle_closed(conn, "closed by the other side".to_owned(), now),
-            Delivery::Datagram(key, from, asked) => match receiving.get(&key.receiver) {
+            Delivery::Datagram(key, from, datagram) => match receiving.get(&key.receiver) {
                 Some((conn, held)) if *held == key => {
                     let conn = *conn;
-                    self.answer(n, conn, &asked, from);
-                    self.take_datagram(n, conn, from, asked);
+                    self.answer(n, conn, &datagram, from);
+                    self.handle_datagram(n, conn, from, datagram);
                 }
                 _ => self.lost_keys += 1,
             },
@@ -336,30 +338,31 @@ impl Net {
         }
     }
 
-    /// What the data plane does by itself, once it has a key to do it with.
-    fn answer(&mut self, n: usize, conn: ConnId, asked: &Asked, to: SocketAddr) {
-        let answer = match asked {
-            Asked::Heartbeat(heartbeat) => heartbeat.answer().map(Asked::Heartbeat),
-            Asked::Probe(probe) => probe.answer().map(Asked::Probe),
-            Asked::Segment(..) => None,
+    /// Answers a heartbeat or a probe as the data plane does, if the node has a sending key.
+    fn answer(&mut self, n: usize, conn: ConnId, datagram: &Datagram, to: SocketAddr) {
+        let answer = match datagram {
+            Datagram::Heartbeat(heartbeat) => heartbeat.answer().map(Datagram::Heartbeat),
+            Datagram::Probe(probe) => probe.answer().map(Datagram::Probe),
+            Datagram::Segment(..) => None,
         };
         if let (Some(answer), Some((key, _))) = (answer, self.nodes[n].sending.get(&conn)) {
             self.send_datagram(n, key.clone(), to, answer);
         }
     }
 
-    pub(super) fn take_datagram(&mut self, n: usize, conn: ConnId, from: SocketAddr, asked: Asked) {
-        let (router, now) = (&mut self.nodes[n].router, self.now);
-        match asked {
-            Asked::Heartbeat(heartbeat) => router.handle_heartbeat(conn, from, heartbeat, now),
-            Asked::Probe(probe) if probe.reply => router.handle_probed(conn, probe, now),
-            Asked::Probe(_) => {}
-            Asked::Segment(header, payload) => router.handle_segment(conn, header, &payload, now),
+    pub(super) fn handle_datagram(&mut self, n: usize, conn: ConnId, from: SocketAddr, datagram: Datagram) {
+        let router = &mut self.nodes[n].router;
+        let now = self.now;
+        match datagram {
+            Datagram::Heartbeat(heartbeat) => router.handle_heartbeat(conn, from, heartbeat, now),
+            Datagram::Probe(probe) if probe.reply => router.handle_probed(conn, probe, now),
+            Datagram::Probe(_) => {}
+            Datagram::Segment(header, payload) => router.handle_segment(conn, header, &payload, now),
         }
     }
 
-    /// Does what a node asks for.
-    pub(super) fn work(&mut self, n: usize) {
+    /// Carries out all pending events of a node, and checks its invariants.
+    pub(super) fn process_events(&mut self, n: usize) {
         while let Some(event) = self.nodes[n].router.poll_event() {
             self.nodes[n].log.push(event.clone());
             self.carry_out(n, event);
@@ -377,9 +380,11 @@ impl Net {
                 }
             }
             Event::Close { conn } => {
-                let other = self.pipes.remove(&(n, conn)).filter(|(to, _)| !self.is_cut(n, *to));
-                if let Some((to, conn)) = other.filter(|other| self.pipes.remove(other).is_some()) {
-                    self.deliver(to, Delivery::Closed(conn));
+                let Some((to, other_conn)) = self.pipes.remove(&(n, conn)) else {
+                    return;
+                };
+                if !self.is_cut(n, to) && self.pipes.remove(&(to, other_conn)).is_some() {
+                    self.deliver(to, Delivery::Closed(other_conn));
                 }
             }
             Event::InstallSend { conn, key, remote, .. } => {
@@ -398,10 +403,12 @@ impl Net {
                 }
             }
             Event::SendHeartbeat { conn, via: Via::Udp(to), heartbeat } => {
-                self.ask_at(n, conn, to, Asked::Heartbeat(heartbeat));
+                self.send_to(n, conn, to, Datagram::Heartbeat(heartbeat));
             }
-            Event::SendProbe { conn, to, probe } => self.ask_at(n, conn, to, Asked::Probe(probe)),
-            Event::SendSegment { conn, header, payload } => self.ask(n, conn, Asked::Segment(header, payload)),
+            Event::SendProbe { conn, to, probe } => self.send_to(n, conn, to, Datagram::Probe(probe)),
+            Event::SendSegment { conn, header, payload } => {
+                self.send_to_remote(n, conn, Datagram::Segment(header, payload))
+            }
             // No data stream gets through here; the simulation has them.
             Event::SendHeartbeat { via: Via::Stream(_), .. }
             | Event::Limit { .. }
@@ -436,15 +443,16 @@ impl Net {
     fn dial(&mut self, n: usize, conn: ConnId, target: &Target) {
         let port = target.port.unwrap_or(6783);
         let host = target.host.as_str();
-        let at = |node: &Node| host.parse::<IpAddr>().is_ok_and(|ip| ip == node.addr.ip()) && port == node.addr.port();
-        let named = host.strip_prefix('n').and_then(|m| m.parse().ok());
-        let to = named.filter(|m| *m < self.nodes.len()).or_else(|| self.nodes.iter().position(at));
-        let open = |to: &usize| !self.is_cut(n, *to) && !self.natted.contains(to) && self.nodes[*to].alive;
-        let Some(to) = to.filter(open) else {
-            let port = target.port.unwrap_or(6783);
+        let address = host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, port));
+        let by_name = host.strip_prefix('n').and_then(|number| number.parse().ok()).filter(|to| *to < self.nodes.len());
+        let to = by_name.or_else(|| self.nodes.iter().position(|node| Some(node.addr) == address));
+        let Some(to) = to.filter(|to| !self.is_cut(n, *to) && !self.natted.contains(to) && self.nodes[*to].alive)
+        else {
             let why = Reason::DialTimeout { host: target.host.clone(), port, waited: Duration::ZERO };
-            return self.deliver(n, Delivery::DialFailed(conn, why));
+            self.deliver(n, Delivery::DialFailed(conn, why));
+            return;
         };
+
         let from = SocketAddr::new(self.nodes[n].addr.ip(), 40_000 + u16::try_from(conn.0 % 20_000).unwrap());
         let accepted = self.nodes[to].router.handle_accepted(from, self.now);
         let remote = self.nodes[to].addr;
@@ -457,41 +465,42 @@ impl Net {
             None => self.deliver(n, Delivery::Closed(conn)),
         }
         if to != n {
-            self.work(to);
+            self.process_events(to);
         }
     }
 
-    fn ask(&mut self, n: usize, conn: ConnId, asked: Asked) {
+    fn send_to_remote(&mut self, n: usize, conn: ConnId, datagram: Datagram) {
         let sending = self.nodes[n].sending.get(&conn);
-        let (_, remote) = sending.expect("a question before a key");
-        self.ask_at(n, conn, *remote, asked);
+        let (_, remote) = sending.expect("a datagram is sent before its key is installed");
+        self.send_to(n, conn, *remote, datagram);
     }
 
-    fn ask_at(&mut self, n: usize, conn: ConnId, to: SocketAddr, asked: Asked) {
+    fn send_to(&mut self, n: usize, conn: ConnId, to: SocketAddr, datagram: Datagram) {
         let sending = self.nodes[n].sending.get(&conn);
-        let (key, _) = sending.expect("a question before a key").clone();
-        self.send_datagram(n, key, to, asked);
+        let (key, _) = sending.expect("a datagram is sent before its key is installed").clone();
+        self.send_datagram(n, key, to, datagram);
     }
 
-    fn send_datagram(&mut self, n: usize, key: SessionKey, remote: SocketAddr, asked: Asked) {
-        let mut nodes = self.nodes.iter();
-        let to = nodes.position(|to| to.addr == remote || to.udp_from == remote);
-        let fits = match &asked {
-            Asked::Heartbeat(_) | Asked::Segment(..) => true,
-            Asked::Probe(probe) => probe.reply || (probe.size <= self.carries && !self.lanes_shut.contains(probe.lane)),
+    fn send_datagram(&mut self, n: usize, key: SessionKey, remote: SocketAddr, datagram: Datagram) {
+        let Some(to) = self.nodes.iter().position(|node| node.addr == remote || node.udp_from == remote) else {
+            return;
         };
-        let open = |to: &usize| fits && !self.is_cut(n, *to) && !self.udp_shut.contains(to);
-        if let Some(to) = to.filter(open) {
-            let from = self.nodes[n].udp_from;
-            self.holes.insert((n, to));
-            if self.deaf.contains(&(n, to)) {
-                return;
+        let fits = match &datagram {
+            Datagram::Heartbeat(_) | Datagram::Segment(..) => true,
+            Datagram::Probe(probe) => {
+                probe.reply || (probe.size <= self.max_datagram && !self.lanes_blocked.contains(probe.lane))
             }
-            if self.natted.contains(&to) && !self.holes.contains(&(to, n)) {
-                return;
-            }
-            self.deliver(to, Delivery::Datagram(key, from, asked));
+        };
+        if !fits || self.is_cut(n, to) || self.udp_blocked.contains(&to) {
+            return;
         }
+
+        self.holes.insert((n, to));
+        let is_dropped_by_nat = self.natted.contains(&to) && !self.holes.contains(&(to, n));
+        if self.dropped_directions.contains(&(n, to)) || is_dropped_by_nat {
+            return;
+        }
+        self.deliver(to, Delivery::Datagram(key, self.nodes[n].udp_from, datagram));
     }
 
     fn carry_out_datapath(&mut self, n: usize, peer: PeerName, event: FastDatapathEvent) {
@@ -510,16 +519,14 @@ impl Net {
         }
     }
 
-    /// From kernel to kernel: who is not let in is dropped without a word.
+    /// Sends a probe from kernel to kernel. It is dropped silently unless the receiver admits the sender.
     fn send_vxlan_probe(&mut self, n: usize, addr: Ipv4Addr, frame: Vec<u8>) {
         let from = self.nodes[n].addr.ip();
-        let to = self.nodes.iter().position(|to| to.addr.ip() == addr);
-        let open = |to: &usize| {
-            self.nodes[*to].admitted.values().any(|host| from == *host)
-                && !self.is_cut(n, *to)
-                && !self.vxlan_shut.contains(to)
+        let Some(to) = self.nodes.iter().position(|node| node.addr.ip() == addr) else {
+            return;
         };
-        if let Some(to) = to.filter(open) {
+        let is_admitted = self.nodes[to].admitted.values().any(|host| from == *host);
+        if is_admitted && !self.is_cut(n, to) && !self.vxlan_blocked.contains(&to) {
             self.deliver(to, Delivery::VxlanProbe(frame));
         }
     }
@@ -542,7 +549,7 @@ impl Net {
     }
 }
 
-/// The words of the `Refused` events a node saw.
+/// Returns the texts of a node's `Refused` events.
 pub(super) fn refusals(node: &Node) -> Vec<String> {
     let mut texts = vec![];
     for event in &node.log {

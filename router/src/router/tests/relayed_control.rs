@@ -1,6 +1,6 @@
-//! Connections over peers in between: two behind NATs, one that both reach.
+//! Tests relayed connections between two peers behind NATs, through a third peer that both can reach.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft_wire::PeerName;
@@ -14,7 +14,7 @@ use crate::neighbours::link::Origin;
 use crate::{ConnectionState, Event, PeerInfo, Reason, Via};
 
 #[test]
-fn two_behind_nats_shake_hands_over_a_third_and_then_frames_go_directly() {
+fn peers_behind_nats_handshake_through_a_relay_and_then_send_frames_directly() {
     let mut net = behind_nats();
     net.run(Duration::from_secs(30));
     for (here, there) in [(1, 2), (2, 1)] {
@@ -27,44 +27,55 @@ fn two_behind_nats_shake_hands_over_a_third_and_then_frames_go_directly() {
         assert_eq!(router.routes().control[&name], name);
         assert!(router.connected().contains(&name));
         let statuses = router.connections();
-        let status = statuses.iter().find(|c| c.peer.as_ref().is_some_and(|(peer, _)| *peer == name)).unwrap();
+        let status =
+            statuses.iter().find(|status| status.peer.as_ref().is_some_and(|(peer, _)| *peer == name)).unwrap();
         assert_eq!(status.datagrams, Some(net.nodes[there].udp_from));
     }
-    // The one in between has its own connections with both.
+    // The relaying peer has its own connections with both.
     let third = net.nodes[0].name;
     assert!(net.nodes[0].router.routes().unicast.contains_key(&net.nodes[1].name));
     assert!(!net.nodes[1].router.own_links()[&third].relayed);
 }
 
 #[test]
-fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
+fn failed_hole_punching_is_not_announced_and_is_retried_later() {
     let mut net = behind_nats();
-    // As two NATs that give each destination a port of its own.
-    net.deaf.extend([(1, 2), (2, 1)]);
+    // This simulates two NATs that give each destination a port of its own.
+    net.dropped_directions.extend([(1, 2), (2, 1)]);
     net.run(Duration::from_secs(300));
     for (here, there) in [(1, 2), (2, 1)] {
-        let (name, node) = (net.nodes[there].name, &net.nodes[here]);
+        let name = net.nodes[there].name;
+        let node = &net.nodes[here];
         assert!(!node.router.own_links().contains_key(&name));
         assert_eq!(node.router.routes().unicast[&name], net.nodes[0].name);
-        let is_reported = |event: &Event| matches!(event, Event::Connected { peer, .. } | Event::Disconnected { peer, .. } if *peer == name);
-        assert_eq!(net.count(here, is_reported), 0);
+        let announcements = net.count(
+            here,
+            |event| matches!(event, Event::Connected { peer, .. } | Event::Disconnected { peer, .. } if *peer == name),
+        );
+        assert_eq!(announcements, 0);
         let tries = net.count(here, |event| matches!(event, Event::Uninstall { .. }));
         assert!((3..40).contains(&tries), "{tries}");
         let statuses = node.router.connections();
-        let statuses = statuses.iter().find(|c| c.info().contains("a port of its own"));
-        let failed = statuses.unwrap_or_else(|| panic!("{:?}", node.router.connections()));
-        assert_ne!(failed.state, ConnectionState::Established);
-        // Few and short: a third party whose address somebody tells gets no flood from it.
-        let is_attempt = |conn| {
-            let keys = |event: &Event| matches!(event, Event::InstallSend { conn: c, peer, .. } if *c == conn && *peer == name);
-            node.log.iter().any(keys)
+        let Some(failed) = statuses.iter().find(|status| status.info().contains("a port of its own")) else {
+            panic!("{statuses:?}");
         };
+        assert_ne!(failed.state, ConnectionState::Established);
+
+        // An attempt sends few and short datagrams, so that a forged address cannot cause a flood to a third party.
+        let mut attempts = BTreeSet::new();
+        for event in &node.log {
+            if let Event::InstallSend { conn, peer, .. } = event {
+                if *peer == name {
+                    attempts.insert(*conn);
+                }
+            }
+        }
         let mut heartbeats = BTreeMap::new();
         for event in &node.log {
             if let Event::SendProbe { conn, .. } = event {
-                assert!(!is_attempt(*conn));
+                assert!(!attempts.contains(conn));
             } else if let Event::SendHeartbeat { conn, via: Via::Udp(to), .. } = event {
-                if is_attempt(*conn) {
+                if attempts.contains(conn) {
                     *heartbeats.entry((*conn, *to)).or_insert(0) += 1;
                 }
             }
@@ -74,7 +85,7 @@ fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
 }
 
 #[test]
-fn it_outlives_those_in_between_and_comes_back_with_them_once_its_path_has_failed() {
+fn a_punched_link_outlives_its_relay_and_is_punched_again_after_its_path_fails() {
     let mut net = behind_nats();
     net.run(Duration::from_secs(30));
     let name = net.nodes[2].name;
@@ -90,15 +101,14 @@ fn it_outlives_those_in_between_and_comes_back_with_them_once_its_path_has_faile
 }
 
 #[test]
-fn a_connection_that_is_not_relayed_takes_the_place_of_an_attempt() {
+fn a_direct_connection_replaces_a_hole_punching_attempt() {
     let mut net = behind_nats();
-    net.deaf.extend([(1, 2), (2, 1)]);
-    let tries = |net: &Net| net.statuses(1).iter().any(|c| c.relayed && c.peer.is_some());
-    while !tries(&net) {
+    net.dropped_directions.extend([(1, 2), (2, 1)]);
+    while !net.statuses(1).iter().any(|status| status.relayed && status.peer.is_some()) {
         net.run(Duration::from_millis(100));
     }
     net.natted.clear();
-    net.deaf.clear();
+    net.dropped_directions.clear();
     net.run(Duration::from_secs(180));
     for (here, there) in [(1, 2), (2, 1)] {
         assert!(net.established(here, there) && !is_punched(&net, here, there));
@@ -106,30 +116,31 @@ fn a_connection_that_is_not_relayed_takes_the_place_of_an_attempt() {
 }
 
 #[test]
-fn one_that_took_over_from_another_that_is_relayed_is_not_the_last_word() {
+fn a_punched_link_that_replaced_another_is_still_upgraded_to_a_direct_one() {
     let mut net = behind_nats();
     net.run(Duration::from_secs(30));
-    let (successor, dialler) = (net.nodes[1].name, net.nodes[2].name);
-    let first = net.nodes[2].router.conns.peers[&successor];
-    let again = Candidate { peer: successor, address: net.nodes[1].udp_from, relayed: true };
+    let acceptor = net.nodes[1].name;
+    let dialler = net.nodes[2].name;
+    let first = net.nodes[2].router.conns.peers[&acceptor];
+    let again = Candidate { peer: acceptor, address: net.nodes[1].udp_from, relayed: true };
     let now = net.now;
     let router = &mut net.nodes[2].router;
     let conn = router.conns.next();
     router.dial_relayed(conn, again, now);
-    // While the new one waits for the first to show that it lives, that one ends.
-    net.deaf.extend([(1, 2), (2, 1)]);
+    // The first connection ends while the new one contests it.
+    net.dropped_directions.extend([(1, 2), (2, 1)]);
     net.run(Duration::from_millis(500));
-    net.deaf.clear();
+    net.dropped_directions.clear();
     let now = net.now;
     let router = &mut net.nodes[2].router;
     router.end(first, End::Closed(Reason::RelayClosed), now);
     router.finish(now);
-    net.work(2);
+    net.process_events(2);
     net.run(Duration::from_secs(5));
-    let lost = |event: &Event| matches!(event, Event::Disconnected { peer, .. } if *peer == dialler);
-    assert_eq!(net.count(1, lost), 0);
+    let disconnects = net.count(1, |event| matches!(event, Event::Disconnected { peer, .. } if *peer == dialler));
+    assert_eq!(disconnects, 0);
     assert!(is_punched(&net, 1, 2));
-    // Now the dialler can be dialled, and nobody but who took the new one over can do it.
+    // Only node 2 leaves its NAT, so a direct connection depends on node 1 still dialling it.
     net.natted.remove(&2);
     net.run(Duration::from_secs(180));
     for (here, there) in [(1, 2), (2, 1)] {
@@ -138,27 +149,28 @@ fn one_that_took_over_from_another_that_is_relayed_is_not_the_last_word() {
 }
 
 #[test]
-fn a_peer_with_a_name_of_its_own_is_not_connected_over_others() {
+fn a_peer_with_a_custom_name_gets_no_relayed_connection() {
     let configs = (0..3).map(|n| match n {
         2 => crate::Config { name: PeerName::from_bytes([2, 0, 0, 0, 0, 0x77]), ..config(n) },
         n => config(n),
     });
-    let mut net = shut_in(Net::new(configs));
+    let mut net = put_behind_nats(Net::new(configs));
     net.run_secs(120);
     for (here, there) in [(1, 2), (2, 1)] {
         let name = net.nodes[there].name;
         assert!(!net.nodes[here].router.own_links().contains_key(&name));
     }
     let statuses = net.statuses(1);
-    assert!(statuses.iter().any(|c| c.info().contains("--name")), "{statuses:?}");
+    assert!(statuses.iter().any(|status| status.info().contains("--name")), "{statuses:?}");
 }
 
 #[test]
-fn a_neighbour_that_floods_is_held_to_its_allowance() {
+fn a_flood_of_relayed_handshakes_is_rate_limited() {
     let mut net = Net::of(2);
     net.connect(1, "n0");
     net.run_secs(5);
-    let (source, destination) = (PeerName::from_bytes([2, 0, 0, 0, 0, 9]), net.nodes[0].name);
+    let source = PeerName::from_bytes([2, 0, 0, 0, 0, 9]);
+    let destination = net.nodes[0].name;
     let info = PeerInfo { addresses: vec![([192, 0, 2, 9], 6783).into()], ..PeerInfo::default() };
     let now = net.now;
     net.nodes[0].router.handle_peer_info(source, info, now);
@@ -168,7 +180,7 @@ fn a_neighbour_that_floods_is_held_to_its_allowance() {
         let relayed = Relayed { source, destination, hops: 16, stream, by_dialler: true, part: Part::Open(Vec::new()) };
         router.send_control(conn, &Control::Relayed(relayed), now);
     }
-    net.work(1);
+    net.process_events(1);
     net.run_secs(1);
     let router = &net.nodes[0].router;
     assert!(router.relayed_dropped() > 0);
@@ -184,12 +196,12 @@ fn is_punched(net: &Net, here: usize, there: usize) -> bool {
     conns.links.get(&conns.peers[&net.nodes[there].name]).unwrap().is_punched()
 }
 
-/// Nodes 1 and 2 cannot be dialled, and datagrams reach them only from where they have sent some to.
+/// Creates three nodes, of which 1 and 2 are behind NATs and connected to node 0.
 fn behind_nats() -> Net {
-    shut_in(Net::of(3))
+    put_behind_nats(Net::of(3))
 }
 
-fn shut_in(mut net: Net) -> Net {
+fn put_behind_nats(mut net: Net) -> Net {
     net.natted.extend([1, 2]);
     for n in [1, 2] {
         net.connect(n, "n0");
@@ -198,13 +210,11 @@ fn shut_in(mut net: Net) -> Net {
     net.run(Duration::from_secs(5));
     for (here, there) in [(1, 2), (2, 1)] {
         let other = &net.nodes[there];
-        let (name, info) = (
-            other.name,
-            PeerInfo { addresses: vec![other.addr], datagrams: vec![other.udp_from], ..PeerInfo::default() },
-        );
+        let name = other.name;
+        let info = PeerInfo { addresses: vec![other.addr], datagrams: vec![other.udp_from], ..PeerInfo::default() };
         let now = net.now;
         net.nodes[here].router.handle_peer_info(name, info, now);
-        net.work(here);
+        net.process_events(here);
     }
     net
 }

@@ -1,4 +1,4 @@
-//! Shutting out a peer that knows the password.
+//! Tests the revocation of a peer that knows the password.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ fn new_password() -> Vec<Psk> {
 }
 
 #[test]
-fn who_is_not_kept_is_out_under_whatever_name_and_the_others_notice_nothing() {
+fn a_revoked_peer_stays_out_under_any_name_and_the_others_stay_connected() {
     let mut net = Net::new((0..3).map(with_password));
     net.connect(0, "n1");
     net.connect(0, "n2");
@@ -32,9 +32,9 @@ fn who_is_not_kept_is_out_under_whatever_name_and_the_others_notice_nothing() {
         router.forget_peers(&gone, now);
         router.set_passwords(new_password());
         assert_eq!(router.connected(), [*staying.iter().find(|peer| **peer != router.config.name).unwrap()]);
-        net.work(n);
+        net.process_events(n);
     }
-    // With another key and name it is nobody else to the others.
+    // A new key and name do not get the revoked host back in.
     let other = net.add(with_password(9));
     net.connect(other, "n0");
     net.run_secs(300);
@@ -47,7 +47,7 @@ fn who_is_not_kept_is_out_under_whatever_name_and_the_others_notice_nothing() {
 }
 
 #[test]
-fn a_name_that_is_not_made_from_the_key_proves_nothing() {
+fn a_peer_with_a_custom_name_is_unproven_and_is_not_kept() {
     let named = Config { name: "02:00:00:00:00:01".parse().unwrap(), ..with_password(1) };
     let mut net = Net::new([with_password(0), named]);
     net.connect(0, "n1");

@@ -1,4 +1,4 @@
-//! Whose message it is, in a network with certificates.
+//! Tests the authentication of relayed messages in a network with certificates.
 
 use std::sync::Arc;
 
@@ -10,16 +10,18 @@ use crate::frames::tunnels::PeerKeys;
 
 const SOURCE: usize = 0;
 const DESTINATION: usize = 1;
-/// A member on the way between the two.
+/// A member on the route between source and destination.
 const RELAY: usize = 2;
 
-/// Three members that are not connected, and know each other's certificates.
+/// Creates three members that are not connected, and know each other's certificates.
 fn members() -> Net {
-    let (mut net, network_key) = (Net::of(3), SigningKey::derive(&[9; 32]));
+    let mut net = Net::of(3);
+    let network_key = SigningKey::derive(&[9; 32]);
     let authority = Authority { network_keys: [network_key.public()].into(), ..Authority::default() };
     let admin = Admin::network_key(network_key);
     for n in 0..3 {
-        let (config, key) = (config(n), SigningKey::derive(&[n; 32]));
+        let config = config(n);
+        let key = SigningKey::derive(&[n; 32]);
         let subject = Subject { name: config.name, static_key: *config.identity.public(), signing_key: key.public() };
         let certificate = admin.certify(subject, Role::Member);
         for node in &mut net.nodes {
@@ -35,7 +37,7 @@ fn signed(net: &Net, by: usize, to: usize) -> Vec<u8> {
     net.nodes[by].router.trust.protect(net.nodes[by].name, net.nodes[to].name, b"mine".to_vec())
 }
 
-/// What the destination makes of a message that the relay passes on in the source's name.
+/// Returns the body that the destination accepts, if any, of a message that the relay passes on in the source's name.
 fn relayed(net: &Net, body: Vec<u8>) -> Option<Vec<u8>> {
     let routed = Routed { source: net.nodes[SOURCE].name, destination: net.nodes[DESTINATION].name, hops: 1, body };
     net.nodes[DESTINATION].router.trust.authenticate(routed, false)
@@ -73,7 +75,9 @@ fn between_routers_with_tunnels_a_relay_can_neither_read_nor_repeat_a_message() 
     for n in 0..3 {
         let keys = net.nodes[n].router.tunnels().public_keys().map(|keys| PeerKeys { keys, seals_messages: true });
         let name = net.nodes[n].name;
-        net.nodes.iter_mut().for_each(|node| node.router.handle_relay_keys(name, keys));
+        for node in &mut net.nodes {
+            node.router.handle_relay_keys(name, keys);
+        }
     }
     let genuine = signed(&net, SOURCE, DESTINATION);
     assert!(!genuine.windows(4).any(|part| part == b"mine"));

@@ -1,4 +1,4 @@
-//! A router against a peer that speaks the protocol but not by its rules.
+//! Tests a router against a peer that speaks the protocol, but breaks its rules.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::control::{Channel, Credentials, Side, Step};
 use crate::{ConnId, Event, Router, SendError, TargetState};
 
 #[test]
-fn nothing_is_listened_to_before_hello() {
+fn a_message_before_the_hello_is_refused() {
     for early in [Control::Heartbeat, Control::Ready(true), key(1), Control::Gossip(vec![1])] {
         let mut pair = Pair::accepted();
         pair.send_control(&early);
@@ -36,7 +36,7 @@ fn a_second_hello_and_one_without_a_port_are_refused() {
 }
 
 #[test]
-fn a_flood_of_keys_is_not_answered_by_a_flood() {
+fn a_flood_of_key_offers_renews_our_key_at_most_every_ten_seconds() {
     let mut pair = Pair::greeted();
     for n in 0..1000 {
         pair.send_control(&key(n));
@@ -52,31 +52,35 @@ fn a_flood_of_keys_is_not_answered_by_a_flood() {
 }
 
 #[test]
-fn ready_alone_establishes_nothing() {
+fn the_peers_ready_message_alone_does_not_establish_a_link() {
     let mut pair = Pair::greeted();
     pair.send_control(&key(1));
     pair.send_control(&Control::Ready(true));
     pair.send_control(&Control::Ready(true));
     assert!(pair.router.neighbours().is_empty());
-    assert!(!pair.events.iter().any(|e| matches!(e, Event::Established { .. })));
+    assert!(!pair.events.iter().any(|event| matches!(event, Event::Established { .. })));
 }
 
 #[test]
-fn a_question_is_answered_before_the_next_is_looked_at() {
+fn a_reply_is_transmitted_before_the_next_message_is_delivered() {
     let mut pair = Pair::greeted();
-    let (us, them, now) = (config(0).name, config(1).name, pair.now);
+    let us = config(0).name;
+    let them = config(1).name;
+    let now = pair.now;
     for _ in 0..10 {
         let question = Routed { source: them, destination: us, hops: 0, body: vec![1] };
         pair.peer.send(&Control::Routed(question)).unwrap();
     }
     let bytes = pair.peer.take_output();
     pair.router.handle_bytes(pair.conn, &bytes, now);
-    let (mut waiting, mut answers) = (0, 0);
+    let mut waiting = 0;
+    let mut answers = 0;
     while let Some(event) = pair.router.poll_event() {
         if let Event::Message { from, .. } = event {
             assert_eq!(waiting, 0);
             pair.router.send(from, vec![2; 1000], now).unwrap();
-            (waiting, answers) = (1, answers + 1);
+            waiting = 1;
+            answers += 1;
         } else if let Event::Transmit { .. } = event {
             waiting = 0;
         }
@@ -85,9 +89,10 @@ fn a_question_is_answered_before_the_next_is_looked_at() {
 }
 
 #[test]
-fn however_much_is_asked_in_a_peers_name_its_queue_does_not_overflow() {
+fn messages_to_a_peer_are_rate_limited_unless_urgent() {
     let mut pair = Pair::greeted();
-    let (them, mut now) = (config(1).name, pair.now);
+    let them = config(1).name;
+    let mut now = pair.now;
     let answer = vec![7; 30_000];
     let taken = (0..1000).filter(|_| pair.router.send(them, answer.clone(), now).is_ok());
     assert!((100..150).contains(&taken.count()));
@@ -98,9 +103,11 @@ fn however_much_is_asked_in_a_peers_name_its_queue_does_not_overflow() {
 }
 
 #[test]
-fn messages_that_lead_nowhere_or_come_back_are_dropped() {
+fn unroutable_and_looping_messages_are_dropped() {
     let mut pair = Pair::greeted();
-    let (us, them, nobody) = (config(0).name, config(1).name, config(9).name);
+    let us = config(0).name;
+    let them = config(1).name;
+    let nobody = config(9).name;
     for (source, destination, hops) in [(them, nobody, 16), (us, them, 16), (nobody, them, 0), (nobody, them, 16)] {
         let body = vec![1];
         pair.send_control(&Control::Routed(Routed { source, destination, hops, body }));
@@ -110,11 +117,11 @@ fn messages_that_lead_nowhere_or_come_back_are_dropped() {
 }
 
 #[test]
-fn words_in_clear_from_somebody_in_between_cannot_retire_a_target() {
+fn a_forged_refusal_in_clear_cannot_suspend_a_target() {
     let mut pair = Pair::dialled("host1");
-    let mut w = Writer::new();
-    Refusal::new(RefusalReason::OwnAddress, "forged").write(&mut w);
-    let body = w.into_bytes();
+    let mut writer = Writer::new();
+    Refusal::new(RefusalReason::OwnAddress, "forged").write(&mut writer);
+    let body = writer.into_bytes();
     let len = u16::try_from(body.len() + 1).unwrap().to_be_bytes();
     let preamble = pair.peer.take_output();
     let forged = [&preamble[..], &len, &[1], &body].concat();
@@ -125,16 +132,16 @@ fn words_in_clear_from_somebody_in_between_cannot_retire_a_target() {
 }
 
 #[test]
-fn a_peer_is_told_why_before_its_stream_is_closed() {
+fn a_refusal_is_sent_before_the_stream_is_closed() {
     let mut pair = Pair::greeted();
     pair.events.clear();
     pair.send_control(&Control::Hello(hello()));
-    assert!(pair.events.iter().any(|e| matches!(e, Event::Transmit { .. })));
-    assert!(!pair.events.iter().any(|e| matches!(e, Event::Close { .. })));
+    assert!(pair.events.iter().any(|event| matches!(event, Event::Transmit { .. })));
+    assert!(!pair.events.iter().any(|event| matches!(event, Event::Close { .. })));
     pair.now += Duration::from_secs(2);
     pair.router.handle_timeout(pair.now);
-    pair.carry();
-    assert_eq!(pair.events.iter().filter(|e| matches!(e, Event::Close { .. })).count(), 1);
+    pair.exchange();
+    assert_eq!(pair.events.iter().filter(|event| matches!(event, Event::Close { .. })).count(), 1);
 }
 
 #[test]
@@ -144,7 +151,7 @@ fn datagrams_go_to_the_port_a_peer_listens_on_unless_another_one_was_dialled() {
         [(Pair::accepted(), received), (Pair::dialled("host1"), received), (Pair::dialled("host1:40000"), addr())]
     {
         for _ in 0..3 {
-            pair.carry();
+            pair.exchange();
         }
         pair.send_control(&Control::Hello(hello()));
         pair.send_control(&key(1));
@@ -157,21 +164,22 @@ fn datagrams_go_to_the_port_a_peer_listens_on_unless_another_one_was_dialled() {
 }
 
 #[test]
-fn a_key_given_to_the_node_does_not_show_in_its_log() {
+fn session_keys_do_not_show_in_the_debug_output_of_events() {
     let mut pair = Pair::greeted();
     pair.send_control(&key(1));
     let shown = format!("{:?}", pair.events);
     assert!(shown.contains("InstallSend") && !shown.contains("9, 9, 9, 9"), "{shown}");
 }
 
-/// A router, and the other end of one of its connections in our hands.
+/// A router, and the other end of one of its connections, which the test controls.
 struct Pair {
     router: Router,
     conn: ConnId,
     peer: Channel,
     now: Instant,
-    /// What the router has asked of its node, and said to its peer.
+    /// The events that the router has emitted.
     events: Vec<Event>,
+    /// The messages that the router has sent to the test's end.
     received: Vec<Control>,
 }
 
@@ -197,16 +205,16 @@ impl Pair {
         }
     }
 
-    /// The router was dialled and the handshake is done.
+    /// Creates a pair in which the router was dialled, and the handshake is done.
     fn accepted() -> Self {
         let mut pair = Self::new(Side::Initiator, |router, now| router.handle_accepted(addr(), now).unwrap());
         for _ in 0..3 {
-            pair.carry();
+            pair.exchange();
         }
         pair
     }
 
-    /// The router was dialled and has heard a fitting hello.
+    /// Creates a pair in which the router was dialled, and has accepted a `Hello`.
     fn greeted() -> Self {
         let mut pair = Self::accepted();
         pair.send_control(&Control::Hello(hello()));
@@ -214,7 +222,7 @@ impl Pair {
         pair
     }
 
-    /// The router has dialled; nothing is said yet.
+    /// Creates a pair in which the router has dialled, and no bytes have been exchanged yet.
     fn dialled(to: &str) -> Self {
         Self::new(Side::Responder, |router, now| {
             router.connect(&[target(to)], false, now);
@@ -228,13 +236,13 @@ impl Pair {
     }
 
     fn send_control(&mut self, message: &Control) {
-        // After a refusal nothing can be said any more, and nothing is heard.
+        // Sending fails if the handshake was refused, which some tests expect.
         let _ = self.peer.send(message);
-        self.carry();
+        self.exchange();
     }
 
-    /// Carries bytes both ways, once.
-    fn carry(&mut self) {
+    /// Delivers the pending bytes in both directions, once.
+    fn exchange(&mut self) {
         let bytes = self.peer.take_output();
         self.router.handle_bytes(self.conn, &bytes, self.now);
         while let Some(event) = self.router.poll_event() {

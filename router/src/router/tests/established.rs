@@ -1,6 +1,6 @@
-//! Connections that are up: keys, heartbeats, the barrier, relaying, time and chance.
+//! Tests connections that are up: keys, heartbeats, the barrier, relaying, timers and random faults.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use weft_wire::control::Suite;
 
 use super::net::{Net, config};
 use crate::neighbours::link::Link;
+use crate::routing::topology::LinkState;
 use crate::{Config, ConnectionState, Event, SendError};
 
 #[test]
-fn frames_wait_for_the_barrier() {
+fn a_link_is_not_established_until_both_ends_are_in_sync() {
     let mut net = Net::of(2);
     net.sync = false;
     net.connect(0, "n1");
@@ -21,35 +22,29 @@ fn frames_wait_for_the_barrier() {
     assert!(!net.established(0, 1));
     assert_eq!(net.statuses(0)[0].info(), "waiting for equal address rings and policies");
     assert_eq!(net.nodes[0].router.connected().len(), 1);
-    let (a, b) = (net.nodes[0].name, net.nodes[1].name);
+    let a = net.nodes[0].name;
+    let b = net.nodes[1].name;
     net.nodes[0].router.set_synced(b, net.now);
-    net.work(0);
+    net.process_events(0);
     net.run_secs(1);
     assert!(!net.established(0, 1), "one end is not enough");
     assert_eq!(net.statuses(0)[0].info(), "waiting for the peer to be ready");
     net.nodes[1].router.set_synced(a, net.now);
-    net.work(1);
+    net.process_events(1);
     net.run_secs(1);
     assert!(net.established(0, 1));
 }
 
 #[test]
-fn all_are_told_of_a_connection_once_it_is_established_or_a_second_old() {
-    let reported = |net: &Net| {
-        let links = net.nodes[0].router.published_links(|_| Some(6783));
-        links.into_values().map(|link| link.state.established).collect::<Vec<_>>()
-    };
-    let changes = |net: &Net| net.count(0, |event| matches!(event, Event::LinksChanged));
-
+fn a_link_is_published_once_it_is_established_or_a_second_old() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
-    let is_established = |net: &Net| net.statuses(0)[0].state == ConnectionState::Established;
-    while !is_established(&net) {
+    while net.statuses(0)[0].state != ConnectionState::Established {
         assert_eq!(reported(&net), []);
         net.run(Duration::from_millis(1));
     }
     assert_eq!(reported(&net), [true]);
-    net.udp_shut.insert(1);
+    net.udp_blocked.insert(1);
     net.run_secs(15);
     assert_eq!(reported(&net), [false], "it was established, and is there");
 
@@ -68,7 +63,7 @@ fn all_are_told_of_a_connection_once_it_is_established_or_a_second_old() {
 #[test]
 fn without_udp_or_a_data_stream_a_connection_fails_on_both_ends_with_the_port_to_open() {
     let mut net = Net::of(2);
-    net.udp_shut.insert(1);
+    net.udp_blocked.insert(1);
     net.connect(0, "n1");
     net.run_secs(2);
     assert_eq!(net.statuses(0)[0].info(), "waiting for a UDP heartbeat from port 6783");
@@ -77,7 +72,7 @@ fn without_udp_or_a_data_stream_a_connection_fails_on_both_ends_with_the_port_to
         let info = net.failure(n).info();
         assert!(info.starts_with("no UDP heartbeat") && info.contains("is UDP port 6783 open?"), "{info}");
     }
-    net.udp_shut.clear();
+    net.udp_blocked.clear();
     net.run_secs(10);
     assert!(net.established(0, 1));
 }
@@ -87,12 +82,12 @@ fn a_heartbeat_lost_for_a_while_takes_the_connection_out_of_the_routes() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.run_secs(21);
-    net.udp_shut.insert(1);
+    net.udp_blocked.insert(1);
     net.run_secs(9);
     assert!(!net.established(0, 1));
     assert!(net.statuses(0)[0].info().contains("is UDP port 6783 open?"));
     assert!(net.nodes[0].router.routes().unicast.is_empty());
-    net.udp_shut.clear();
+    net.udp_blocked.clear();
     net.run_secs(2);
     assert!(net.established(0, 1));
     assert_eq!((net.disconnects(0), net.disconnects(1)), (0, 0));
@@ -118,22 +113,22 @@ fn a_cut_is_noticed_within_seconds_when_frames_are_sent() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.run_secs(21);
-    net.udp_shut.insert(1);
+    net.udp_blocked.insert(1);
     let conn = *net.nodes[0].router.conns.peers.values().next().unwrap();
     let cut = net.now;
     while net.established(0, 1) {
-        // As the caller does it: every 500 ms.
+        // The real caller reports traffic every 500 ms too.
         net.run(Duration::from_millis(500));
         let usage = crate::Usage { is_unanswered: true, ..Default::default() };
         net.nodes[0].router.handle_traffic(conn, usage, net.now);
-        net.work(0);
+        net.process_events(0);
         assert!(net.now - cut < Duration::from_secs(4));
     }
     assert_eq!((net.disconnects(0), net.disconnects(1)), (0, 0));
 }
 
 #[test]
-fn the_first_key_comes_before_the_limit_and_later_ones_bring_it() {
+fn the_datagram_limit_starts_at_the_base_size_and_later_keys_keep_the_probed_one() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.run_secs(300);
@@ -150,7 +145,7 @@ fn the_first_key_comes_before_the_limit_and_later_ones_bring_it() {
 }
 
 #[test]
-fn all_that_is_of_use_is_known_to_pass_when_the_first_frame_may_be_sent() {
+fn the_path_mtu_is_known_when_the_link_is_established() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     while !net.nodes[0].router.conns.links.values().any(Link::is_established) {
@@ -160,9 +155,9 @@ fn all_that_is_of_use_is_known_to_pass_when_the_first_frame_may_be_sent() {
 }
 
 #[test]
-fn a_narrow_path_shows() {
+fn the_status_shows_the_mtu_of_a_narrow_path() {
     let mut net = Net::of(2);
-    net.carries = 672;
+    net.max_datagram = 672;
     net.connect(0, "n1");
     net.run_secs(10);
     let mtu = net.statuses(0)[0].mtu.unwrap();
@@ -171,7 +166,7 @@ fn a_narrow_path_shows() {
 }
 
 #[test]
-fn a_peer_that_moves_is_probed_anew() {
+fn the_path_mtu_is_probed_again_when_a_peer_changes_its_address() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.run_secs(60);
@@ -194,9 +189,9 @@ fn keys_change_every_two_minutes_without_losing_a_datagram() {
     net.connect(0, "n1");
     net.run_secs(1000);
     for n in 0..2 {
-        let offered = net.count(n, |e| matches!(e, Event::InstallReceive { .. }));
-        let taken = net.count(n, |e| matches!(e, Event::InstallSend { .. }));
-        let retired = net.count(n, |e| matches!(e, Event::RetireReceive { .. }));
+        let offered = net.count(n, |event| matches!(event, Event::InstallReceive { .. }));
+        let taken = net.count(n, |event| matches!(event, Event::InstallSend { .. }));
+        let retired = net.count(n, |event| matches!(event, Event::RetireReceive { .. }));
         assert!((8..=11).contains(&offered), "{offered}");
         assert!((8..=11).contains(&taken), "{taken}");
         assert!((offered - 2..offered).contains(&retired), "{retired} of {offered}");
@@ -211,34 +206,33 @@ fn a_worn_out_sending_key_is_replaced_by_the_peer() {
     net.connect(0, "n1");
     net.run_secs(30);
     let conn = *net.nodes[0].router.conns.peers.values().next().unwrap();
-    let keys = |net: &Net| net.count(0, |e| matches!(e, Event::InstallSend { .. }));
-    let before = keys(&net);
+    let before = sending_keys(&net);
     for _ in 0..100 {
-        // Every frame after the bound says so, not only the first.
+        // The data plane reports every frame beyond the key's limit, not only the first.
         net.nodes[0].router.handle_rekey_due(conn, net.now);
-        net.work(0);
+        net.process_events(0);
     }
     net.run_secs(1);
-    assert_eq!(keys(&net), before + 1);
-    assert_eq!(net.count(0, |e| matches!(e, Event::InstallReceive { .. })), 2);
+    assert_eq!(sending_keys(&net), before + 1);
+    assert_eq!(net.count(0, |event| matches!(event, Event::InstallReceive { .. })), 2);
 }
 
 #[test]
-fn frames_are_sealed_with_a_cipher_that_both_ends_take() {
+fn frames_are_sealed_with_a_cipher_that_both_ends_support() {
     for (ciphers, suite) in [
         (&Suite::ALL[..], Suite::Aes256Gcm),
         (&[Suite::ChaCha20Poly1305], Suite::ChaCha20Poly1305),
         (&[Suite::Aegis256, Suite::Aes256Gcm], Suite::Aes256Gcm),
         (&[Suite::Aegis256], Suite::Aegis256),
     ] {
-        let with = |n, ciphers: &[Suite]| Config { ciphers: ciphers.to_vec(), ..config(n) };
-        let mut net = Net::new([with(0, &Suite::ALL), with(1, ciphers)]);
+        let mut net = Net::new([with_ciphers(0, &Suite::ALL), with_ciphers(1, ciphers)]);
         net.connect(0, "n1");
         net.run_secs(1);
         for n in 0..2 {
             assert_eq!(net.statuses(n)[0].suite, Some(suite));
-            let other = |e: &Event| matches!(e, Event::InstallSend { key, .. } if key.suite != suite);
-            assert_eq!(net.count(n, other), 0);
+            let other_keys =
+                net.count(n, |event| matches!(event, Event::InstallSend { key, .. } if key.suite != suite));
+            assert_eq!(other_keys, 0);
         }
     }
 }
@@ -251,23 +245,24 @@ fn datagrams_follow_a_peer_whose_address_changes() {
     let moved: SocketAddr = "198.51.100.9:1234".parse().unwrap();
     net.nodes[1].udp_from = moved;
     net.run_secs(6);
-    assert_eq!(net.count(0, |e| matches!(e, Event::Remote { addr, .. } if *addr == moved)), 1);
+    assert_eq!(net.count(0, |event| matches!(event, Event::Remote { addr, .. } if *addr == moved)), 1);
     net.run_secs(60);
     assert!(net.established(0, 1));
     assert_eq!(net.disconnects(0), 0);
 }
 
 #[test]
-fn messages_reach_a_peer_over_those_in_between() {
+fn messages_are_relayed_to_a_peer_that_is_no_neighbour() {
     let mut net = line_of_three();
-    let (a, c) = (net.nodes[0].name, net.nodes[2].name);
+    let a = net.nodes[0].name;
+    let c = net.nodes[2].name;
     assert!(!net.established(0, 2));
     net.nodes[0].router.send(c, b"hello".to_vec(), net.now).unwrap();
-    net.work(0);
+    net.process_events(0);
     net.run_secs(1);
     let body = b"hello".to_vec();
     assert_eq!(net.nodes[2].log.last(), Some(&Event::Message { from: a, body }));
-    assert_eq!(net.count(1, |e| matches!(e, Event::Message { .. })), 0);
+    assert_eq!(net.count(1, |event| matches!(event, Event::Message { .. })), 0);
 }
 
 #[test]
@@ -279,23 +274,25 @@ fn a_message_to_a_connected_peer_does_not_wait_for_the_barrier() {
     let b = net.nodes[1].name;
     net.nodes[0].router.send(b, b"ring?".to_vec(), net.now).unwrap();
     net.nodes[0].router.send_gossip(b, b"syn".to_vec(), net.now).unwrap();
-    net.work(0);
+    net.process_events(0);
     net.run_secs(1);
-    assert_eq!(net.count(1, |e| matches!(e, Event::Message { .. })), 1);
-    assert_eq!(net.count(1, |e| matches!(e, Event::Gossip { .. })), 1);
+    assert_eq!(net.count(1, |event| matches!(event, Event::Message { .. })), 1);
+    assert_eq!(net.count(1, |event| matches!(event, Event::Gossip { .. })), 1);
 }
 
 #[test]
-fn what_cannot_be_sent_is_said_at_once() {
+fn sending_fails_at_once_without_a_route_or_with_too_long_a_message() {
     let mut net = line_of_three();
-    let (b, c, now) = (net.nodes[1].name, net.nodes[2].name, net.now);
+    let b = net.nodes[1].name;
+    let c = net.nodes[2].name;
+    let now = net.now;
     let nobody = config(9).name;
     let router = &mut net.nodes[0].router;
     assert_eq!(router.send(nobody, vec![], now), Err(SendError::NoRoute(nobody)));
     assert_eq!(router.send(b, vec![0; 1 << 20], now), Err(SendError::TooLong(1 << 20)));
     assert_eq!(router.send_gossip(c, vec![], now), Err(SendError::NoRoute(c)), "gossip is for neighbours");
     assert_eq!(router.send(b, vec![0; (1 << 20) - 14 - 65], now), Ok(()));
-    net.work(0);
+    net.process_events(0);
     net.run_secs(1);
     assert_eq!(net.disconnects(0), 0);
 }
@@ -303,18 +300,17 @@ fn what_cannot_be_sent_is_said_at_once() {
 #[test]
 fn a_message_does_not_go_round_for_ever_when_views_differ() {
     let mut net = line_of_three();
-    let (b, c, now) = (net.nodes[1].name, net.nodes[2].name, net.now);
-    // The end of the line is told that everybody is connected to everybody, the middle is not.
+    let b = net.nodes[1].name;
+    let c = net.nodes[2].name;
+    let now = net.now;
+    // The middle peer learns that the far end is connected to both others, which the first peer does not confirm.
     let a = net.nodes[0].name;
-    let all = |names: [_; 2]| {
-        let state = crate::routing::topology::LinkState::direct(true);
-        names.into_iter().map(|name| (name, state)).collect()
-    };
-    net.nodes[1].router.handle_links(c, all([a, b]), now);
+    let state = LinkState::direct(true);
+    net.nodes[1].router.handle_links(c, BTreeMap::from([(a, state), (b, state)]), now);
     let before = net.trace.len();
     net.cut.insert((1, 2));
     net.nodes[0].router.send(c, vec![7; 1000], now).unwrap();
-    net.work(0);
+    net.process_events(0);
     net.run_secs(1);
     assert!(net.trace.len() - before < 5 * 1100, "{} bytes", net.trace.len() - before);
 }
@@ -325,7 +321,7 @@ fn when_a_router_stops_its_neighbours_know_at_once() {
     net.connect(0, "n1");
     net.run_secs(90);
     net.nodes[1].router.shutdown(net.now);
-    net.work(1);
+    net.process_events(1);
     assert_eq!(net.nodes[1].router.poll_timeout(), None);
     net.nodes[1].alive = false;
     net.run(Duration::from_millis(50));
@@ -337,14 +333,14 @@ fn when_a_router_stops_its_neighbours_know_at_once() {
 }
 
 #[test]
-fn a_stranger_that_says_nothing_is_closed_after_ten_seconds() {
+fn a_silent_inbound_connection_is_closed_after_ten_seconds() {
     let mut net = Net::of(1);
     let from = "192.0.2.1:5000".parse().unwrap();
     let conn = net.nodes[0].router.handle_accepted(from, net.now).unwrap();
-    net.work(0);
+    net.process_events(0);
     assert_eq!(net.statuses(0)[0].state, ConnectionState::Pending);
     net.run_secs(9);
-    assert_eq!(net.count(0, |e| matches!(e, Event::Close { .. })), 0);
+    assert_eq!(net.count(0, |event| matches!(event, Event::Close { .. })), 0);
     net.run_secs(1);
     assert_eq!(net.nodes[0].log.last(), Some(&Event::Close { conn }));
     assert!(net.statuses(0).is_empty());
@@ -352,40 +348,25 @@ fn a_stranger_that_says_nothing_is_closed_after_ten_seconds() {
 
 #[test]
 fn the_same_seeds_give_the_same_bytes() {
-    let run = || {
-        let mut net = Net::of(3);
-        net.connect(0, "n1");
-        net.connect(1, "n2");
-        net.gossip_addresses();
-        net.run_secs(300);
-        net.trace
-    };
-    let trace = run();
+    let trace = trace_of_three_peers();
     assert!(trace.len() > 5000, "{}", trace.len());
-    assert!(trace == run(), "two runs differ");
+    assert!(trace == trace_of_three_peers(), "two runs differ");
 }
 
 #[test]
-fn a_router_put_back_with_its_memory_sends_other_bytes_once_it_is_stirred() {
-    let run = |fresh: u8| {
-        let mut net = Net::of(2);
-        net.nodes[0].router.stir([fresh; 32]);
-        net.connect(0, "n1");
-        net.run_secs(5);
-        assert!(net.established(0, 1));
-        net.trace
-    };
-    assert!(run(1) == run(1), "something else than the stirring differs");
-    assert!(run(1) != run(2), "what is stirred in makes no difference");
+fn mixing_in_fresh_randomness_changes_the_bytes_that_a_router_sends() {
+    assert!(trace_after_reseeding(1) == trace_after_reseeding(1), "something other than the fresh randomness differs");
+    assert!(trace_after_reseeding(1) != trace_after_reseeding(2), "the fresh randomness makes no difference");
 }
 
 #[test]
-fn at_rest_a_router_wakes_a_few_times_in_a_second_and_says_why() {
+fn an_idle_router_wakes_a_few_times_a_second_and_names_its_timers() {
     let mut net = Net::of(4);
     net.gossip_addresses();
     net.run_secs(60);
     let mut reasons = BTreeSet::new();
-    let (mut woken, end) = (0, net.now + Duration::from_secs(300));
+    let mut woken = 0;
+    let end = net.now + Duration::from_secs(300);
     while let Some((at, why)) = net.nodes[0].router.poll_timeout().filter(|(at, _)| *at < end) {
         reasons.insert(why);
         woken += 1;
@@ -396,11 +377,11 @@ fn at_rest_a_router_wakes_a_few_times_in_a_second_and_says_why() {
 }
 
 proptest! {
-    // Each case is minutes of a network; these were run by the thousand when they were written.
+    // Each case simulates minutes of a network, so there are few.
     #![proptest_config(ProptestConfig::with_cases(8))]
 
     #[test]
-    fn garbage_on_a_stream_hurts_that_stream_alone(
+    fn connections_recover_from_garbage_on_a_stream(
         at in 0_u64..3000,
         pick: usize,
         garbage in prop::collection::vec(any::<u8>(), 1..200),
@@ -417,16 +398,16 @@ proptest! {
     }
 
     #[test]
-    fn whatever_happens_all_meet_in_the_end_once(
-        happenings in prop::collection::vec((happening(), 0_u64..8000), 1..25),
+    fn after_random_faults_each_pair_of_peers_has_one_stable_connection(
+        incidents in prop::collection::vec((incident(), 0_u64..8000), 1..25),
     ) {
         let mut net = Net::of(4);
-        for (n, (what, wait)) in happenings.into_iter().enumerate() {
-            what.happen(&mut net, n as u64);
+        for (n, (incident, wait)) in incidents.into_iter().enumerate() {
+            incident.apply(&mut net, n as u64);
             net.run(Duration::from_millis(wait));
         }
         net.cut.clear();
-        net.udp_shut.clear();
+        net.udp_blocked.clear();
         net.gossip_addresses();
         net.run_secs(200);
         for (a, b) in [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)] {
@@ -441,13 +422,13 @@ proptest! {
     }
 }
 
-/// What can happen to four peers.
+/// A random event in a network of four peers.
 #[derive(Debug, Clone)]
-enum Happening {
+enum Incident {
     Connect(usize, usize),
     Cut(usize, usize),
     Heal,
-    ShutUdp(usize),
+    BlockUdp(usize),
     /// One end of a connection sees it break, the other does not.
     Reset(usize),
     Restart {
@@ -457,21 +438,21 @@ enum Happening {
     },
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn incident() -> impl Strategy<Value = Incident> {
     let node = 0_usize..4;
     prop_oneof![
-        4 => (node.clone(), node.clone()).prop_map(|(a, b)| Happening::Connect(a, b)),
-        1 => (node.clone(), node.clone()).prop_map(|(a, b)| Happening::Cut(a, b)),
-        1 => Just(Happening::Heal),
-        1 => node.clone().prop_map(Happening::ShutUdp),
-        1 => node.clone().prop_map(Happening::Reset),
+        4 => (node.clone(), node.clone()).prop_map(|(a, b)| Incident::Connect(a, b)),
+        1 => (node.clone(), node.clone()).prop_map(|(a, b)| Incident::Cut(a, b)),
+        1 => Just(Incident::Heal),
+        1 => node.clone().prop_map(Incident::BlockUdp),
+        1 => node.clone().prop_map(Incident::Reset),
         1 => (node, any::<bool>(), 0_u64..3)
-            .prop_map(|(node, silently, clock)| Happening::Restart { node, silently, clock }),
+            .prop_map(|(node, silently, clock)| Incident::Restart { node, silently, clock }),
     ]
 }
 
-impl Happening {
-    fn happen(self, net: &mut Net, n: u64) {
+impl Incident {
+    fn apply(self, net: &mut Net, n: u64) {
         match self {
             Self::Connect(a, b) => net.connect(a, &format!("n{b}")),
             Self::Cut(a, b) => {
@@ -479,10 +460,10 @@ impl Happening {
             }
             Self::Heal => {
                 net.cut.clear();
-                net.udp_shut.clear();
+                net.udp_blocked.clear();
             }
-            Self::ShutUdp(node) => {
-                net.udp_shut.insert(node);
+            Self::BlockUdp(node) => {
+                net.udp_blocked.insert(node);
             }
             Self::Reset(node) => net.reset_one_end(node),
             Self::Restart { node, silently, clock } => {
@@ -494,7 +475,47 @@ impl Happening {
     }
 }
 
-/// Three peers in a row, whose ends cannot reach each other.
+/// Returns, for each link that node 0 publishes, whether it is established.
+fn reported(net: &Net) -> Vec<bool> {
+    let links = net.nodes[0].router.published_links(|_| Some(6783));
+    links.into_values().map(|link| link.state.established).collect()
+}
+
+/// Returns how often node 0 has reported a change of its links.
+fn changes(net: &Net) -> usize {
+    net.count(0, |event| matches!(event, Event::LinksChanged))
+}
+
+/// Returns the number of sending keys that node 0 has installed.
+fn sending_keys(net: &Net) -> usize {
+    net.count(0, |event| matches!(event, Event::InstallSend { .. }))
+}
+
+fn with_ciphers(n: u8, ciphers: &[Suite]) -> Config {
+    Config { ciphers: ciphers.to_vec(), ..config(n) }
+}
+
+/// Returns all control bytes that three peers exchange in five minutes.
+fn trace_of_three_peers() -> Vec<u8> {
+    let mut net = Net::of(3);
+    net.connect(0, "n1");
+    net.connect(1, "n2");
+    net.gossip_addresses();
+    net.run_secs(300);
+    net.trace
+}
+
+/// Returns the control bytes of two peers, after `fresh` was mixed into the randomness of the first.
+fn trace_after_reseeding(fresh: u8) -> Vec<u8> {
+    let mut net = Net::of(2);
+    net.nodes[0].router.stir([fresh; 32]);
+    net.connect(0, "n1");
+    net.run_secs(5);
+    assert!(net.established(0, 1));
+    net.trace
+}
+
+/// Creates three peers in a row, whose ends cannot reach each other.
 fn line_of_three() -> Net {
     let mut net = Net::of(3);
     net.cut.insert((0, 2));
