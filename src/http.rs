@@ -158,7 +158,7 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
     let state = || State(daemon.clone());
     Ok(Json(Overview::new(
         report(&daemon).await?,
-        diagnosis::containers(state()).await?.0,
+        diagnosis::containers(state()).await?.0.containers,
         ServiceStatuses { services: services::statuses(&daemon).await? },
         gateways::list(state()).await?.0,
         policies::policies(state()).await?.0,

@@ -26,6 +26,8 @@ const MAX_NAMED: usize = 4;
 pub(crate) struct Names {
     pub(crate) report: Report,
     pub(crate) containers: Vec<Container>,
+    /// The hosts that are Kubernetes nodes.
+    pub(crate) nodes: BTreeSet<PeerName>,
     pub(crate) services: Vec<ServiceStatus>,
 }
 
@@ -45,7 +47,8 @@ impl Names {
             Err(error) if error.is_not_found() => Vec::new(),
             found => found?.services,
         };
-        Ok(Self { report, containers: client.containers().await?.containers, services })
+        let listed = client.containers_with_nodes().await?;
+        Ok(Self { report, containers: listed.containers, nodes: listed.nodes, services })
     }
 
     /// What a text stands for to a container with the addresses `client`, or else to this host's engines.
@@ -83,7 +86,8 @@ impl Names {
             let service = self.service_at(address).map(Found::Service);
             return Ok(service.or(Some(Found::Addresses(vec![address]))));
         }
-        if let Some(pod) = self.containers.iter().find(|container| container.pod.as_deref() == Some(text)) {
+        if let Some(pod) = self.containers.iter().find(|container| container.pod(&self.nodes).as_deref() == Some(text))
+        {
             return Ok(Some(Found::Addresses(pod.addresses.clone())));
         }
         let name = self.short(text);
@@ -162,8 +166,10 @@ impl Names {
 
     /// The name of the container with this address, or else the address.
     pub(crate) fn name_of(&self, address: IpAddr) -> String {
-        let name = self.container_at(address).and_then(|container| container.pod.as_ref().or(container.names.first()));
-        name.map_or_else(|| address.to_string(), String::clone)
+        match self.container_at(address) {
+            Some(container) if !container.names.is_empty() => container.display_name(&self.nodes),
+            _ => address.to_string(),
+        }
     }
 
     /// The addresses in a namespace that are weft's. Engines choose their own interface names.
@@ -204,7 +210,7 @@ impl Names {
     /// Why no container answers at an address that none is known to have.
     pub(crate) fn nobody(&self, address: IpAddr) -> String {
         match self.container_at(address).filter(|one| one.down) {
-            Some(one) => format!("{} ran on {}, which is down or unreachable", one.display_name(), one.host),
+            Some(one) => format!("{} ran on {}, which is down or unreachable", one.display_name(&self.nodes), one.host),
             None => format!(
                 "no container has the address {address}: `weft ps --all` lists those that run{}",
                 self.down_note()
@@ -266,6 +272,7 @@ mod tests {
             "peer": peer(9), "host": "host9", "down": true, "labels": null,
         });
         Names {
+            nodes: BTreeSet::new(),
             report: busy(),
             containers: vec![serde_json::from_value(lost).unwrap()],
             services: vec![serde_json::from_value(service).unwrap()],

@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use weft_api::codes::SurveyWithCodes;
-use weft_api::directory::Containers;
+use weft_api::directory::ContainersWithNodes;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::paths::HostPaths;
 use weft_api::routes;
@@ -52,20 +52,22 @@ async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
     Ok(Json(ask(&daemon, Peer::survey).await?.0))
 }
 
-pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<Containers>> {
+pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {
     list(&daemon, BTreeMap::new()).await
 }
 
-async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<Containers>> {
+async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {
     list(&daemon, ask(&daemon, Peer::survey_containers).await?.1).await
 }
 
-async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Json<Containers>> {
+async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Json<ContainersWithNodes>> {
     let answers = answers.into_iter();
     let told = answers.filter_map(|(peer, details)| Some((peer, details.containers?)));
-    let containers =
-        daemon.examine(|peer| peer.status().directory(), |directory| directory.containers(told.collect())).await?;
-    Ok(Json(Containers { containers }))
+    let listed = daemon.examine(
+        |peer| peer.status().directory(),
+        |directory| ContainersWithNodes::new(directory.containers(told.collect()), directory.nodes().clone()),
+    );
+    Ok(Json(listed.await?))
 }
 
 async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> Reply<Json<Inspection>> {

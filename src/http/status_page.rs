@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 use weft_api::codes::WithCodes;
-use weft_api::directory::{Container, Containers};
+use weft_api::directory::Container;
 use weft_api::gateway::Gateways;
 use weft_api::policy::{Policies, Source};
 use weft_api::service::ServiceStatuses;
@@ -88,7 +88,7 @@ impl Overview {
     /// Leaves out the containers' labels and the policies' rules, since anybody on the host may read this.
     pub(crate) fn new(
         mut report: WithCodes<Report>,
-        Containers { mut containers }: Containers,
+        mut containers: Vec<Container>,
         services: ServiceStatuses,
         gateways: Gateways,
         policies: Policies,

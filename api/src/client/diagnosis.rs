@@ -4,7 +4,7 @@ use hyper::Method;
 
 use super::{Called, Client, unless_older};
 use crate::codes::{SurveyWithCodes, WithCodes};
-use crate::directory::Containers;
+use crate::directory::{Containers, ContainersWithNodes};
 use crate::inspection::{Inspect, Inspection};
 use crate::{Report, routes};
 
@@ -26,6 +26,16 @@ impl Client {
 
     /// The containers as their own hosts list them. Takes a few seconds if one does not answer.
     pub async fn survey_containers(&self) -> Called<Containers> {
+        self.get(routes::SURVEY_CONTAINERS).await
+    }
+
+    /// Returns the same as [`Self::containers`], with the hosts that are Kubernetes nodes.
+    pub async fn containers_with_nodes(&self) -> Called<ContainersWithNodes> {
+        unless_older(self.get(routes::CONTAINERS).await)
+    }
+
+    /// Returns the same as [`Self::survey_containers`], with the hosts that are Kubernetes nodes.
+    pub async fn survey_containers_with_nodes(&self) -> Called<ContainersWithNodes> {
         self.get(routes::SURVEY_CONTAINERS).await
     }
 

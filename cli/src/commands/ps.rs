@@ -7,10 +7,10 @@ use std::net::IpAddr;
 
 use clap::Args;
 use serde::Serialize;
-use weft_api::directory::Container;
+use weft_api::directory::{Container, ContainersWithNodes};
 use weft_api::{Cidr, ContainerId};
 use weft_engines::attach::list::{Listed, Which, list};
-use weft_wire::NetworkKey;
+use weft_wire::{NetworkKey, PeerName};
 
 use super::network;
 use crate::caller::{Caller, Done};
@@ -55,7 +55,7 @@ pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> Done {
 }
 
 async fn everywhere(caller: &mut Caller, targets: &[Which]) -> Done {
-    let mut containers = caller.client.survey_containers().await?.containers;
+    let ContainersWithNodes { mut containers, nodes, .. } = caller.client.survey_containers_with_nodes().await?;
     if !targets.is_empty() {
         let names = Names::read(&caller.client).await?;
         let mut wanted = Vec::new();
@@ -74,7 +74,7 @@ async fn everywhere(caller: &mut Caller, targets: &[Which]) -> Done {
             .output
             .note(&format!("some labels are not known on {hosts}; routers up to release 0.2.0 do not report them"));
     }
-    caller.list(&containers, &Table::new(HEADINGS, containers.iter().map(row)))
+    caller.list(&containers, &Table::new(HEADINGS, containers.iter().map(|container| row(container, &nodes))))
 }
 
 fn is_among(container: &Container, found: &Found<'_>) -> bool {
@@ -103,11 +103,12 @@ struct Local<'a> {
 async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
     let listed = list(&caller.client, targets).await?;
     let is_table = caller.output.is_terminal() && !weave::is_called();
-    let mut containers = Vec::new();
-    if is_table || caller.output.is_json() {
-        containers = caller.client.containers().await.unwrap_or_default().containers;
-        containers.retain(|one| one.port.is_some());
-    }
+    let ContainersWithNodes { mut containers, nodes, .. } = if is_table || caller.output.is_json() {
+        caller.client.containers_with_nodes().await.unwrap_or_default()
+    } else {
+        ContainersWithNodes::default()
+    };
+    containers.retain(|container| container.port.is_some());
     let local = |listed: Listed| {
         let has = |one: &&Container| listed.addresses.iter().any(|cidr| one.addresses.contains(&cidr.addr()));
         let known = containers.iter().find(has);
@@ -124,7 +125,7 @@ async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
     };
     let all: Vec<Local<'_>> = listed.into_iter().map(local).collect();
     if is_table {
-        let mut rows: Vec<_> = all.iter().filter_map(Local::row).collect();
+        let mut rows: Vec<_> = all.iter().filter_map(|local| local.row(&nodes)).collect();
         rows.sort();
         return caller.list(&all, &Table::new(HEADINGS, rows));
     }
@@ -137,10 +138,10 @@ async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
 
 impl Local<'_> {
     /// None for the host while it has no address.
-    fn row(&self) -> Option<Vec<String>> {
+    fn row(&self, nodes: &BTreeSet<PeerName>) -> Option<Vec<String>> {
         let addresses = joined(self.addresses.iter().map(|cidr| cidr.addr()), ",");
         let name = match (self.known, self.container.as_str()) {
-            (Some(known), _) => return Some(row(known)),
+            (Some(known), _) => return Some(row(known, nodes)),
             (None, ContainerId::EXPOSE) if addresses.is_empty() => return None,
             (None, ContainerId::EXPOSE) => "(this host)",
             (None, id) => id,
@@ -149,12 +150,12 @@ impl Local<'_> {
     }
 }
 
-fn row(container: &Container) -> Vec<String> {
+fn row(container: &Container, nodes: &BTreeSet<PeerName>) -> Vec<String> {
     let labels = container.labels.iter().flatten();
     let labels = labels.filter(|(key, _)| !BOOKKEEPING.iter().any(|start| key.starts_with(start)));
     let state = if container.down { "(down)" } else { "" };
     vec![
-        container.display_name().to_owned(),
+        container.display_name(nodes),
         or_dash(Some(joined(&container.addresses, ","))),
         format!("{}{state}", container.host),
         network::name(&container.network),

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
-use weft_api::directory::Container;
 use weft_api::service::{
     Balance, DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
 };
@@ -166,7 +165,8 @@ async fn show(caller: &mut Caller, name: &str) -> Done {
     let names = Names::read(&caller.client).await?;
     let row = |address: &IpAddr| {
         let container = names.container_at(*address);
-        let [name, host] = [container.map(Container::display_name), container.map(|container| container.host.as_str())];
+        let name = container.map(|container| container.display_name(&names.nodes));
+        let host = container.map(|container| container.host.as_str());
         vec![or_dash(name), address.to_string(), or_dash(host)]
     };
     let backends = Table::new(&["BACKEND", "ADDRESS", "HOST"], found.service.info.backends.iter().map(row));

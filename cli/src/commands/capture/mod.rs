@@ -155,7 +155,7 @@ mod tests {
     #[tokio::test]
     async fn a_name_an_address_and_a_host_lead_to_macs() {
         let (report, containers, services) = (busy(), Vec::new(), Vec::new());
-        let names = Names { report, containers, services };
+        let names = Names { report, containers, nodes: Default::default(), services };
         let report = &names.report;
         assert_eq!(macs(&names, None).await.unwrap(), None);
         let known = report.router.macs.iter().find(|mac| !mac.addresses.is_empty());

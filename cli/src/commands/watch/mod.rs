@@ -270,7 +270,7 @@ mod tests {
         let address = second.address;
         dns.entries.push(second);
         let (containers, services) = Default::default();
-        let names = Names { report, containers, services };
+        let names = Names { report, containers, nodes: Default::default(), services };
         for typed in ["second", "SECOND", "second.weft.local", &address.to_string()] {
             let found = addresses_of(&names, &[typed.to_owned()]).await.unwrap();
             assert!(found.contains(&address), "{typed}");

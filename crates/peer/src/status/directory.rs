@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use weft_api::ContainerId;
 use weft_api::directory::Container;
-use weft_api::endpoint::Owner;
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::report::Reach;
 use weft_dns::{Name, NameTable, Record};
@@ -52,6 +51,12 @@ impl Status<'_> {
             let is_down = mesh.reach(peer) == Reach::Unreachable;
             hosts.insert(peer, (nickname, is_down));
         }
+        let mut nodes: BTreeSet<PeerName> = self.cluster.peers().collect();
+        let infos = self.mesh.links().info().iter();
+        nodes.extend(infos.filter(|(_, info)| info.node.is_some()).map(|(peer, _)| *peer));
+        if self.cluster.is_node() {
+            nodes.insert(self.mesh.name());
+        }
         Directory {
             local: self.local_containers(),
             names: self.resolvable_names(),
@@ -60,7 +65,7 @@ impl Status<'_> {
             bindings: mesh.macs().bindings().view(),
             networks: numbers.keys().filter_map(|key| Some((numbers.number(key)?, key.clone()))).collect(),
             hosts,
-            nodes: self.cluster.peers().collect(),
+            nodes,
         }
     }
 
@@ -110,7 +115,6 @@ impl Status<'_> {
             }
             containers.push(Container {
                 name: names.first().map_or(id.short(), String::as_str).to_owned(),
-                pod: names.first().and_then(|name| pod(self.cluster.is_node(), &id, name)),
                 names,
                 addresses: interface.addresses.clone(),
                 network: interface.network.clone(),
@@ -132,6 +136,11 @@ impl Status<'_> {
 }
 
 impl Directory {
+    /// Returns the hosts that are nodes of a Kubernetes cluster.
+    pub fn nodes(&self) -> &BTreeSet<PeerName> {
+        &self.nodes
+    }
+
     /// Returns all containers, sorted by name. For a host that has `reported` its containers, that list replaces the
     /// one derived from its DNS names.
     pub fn containers(&self, reported: BTreeMap<PeerName, Vec<Container>>) -> Vec<Container> {
@@ -176,7 +185,6 @@ impl Directory {
             let entry = found.entry((record.origin, &record.container, network));
             let container = entry.or_insert_with(|| Container {
                 name: name.clone(),
-                pod: pod(self.nodes.contains(&record.origin), &id, &name),
                 names: Vec::new(),
                 id,
                 addresses: Vec::new(),
@@ -192,16 +200,6 @@ impl Directory {
         }
         found.into_values().collect()
     }
-}
-
-/// Returns the pod's `NAMESPACE/NAME` for a container whose first name is `NAME.NAMESPACE`, if the CNI plugin has
-/// attached it on a node.
-fn pod(is_on_node: bool, id: &ContainerId, first_name: &str) -> Option<String> {
-    if !is_on_node || Owner::of(id.as_str()) != Owner::Cni {
-        return None;
-    }
-    let (name, namespace) = first_name.rsplit_once('.')?;
-    Some(format!("{namespace}/{name}"))
 }
 
 fn without_suffix(name: &Name, suffix: &str) -> String {
