@@ -273,6 +273,8 @@ weft_wire::labelled! {
         StateDirReplaced = "state_dir_replaced",
         /// A line of the settings file is doubtful.
         SettingsFile = "settings_file",
+        /// A step of `weft migrate` has begun on the host, and has not finished.
+        HalfMoved = "half_moved",
         /// The resolver has ended, or some containers cannot reach it.
         Resolver = "resolver",
         /// The kernel lacks a link, route or rule that it should have.

@@ -149,8 +149,8 @@ impl Output {
 
     /// Prints a note alongside the result.
     pub fn note(&mut self, text: &str) {
-        // A failed write to standard error cannot be reported; the same applies below.
-        let _ = writeln!(self.remarks, "weft: {}", one_line(text));
+        // One write keeps the line whole. A failed write to standard error cannot be reported; the same applies below.
+        let _ = self.remarks.write_all(format!("weft: {}\n", one_line(text)).as_bytes());
     }
 
     /// Prints a note that names weft itself.

@@ -71,8 +71,10 @@ pub(crate) struct Daemon {
 /// Why the loop is to end.
 #[derive(Debug)]
 pub(crate) enum Ending {
-    /// A signal, or `weft stop`.
+    /// The command `weft stop`, or the end of the terminal.
     Stop,
+    /// A termination signal.
+    Signal,
     /// Another router is to take over.
     Handover(Successor),
 }

@@ -1,6 +1,6 @@
-//! Starts a router again after a crash, where Docker's restart policy did that for Weave Net.
+//! Starts a router again after a crash or a signal, where Docker's restart policy did that for Weave Net.
 //!
-//! A process beside the router waits for its end. A router that is stopped removes its PID file, and one that is
+//! A process beside the router waits for its end. A router that a command stops removes its PID file, and one that is
 //! replaced leaves it to its successor, which has such a process of its own. So a PID file that names a dead process
 //! means a crash. Removing it, as `weft stop` does, ends the attempts.
 
@@ -11,10 +11,10 @@ use std::time::Duration;
 use std::{env, fs, io, thread};
 
 use weft_linux::system::process::is_alive;
-use weft_settings::Password;
-use weft_settings::weave::AFTER_CRASH;
+use weft_settings::weave::{AFTER_CRASH, uses_weave_names};
+use weft_settings::{Password, Settings};
 
-use super::program::same_again;
+use super::program::{is_service, same_again};
 use super::supervisor::{Demand, Restart, Supervisor};
 
 /// The variable that makes `weft launch` such a process, with the router's process id.
@@ -27,6 +27,11 @@ const SUPERVISOR: Supervisor = Supervisor {
     shortest_pause: POLL,
     longest_pause: Duration::from_secs(30),
 };
+
+/// Returns whether a router with these settings is started again. A service is left to systemd.
+pub fn is_wanted(settings: &Settings) -> bool {
+    uses_weave_names(settings.bridge.as_str()) && !settings.no_restart && !is_service()
+}
 
 /// Starts the process that waits for this router.
 ///

@@ -8,6 +8,7 @@ mod found;
 pub mod join;
 mod listeners;
 pub mod log_file;
+mod migration;
 mod recovery;
 mod runtime_files;
 
@@ -51,6 +52,7 @@ use crate::host::random;
 use crate::http::frontend::Frontend;
 use crate::kubernetes::Kubernetes;
 use crate::log::{self, Log};
+use crate::process::crash;
 use crate::process::program::{is_service, stand_by, start_over};
 use crate::resolver::{self, Resolver};
 use crate::state::{Launched, TrustState, Writer};
@@ -209,9 +211,11 @@ impl Starter<'_> {
             }
             started => started?,
         };
-        loop {
-            let Ending::Handover(successor) = runtime.block_on(router.daemon.run())? else {
-                break;
+        let was_signalled = loop {
+            let successor = match runtime.block_on(router.daemon.run())? {
+                Ending::Handover(successor) => successor,
+                Ending::Stop => break false,
+                Ending::Signal => break true,
             };
             let is_running = successor.is_running();
             if !is_running {
@@ -220,7 +224,7 @@ impl Starter<'_> {
             runtime.block_on(router.daemon.come_to_rest())?;
             match router.daemon.hand_over(successor) {
                 Succession::Declined if is_running => {}
-                Succession::Declined => break,
+                Succession::Declined => break false,
                 Succession::Done => {
                     if !is_running {
                         router.files.remove_pid();
@@ -231,9 +235,13 @@ impl Starter<'_> {
                     return Ok(End::Again("the new router has ended while it took over".to_owned()));
                 }
             }
-        }
+        };
         runtime.block_on(router.daemon.stop());
-        router.files.close();
+        if was_signalled && self.launch.settings.detached && crash::is_wanted(self.launch.settings) {
+            router.files.close_socket();
+        } else {
+            router.files.close();
+        }
         Ok(End::Stopped)
     }
 
@@ -253,6 +261,7 @@ impl Starter<'_> {
         if predecessor.is_none() {
             daemon.prepare().await?;
         }
+        migration::warn_while_unfinished(&mut daemon, handle.clone(), &config.host.state_dir);
         let api = Api { daemon: handle, sockets: sockets.clone(), gate };
         let files = RuntimeFiles::open(&config.host.socket, &config.host.state_dir, api)?;
         if let Some(predecessor) = predecessor {
@@ -370,7 +379,7 @@ fn listen_to_signals(daemon: &Handle, may_be_restarted: bool) -> io::Result<()> 
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
                 let next = may_be_restarted.then(Successor::of_service).and_then(Result::ok);
-                daemon.end(next.map_or(Ending::Stop, Ending::Handover)).await;
+                daemon.end(next.map_or(Ending::Signal, Ending::Handover)).await;
             }
         });
     }

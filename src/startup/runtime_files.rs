@@ -60,9 +60,14 @@ impl RuntimeFiles {
 
     /// Removes the files.
     pub(crate) fn close(self) {
+        self.close_socket();
+        self.remove_pid();
+    }
+
+    /// Removes the control socket alone. The PID file stays, as after a crash, so a supervisor starts the router again.
+    pub(crate) fn close_socket(&self) {
         self.upkeep.abort();
         socket::remove(&self.socket, self.inode.load(Ordering::Relaxed));
-        self.remove_pid();
     }
 }
 

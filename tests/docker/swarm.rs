@@ -44,6 +44,13 @@ pub(crate) fn join(bed: &Bed, others: &str) {
 /// Has Docker run the plugin on all hosts.
 #[track_caller]
 pub(crate) fn set_up(bed: &Bed) {
+    set_up_with(bed, &[]);
+}
+
+/// Has Docker run the plugin on all hosts, with these options of `weft setup docker-plugin`; returns the command's advice.
+#[track_caller]
+fn set_up_with(bed: &Bed, options: &[&str]) -> String {
+    let advice = std::sync::Mutex::new(String::new());
     let small = images::stripped();
     bed.on_all(|bed, host| {
         let folder = bed.path(host, "/run/small");
@@ -52,19 +59,27 @@ pub(crate) fn set_up(bed: &Bed) {
         // another thread has just forked has it open too.
         let from = small.path().join("weft");
         run(Command::new("cp").arg(from).arg(&folder)).success();
-        bed.ok(host, &["/run/small/weft", "setup", "docker-plugin"]);
+        let done = bed.on(host, &[&["/run/small/weft", "setup", "docker-plugin"], options].concat());
+        assert_eq!(done.code, Some(0), "{done:?}");
+        *advice.lock().unwrap() = done.stderr;
         std::fs::remove_dir_all(&folder).unwrap();
     });
+    advice.into_inner().unwrap()
 }
 
 /// Waits until the manager knows of the plugin on all nodes: before that it gives them no task that wants it.
 #[track_caller]
 pub(crate) fn plugins_are_known(bed: &Bed) {
+    driver_is_known(bed, DRIVER);
+}
+
+#[track_caller]
+fn driver_is_known(bed: &Bed, driver: &str) {
     for host in bed.names() {
         eventually(&format!("the manager knows of the plugin on {host}"), COMMAND_TIMEOUT, || {
             let plugins = ["docker", "node", "inspect", "-f", "{{.Description.Engine.Plugins}}", &host];
             let listed = bed.on("node01", &plugins);
-            ensure(listed.stdout.contains(DRIVER), format!("{listed:?}"))
+            ensure(listed.stdout.contains(driver), format!("{listed:?}"))
         });
     }
 }
@@ -142,6 +157,30 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
         });
     }
     goes_without_a_trace(&bed);
+}
+
+#[test]
+fn a_swarm_network_with_only_the_plugins_name_and_a_subnet_connects_its_services() {
+    let driver = "store/weaveworks/net-plugin:2.5.2";
+    let bed = hosts(2);
+    join(&bed, "worker");
+    let advice = set_up_with(&bed, &["--name", driver]);
+    assert!(advice.contains(&format!("-d {driver} --ipam-driver {driver} ")), "{advice}");
+    driver_is_known(&bed, driver);
+    bed.sh(
+        "node01",
+        &format!("docker network create --driver={driver} --subnet 10.1.1.0/24 --gateway 10.1.1.1 weavenet1"),
+    );
+
+    serve(&bed, "node01", "web", 2);
+    serve(&bed, "node01", "db", 2);
+    let web = one_on_each(&bed, "web");
+    let db = one_on_each(&bed, "db");
+    let inside = bed.ok("node02", &["docker", "exec", &web[1], "ip", "-4", "-o", "addr", "show", "ethwe0"]);
+    assert!(inside.contains("inet 10.1.1."), "{inside}");
+    bed.pings("node01", &web[0], "db");
+    bed.pings("node01", &web[0], &db[1]);
+    bed.pings("node02", &db[1], &web[0]);
 }
 
 /// Everything is removed again, and so are the addresses.

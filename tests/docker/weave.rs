@@ -14,6 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use support::bed::{Bed, SOON};
+use support::{ensure, eventually};
 
 /// One after the other, each on what the one before left, but without its containers.
 const TRANSCRIPTS: &str = include_str!("weave/transcripts.txt");
@@ -51,6 +52,29 @@ fn scripts_for_weave_net_run_unchanged() {
     }
     assert!(failed.is_empty(), "{passed} passed, {} failed\n{}", failed.len(), failed.join("\n"));
     assert!(passed > 0);
+}
+
+#[test]
+fn a_container_with_a_fixed_address_starts_once_the_second_host_is_up() {
+    let bed = Bed::up(2);
+    bed.on_all(|bed, host| {
+        bed.sh(host, "WEAVE_CNI_PLUGIN_DIR=/run/cni weft setup weave --bin-dir /run/bin");
+    });
+    bed.sh("node01", "weave launch node02");
+    let start = "docker $(weave config) run -d --name c1 -e WEAVE_CIDR=10.32.0.9/12 busybox sleep 1000";
+    bed.sh("node01", &format!("({start}; echo $? >/run/started) >/run/log 2>&1 </dev/null &"));
+    eventually("the container waits for its address", SOON, || {
+        let status = bed.sh("node01", "weft --json status ipam");
+        ensure(status.contains("10.32.0.9"), status)
+    });
+
+    // Longer than a container waits under weft's own name.
+    thread::sleep(Duration::from_secs(32));
+    bed.sh("node02", "weave launch node01");
+    eventually("the container has started with its address", SOON * 2, || {
+        let result = bed.on("node01", &["sh", "-c", "cat /run/started /run/log && docker exec c1 ip addr show ethwe"]);
+        ensure(result.stdout.starts_with("0\n") && result.stdout.contains("10.32.0.9/12"), format!("{result:?}"))
+    });
 }
 
 fn steps(text: &str) -> Vec<Step<'_>> {

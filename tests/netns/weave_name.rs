@@ -88,8 +88,8 @@ fn a_launch_replaces_the_peers_and_a_router_that_crashes_comes_back_with_its_las
     let again = "weave launch 127.0.0.1:1 >/dev/null; weave stop; weave launch 127.0.0.1:2 127.0.0.1:3 >/dev/null";
     assert_eq!(script(&format!("{again}; {targets}")), "127.0.0.1:2 127.0.0.1:3\n");
     script("weave forget 127.0.0.1:2; weave connect 127.0.0.1:4");
-    for _ in 0..2 {
-        let crashed = script("cat /run/weft/weft.pid; kill -9 $(cat /run/weft/weft.pid)");
+    for signal in ["KILL", "KILL", "TERM"] {
+        let crashed = script(&format!("cat /run/weft/weft.pid; kill -{signal} $(cat /run/weft/weft.pid)"));
         eventually("the router is back", SOON, || {
             let now = script(&format!("cat /run/weft/weft.pid; {targets}"));
             ensure(!now.starts_with(&crashed) && now.ends_with("\n127.0.0.1:3 127.0.0.1:4\n"), now)

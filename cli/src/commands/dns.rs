@@ -155,7 +155,12 @@ async fn list(caller: &mut Caller) -> Done {
 }
 
 pub(super) async fn add(caller: &mut Caller, args: DnsNameArgs) -> Done {
-    names::add(&caller.client, &name_args(args)?).await?;
+    let args = name_args(args)?;
+    if weave::is_called() {
+        names::add_before_docker_name(&caller.client, &args).await?;
+    } else {
+        names::add(&caller.client, &args).await?;
+    }
     Ok(())
 }
 

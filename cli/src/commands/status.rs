@@ -42,7 +42,7 @@ pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> Done {
 }
 
 pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done {
-    let report = caller.client.status_with_codes().await?;
+    let report = caller.client.status_with_codes().await.map_err(|error| weave::migrate::with_advice(error.into()))?;
     let (router, output) = (&report.router, &mut caller.output);
     let shown = match part {
         None if weave::is_called() => output.show(&report, |report, _| weave::status::overview(report)),

@@ -28,6 +28,11 @@ pub enum HostWarning {
     /// A line of the settings file is probably a mistake. The text names the line.
     #[error("{0}")]
     SettingsFile(String),
+    /// A step of `weft migrate` has begun on this host and has not passed its check.
+    #[error(
+        "this host is half moved between Weave Net and weft: run its last `weft migrate` command again, or `weft migrate back`"
+    )]
+    HalfMoved,
     /// A name in `--advertise-address` has no address that other hosts could use.
     #[error("{name} of --advertise-address has no address that other hosts could reach: check `getent hosts {name}`")]
     AdvertisedName {
@@ -320,6 +325,7 @@ impl Warning {
             Self::Host(HostWarning::AdvertisedName { .. }) => Code::Unresolved,
             Self::Host(HostWarning::Resolver(_)) => Code::Resolver,
             Self::Host(HostWarning::SettingsFile(_)) => Code::SettingsFile,
+            Self::Host(HostWarning::HalfMoved) => Code::HalfMoved,
             Self::ChangeLost { .. } => Code::ChangeLost,
             Self::ObjectNotUnderstood { .. } => Code::ObjectNotUnderstood,
             Self::ObjectMissing { .. } => Code::ObjectMissing,

@@ -8,6 +8,8 @@ pub const NAME: &str = "weave";
 pub const CALLED: &str = "WEFT_CALLED_AS_WEAVE";
 /// The variable that is set for a router that is launched because the last one has crashed.
 pub const AFTER_CRASH: &str = "WEFT_REVIVED";
+/// The file in the state directory that exists while a step of `weft migrate` is unfinished.
+pub const MIGRATION_JOURNAL: &str = "migration.json";
 /// The holders that are not containers, with their names in weft and in Weave Net.
 const HOLDERS: [(&str, &str); 2] = [("weft:expose", "weave:expose"), ("weft:extern", "weave:extern")];
 

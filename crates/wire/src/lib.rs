@@ -39,6 +39,7 @@ pub mod resolution;
 mod subnet;
 mod text;
 pub mod unicast_poll;
+pub mod weave;
 
 pub use addr::Addr;
 pub use backoff::Backoff;

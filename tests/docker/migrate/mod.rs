@@ -3,6 +3,8 @@
 //! Weave Net itself is not there: `router.py` and `weave.sh` stand in for its router and its script, and `talk.py` keeps
 //! connections and lookups going. `WEFT_TEST_CONTAINERS` adds so many containers to the second host, to measure pauses.
 
+mod interrupted;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
@@ -22,8 +24,35 @@ const CNI_DIR: &str = "WEAVE_CNI_PLUGIN_DIR=/run/cni";
 const BOOT: &str = "cat /run/units/weave.service /run/units/weft.service | xargs";
 const WEAVE_RUNS: &str = "docker inspect -f '{{.State.Running}} {{.HostConfig.RestartPolicy.Name}}' weave";
 
-/// Three hosts with Weave Net. Each has an attached container `appN` called `cN`, a container `pN` of the proxy, `nN` of
-/// the plugin, and its own name `hN`. Each `appN` talks to the next.
+/// Starts Weave Net on a host, with an attached container `appN` called `cN` and its sidecar, a container `pN` of the
+/// proxy, `nN` of the plugin, and the host's own name `hN`. The second host is exposed without masquerading.
+fn launch_weave_net(bed: &Bed, host: &str, arguments: &str) {
+    bed.sh(host, "mkdir -p /run/weave-net /run/units /run/cni");
+    for (path, text) in [
+        ("weave-net/router.py", include_str!("router.py")),
+        ("weave-net/talk.py", include_str!("talk.py")),
+        ("bin/weave", include_str!("weave.sh")),
+        ("bin/systemctl", SYSTEMCTL),
+        ("units/weave.service", "enabled\n"),
+        ("units/weft.service", "disabled\n"),
+        ("cni/weave-net", "Weave Net's plugin"),
+    ] {
+        fs::write(bed.path(host, &format!("/run/{path}")), text).unwrap();
+    }
+    bed.sh(host, &format!("chmod +x /run/bin/weave /run/bin/systemctl; weave launch {arguments}"));
+
+    let n = &host[5..];
+    let masquerade = if n == "2" { "--without-masquerade" } else { "" };
+    let containers = format!(
+        "set -e; docker run -d --name app{n} -h c{n} --domainname weave.local --dns 172.17.0.1 busybox sleep 100000
+        weave attach app{n}; weave run p{n}; weave expose -h h{n}.weave.local {masquerade}
+        docker run -d --name side{n} --net container:app{n} busybox sleep 100000
+        docker run -d --name n{n} --net weave busybox sleep 100000"
+    );
+    bed.sh(host, &containers);
+}
+
+/// Three hosts with Weave Net, see [`launch_weave_net`]. Each `appN` talks to the next.
 struct Cluster {
     bed: Bed,
     /// The names at the beginning.
@@ -35,28 +64,7 @@ impl Cluster {
     fn launch(arguments: &str) -> Self {
         let bed = Bed::up(HOSTS.len());
         let more = std::env::var("WEFT_TEST_CONTAINERS").map_or(0, |more| more.parse().unwrap());
-        bed.on_all(|bed, host| {
-            bed.sh(host, "mkdir /run/weave-net /run/units /run/cni");
-            for (path, text) in [
-                ("weave-net/router.py", include_str!("router.py")),
-                ("weave-net/talk.py", include_str!("talk.py")),
-                ("bin/weave", include_str!("weave.sh")),
-                ("bin/systemctl", SYSTEMCTL),
-                ("units/weave.service", "enabled\n"),
-                ("units/weft.service", "disabled\n"),
-                ("cni/weave-net", "Weave Net's plugin"),
-            ] {
-                fs::write(bed.path(host, &format!("/run/{path}")), text).unwrap();
-            }
-            let n = &host[5..];
-            bed.sh(host, &format!("chmod +x /run/bin/weave /run/bin/systemctl; weave launch {arguments}"));
-            let containers = format!(
-                "set -e; docker run -d --name app{n} -h c{n} --domainname weave.local --dns 172.17.0.1 busybox sleep 100000
-                weave attach app{n}; weave run p{n}; weave expose -h h{n}.weave.local
-                docker run -d --name n{n} --net weave busybox sleep 100000"
-            );
-            bed.sh(host, &containers);
-        });
+        bed.on_all(|bed, host| launch_weave_net(bed, host, arguments));
         for n in 0..more {
             bed.sh("node02", &format!("weave run more{n}"));
         }
@@ -143,6 +151,24 @@ impl Cluster {
         });
     }
 
+    /// Returns the address from which the second host's container sees a client that is routed in from the third host.
+    #[track_caller]
+    fn client_address(&self) -> String {
+        let address = address_of(&self.names, "c2.weave.local");
+        let server = "import socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('', 7001)); s.settimeout(20); \
+            print(s.recvfrom(9)[1][0])";
+        let server = format!("nsenter -t $({}) -n python3 -c \"{server}\" >/run/client", pid("app2"));
+        self.bed.sh("node02", &format!("rm -f /run/client; {server} 2>/dev/null </dev/null &"));
+        self.bed.sh("node03", &format!("ip route add {address} via 10.77.0.2"));
+        let seen = eventually("the container receives a datagram", SOON, || {
+            self.bed.sh("node03", &format!("bash -c 'echo >/dev/udp/{address}/7001'"));
+            let seen = fs::read_to_string(self.bed.path("node02", "/run/client")).unwrap_or_default();
+            ensure(!seen.is_empty(), "nothing yet").map(|()| seen)
+        });
+        self.bed.sh("node03", &format!("ip route del {address}"));
+        seen.trim().to_owned()
+    }
+
     /// Checks that all hosts are weft's, with all that they had.
     #[track_caller]
     fn has_arrived(&self) {
@@ -194,7 +220,7 @@ fn is_in_part(address: &Ipv4Addr, n: usize) -> bool {
 
 #[test]
 fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
-    let cluster = Cluster::launch("1376 --dns-ttl 2 --no-default-ipalloc=false --token secret");
+    let cluster = Cluster::launch("--dns-ttl 2 --no-default-ipalloc=false --token secret");
     let bed = &cluster.bed;
     let of_cni = bed.sh("node02", "weave create nightly >/dev/null; weave cni pod");
     let plan = cluster.migrate("node02", "move node01 --dry-run");
@@ -204,6 +230,9 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
         "! setting --token is not kept",
         "container app2 keeps running at 10.32.0.128/24",
         "container n2 keeps running",
+        "container side2 keeps sharing the network of app2",
+        "address 10.32.0.130/24 stays exposed, without masquerading",
+        "! host (the first one) is not ready",
         "container nightly is stopped",
         "container pod is not Docker's",
         "name h2.weave.local. stays at",
@@ -225,6 +254,15 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     assert!(said.contains("--token is not kept") && !said.contains("secret"), "{said}");
     cluster.talks();
     cluster.print_pauses("the first move");
+    assert_eq!(cluster.client_address(), "10.77.0.3");
+    for host in ["node01", "node02"] {
+        eventually(&format!("{host} has dialled Weave Net"), SOON, || {
+            let connections = bed.sh(host, "weft status connections");
+            ensure(connections.contains("wrong passwords"), connections)
+        });
+        let status = bed.sh(host, "weft status");
+        assert!(!status.contains("is not connected"), "{status}");
+    }
     let new = cluster.come_and_go("node02", "node03");
     assert!(new.iter().all(|address| is_in_part(address, 1)), "{new:?}");
     cluster.come_and_go("node03", "node02");
@@ -290,17 +328,19 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     assert!(!is_held());
 
     // Later starts find all of it again.
-    bed.sh("node02", "docker restart -t 0 app2 n2 && weft stop && weft launch");
+    bed.sh("node02", "docker rm -f side2; docker restart -t 0 app2 n2 && weft stop && weft launch");
     for name in ["c2.weave.local", "n2.weave.local"] {
         bed.pings("node01", "app1", name);
     }
+    let own_address = format!("inet {}/", address_of(&cluster.names, "c2.weave.local"));
+    assert!(interface(bed, 1).contains(&own_address), "the sidecar has taken the address");
     assert_eq!(bed.sh("node01", "weft dns-lookup n2").lines().count(), 1);
     bed.sh("node02", "docker -H unix:///var/run/weave/weave.sock version");
 }
 
 #[test]
 fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
-    let cluster = Cluster::launch("65535 --no-fastdp --no-discovery");
+    let cluster = Cluster::launch("--no-fastdp --no-discovery");
     let bed = &cluster.bed;
     cluster.migrate("node01", "start");
     cluster.migrate("node02", "move node01");
@@ -337,8 +377,11 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     cluster.has_arrived();
     cluster.come_and_go("node01", "node03");
 
-    // After `finish` a host joins with the same command.
+    // After `finish` a host joins with the same command. A reboot has removed Weave Net's old bridge by then.
+    bed.sh("node03", "ip link del weave-old");
     cluster.migrate("node03", "back");
+    let plan = cluster.migrate("node03", "move node01 --dry-run");
+    assert!(plan.contains("app3") && !plan.contains("`finish`"), "{plan}");
     cluster.migrate("node03", "move node01");
     cluster.has_arrived();
 }

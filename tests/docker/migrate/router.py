@@ -8,6 +8,7 @@ import http.server
 import ipaddress
 import json
 import os
+import select
 import signal
 import socket
 import socketserver
@@ -21,6 +22,8 @@ from urllib.parse import parse_qs, urlparse
 
 RANGE, PATH_MTU, PORT = "10.32.0.0/24", 1414, 6783
 PARTS = {1: ("10.32.0.0", 128), 2: ("10.32.0.128", 64), 3: ("10.32.0.192", 64)}
+if os.path.exists("/run/weave-net/alone"):
+    PARTS = {1: ("10.32.0.0", 256)}
 DB, PLUGIN = "/run/weave-net/db.json", "/run/docker/plugins/weavemesh.sock"
 US = int(socket.gethostname()[-1])
 IS_FAST = "--no-fastdp" not in sys.argv
@@ -55,6 +58,25 @@ def allocate(holder: str = "") -> str:
     free = (f"{ipaddress.ip_address(first) + n}/24" for n in range(size))
     address = next(address for address in free if address not in used)
     return owned.setdefault(holder or address.split("/")[0], address)
+
+
+def expose(cidr: str, masquerade: bool) -> None:
+    subnet = ipaddress.ip_interface(cidr).network
+    sh(f"ip addr replace {cidr} dev weave; iptables -A WEAVE-EXPOSE -d {subnet} -j ACCEPT")
+    if masquerade:
+        sh(f"iptables -t nat -A WEAVE -d {subnet} ! -s {subnet} -j MASQUERADE")
+        sh(f"iptables -t nat -A WEAVE -s {subnet} ! -d {subnet} -j MASQUERADE")
+
+
+def prepare_bridge() -> None:
+    """Creates the bridge unless it exists, and masquerades the addresses that it has."""
+    if "weave" not in [name for _, name in socket.if_nameindex()]:
+        sh(f"ip link add weave mtu {MTU} up type bridge; ip link del vethwe-bridge || true")
+        sh(f"ip link add vethwe-bridge mtu {MTU} master weave up type veth peer name vethwe-pcap mtu {MTU}")
+        sh("ip link set vethwe-pcap up; python3 /run/weave-net/talk.py no-offload vethwe-bridge")
+    sh("iptables -t nat -F WEAVE; iptables -F WEAVE-EXPOSE")
+    for line in sh("ip -4 -o addr show weave").splitlines():
+        expose(line.split()[3], masquerade=True)
 
 
 def record(holder: str, address: str, fqdn: str) -> Name:
@@ -116,6 +138,9 @@ class Api(Handler):
             name = record(rest[0], rest[1], parse_qs(url.query)["fqdn"][0])
             names[:] = [other for other in names if other != name] + [name] * (self.command == "PUT")
             return ""
+        if what == "expose":
+            expose("/".join(rest), masquerade="skipNAT" not in url.query)
+            return ""
         if what == "ip" and rest:
             return allocate(rest[0])
         if what == "ip":
@@ -174,6 +199,11 @@ def follow_docker() -> None:
 class Gossip(socketserver.StreamRequestHandler):
     def handle(self) -> None:
         try:
+            # A caller that opens with another protocol is reset before it has read the greeting.
+            if select.select([self.request], [], [], 0.2)[0] and self.request.recv(5) != b"weave":
+                self.request.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                self.request.close()
+                return
             self.wfile.write(b"weave")
             while True:
                 self.wfile.write(json.dumps(names).encode() + b"\n")
@@ -250,6 +280,9 @@ def bound(family: int, kind: int, address: tuple[str, int]) -> socket.socket:
 
 def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+    if os.path.exists("/run/weave-net/broken"):
+        sys.exit("the kernel lacks Open vSwitch")
+    prepare_bridge()
     if IS_FAST:
         # It stays when the router ends.
         sh("ip link show vxlan-6784 || ip link add vxlan-6784 up type vxlan dstport 6784 external")

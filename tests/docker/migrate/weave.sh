@@ -1,6 +1,6 @@
 #!/bin/sh
 # A stand-in for Weave Net's script, which weft knows by the name of its image, weaveexec.
-#   weave launch MTU FLAG...     weave attach CONTAINER     weave expose -h NAME
+#   weave launch FLAG...     weave attach CONTAINER     weave expose -h NAME [--without-masquerade]
 #   weave run NAME               a container as the proxy makes it; `create` does not start it
 #   weave cni ID                 a namespace of that name, as the CNI plugin attaches it
 set -eu
@@ -20,16 +20,15 @@ command=$1
 shift
 case $command in
 launch)
-    ip link add weave mtu "$1" up type bridge
-    ip link add vethwe-bridge mtu "$1" master weave up type veth peer name vethwe-pcap mtu "$1"
-    ip link set vethwe-pcap up
-    python3 /run/weave-net/talk.py no-offload vethwe-bridge
     iptables -I FORWARD -i weave -o weave -j ACCEPT
+    iptables -N WEAVE-EXPOSE
+    iptables -I FORWARD -o weave -j WEAVE-EXPOSE
+    iptables -t nat -N WEAVE
+    iptables -t nat -A POSTROUTING -j WEAVE
     mkdir -p /run/weave-net/w /run/weave /run/docker/plugins
     printf '#!/bin/sh\nuntil ip route | grep -q ethwe; do sleep 0.1; done\nexec "$@"\n' >/run/weave-net/w/w
     chmod +x /run/weave-net/w/w
     python3 -c 'import socket; socket.socket(socket.AF_UNIX).bind("/run/weave/weave.sock")'
-    shift
     docker run -d --name weave --restart always --net host --uts host --cap-add NET_ADMIN -v /:/host \
         busybox chroot /host python3 /run/weave-net/router.py -H unix:///var/run/weave/weave.sock "$@"
     until api GET /report; do sleep 0.2; done
@@ -52,7 +51,7 @@ run)
     ;;
 expose)
     cidr=$(api POST /ip/weave:expose)
-    ip addr add "$cidr" dev weave
+    api POST "/expose/$cidr${3:+?skipNAT=true}"
     api PUT "/name/weave:expose/${cidr%/*}?fqdn=$2"
     ;;
 cni)

@@ -17,7 +17,6 @@ use weft_daemon::process::crash;
 use weft_daemon::process::program::{DETACHED, is_service, same_again};
 use weft_daemon::startup::{AlreadyRunning, log_file};
 use weft_linux::system::executor::block_on;
-use weft_settings::weave::uses_weave_names;
 use weft_settings::{Password, Settings};
 
 use crate::exit;
@@ -49,7 +48,7 @@ pub(super) fn start(socket: &Path, settings: &Settings, password: Option<&Passwo
     while started.elapsed() < START_TIMEOUT {
         if is_router(router.id(), socket) {
             if let Some(report) = running(socket) {
-                if uses_weave_names(settings.bridge.as_str()) && !settings.no_restart && !is_service() {
+                if crash::is_wanted(settings) {
                     let arranged = crash::arrange(router.id(), password);
                     arranged.context("the router runs, but will not be started again after a crash")?;
                 }

@@ -14,6 +14,7 @@ use weft_engines::docker::proxy::Daemon;
 use weft_engines::docker::setup;
 use weft_engines::docker::setup::dockerd::{self, Dockerd};
 use weft_engines::docker::setup::{DaemonSettings, Resolver, Setup, Undo, stand_in};
+use weft_engines::docker_client;
 
 /// Arguments of `setup docker`.
 #[derive(Debug, Clone, Args)]
@@ -206,9 +207,9 @@ async fn resolver(router: &Client) -> anyhow::Result<Resolver> {
 pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) -> anyhow::Result<String> {
     let name = &args.name;
     let done = if args.undo { managed::undo(name).await? } else { managed::install(name, router).await? };
-    let use_it = format!(
-        "on a manager, `docker network create -d {name}:latest --ipam-driver {name}:latest --attachable NETWORK`"
-    );
+    let driver = docker_client::with_tag(name);
+    let use_it =
+        format!("on a manager, `docker network create -d {driver} --ipam-driver {driver} --attachable NETWORK`");
     Ok(match done {
         Managed::Made => {
             format!("Docker runs the plugin {name}; when it does on all nodes: {use_it}")

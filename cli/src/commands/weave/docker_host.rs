@@ -1,6 +1,7 @@
-//! What `DOCKER_HOST` means to `weave`.
+//! Finds out which machine's Docker a `weave` command is meant for.
 //!
-//! Weave Net acts on the machine that the variable names. weft acts only on this one, so it refuses any other.
+//! Weave Net runs `docker $DOCKER_CLIENT_ARGS`, so it acts on the machine that those options or Docker's variables name.
+//! weft acts only on this one, so it refuses any other.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -11,6 +12,50 @@ use weft_linux::system::host_lookup::look_up;
 /// dockerd's port unless the variable names one.
 const DOCKER_PORT: u16 = 2375;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The options of the `docker` command that choose its daemon.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ClientOptions {
+    /// The daemon's address, after the words that tell the user where it was given.
+    pub(crate) host: Option<(&'static str, String)>,
+    /// The Docker context, unless it is the default one or an address overrides it.
+    pub(crate) context: Option<String>,
+    pub(crate) has_tls: bool,
+}
+
+impl ClientOptions {
+    /// Reads `DOCKER_CLIENT_ARGS` and Docker's own variables, over which those options win.
+    pub(crate) fn of(variable: impl Fn(&str) -> Option<String>) -> Self {
+        let arguments = variable("DOCKER_CLIENT_ARGS").unwrap_or_default();
+        let words: Vec<&str> = arguments.split_whitespace().collect();
+        let mut context = option_value(&words, "-c", "--context");
+        let mut host = option_value(&words, "-H", "--host").map(|host| ("in DOCKER_CLIENT_ARGS, ", host));
+        if host.is_none() && context.is_none() {
+            host = variable("DOCKER_HOST").map(|host| ("DOCKER_HOST=", host));
+            if host.is_none() {
+                context = variable("DOCKER_CONTEXT");
+            }
+        }
+        let has_tls = words.iter().any(|word| word.starts_with("--tls"))
+            || variable("DOCKER_TLS_VERIFY").is_some()
+            || variable("DOCKER_TLS").is_some();
+        Self { host, context: context.filter(|name| name != "default"), has_tls }
+    }
+}
+
+/// Returns the value of an option in any of the forms `-H X`, `-HX`, `-H=X`, `--host X` and `--host=X`.
+fn option_value(words: &[&str], short: &str, long: &str) -> Option<String> {
+    let mut words = words.iter().copied();
+    while let Some(word) = words.next() {
+        let value = match word.strip_prefix(long).or_else(|| word.strip_prefix(short)) {
+            Some("") => words.next()?,
+            Some(rest) => rest.trim_start_matches('='),
+            None => continue,
+        };
+        return Some(value.to_owned());
+    }
+    None
+}
 
 /// Where a value of `DOCKER_HOST` leads.
 #[derive(Debug, PartialEq, Eq)]
@@ -78,6 +123,25 @@ fn is_own(to: SocketAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn options(arguments: &str, docker_host: Option<&str>) -> ClientOptions {
+        ClientOptions::of(|name| match name {
+            "DOCKER_CLIENT_ARGS" => Some(arguments.to_owned()),
+            "DOCKER_HOST" => docker_host.map(str::to_owned),
+            _ => None,
+        })
+    }
+
+    #[test]
+    fn a_host_or_context_among_the_client_arguments_wins_over_docker_host() {
+        for arguments in ["-H h2", "-Hh2", "--config /c -H=h2", "--host h2 --debug", "--host=h2"] {
+            assert_eq!(options(arguments, Some("h1")).host.unwrap().1, "h2", "{arguments}");
+        }
+        assert_eq!(options("--debug", Some("h1")).host.unwrap().1, "h1");
+        assert_eq!(options("--context far", Some("h1")).context.unwrap(), "far");
+        assert_eq!(options("-c default", None).context, None);
+        assert!(options("--tlsverify", None).has_tls);
+    }
 
     #[test]
     fn host_and_port_are_read_as_docker_reads_them() {

@@ -12,7 +12,7 @@ use weft_linux::Netlink;
 use weft_linux::system::executor::block_on;
 use weft_settings::weave::{CALLED, NAME, holder};
 
-use super::docker_host::{DockerHost, listening_on_loopback};
+use super::docker_host::{ClientOptions, DockerHost, listening_on_loopback};
 
 /// The Weave Net release whose commands and output are emulated.
 pub(crate) const VERSION: &str = "2.8.1";
@@ -106,10 +106,20 @@ impl Surroundings {
     /// gives nobody anything new.
     fn follow_docker_host(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
         let given = |name: &str| variable(name).filter(|value| !value.is_empty());
-        let (Some(value), Some(first)) = (given("DOCKER_HOST"), words.first()) else {
+        let Some(first) = words.first() else {
             return Ok(Self::default());
         };
-        let (value, command) = (value.to_string_lossy(), first_command(words));
+        let is_local = LOCAL.iter().any(|word| first == word);
+        let options = ClientOptions::of(|name| Some(given(name)?.to_string_lossy().into_owned()));
+        if let (Some(context), false) = (&options.context, is_local) {
+            return Err(format!(
+                "the Docker context {context} may be another machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
+            ));
+        }
+        let Some((source, value)) = options.host else {
+            return Ok(Self::default());
+        };
+        let command = first_command(words);
         let mut found = Self::default();
         if let Some(path) = value.strip_prefix("unix://") {
             let is_proxy = [PROXY_SOCKET, "/weft/docker.sock"].iter().any(|proxy| path.ends_with(proxy));
@@ -119,14 +129,13 @@ impl Surroundings {
         // These two print what becomes of the variable.
         found.drops_docker_host = !matches!(command, Some("env" | "config"));
         match DockerHost::resolve(&value) {
-            DockerHost::Remote if !LOCAL.iter().any(|word| first == word) => {
+            DockerHost::Remote if !is_local => {
                 return Err(format!(
-                    "DOCKER_HOST={value} is not this machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
+                    "{source}{value} is not this machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
                 ));
             }
             DockerHost::LocalPort(addresses) if command == Some("launch") && !has_flag(words, "-H") => {
-                let has_tls = given("DOCKER_TLS_VERIFY").is_some() || given("DOCKER_TLS").is_some();
-                let open = listening_on_loopback(&addresses).filter(|_| !has_tls);
+                let open = if options.has_tls { None } else { listening_on_loopback(&addresses) };
                 found.listener = open.map(|ip| format!("tcp://{}", SocketAddr::new(ip, PROXY_PORT)));
                 found.note = open.is_none().then_some(
                     "the proxy has no TCP port: for one, give -H tcp://IP:12375, with --tlsverify, --tlscacert, --tlscert and --tlskey",

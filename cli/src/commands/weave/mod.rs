@@ -14,7 +14,7 @@ pub(crate) mod report;
 pub(super) mod setup;
 pub(crate) mod status;
 
-pub use flags::AttachFlags;
+pub(crate) use flags::AttachFlags;
 pub(crate) use flags::{launch_notes, proxy_listeners};
 pub(crate) use invocation::{VERSION, docker_bridge_address, variable};
 pub(crate) use report::{owned, proxy_addresses, report};

@@ -17,9 +17,6 @@ const SHORT_ID: usize = 8;
 /// The attachments of a target, for which [`Container::find`] has `found` this: those in its namespace, or if Docker does
 /// not know it, those with its name or id.
 pub(super) async fn of(client: &Client, target: &Target, found: &Result<Container, FindError>) -> Vec<Endpoint> {
-    if found.as_ref().is_ok_and(|found| found.docker.is_some()) {
-        return Vec::new();
-    }
     let Ok(all) = client.endpoints().await else {
         return Vec::new();
     };

@@ -109,7 +109,8 @@ pub async fn attach(
     let found = Container::find(target).await;
     let only_labels =
         AttachOptions { labels: options.labels.clone(), timeout: options.timeout, ..AttachOptions::default() };
-    if addresses.is_empty() && !options.labels.is_empty() && *options == only_labels {
+    let is_dockers = found.as_ref().is_ok_and(|found| found.docker.is_some());
+    if !is_dockers && addresses.is_empty() && !options.labels.is_empty() && *options == only_labels {
         let attachments = by_cni::of(client, target, &found).await;
         if !attachments.is_empty() {
             return by_cni::label(client, target, attachments, &options.labels).await;

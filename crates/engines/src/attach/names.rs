@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context, bail, ensure};
 use weft_api::project::{Claim, project_of};
+use weft_api::types::AddName;
 use weft_api::{Client, ContainerId};
 
 use crate::calls::{add_name, remove_names};
@@ -111,6 +112,42 @@ pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
         }
     }
     Ok(added)
+}
+
+/// Adds records as [`add`] does, but a reverse lookup gives the new name before a container's Docker name. In Weave Net
+/// a container without a host name has only the names that were chosen for it.
+///
+/// # Errors
+/// The same as for [`add`].
+pub async fn add_before_docker_name(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
+    let displaced = primary_docker_names(client, args).await?;
+    // The first name that an address gets while it has no primary one becomes that.
+    for record in &displaced {
+        remove_names(client, &record.container, Some(&record.name), Some(record.addr)).await?;
+    }
+    let added = add(client, args).await;
+    for record in &displaced {
+        add_name(client, &record.container, &record.name, record.addr).await?;
+    }
+    added
+}
+
+/// Returns the records by which a container's Docker name is the first name of one of the addresses in `args`.
+async fn primary_docker_names(client: &Client, args: &NameArgs) -> anyhow::Result<Vec<AddName>> {
+    let Some(Container { id, ns: Some(_), docker: Some(docker) }) = find(args).await? else {
+        return Ok(Vec::new());
+    };
+    let records = client.endpoints().await?;
+    let (Some(domain), Some(_), None) = (&records.network.domain, &args.name, &docker.hostname) else {
+        return Ok(Vec::new());
+    };
+    let docker_name = primary(&docker, domain);
+    let mut found = Vec::new();
+    for addr in addresses(client, &id, args).await? {
+        let first = records.names().find(|record| record.addr == addr);
+        found.extend(first.filter(|record| Some(record.name.trim_end_matches('.')) == docker_name.as_deref()).cloned());
+    }
+    Ok(found)
 }
 
 /// Removes the records that match all given criteria and returns their number.

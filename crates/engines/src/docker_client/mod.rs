@@ -35,6 +35,13 @@ pub(crate) use names::{NameSources, aliases_at, is_made_up, project_service};
 /// The id prefix for interfaces on Docker's networks, and for their names.
 pub const ENDPOINT_PREFIX: &str = weft_api::types::ENDPOINT_PREFIX;
 
+/// Returns a plugin's name as Docker lists its driver: with the tag `latest`, unless it has a tag.
+pub fn with_tag(plugin: &str) -> String {
+    // A colon before the last slash belongs to the port of a registry.
+    let last_part = plugin.rsplit('/').next().unwrap_or(plugin);
+    if last_part.contains(':') { plugin.to_owned() } else { format!("{plugin}:latest") }
+}
+
 /// Who holds the names of an endpoint.
 pub(crate) fn names_holder(endpoint: &str) -> Option<ContainerId> {
     let short = endpoint.get(..12).unwrap_or(endpoint);
@@ -416,7 +423,7 @@ impl Docker {
         let path = format!("/plugins/{}/disable", escape(name));
         match self.post(&path).run().await {
             Err(error) if error.status() == Some(StatusCode::CONFLICT) => {
-                let tagged = format!("{name}:latest");
+                let tagged = with_tag(name);
                 let networks = self.networks(|driver| driver == name || driver == tagged);
                 let networks: Vec<_> = networks.await?.into_iter().map(|n| n.name).collect();
                 if networks.is_empty() {
@@ -734,6 +741,11 @@ pub struct Service {
 }
 
 impl Service {
+    /// Returns the name or id of the container whose network namespace this one shares, if it shares one.
+    pub fn namespace_owner(&self) -> Option<&str> {
+        self.network_mode.strip_prefix("container:")
+    }
+
     /// The value of a variable, unless that is empty.
     pub fn variable(&self, name: &str) -> Option<&str> {
         let mut pairs = self.variables.iter().filter_map(|pair| pair.split_once('='));

@@ -9,6 +9,7 @@ use weft_desired::service::overshadowed;
 use weft_desired::{Part, Subject, Trouble};
 use weft_ipam::Allocator;
 use weft_router::{Reason, Target, TargetState};
+use weft_wire::weave;
 
 use super::{Status, default_ranges};
 use crate::containers::projects;
@@ -96,6 +97,7 @@ impl Status<'_> {
             .map(|(_, address)| Target::from(address).to_string())
             .collect();
         let replaced = self.replaced_addresses();
+        let is_migrating = self.is_migrating();
 
         let mut lost = BTreeMap::new();
         for connection in connections.iter().filter(|connection| !replaced.contains(&connection.address)) {
@@ -109,16 +111,18 @@ impl Status<'_> {
             };
             // A failed inbound connection is the remote operator's concern.
             let is_ours = connection.outbound || connection.state == ConnectionState::Pending;
-            if is_ephemeral || is_us || is_reached || !is_ours {
+            // Weave Net accepts a connection and then closes it.
+            let last_error = target.and_then(|status| status.last_error.as_ref());
+            let is_unmoved =
+                is_migrating && peer.is_none() && matches!(last_error, Some(Reason::Mute(_) | Reason::Closed(_)));
+            if is_ephemeral || is_us || is_reached || is_unmoved || !is_ours {
                 continue;
             }
 
             // A handshake is no fault, and the route over a new connection follows in a moment.
             let why = match connection.state {
                 ConnectionState::Established => None,
-                ConnectionState::Pending if connection.peer.is_none() => {
-                    target.and_then(|status| status.last_error.as_ref()).map(ToString::to_string)
-                }
+                ConnectionState::Pending if connection.peer.is_none() => last_error.map(ToString::to_string),
                 ConnectionState::Pending
                 | ConnectionState::Retrying
                 | ConnectionState::Failed
@@ -145,6 +149,22 @@ impl Status<'_> {
             warnings.push(Warning::NotConnected { host: host.clone(), why });
         }
         warnings
+    }
+
+    /// Returns whether the cluster is between `weft migrate start` and `finish`: this is its first host, which shares the
+    /// range with Weave Net, or it has replaced Weave Net and reaches a host that listens beside Weave Net's port.
+    fn is_migrating(&self) -> bool {
+        if self.config.ipam.shared {
+            return true;
+        }
+        let first_host_port = self.config.mesh.port.saturating_add(weave::FIRST_HOST_PORT_OFFSET);
+        self.config.bridge == weave::BRIDGE
+            && self
+                .mesh
+                .links()
+                .info()
+                .iter()
+                .any(|(peer, info)| info.port == first_host_port && self.mesh.reach(*peer) != Reach::Unreachable)
     }
 
     /// Returns the addresses at which a dial for one peer has found another peer that is reachable.

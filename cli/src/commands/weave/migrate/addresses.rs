@@ -9,9 +9,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 use std::time::Duration;
 
+use anyhow::Context;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use weft_api::{Cidr, Client, ContainerId};
+use weft_api::{CallError, Cidr, Client, ContainerId};
 
 use super::found::Member;
 use super::weave_net::{Owned, Report};
@@ -101,21 +102,22 @@ pub(super) fn is_foreign(owned: &Owned, dockers: &BTreeSet<String>) -> bool {
     !dockers.contains(id) && id != "weave:expose" && id.parse::<IpAddr>().is_err()
 }
 
-/// Claims the addresses of such holders; says which are refused.
-pub(super) async fn claim_foreign(client: &Client, foreign: &[Owned]) -> Vec<String> {
+/// Claims the addresses of such holders, and returns a sentence for each one that is refused.
+pub(super) async fn claim_foreign(client: &Client, foreign: &[Owned]) -> anyhow::Result<Vec<String>> {
     let mut faults = Vec::new();
     for Owned { container, addrs } in foreign {
+        let holder = cni::holder(container)?;
         for cidr in addrs {
-            let claim = async {
-                let holder = cni::holder(container)?;
-                anyhow::Ok(timeout(TIMEOUT, client.claim(&holder, *cidr)).await??)
-            };
-            if let Err(error) = claim.await {
-                faults.push(format!("{cidr} of {container} is not reserved: {error}"));
+            let claimed = timeout(TIMEOUT, client.claim(&holder, *cidr)).await;
+            match claimed.with_context(|| format!("the owner of {cidr} does not answer"))? {
+                Err(error @ CallError::Refused { status: ..500, .. }) => {
+                    faults.push(format!("{cidr} of {container} is not reserved: {error}"));
+                }
+                claimed => drop(claimed?),
             }
         }
     }
-    faults
+    Ok(faults)
 }
 
 /// The other owners in Weave Net's ring that weft does not know, as `NAME(NICKNAME)`. A host keeps its nickname when it

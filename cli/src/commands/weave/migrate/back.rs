@@ -1,119 +1,193 @@
 //! Returns a host to Weave Net, with the containers and names that it has now.
+//!
+//! Invariant: each action does only what is still missing, so [`run`] completes a run that ended at any point.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use tokio::time::{Instant, sleep};
-use weft_api::report::Name;
-use weft_api::types::{ENDPOINT_PREFIX, is_engine_id};
-use weft_api::{Cidr, Client, ContainerId};
+use weft_api::Client;
 use weft_engines::attach::HOST_PREFIX;
 use weft_engines::docker::adopt::redirect_resolvers;
 use weft_engines::docker::driver::host_end;
 use weft_engines::docker_client::Docker;
 use weft_linux::Netlink;
 use weft_linux::container::ports;
+use weft_linux::switch::ownership;
 
-use super::found::members;
-use super::record::Record;
+use super::record::{Journal, Record};
 use super::router::reset_args;
-use super::take_over::plug_over;
+use super::snapshot::WeftSnapshot;
+use super::take_over::plug_into;
 use super::weave_net::{Report, WeaveNet};
 use super::{BRIDGE, OLD_BRIDGE, SECOND_BRIDGE, settings};
-use crate::commands::env::DOCKER_SOCKET;
+use crate::caller::Caller;
 use crate::commands::reset::{end_router, reset};
-use crate::commands::weave;
-use crate::commands::weave::programs;
-use crate::with_causes;
+use crate::commands::weave::{programs, their_holder};
+use crate::{Output, with_causes};
 
-/// The name prefixes of Weave Net's ports: for attached containers, with the number of characters that follow, and for
-/// the plugin's.
-const ATTACHED: (&str, usize) = ("vethwepl", 7);
-const OF_PLUGIN: &str = "vethwl";
+/// The name prefix of Weave Net's ports for attached containers, and how many characters follow it.
+const ATTACHED_PREFIX: &str = "vethwepl";
+const ATTACHED_SUFFIX_LEN: usize = 7;
+/// The name prefix of Weave Net's ports for containers of its Docker plugin.
+const PLUGIN_PREFIX: &str = "vethwl";
 /// How long Weave Net may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes the router that runs beside Weave Net.
-pub(super) async fn from_beside(client: &Client) -> anyhow::Result<()> {
-    reset(client, &reset_args(SECOND_BRIDGE)?).await.map(drop)
+pub(super) async fn undo_start(caller: &mut Caller) -> anyhow::Result<()> {
+    caller.output.note("removing weft");
+    reset(&caller.client, &reset_args(SECOND_BRIDGE)?).await.map(drop)
 }
 
-/// Replaces weft with Weave Net; `here` is the report of weft's router, if that runs. Returns notes for the user.
+/// Replaces weft with Weave Net, or does the rest of that. Returns a sentence for each thing that has not come back.
 pub(super) async fn run(
-    client: &Client,
+    caller: &mut Caller,
+    docker: &Docker,
     record: &Record,
-    here: Option<&weft_api::Report>,
+    mut snapshot: WeftSnapshot,
 ) -> anyhow::Result<Vec<String>> {
-    let (docker, links) = (Docker::open_at(DOCKER_SOCKET.as_ref()).await?, Netlink::new()?);
+    let Caller { client, output } = caller;
+    let links = Netlink::new()?;
     let name = &record.container;
     let service = docker.service(name).await?.with_context(|| {
-        format!("Docker has no container {name} any more: run `weft reset`, and launch Weave Net anew")
+        format!("Docker has no container {name} any more: launch Weave Net with `weave.before-weft launch`")
     })?;
-    let members = members(&docker).await?;
-    // A bridge may take on the MTU of the ports that come back.
-    let mtu = links.mtu(OLD_BRIDGE).await.ok();
-    // A move that has failed halfway may not have come to them.
-    let exposed = here.map(exposed).filter(|now| !now.is_empty());
-    let exposed = exposed.unwrap_or_else(|| record.exposed.clone());
-    let moved = release(client, &docker, &links, &exposed).await?;
-    settings::remove()?;
-    docker.set_restart(name, &record.restart).await?;
-    docker.start(name).await?;
-    let restored = record.programs.iter().map(|path| programs::restore(path));
-    let failed = restored.chain([record.boot.undo()]).filter_map(Result::err);
-    let mut notes: Vec<String> = failed.map(|error| with_causes(&error)).collect();
-    record.remove()?;
+    snapshot.residents.forget_ended(docker).await?;
 
-    let weave = WeaveNet::of(&service);
-    let there = answer(&weave)
-        .await
-        .map_err(|_| anyhow!("weft is removed, but Weave Net has not come up: `docker logs {name}` says why"))?;
-    if let Some(mtu) = mtu {
-        ports::refit(&links, &moved, mtu).await?;
+    if !snapshot.is_weft_removed {
+        remove_weft(client, output, docker, &links).await?;
+        snapshot.is_weft_removed = true;
+        Journal::Back(snapshot.clone()).write()?;
     }
-    let Some((here, dns)) = here.zip(there.dns.as_ref()) else {
-        return Ok(notes);
-    };
-    let containers = members.iter().flat_map(|it| it.addresses().iter().map(|cidr| (cidr.addr(), it.id.as_str())));
-    let containers: BTreeMap<IpAddr, &str> = containers.collect();
-    for name in own_names(here) {
-        let holder = match name.container.as_str() {
-            id if id.starts_with(ENDPOINT_PREFIX) => containers.get(&name.address).unwrap_or(&id),
-            id => weave::their_holder(id),
-        };
-        if let Err(error) = weave.name("PUT", holder, (&name.name, name.address)).await {
-            notes.push(format!("the name {} is lost: {error}", name.name));
+    settings::remove()?;
+
+    output.note("restoring Weave Net's programs and its start at boot");
+    let restored = record.programs.iter().map(|path| programs::restore(path));
+    let errors = restored.chain([record.boot.undo()]).filter_map(Result::err);
+    let mut faults: Vec<String> = errors.map(|error| with_causes(&error)).collect();
+
+    output.note("starting Weave Net");
+    // At its start Weave Net masquerades each address that it finds on its bridge, so the others are added later.
+    if links.exists(BRIDGE).await? {
+        for cidr in snapshot.exposed.iter().filter(|cidr| !record.unmasqueraded.contains(cidr)) {
+            links.add_address(BRIDGE, *cidr).await?;
         }
     }
-    if let (Some(ours), Ok(theirs)) = (here.network.dns, dns.address.parse::<SocketAddr>()) {
-        let asking = redirect_resolvers(&docker, ours.into(), theirs.ip()).await?;
-        notes.extend(asking.iter().map(|name| {
-            format!("{name} was created for weft, and asks Weave Net for names until it stops: create it anew then")
-        }));
+    docker.set_restart(name, &record.restart).await?;
+    docker.start(name).await?;
+    let weave = WeaveNet::of(&service);
+    let report = first_report(&weave)
+        .await
+        .map_err(|_| anyhow!("weft is removed, but Weave Net has not come up: `docker logs {name}` says why"))?;
+
+    output.note("restoring the containers' ports and the host's addresses");
+    // After a reboot the bridge exists only now.
+    let ports = weave_ports(&links).await?;
+    plug_into(&links, BRIDGE, &ports).await?;
+    let mtu = match snapshot.mtu {
+        Some(mtu) => mtu,
+        None => links.mtu(BRIDGE).await?,
+    };
+    ports::refit(&links, &ports, mtu).await?;
+    let present = links.list_addresses(BRIDGE).await?;
+    for cidr in snapshot.exposed.iter().filter(|cidr| !present.contains(cidr)) {
+        if let Err(error) = weave.expose(*cidr, !record.unmasqueraded.contains(cidr)).await {
+            output.note(&format!("{cidr} may lack its firewall rules: run `weave expose` for it ({error})"));
+            links.add_address(BRIDGE, *cidr).await?;
+        }
     }
-    Ok(notes)
+
+    output.note("restoring the names");
+    if let Some(dns) = &report.dns {
+        restore_names(output, &weave, &snapshot).await?;
+        if let (Some(ours), Ok(theirs)) = (snapshot.resolver, dns.address.parse::<SocketAddr>()) {
+            for name in redirect_resolvers(docker, ours, theirs.ip()).await? {
+                output.note(&format!(
+                    "{name} was created for weft, and asks Weave Net for names until it stops: create it anew then"
+                ));
+            }
+        }
+    }
+
+    output.note("checking the result");
+    faults.extend(snapshot.residents.without_interface(docker).await?);
+    Ok(faults)
 }
 
-/// The names of this host that Weave Net can have.
-pub(super) fn own_names(report: &weft_api::Report) -> impl Iterator<Item = &Name> {
-    let names = report.dns.iter().flat_map(|dns| &dns.entries);
-    names.filter(|name| {
-        let holder = name.container.as_str();
-        let is_record = is_engine_id(holder) || holder.starts_with(ENDPOINT_PREFIX) || holder.starts_with("weft:");
-        is_record && name.origin == report.router.name && name.address.is_ipv4()
-    })
+/// Takes the containers' ports off weft's bridge, removes weft, and gives Weave Net's bridge its name again.
+async fn remove_weft(client: &Client, output: &mut Output, docker: &Docker, links: &Netlink) -> anyhow::Result<()> {
+    let has_old_bridge = links.exists(OLD_BRIDGE).await?;
+    let has_weft_bridge = ownership::is_ours(links, BRIDGE).await? == Some(true);
+    // A `finish` that ended early has left weft beside Weave Net.
+    let args = reset_args(if has_old_bridge || has_weft_bridge { BRIDGE } else { SECOND_BRIDGE })?;
+
+    // A running router would restore the names and the bridge of its ports.
+    output.note("stopping weft");
+    end_router(client, &args).await?;
+
+    output.note("moving the containers' ports");
+    if has_weft_bridge {
+        rename_ports(docker, links).await?;
+        if has_old_bridge {
+            let mut ports = links.list_ports(BRIDGE).await?;
+            ports.retain(|port| port.starts_with("vethw"));
+            plug_into(links, OLD_BRIDGE, &ports).await?;
+        }
+    }
+
+    output.note("removing weft");
+    reset(client, &args).await?;
+    if has_old_bridge {
+        links.rename(OLD_BRIDGE, BRIDGE).await?;
+    }
+    Ok(())
 }
 
-/// The host's own addresses on the network, which may have changed since the move.
-fn exposed(report: &weft_api::Report) -> Vec<Cidr> {
-    let own = report.holders().filter(|it| it.container == ContainerId::expose());
-    own.map(|it| it.cidr).filter(|cidr| cidr.addr().is_ipv4()).collect()
+/// Gives weft's ports the names that Weave Net would use. With weft's prefix they would be removed along with weft.
+async fn rename_ports(docker: &Docker, links: &Netlink) -> anyhow::Result<()> {
+    let endpoints = docker.containers().await?.into_iter().flat_map(|container| container.endpoints);
+    let plugin_ports: BTreeSet<String> = endpoints.filter_map(|endpoint| host_end(&endpoint.id)).collect();
+    for port in links.list_ports(BRIDGE).await? {
+        let Some(digits) = port.strip_prefix(HOST_PREFIX) else {
+            continue;
+        };
+        let name = if plugin_ports.contains(&port) {
+            format!("{PLUGIN_PREFIX}{digits}")
+        } else {
+            format!("{ATTACHED_PREFIX}{}", digits.get(..ATTACHED_SUFFIX_LEN).unwrap_or(digits))
+        };
+        links.rename(&port, &name).await?;
+    }
+    Ok(())
 }
 
-/// Weave Net's report, once it has started.
-async fn answer(weave: &WeaveNet) -> anyhow::Result<Report> {
+/// Returns the links that are named as Weave Net names its containers' ports.
+async fn weave_ports(links: &Netlink) -> anyhow::Result<BTreeSet<String>> {
+    let mut ports = BTreeSet::new();
+    for prefix in [ATTACHED_PREFIX, PLUGIN_PREFIX] {
+        ports.extend(links.list_links(prefix).await?);
+    }
+    Ok(ports)
+}
+
+/// Registers this host's names with Weave Net, and reports those that it refuses.
+async fn restore_names(output: &mut Output, weave: &WeaveNet, snapshot: &WeftSnapshot) -> anyhow::Result<()> {
+    for record in &snapshot.residents.names {
+        let holder = their_holder(record.container.as_str());
+        if let Err(error) = weave.name("PUT", holder, (&record.name, record.addr)).await {
+            // If Weave Net has gone again, the name is not lost: the next run registers it.
+            weave.report().await?;
+            output.note(&format!("the name {} is lost: {error}", record.name));
+        }
+    }
+    Ok(())
+}
+
+/// Waits until Weave Net has started, and returns its report.
+async fn first_report(weave: &WeaveNet) -> anyhow::Result<Report> {
     let begin = Instant::now();
     loop {
         match weave.report().await {
@@ -121,42 +195,4 @@ async fn answer(weave: &WeaveNet) -> anyhow::Result<Report> {
             done => return done,
         }
     }
-}
-
-/// Restores Weave Net's bridge with all containers, and removes weft from this host. Returns the containers' ports.
-async fn release(
-    client: &Client,
-    docker: &Docker,
-    links: &Netlink,
-    exposed: &[Cidr],
-) -> anyhow::Result<BTreeSet<String>> {
-    let is_aside = links.exists(OLD_BRIDGE).await?;
-    let args = reset_args(if is_aside { BRIDGE } else { SECOND_BRIDGE })?;
-    let endpoints = docker.containers().await?.into_iter().flat_map(|it| it.endpoints);
-    let of_plugin: BTreeSet<String> = endpoints.filter_map(|it| host_end(&it.id)).collect();
-    // A running router would restore the names and the bridge of its ports.
-    end_router(client, &args).await?;
-    let mut moved = BTreeSet::new();
-    if is_aside && links.exists(BRIDGE).await? {
-        // Ports with weft's prefix would be removed along with weft.
-        for port in links.list_ports(BRIDGE).await? {
-            if let Some(digits) = port.strip_prefix(HOST_PREFIX) {
-                let theirs = if of_plugin.contains(&port) {
-                    format!("{OF_PLUGIN}{digits}")
-                } else {
-                    format!("{}{}", ATTACHED.0, digits.get(..ATTACHED.1).unwrap_or(digits))
-                };
-                links.rename(&port, &theirs).await?;
-            }
-        }
-        moved = plug_over(links, BRIDGE, OLD_BRIDGE, |port| port.starts_with("vethw")).await?;
-    }
-    reset(client, &args).await?;
-    if is_aside {
-        links.rename(OLD_BRIDGE, BRIDGE).await?;
-    }
-    for cidr in exposed {
-        links.add_address(BRIDGE, *cidr).await?;
-    }
-    Ok(moved)
 }

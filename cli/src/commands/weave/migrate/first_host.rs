@@ -10,8 +10,8 @@ use anyhow::{Context, ensure};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use weft_api::Client;
 use weft_api::types::Network;
+use weft_api::{CallError, Client};
 use weft_daemon::process::stop::wait_until_stopped;
 use weft_linux::Netlink;
 use weft_linux::switch::bridge_link;
@@ -22,9 +22,8 @@ use super::found::Found;
 use super::settings::Settings;
 use super::weave_net::Report;
 use super::{BRIDGE, SECOND_BRIDGE, names, oversize, router};
+use crate::caller::Caller;
 
-/// The offset of weft's port from Weave Net's.
-const PORT_STEP: u16 = 10;
 /// The flags that let weft run beside Weave Net without conflicts.
 const BESIDE: [&str; 6] =
     ["--bridge=weft", "--status-addr=", "--no-fastdp", "--no-plugin", "--no-proxy", "--ipalloc-init=consensus=1"];
@@ -32,12 +31,40 @@ const BESIDE: [&str; 6] =
 const GREETING: &[u8; 5] = b"weave";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the mediator may take to notice that its work is over.
-const END_TIMEOUT: Duration = Duration::from_secs(15);
+const LOCK_POLL: Duration = Duration::from_millis(50);
+/// How long the mediator may take to start, or to notice that its work is over.
+const MEDIATOR_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The router of weft on the first host, as another host finds it.
+pub(super) struct FirstHost {
+    /// The host's name or address.
+    pub(super) host: String,
+    /// The same with the port at which weft listens now.
+    pub(super) target: String,
+    /// True if `finish` has been run there, so that weft has Weave Net's port.
+    pub(super) has_finished: bool,
+}
+
+impl FirstHost {
+    /// Finds weft on a host that was typed as `HOST[:PORT]`: beside Weave Net, or at Weave Net's port after `finish`.
+    pub(super) async fn find(typed: &str, report: &Report) -> anyhow::Result<Self> {
+        let final_port = report.router.port;
+        let split = typed.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        let (host, likely_port) = split.unwrap_or((typed, port(report)));
+        let port = match reach(host, likely_port, likely_port == final_port).await {
+            Ok(()) => likely_port,
+            Err(_) if reach(host, final_port, true).await.is_ok() => final_port,
+            Err(error) => return Err(error.context(format!(
+                "cannot reach weft on {host}:{likely_port}. Has `weft migrate start` been run there, and does its firewall let this host in?"
+            ))),
+        };
+        Ok(Self { host: host.to_owned(), target: format!("{host}:{port}"), has_finished: port == final_port })
+    }
+}
 
 /// The port of weft's router on the first host.
 pub(super) fn port(report: &Report) -> u16 {
-    report.router.port.saturating_add(PORT_STEP)
+    report.router.port.saturating_add(weft_wire::weave::FIRST_HOST_PORT_OFFSET)
 }
 
 /// Whether the router with this network runs beside Weave Net.
@@ -45,8 +72,28 @@ pub(super) fn is_beside(network: &Network) -> bool {
     network.bridge == SECOND_BRIDGE
 }
 
-/// Starts the router beside Weave Net.
-pub(super) async fn launch(client: &Client, found: &Found, settings: &Settings) -> anyhow::Result<()> {
+/// Starts weft beside Weave Net and joins the two networks, or does the rest of that.
+pub(super) async fn start(caller: &mut Caller, found: &Found, settings: &Settings) -> anyhow::Result<()> {
+    let Caller { client, output } = caller;
+    output.note("starting weft beside Weave Net");
+    launch(client, found, settings).await?;
+
+    output.note("joining the two bridges");
+    // While this host is alone, so that no other gets a share of the range that Weave Net still uses.
+    if client.network().await?.pool.is_some() {
+        client.prime().await?;
+    }
+    let list = bridge_link::list_beside(client.socket());
+    bridge_link::join(&Netlink::new()?, &list, (SECOND_BRIDGE, BRIDGE)).await?;
+
+    output.note("starting the process that carries names between the networks");
+    let mut mediator = router::program(client, &["migrate", "names"]);
+    mediator.stderr(Stdio::null()).process_group(0).spawn().context("cannot start that process")?;
+    ensure!(wait_for_mediator(client, true).await, "that process has ended: does Weave Net still run?");
+    Ok(())
+}
+
+async fn launch(client: &Client, found: &Found, settings: &Settings) -> anyhow::Result<()> {
     let mut command = router::launch_command(client);
     command.args(BESIDE).args(settings.flags_for_first_host());
     command.arg(format!("--port={}", port(&found.report)));
@@ -58,23 +105,15 @@ pub(super) async fn launch(client: &Client, found: &Found, settings: &Settings) 
     router::launch(client, command.env("WEFT_CONFIG", "")).await?.finish()
 }
 
-/// Joins the two networks.
-pub(super) async fn join(client: &Client) -> anyhow::Result<()> {
-    // While this host is alone, so that no other gets a share of the range that Weave Net still uses.
-    if client.network().await?.pool.is_some() {
-        client.prime().await?;
-    }
-    let list = bridge_link::list_beside(client.socket());
-    bridge_link::join(&Netlink::new()?, &list, (SECOND_BRIDGE, BRIDGE)).await?;
-    let mut mediator = router::program(client, &["migrate", "names"]);
-    let started = mediator.stderr(Stdio::null()).process_group(0).spawn();
-    started.context("cannot start the process that carries names between the networks")?;
-    Ok(())
-}
-
 /// Carries names and large packets between the two networks while both exist, unless another process does.
 pub(super) async fn mediate(client: &Client) -> anyhow::Result<()> {
-    let Some(_lock) = lock(client)? else {
+    // `wait_for_mediator` holds the lock for an instant, so one refusal does not show that another mediator runs.
+    let mut held = lock(client)?;
+    if held.is_none() {
+        sleep(LOCK_POLL / 2).await;
+        held = lock(client)?;
+    }
+    let Some(_lock) = held else {
         return Ok(());
     };
     let weave = Found::detect().await?.weave;
@@ -86,12 +125,17 @@ pub(super) async fn mediate(client: &Client) -> anyhow::Result<()> {
 
 /// Waits until no mediator runs.
 pub(super) async fn mediator_ended(client: &Client) {
-    let ended = async {
-        while matches!(lock(client), Ok(None)) {
-            sleep(Duration::from_millis(50)).await;
+    wait_for_mediator(client, false).await;
+}
+
+/// Waits until a mediator runs, or until none does. Returns false on timeout.
+async fn wait_for_mediator(client: &Client, should_run: bool) -> bool {
+    let reached = async {
+        while matches!(lock(client), Ok(None)) != should_run {
+            sleep(LOCK_POLL).await;
         }
     };
-    let _ = timeout(END_TIMEOUT, ended).await;
+    timeout(MEDIATOR_TIMEOUT, reached).await.is_ok()
 }
 
 fn lock(client: &Client) -> io::Result<Option<File>> {
@@ -99,33 +143,20 @@ fn lock(client: &Client) -> io::Result<Option<File>> {
     Ok(try_lock(&lock)?.then_some(lock))
 }
 
-/// Stops the router beside Weave Net. Its state is kept for the one that replaces both.
+/// Stops the router beside Weave Net, if it still runs. Its state is kept for the one that replaces both.
 pub(super) async fn leave(client: &Client) -> anyhow::Result<()> {
-    client.stop().await?;
-    wait_until_stopped(client).await?;
+    match client.network().await {
+        Ok(network) if is_beside(&network) => {
+            client.stop().await?;
+            wait_until_stopped(client).await?;
+        }
+        Ok(_) | Err(CallError::NotRunning { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
     let links = Netlink::new()?;
     let list = bridge_link::list_beside(client.socket());
     bridge_link::part(&links, &list, BRIDGE).await?;
     Ok(links.del_link(SECOND_BRIDGE).await?)
-}
-
-/// Finds weft on the first host, given as `HOST[:PORT]`: beside Weave Net, or at Weave Net's port after `finish`.
-/// Returns the host, and the host with that port.
-pub(super) async fn find(typed: &str, report: &Report) -> anyhow::Result<(String, String)> {
-    let split = typed.rsplit_once(':');
-    let (host, ports) = match split.and_then(|(host, port)| Some((host, port.parse().ok()?))) {
-        Some((host, given)) => (host, [given, report.router.port]),
-        None => (typed, [port(report), report.router.port]),
-    };
-    let [likely, late] = ports;
-    let port = match reach(host, likely, likely == late).await {
-        Ok(()) => likely,
-        Err(_) if reach(host, late, true).await.is_ok() => late,
-        Err(error) => return Err(error.context(format!(
-            "cannot reach weft on {host}:{likely}. Has `weft migrate start` been run there, and does its firewall let this host in?"
-        ))),
-    };
-    Ok((host.to_owned(), format!("{host}:{port}")))
 }
 
 /// Checks that something other than Weave Net listens at an address.

@@ -8,10 +8,12 @@ use weft_api::{Cidr, ContainerId};
 use weft_engines::Container;
 use weft_engines::attach::IFNAME;
 use weft_engines::docker::adopt::waiting::waits;
-use weft_engines::docker_client::{Docker, Service};
+use weft_engines::docker_client::{Docker, ListedContainer, Service};
+use weft_linux::Netlink;
 use weft_linux::container::attach::inspect;
 
 use super::BRIDGE;
+use super::masquerade::NatRules;
 use super::weave_net::{Report, WeaveNet};
 use crate::commands::env::DOCKER_SOCKET;
 use crate::commands::weave;
@@ -24,6 +26,10 @@ pub(super) struct Found {
     pub(super) container: String,
     pub(super) service: Service,
     pub(super) docker: Docker,
+    /// The addresses of the host on the bridge.
+    pub(super) exposed: Vec<Cidr>,
+    /// The exposed addresses whose subnets are not masqueraded; `None` if Weave Net's rules cannot be read.
+    pub(super) unmasqueraded: Option<Vec<Cidr>>,
 }
 
 /// A container of Docker's that is on the network, or will be when it starts.
@@ -39,6 +45,8 @@ pub(super) struct Member {
 pub(super) enum State {
     /// It runs with these addresses.
     Running(Vec<Cidr>),
+    /// It runs in the network namespace of the container with this name, which owns the addresses.
+    Sidecar(String),
     /// It does not run, and was created through the proxy.
     StoppedOfProxy,
     /// It does not run, and is on a network of the plugin.
@@ -50,7 +58,7 @@ impl Member {
     pub(super) fn addresses(&self) -> &[Cidr] {
         match &self.state {
             State::Running(addresses) => addresses,
-            State::StoppedOfProxy | State::StoppedOfPlugin => &[],
+            State::Sidecar(_) | State::StoppedOfProxy | State::StoppedOfPlugin => &[],
         }
     }
 }
@@ -58,11 +66,11 @@ impl Member {
 impl Found {
     pub(super) async fn detect() -> anyhow::Result<Self> {
         let container = weave::invocation::container_name();
-        let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
+        let docker = open_docker().await?;
         let service = docker.service(&container).await?;
         let service = service.filter(|service| service.running).with_context(|| {
             format!(
-                "Docker has no running container {container}: only what `weave launch` has started can be moved, and not Kubernetes' Weave Net"
+                "Docker has no running container {container}: start Weave Net first. Only what `weave launch` has started can be moved, and not Kubernetes' Weave Net"
             )
         })?;
         let is_bridge = Path::new("/sys/class/net").join(BRIDGE).join("bridge");
@@ -71,8 +79,17 @@ impl Found {
             "Weave Net's `{BRIDGE}` is not a bridge but an Open vSwitch datapath, whose ports cannot be moved while in use: start Weave Net again without WEAVE_NO_BRIDGED_FASTDP first"
         );
         let weave = WeaveNet::of(&service);
-        Ok(Self { report: weave.report().await?, weave, container, service, docker })
+        let report = weave.report().await?;
+        let exposed = Netlink::new()?.list_addresses(BRIDGE).await?;
+        let unmasqueraded =
+            NatRules::read().map(|rules| exposed.iter().copied().filter(|cidr| !rules.masquerades(*cidr)).collect());
+        Ok(Self { weave, report, container, service, docker, exposed, unmasqueraded })
     }
+}
+
+/// Connects to this host's Docker at its own socket, since `DOCKER_HOST` may lead to a proxy that is about to stop.
+pub(super) async fn open_docker() -> anyhow::Result<Docker> {
+    Ok(Docker::open_at(DOCKER_SOCKET.as_ref()).await?)
 }
 
 /// The ids of all containers of this Docker.
@@ -86,12 +103,13 @@ pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
     let is_plugin = |driver: &str| weft_daemon::docker::plugin::drivers(true).contains(&driver);
     let networks = docker.containers_on(is_plugin).await?;
     let of_plugin: Vec<String> = networks.into_iter().flat_map(|(_, names)| names).collect();
+    let containers = docker.containers().await?;
     let mut members = Vec::new();
-    for listed in docker.containers().await? {
-        let (id, name) = (listed.id, listed.name.trim_start_matches('/').to_owned());
+    for listed in &containers {
+        let id = listed.id.clone();
+        let name = listed.name.trim_start_matches('/').to_owned();
         let state = if listed.running {
-            let addresses = addresses_of(docker, &id).await;
-            (!addresses.is_empty()).then_some(State::Running(addresses))
+            running_state(docker, &id, &containers).await?
         } else if of_plugin.contains(&name) {
             Some(State::StoppedOfPlugin)
         } else {
@@ -104,8 +122,23 @@ pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
     Ok(members)
 }
 
-/// A container's addresses on the network; none if it has just ended.
-async fn addresses_of(docker: &Docker, id: &ContainerId) -> Vec<Cidr> {
+/// Returns how a running container is on the network, if it is.
+async fn running_state(docker: &Docker, id: &ContainerId, all: &[ListedContainer]) -> anyhow::Result<Option<State>> {
+    let addresses = addresses_of(docker, id).await;
+    if addresses.is_empty() {
+        return Ok(None);
+    }
+    let service = docker.service(id.as_str()).await?;
+    let Some(owner) = service.as_ref().and_then(Service::namespace_owner) else {
+        return Ok(Some(State::Running(addresses)));
+    };
+    let listed = all.iter().find(|container| container.id.as_str() == owner);
+    let owner = listed.map_or(owner, |container| container.name.trim_start_matches('/'));
+    Ok(Some(State::Sidecar(owner.to_owned())))
+}
+
+/// Returns a container's addresses on the network; none if it has just ended.
+pub(super) async fn addresses_of(docker: &Docker, id: &ContainerId) -> Vec<Cidr> {
     let Some(ns) = Container::of_id(id, Some(docker)).await.and_then(|it| it.ns) else {
         return Vec::new();
     };

@@ -9,7 +9,8 @@
 //! create a forwarding loop.
 //!
 //! `found` reads what a host has, `settings` translates it, and `plan` says what becomes of it. `first_host`, `take_over`
-//! and `back` are the steps. `addresses` keeps the two systems from giving out the same address; `names` and `oversize`
+//! and `back` carry out the steps. Each keeps a journal (`record`, `snapshot`) until its check has passed, so the same
+//! command completes a step that was interrupted. `addresses` keeps the two systems from giving out the same address; `names` and `oversize`
 //! run on the first host while both exist.
 
 mod addresses;
@@ -17,29 +18,46 @@ mod back;
 mod boot;
 mod first_host;
 mod found;
+mod masquerade;
 mod names;
 mod oversize;
 mod plan;
 mod record;
 mod router;
 mod settings;
+mod snapshot;
 mod take_over;
 mod weave_net;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
+use weft_api::Client;
+use weft_api::codes::Code;
+use weft_linux::Netlink;
+use weft_wire::weave::BRIDGE;
 
 use crate::caller::{Caller, Done};
 use crate::output::count;
 use crate::with_causes;
-use found::Found;
-use plan::Plan;
-use record::Record;
+use first_host::FirstHost;
+use found::{Found, open_docker};
+use plan::{Phase, Plan};
+use record::{Journal, Record};
 use settings::Settings;
-use take_over::Role;
+use snapshot::{Residents, WeaveSnapshot, WeftSnapshot};
 use weave_net::ips;
 
+/// The name of Weave Net's bridge while weft's has taken its place.
+const OLD_BRIDGE: &str = "weave-old";
+/// Weft's bridge on the first host, while Weave Net still has the other.
+const SECOND_BRIDGE: &str = "weft";
+
+const ALREADY_RUNNING: &str =
+    "weft runs on this host already. If it was only tried out, `weft reset` makes room for the move";
+
 /// Move a running Weave Net cluster to weft, host by host
+///
+/// If a step is interrupted or fails, run it again: it does what is still missing.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -92,68 +110,247 @@ pub(crate) async fn run(caller: &mut Caller, args: MigrateArgs) -> Done {
     }
 }
 
+/// Adds to an error how to go on, if this host is in the middle of a migration step.
+pub(crate) fn with_advice(error: anyhow::Error) -> anyhow::Error {
+    let Ok(Some(journal)) = Journal::read() else {
+        return error;
+    };
+    let text = format!("{}. {}", with_causes(&error), journal.advice());
+    error.context(text)
+}
+
 async fn start(caller: &mut Caller, dry_run: bool) -> Done {
-    // It runs already after a restart of Weave Net.
+    match Journal::read()? {
+        None | Some(Journal::Start) => {}
+        Some(other) => bail!(other.advice()),
+    }
+    // The router runs already after an interrupted `start`, and after a restart of Weave Net.
     let running = caller.client.network().await.ok();
-    ensure!(running.as_ref().is_none_or(first_host::is_beside), RUNNING);
+    ensure!(running.as_ref().is_none_or(first_host::is_beside), ALREADY_RUNNING);
     let found = Found::detect().await?;
     let settings = Settings::of(&found.service, &found.report);
-    if !announce(caller, &Plan::of(&found, &settings).await?, dry_run)? {
+    if !announce(caller, &Plan::of(&found, &settings, Phase::BeforeFinish).await?, dry_run)? {
         return Ok(());
     }
-    let port = first_host::port(&found.report);
-    if running.is_none() {
-        first_host::launch(&caller.client, &found, &settings).await?;
-    }
-    first_host::join(&caller.client).await?;
+
+    Journal::Start.write()?;
+    first_host::start(caller, &found, &settings).await.map_err(with_advice)?;
+    end_step(&caller.client).await?;
     caller.output.note(&format!(
-        "this host is in both networks now. On each other host ({}), one after the other: `weft migrate move HOST:{port}`, where HOST is this one; then here: `weft migrate finish`. Until then `weft status` warns of the hosts that have not moved",
-        found.report.neighbours().join(", ")
+        "this host is in both networks now. On each other host ({}), one after the other: `weft migrate move HOST:{}`, where HOST is this one; then here: `weft migrate finish`",
+        found.report.neighbours().join(", "),
+        first_host::port(&found.report),
     ));
     Ok(())
 }
 
 async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> Done {
-    ensure!(caller.client.network().await.is_err(), RUNNING);
-    let found = Found::detect().await?;
-    let settings = Settings::of(&found.service, &found.report);
-    if !announce(caller, &Plan::of(&found, &settings).await?, dry_run)? {
+    if resume(caller, Some(first), dry_run).await? {
         return Ok(());
     }
-    let (host, target) = first_host::find(first, &found.report).await?;
-    let role = Role::Other { first: target };
-    take_over(caller, &found, settings.with_peers([host]), &role).await
+    ensure!(caller.client.network().await.is_err(), ALREADY_RUNNING);
+    let found = detect_for_take_over().await?;
+    let settings = Settings::of(&found.service, &found.report);
+    let first = FirstHost::find(first, &found.report).await;
+    let has_finished = first.as_ref().is_ok_and(|first| first.has_finished);
+    let mut plan = Plan::of(&found, &settings, if has_finished { Phase::Final } else { Phase::BeforeFinish }).await?;
+    if let (Err(error), true) = (&first, dry_run) {
+        plan.add_unreachable_first_host(&with_causes(error));
+    }
+    if !announce(caller, &plan, dry_run)? {
+        return Ok(());
+    }
+
+    let first = first?;
+    let settings = settings.with_peers([first.host]);
+    let (record, snapshot) = take_over::prepare(caller, &found, &settings, Some(first.target)).await?;
+    complete_take_over(caller, &record, snapshot).await
 }
 
 async fn finish(caller: &mut Caller, dry_run: bool) -> Done {
+    if resume(caller, None, dry_run).await? {
+        return Ok(());
+    }
     let here = caller.client.status().await.ok();
     let here = here
         .filter(|report| first_host::is_beside(&report.network))
         .context("`weft migrate start` was not run on this host")?;
-    let found = Found::detect().await?;
+    let found = detect_for_take_over().await?;
     let settings = Settings::of(&found.service, &found.report);
-    let goes_on = announce(caller, &Plan::of(&found, &settings).await?, dry_run)?;
-    let left = found.report.neighbours();
-    ensure!(
-        left.is_empty(),
-        "these hosts are still on Weave Net: {}. Run `weft migrate move` there first",
-        left.join(", ")
-    );
-    let absent = addresses::unmoved_owners(&found.report, &here);
-    ensure!(
-        absent.is_empty(),
-        "these hosts own addresses in Weave Net, and have not moved: {}. Start Weave Net there and run `weft migrate move`. To go on without one, run `weave rmpeer NAME` here: it can still move later, but its addresses may be other containers' by then",
-        absent.join(", ")
-    );
+    let goes_on = announce(caller, &Plan::of(&found, &settings, Phase::Final).await?, dry_run)?;
+    ensure_all_have_moved(&caller.client, &found, &here).await?;
     if !goes_on {
         return Ok(());
     }
-    let connected = here.router.connections.iter().filter(|it| it.peer.is_some());
-    let peers = ips(connected.map(|connection| &connection.address));
-    take_over(caller, &found, settings.with_peers(peers), &Role::First).await
+
+    let connected = here.router.connections.iter().filter(|connection| connection.peer.is_some());
+    let settings = settings.with_peers(ips(connected.map(|connection| &connection.address)));
+    let (record, snapshot) = take_over::prepare(caller, &found, &settings, None).await?;
+    complete_take_over(caller, &record, snapshot).await
 }
 
-/// Prints a plan in a dry run, and otherwise what it loses; returns whether to carry it out.
+/// Finds Weave Net, with the restart policy that it had before an interrupted run switched that off.
+async fn detect_for_take_over() -> anyhow::Result<Found> {
+    let mut found = Found::detect().await?;
+    if let (Some(record), Some(_)) = (Record::read()?, Journal::read()?) {
+        found.service.restart = record.restart;
+    }
+    Ok(found)
+}
+
+/// Fails with the names of the other hosts that `finish` would leave behind.
+async fn ensure_all_have_moved(client: &Client, found: &Found, here: &weft_api::Report) -> Done {
+    let mut half_moved = Vec::new();
+    for host in client.survey_with_codes().await?.hosts {
+        let has_warning = host.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::HalfMoved);
+        if has_warning && host.name != here.router.name {
+            half_moved.push(host.nickname.clone());
+        }
+    }
+    ensure!(
+        half_moved.is_empty(),
+        "these hosts are half moved: {}. Run `weft migrate move` there again",
+        half_moved.join(", ")
+    );
+
+    let on_weave_net = found.report.neighbours();
+    ensure!(
+        on_weave_net.is_empty(),
+        "these hosts are still on Weave Net: {}. Run `weft migrate move` there first",
+        on_weave_net.join(", ")
+    );
+
+    let absent = addresses::unmoved_owners(&found.report, here);
+    ensure!(
+        absent.is_empty(),
+        "these hosts own addresses in Weave Net, and are down or half moved: {}. Run `weft migrate move` there. To go on without one, run `weave rmpeer NAME` here: it can still move later, but its addresses may be other containers' by then",
+        absent.join(", ")
+    );
+    Ok(())
+}
+
+/// Goes on with a `move` to `first_host`, or a `finish`, that has stopped Weave Net already. Returns false if the step
+/// must begin at its start.
+async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) -> anyhow::Result<bool> {
+    let is_finish = first_host.is_none();
+    let record = Record::read()?.filter(|record| record.is_first_host == is_finish);
+    let (record, snapshot) = match (record, Journal::read()?) {
+        (None, None) => return Ok(false),
+        (Some(record), Some(Journal::TakeOver(snapshot))) => {
+            // While both routers are as the step has found them, a new snapshot is better than the old one.
+            let is_weft_untouched = caller.client.network().await.is_ok() == is_finish;
+            if is_weft_untouched && !Netlink::new()?.exists(OLD_BRIDGE).await? && Found::detect().await.is_ok() {
+                return Ok(false);
+            }
+            (record, snapshot)
+        }
+        (_, Some(other)) => bail!(other.advice()),
+        (Some(record), None) => {
+            if !caller.client.network().await.is_ok_and(|network| network.bridge == BRIDGE) {
+                return Ok(false);
+            }
+            if router::allocates(&caller.client).await? {
+                caller.output.note("this host has moved to weft already");
+                return Ok(true);
+            }
+            // The last release kept no journal. Its router, which gives out no addresses yet, has the names.
+            let first_host = first_host.map(str::to_owned);
+            (record, WeaveSnapshot { first_host, multicast_route: true, ..WeaveSnapshot::default() })
+        }
+    };
+    if announce(caller, &Plan::of_resumed(&snapshot.residents), dry_run)? {
+        complete_take_over(caller, &record, snapshot).await?;
+    }
+    Ok(true)
+}
+
+async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: WeaveSnapshot) -> Done {
+    let docker = open_docker().await.map_err(with_advice)?;
+    let moved = take_over::run(caller, &docker, record, snapshot).await.map_err(with_advice)?;
+    ensure!(
+        moved.faults.is_empty(),
+        "weft runs, but not all has arrived: {}. Mend that, and run this command again",
+        moved.faults.join("; ")
+    );
+    end_step(&caller.client).await?;
+
+    let mut containers = count(moved.containers.len(), "container");
+    if !moved.containers.is_empty() {
+        containers = format!("{containers}: {}", moved.containers.join(", "));
+    }
+    caller.output.note(&format!(
+        "weft has taken over from Weave Net on this host, with {containers}. Its settings are in {}; `weft migrate back` goes back",
+        weft_settings::file::USUAL
+    ));
+    Ok(())
+}
+
+async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
+    let journal = Journal::read()?;
+    let Some(record) = Record::read()? else {
+        return undo_start(caller, journal, dry_run).await;
+    };
+    let docker = open_docker().await?;
+    let snapshot = match journal {
+        Some(Journal::Back(snapshot)) => snapshot,
+        journal => {
+            let name = &record.container;
+            ensure!(
+                docker.service(name).await?.is_some(),
+                "Docker has no container {name} any more: run `weft reset`, and launch Weave Net anew"
+            );
+            let residents = match journal {
+                Some(Journal::TakeOver(interrupted)) => interrupted.residents,
+                _ => Residents::default(),
+            };
+            let report = caller.client.status().await.ok();
+            WeftSnapshot::take(&docker, report.as_ref(), &record.exposed, residents).await?
+        }
+    };
+    if !announce(caller, &Plan::of_way_back(&record, &snapshot.residents).await, dry_run)? {
+        return Ok(());
+    }
+
+    Journal::Back(snapshot.clone()).write()?;
+    let faults = back::run(caller, &docker, &record, snapshot).await.map_err(with_advice)?;
+    ensure!(
+        faults.is_empty(),
+        "Weave Net runs, but not all has come back: {}. Mend that, and run `weft migrate back` again",
+        faults.join("; ")
+    );
+    Record::remove()?;
+    Journal::remove()?;
+    caller.output.note("Weave Net has this host again");
+    Ok(())
+}
+
+/// Runs `back` on a host that has no record of a move.
+async fn undo_start(caller: &mut Caller, journal: Option<Journal>, dry_run: bool) -> Done {
+    let network = caller.client.network().await.ok();
+    let is_beside = network.as_ref().is_some_and(first_host::is_beside);
+    if is_beside || matches!(journal, Some(Journal::Start | Journal::UndoStart)) {
+        if announce(caller, &Plan::of_leaving_first_host(), dry_run)? {
+            Journal::UndoStart.write()?;
+            back::undo_start(caller).await.map_err(with_advice)?;
+            Journal::remove()?;
+            caller.output.note("this host is in Weave Net's network alone again");
+        }
+        return Ok(());
+    }
+
+    ensure!(
+        network.is_none() && Found::detect().await.is_ok(),
+        "this host was not moved by `weft migrate`: there is no {}",
+        Record::path().display()
+    );
+    if !dry_run {
+        Journal::remove()?;
+    }
+    caller.output.note("Weave Net has this host already");
+    Ok(())
+}
+
+/// Prints a plan in a dry run, and otherwise its warnings. Returns whether to carry it out.
 fn announce(caller: &mut Caller, plan: &Plan, dry_run: bool) -> anyhow::Result<bool> {
     if dry_run {
         caller.show(plan, Plan::table)?;
@@ -163,59 +360,9 @@ fn announce(caller: &mut Caller, plan: &Plan, dry_run: bool) -> anyhow::Result<b
     Ok(!dry_run)
 }
 
-async fn take_over(caller: &mut Caller, found: &Found, settings: Settings, role: &Role) -> Done {
-    settings.write()?;
-    let moved = take_over::run(&caller.client, found, &settings, role).await;
-    let moved = moved.map_err(halfway)?;
-    caller.explain(&moved.notes);
-    let containers = count(moved.containers.len(), "container");
-    let containers = [containers, moved.containers.join(", ")].join(": ");
-    caller.output.note(&format!(
-        "weft has taken over from Weave Net on this host, with {}. Its settings are in {}; `weft migrate back` goes back",
-        containers.trim_end_matches([':', ' ']),
-        weft_settings::file::USUAL
-    ));
-    if !moved.faults.is_empty() {
-        bail!("not all has arrived: {}", moved.faults.join("; "));
-    }
+/// Removes the journal of a step that has passed its check, and waits until the router no longer warns of it.
+async fn end_step(client: &Client) -> Done {
+    Journal::remove()?;
+    router::wait_until_not_half_moved(client).await;
     Ok(())
 }
-
-async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
-    let Some(record) = Record::read()? else {
-        let network = caller.client.network().await;
-        ensure!(
-            network.is_ok_and(|network| first_host::is_beside(&network)),
-            "this host was not moved by `weft migrate`: there is no {}",
-            record::path().display()
-        );
-        if announce(caller, &Plan::of_leaving_first_host(), dry_run)? {
-            back::from_beside(&caller.client).await?;
-            caller.output.note("this host is in Weave Net's network alone again");
-        }
-        return Ok(());
-    };
-    let here = caller.client.status().await.ok();
-    if announce(caller, &Plan::of_way_back(&record, here.as_ref()).await, dry_run)? {
-        let notes = back::run(&caller.client, &record, here.as_ref()).await?;
-        caller.explain(&notes);
-        caller.output.note("Weave Net has this host again");
-    }
-    Ok(())
-}
-
-/// Weave Net's bridge, and weft's where a host has moved.
-const BRIDGE: &str = "weave";
-/// What Weave Net's bridge is called while weft has its name.
-const OLD_BRIDGE: &str = "weave-old";
-/// Weft's bridge on the first host, while Weave Net still has the other.
-const SECOND_BRIDGE: &str = "weft";
-
-/// Marks an error that leaves the host half migrated.
-fn halfway(error: anyhow::Error) -> anyhow::Error {
-    let text =
-        format!("{}. The host is half moved: `weft migrate back` takes it back to Weave Net", with_causes(&error));
-    error.context(text)
-}
-
-const RUNNING: &str = "weft runs on this host already. If it was only tried out, `weft reset` makes room for the move";

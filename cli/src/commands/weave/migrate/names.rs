@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use weft_api::types::{AddName, RemoveNames};
-use weft_api::{Client, ContainerId};
+use weft_api::{CallError, Called, Client, ContainerId};
 
 use super::SECOND_BRIDGE;
 use super::weave_net::{Report, WeaveNet};
@@ -47,20 +47,24 @@ pub(super) fn own(report: &Report) -> Vec<AddName> {
     records.collect()
 }
 
-/// Registers names with weft; says which it refused.
-pub(super) async fn bring(router: &Client, names: &[AddName]) -> Vec<String> {
+/// Registers names with weft, and returns a sentence for each one that it refuses for good.
+pub(super) async fn bring(router: &Client, names: &[AddName]) -> Called<Vec<String>> {
     let mut faults = Vec::new();
     for names in names.chunks(AT_ONCE) {
         let adding = names.iter().cloned().map(|record| {
             let router = router.clone();
-            async move {
-                let error = router.add_name(&record).await.err()?;
-                Some(format!("the name {} is lost: {error}", record.name))
-            }
+            async move { (router.add_name(&record).await, record.name) }
         });
-        faults.extend(JoinSet::from_iter(adding).join_all().await.into_iter().flatten());
+        for (added, name) in JoinSet::from_iter(adding).join_all().await {
+            match added {
+                Err(error @ CallError::Refused { status: ..500, .. }) => {
+                    faults.push(format!("the name {name} is lost: {error}"));
+                }
+                added => drop(added?),
+            }
+        }
     }
-    faults
+    Ok(faults)
 }
 
 /// Keeps both tables alike until weft has replaced Weave Net on this host.
@@ -85,6 +89,9 @@ pub(super) async fn sync(router: &Client, weave: &WeaveNet) {
 
 /// Forgets the names that were imported from Weave Net.
 pub(super) async fn forget(router: &Client) -> anyhow::Result<()> {
+    if router.network().await?.domain.is_none() {
+        return Ok(());
+    }
     let theirs = RemoveNames { container: Some(ContainerId::new(THEIRS)?), ..RemoveNames::default() };
     router.remove_names(&theirs).await?;
     Ok(())
@@ -133,6 +140,6 @@ async fn exchange(router: &Client, here: &weft_api::Report, weave: &WeaveNet) ->
     let new = theirs.difference(&taken).filter(|new| !own.contains(new));
     let new = new.cloned().map(|(name, addr)| AddName { name, container: holder.clone(), addr });
     // What has failed is tried again in the next pass.
-    bring(router, &Vec::from_iter(new)).await;
+    bring(router, &Vec::from_iter(new)).await?;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::Serialize;
+use weft_api::types::AddName;
 use weft_engines::docker::proxy::Daemon;
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_linux::Netlink;
@@ -13,7 +14,8 @@ use super::boot::{self, Boot};
 use super::found::{Found, Member, State, container_ids, members};
 use super::record::Record;
 use super::settings::{Fate, Settings};
-use super::{BRIDGE, addresses, back, names, take_over};
+use super::snapshot::Residents;
+use super::{BRIDGE, addresses, names, take_over};
 use crate::commands::env::DOCKER_SOCKET;
 use crate::commands::weave::programs;
 use crate::output::joined;
@@ -33,9 +35,18 @@ struct Item {
     warning: bool,
 }
 
+/// The state of the cluster once a host has moved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The first host still runs both routers, and the two systems share the range.
+    BeforeFinish,
+    /// The first host runs weft alone.
+    Final,
+}
+
 impl Plan {
-    /// For the move of this host.
-    pub(super) async fn of(found: &Found, settings: &Settings) -> anyhow::Result<Self> {
+    /// Plans the move of this host.
+    pub(super) async fn of(found: &Found, settings: &Settings, phase: Phase) -> anyhow::Result<Self> {
         let mut plan = Self::default();
         for (flag, fate) in settings.fates() {
             match fate {
@@ -46,10 +57,10 @@ impl Plan {
         }
         let members = members(&found.docker).await?;
         plan.add_containers(found, &members).await?;
-        for record in names::own(&found.report) {
-            plan.add("name", record.name, format!("stays at {}", record.addr));
+        plan.add_names(&names::own(&found.report));
+        if phase == Phase::BeforeFinish {
+            plan.add_range(found, &members);
         }
-        plan.add_range(found, &members);
         plan.add_links(found, settings).await?;
         for program in programs::installed() {
             let kept = programs::aside(&program);
@@ -61,7 +72,20 @@ impl Plan {
         Ok(plan)
     }
 
-    /// For `back` on the first host before `finish`.
+    /// Plans the rest of a move that was interrupted.
+    pub(super) fn of_resumed(residents: &Residents) -> Self {
+        let mut plan = Self::default();
+        plan.add("host", "(this one)", "is half moved; the move goes on where it stopped");
+        plan.add_names(&residents.names);
+        plan
+    }
+
+    /// Warns that the move cannot work yet, for this reason.
+    pub(super) fn add_unreachable_first_host(&mut self, why: &str) {
+        self.warn("host", "(the first one)", format!("is not ready, so the move cannot work yet: {why}"));
+    }
+
+    /// Plans `back` on the first host before `finish`.
     pub(super) fn of_leaving_first_host() -> Self {
         let mut plan = Self::default();
         let outcome = "lose those that have not, until they go back too";
@@ -69,8 +93,8 @@ impl Plan {
         plan
     }
 
-    /// For `back` on a host that has moved; `here` is the report of its router, if that runs.
-    pub(super) async fn of_way_back(record: &Record, here: Option<&weft_api::Report>) -> Self {
+    /// Plans `back` on a host that has moved.
+    pub(super) async fn of_way_back(record: &Record, residents: &Residents) -> Self {
         let mut plan = Self::default();
         plan.add("container", &record.container, "is started again");
         let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
@@ -78,8 +102,9 @@ impl Plan {
             let outcome = "was created for weft: it stays on the network until it stops; create it anew then";
             plan.warn("container", name, outcome);
         }
-        for name in here.into_iter().flat_map(back::own_names) {
-            plan.add("name", &name.name, format!("stays at {}", name.address));
+        plan.add_names(&residents.names);
+        if record.is_first_host {
+            plan.warn("hosts", "that run weft", "lose this one, until they go back too");
         }
         for program in &record.programs {
             plan.add("file", program.display(), "is Weave Net's again");
@@ -87,10 +112,17 @@ impl Plan {
         plan
     }
 
+    fn add_names(&mut self, names: &[AddName]) {
+        for record in names {
+            self.add("name", &record.name, format!("stays at {}", record.addr));
+        }
+    }
+
     async fn add_containers(&mut self, found: &Found, members: &[Member]) -> anyhow::Result<()> {
         for member in members {
             let outcome = match &member.state {
                 State::Running(addresses) => format!("keeps running at {}", joined(addresses, " ")),
+                State::Sidecar(owner) => format!("keeps sharing the network of {owner}"),
                 State::StoppedOfProxy => "is stopped, and is attached when it starts".to_owned(),
                 State::StoppedOfPlugin => "is stopped, and stays on its Docker network".to_owned(),
             };
@@ -132,8 +164,17 @@ impl Plan {
 
     async fn add_links(&mut self, found: &Found, settings: &Settings) -> anyhow::Result<()> {
         let links = Netlink::new()?;
-        for cidr in links.list_addresses(BRIDGE).await? {
-            self.add("address", cidr.to_string(), "stays exposed");
+        for cidr in &found.exposed {
+            match &found.unmasqueraded {
+                Some(unmasqueraded) if unmasqueraded.contains(cidr) => {
+                    self.add("address", cidr, "stays exposed, without masquerading");
+                }
+                Some(_) => self.add("address", cidr, "stays exposed"),
+                None => {
+                    let outcome = "stays exposed, and is masqueraded: iptables does not show whether it was. If not, run `weft attach --host --without-masquerade` for it afterwards";
+                    self.warn("address", cidr, outcome);
+                }
+            }
         }
         let (theirs, ours) = (links.mtu(BRIDGE).await?, settings.mtu());
         if theirs != ours {

@@ -1,64 +1,148 @@
-//! The record needed to roll a migrated host back to Weave Net, in a file beside the router's state.
+//! The two files that a migration keeps beside the router's state.
+//!
+//! The [`Record`] holds what `back` must restore, and stays for as long as the host runs weft. The [`Journal`] holds what
+//! an unfinished step still needs, since the router that it was read from may be gone when the step is run again.
+//!
+//! Invariant: a step writes the journal before it changes anything, and removes it once its own check has passed.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use weft_api::Cidr;
 use weft_linux::system::files;
 use weft_settings::paths::DEFAULT_STATE_DIR;
+use weft_settings::weave::MIGRATION_JOURNAL;
 
 use super::boot::Boot;
+use super::snapshot::{WeaveSnapshot, WeftSnapshot};
 
-const FILE: &str = "weave-net.json";
+const RECORD_FILE: &str = "weave-net.json";
 
-/// Weave Net's setup on this host.
+/// Weave Net's setup on this host before the move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// Its router's container.
+    /// The name of its router's container.
     pub(super) container: String,
-    /// That container's Docker restart policy.
+    /// The Docker restart policy of that container.
     pub(super) restart: String,
-    /// The addresses of the host on its bridge.
+    /// The addresses of the host on the bridge.
     pub(super) exposed: Vec<Cidr>,
+    /// The exposed addresses whose subnets were not masqueraded.
+    #[serde(default)]
+    pub(super) unmasqueraded: Vec<Cidr>,
     /// The services that were enabled or disabled.
     #[serde(default)]
     pub(super) boot: Boot,
-    /// Its programs, which links to weft have replaced.
+    /// The programs of Weave Net that links to weft have replaced.
     #[serde(default)]
     pub(super) programs: Vec<PathBuf>,
+    /// True if `finish` has moved this host, and not `move`.
+    #[serde(default)]
+    pub(super) is_first_host: bool,
+}
+
+/// A step that has begun on this host and has not passed its check yet.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Journal {
+    /// `start`: weft is being launched beside Weave Net.
+    Start,
+    /// `back` on the first host before `finish`: the router beside Weave Net is being removed.
+    UndoStart,
+    /// `move` or `finish`: weft is replacing Weave Net.
+    TakeOver(WeaveSnapshot),
+    /// `back` on a host that has moved: Weave Net is replacing weft.
+    Back(WeftSnapshot),
 }
 
 impl Record {
-    pub(super) fn write(&self) -> anyhow::Result<()> {
-        let written = || {
-            fs::create_dir_all(DEFAULT_STATE_DIR)?;
-            files::write(&path(), 0o600, serde_json::to_vec_pretty(self)?.as_slice())
-        };
-        written().with_context(not_saved)
-    }
-
-    /// None if this host was not moved.
+    /// Reads the record; returns `None` if this host was not moved.
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
-        let text = match files::read(path(), files::MAX_RECORDS) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.with_context(not_saved)?,
+        read(RECORD_FILE)
+    }
+
+    pub(super) fn write(&self) -> anyhow::Result<()> {
+        write(RECORD_FILE, self)
+    }
+
+    pub(super) fn remove() -> anyhow::Result<()> {
+        remove(RECORD_FILE)
+    }
+
+    pub(super) fn path() -> PathBuf {
+        path(RECORD_FILE)
+    }
+}
+
+impl Journal {
+    /// Reads the journal; returns `None` if no step is unfinished.
+    pub(super) fn read() -> anyhow::Result<Option<Self>> {
+        read(MIGRATION_JOURNAL)
+    }
+
+    pub(super) fn write(&self) -> anyhow::Result<()> {
+        write(MIGRATION_JOURNAL, self)
+    }
+
+    pub(super) fn remove() -> anyhow::Result<()> {
+        remove(MIGRATION_JOURNAL)
+    }
+
+    /// Returns the sentence that tells the user how to complete the step or take it back.
+    pub(super) fn advice(&self) -> String {
+        let step = match self {
+            Self::Start => "start".to_owned(),
+            Self::TakeOver(WeaveSnapshot { first_host: Some(target), .. }) => format!("move {target}"),
+            Self::TakeOver(WeaveSnapshot { first_host: None, .. }) => "finish".to_owned(),
+            Self::UndoStart | Self::Back(_) => {
+                return "This host is half way back to Weave Net: run `weft migrate back` again".to_owned();
+            }
         };
-        serde_json::from_slice(&text).with_context(not_saved)
-    }
-
-    pub(super) fn remove(&self) -> anyhow::Result<()> {
-        fs::remove_file(path()).with_context(not_saved)
+        format!("This host is half moved: `weft migrate {step}` goes on, and `weft migrate back` returns to Weave Net")
     }
 }
 
-/// The path of the record.
-pub(super) fn path() -> PathBuf {
-    Path::new(DEFAULT_STATE_DIR).join(FILE)
+fn path(file: &str) -> PathBuf {
+    Path::new(DEFAULT_STATE_DIR).join(file)
 }
 
-fn not_saved() -> String {
-    format!("cannot keep {} for the way back", path().display())
+fn read<T: DeserializeOwned>(file: &str) -> anyhow::Result<Option<T>> {
+    let path = path(file);
+    let content = match files::read(&path, files::MAX_RECORDS) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        read => read.and_then(|text| serde_json::from_slice(&text).map_err(io::Error::from)),
+    };
+    content.map(Some).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn write(file: &str, content: &impl Serialize) -> anyhow::Result<()> {
+    let path = path(file);
+    let text = serde_json::to_vec_pretty(content)?;
+    fs::create_dir_all(DEFAULT_STATE_DIR)
+        .and_then(|()| files::write(&path, 0o600, text.as_slice()))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+fn remove(file: &str) -> anyhow::Result<()> {
+    let path = path(file);
+    files::remove_if_present(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_the_last_release_is_read() {
+        let released = r#"{"container": "weave", "restart": "always", "exposed": ["10.32.0.1/12"],
+            "boot": {"disables_theirs": true, "enables_ours": false}, "programs": ["/usr/local/bin/weave"]}"#;
+        let record: Record = serde_json::from_str(released).unwrap();
+        assert_eq!(record.exposed, ["10.32.0.1/12".parse().unwrap()]);
+        assert!(record.boot.disables_theirs && record.unmasqueraded.is_empty() && !record.is_first_host);
+    }
 }

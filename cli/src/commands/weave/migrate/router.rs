@@ -1,22 +1,27 @@
 //! Starts, reconfigures and removes weft's router for a migration, by running this program as a user would.
 
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use tokio::time::{Instant, sleep};
 use weft_api::Client;
+use weft_api::codes::Code;
 use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 
 use crate::commands::reset::ResetArgs;
+use crate::exit;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the router may take to notice that the journal is gone.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
 const NOT_STARTED: &str = "weft did not start";
 
-/// A `weft launch` whose router answers, and that may still be waiting for Docker.
-pub(super) struct Launching(Child);
+/// A `weft launch` whose router answers, and that may still be waiting for Docker. It holds no process if the router
+/// was running already.
+pub(super) struct Launching(Option<Child>);
 
 /// This program with these first words.
 pub(super) fn program(client: &Client, words: &[&str]) -> Command {
@@ -40,53 +45,86 @@ pub(super) fn launch_command(client: &Client) -> Command {
     program(client, &["launch", "--foreground=false", "--ipalloc-shared"])
 }
 
-/// Starts the router; returns when it answers.
+/// Starts the router unless it runs, and returns when it answers.
 pub(super) async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<Launching> {
-    let mut child = command.spawn().context(NOT_STARTED)?;
     let begin = Instant::now();
-    loop {
-        let has_ended = child.try_wait().context(NOT_STARTED)?.is_some();
-        if client.network().await.is_ok() {
-            return Ok(Launching(child));
+    let mut child = None;
+    while client.network().await.is_err() {
+        let mut launch: Child = match child.take() {
+            Some(launch) => launch,
+            None => command.spawn().context(NOT_STARTED)?,
+        };
+        let status = launch.try_wait().context(NOT_STARTED)?;
+        let has_failed = status.is_some_and(|status| !status.success() && !is_already_running(status));
+        if has_failed || begin.elapsed() > START_TIMEOUT {
+            let _ = launch.kill();
+            bail!("{NOT_STARTED}: {}", stderr(&launch.wait_with_output()?));
         }
-        if has_ended || begin.elapsed() > START_TIMEOUT {
-            let _ = child.kill();
-            bail!("{NOT_STARTED}: {}", said(&child.wait_with_output()?));
+        // A router of an interrupted run may still be starting or stopping. In that case the launch is repeated.
+        if !status.is_some_and(is_already_running) {
+            child = Some(launch);
         }
         sleep(POLL).await;
     }
+    Ok(Launching(child))
 }
 
 impl Launching {
     /// Waits until Docker can use the router.
     pub(super) fn finish(self) -> anyhow::Result<()> {
-        let ended = self.0.wait_with_output()?;
-        ensure!(ended.status.success(), "{}", said(&ended));
+        if let Some(launch) = self.0 {
+            let ended = launch.wait_with_output()?;
+            ensure!(ended.status.success() || is_already_running(ended.status), "{}", stderr(&ended));
+        }
         Ok(())
     }
 }
 
+/// Returns whether the router gives out addresses without being asked for particular ones.
+pub(super) async fn allocates(client: &Client) -> anyhow::Result<bool> {
+    let settings = client.settings().await?.settings;
+    Ok(!settings.iter().any(|setting| setting.name == "ipalloc-shared" && setting.value == "true"))
+}
+
 /// Has the router give out addresses from now on. It is replaced without loss.
-pub(super) fn begin_to_allocate(client: &Client) -> anyhow::Result<()> {
+pub(super) async fn begin_to_allocate(client: &Client) -> anyhow::Result<()> {
+    if allocates(client).await? {
+        return Ok(());
+    }
     let ended = program(client, &["restart", "--ipalloc-shared=false"]).output()?;
-    ensure!(ended.status.success(), "{NOT_STARTED}: {}", said(&ended));
+    ensure!(ended.status.success(), "{NOT_STARTED}: {}", stderr(&ended));
     Ok(())
 }
 
-fn said(ended: &Output) -> String {
+/// Waits until the router has stopped warning that this host is half moved.
+pub(super) async fn wait_until_not_half_moved(client: &Client) {
+    let begin = Instant::now();
+    while let Ok(report) = client.status_with_codes().await {
+        let has_warning = report.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::HalfMoved);
+        if !has_warning || begin.elapsed() > WARNING_TIMEOUT {
+            return;
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn is_already_running(status: ExitStatus) -> bool {
+    status.code() == Some(exit::ALREADY_RUNNING.into())
+}
+
+fn stderr(ended: &Output) -> String {
     String::from_utf8_lossy(&ended.stderr).trim().replace('\n', "; ")
 }
 
 /// The arguments that remove all of weft from this host, with this bridge.
 pub(super) fn reset_args(bridge: &str) -> anyhow::Result<ResetArgs> {
-    let name = |text: &str| text.parse().map_err(|error: String| anyhow!(error));
     Ok(ResetArgs {
         force: true,
         identity: false,
         state_dir: DEFAULT_STATE_DIR.into(),
-        bridge: name(bridge)?,
-        tap: name("weft-tap")?,
-        vxlan: name("weft-vx")?,
+        bridge: bridge.parse().map_err(anyhow::Error::msg)?,
+        tap: "weft-tap".parse().map_err(anyhow::Error::msg)?,
+        vxlan: "weft-vx".parse().map_err(anyhow::Error::msg)?,
         plugin_socket: DEFAULT_PLUGIN_SOCKET.into(),
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Arg, Args, Command};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -63,7 +63,7 @@ struct Connection {
 }
 
 /// Addresses that it has given to one container of this host.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Owned {
     /// The container's id, or the address itself for a container of the plugin.
     #[serde(rename = "containerid")]
@@ -205,6 +205,12 @@ impl WeaveNet {
     pub(super) async fn name(&self, method: &str, holder: &str, (name, addr): (&str, IpAddr)) -> anyhow::Result<()> {
         let path = format!("/name/{holder}/{addr}?fqdn={name}");
         self.call(method, &path).await.map(drop)
+    }
+
+    /// Gives the host an address on the bridge, as `weave expose` does.
+    pub(super) async fn expose(&self, cidr: Cidr, masquerade: bool) -> anyhow::Result<()> {
+        let query = if masquerade { "" } else { "?skipNAT=true" };
+        self.call("POST", &format!("/expose/{cidr}{query}")).await.map(drop)
     }
 
     pub(super) async fn report(&self) -> anyhow::Result<Report> {

@@ -51,7 +51,10 @@ impl Adopted {
 pub async fn adopt(router: &Client, docker: &Docker, multicast_route: bool) -> Result<Adopted, DockerError> {
     let mut adopted = Adopted::default();
     let one = async |id: ContainerId| {
-        // It may have ended meanwhile.
+        // The container may have ended meanwhile. A sidecar sees an interface that belongs to another container.
+        if docker.service(id.as_str()).await.ok()??.namespace_owner().is_some() {
+            return None;
+        }
         let container = Container::of_id(&id, Some(docker)).await?;
         let name = container.docker.as_ref()?.name.clone();
         let done = adopt_one(router, &name, &container, multicast_route).await;

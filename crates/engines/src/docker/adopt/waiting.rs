@@ -13,15 +13,12 @@ use crate::docker_client::{Docker, Service};
 
 /// That first process.
 const PROGRAM: &str = "/w/w";
-/// The name of weft's bridge where it has replaced Weave Net. Elsewhere Weave Net may be running beside it.
-const BRIDGE: &str = "weave";
 /// How long an address may take; other containers wait meanwhile.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a container is one of these, with a network namespace of its own.
 pub fn waits(container: &Service) -> bool {
-    let mode = &container.network_mode;
-    container.program == PROGRAM && mode != "host" && !mode.starts_with("container:")
+    container.program == PROGRAM && container.network_mode != "host" && container.namespace_owner().is_none()
 }
 
 /// The addresses to attach a started container with: those that it holds. One that waits gets some if it has none, and
@@ -37,7 +34,8 @@ pub(crate) async fn prepare(
         return Ok(held);
     }
     let network = router.network().await?;
-    if network.bridge != BRIDGE {
+    // With another bridge, Weave Net may be running beside weft.
+    if network.bridge != weft_wire::weave::BRIDGE {
         return Ok(held);
     }
     if held.is_empty() {

@@ -15,23 +15,33 @@ use crate::docker_client::RunningEndpoint;
 /// What the host's ends began with; the rest is as with ours.
 const THEIR_PREFIX: &str = "vethwl";
 
-/// Takes one over; whether its interface is there.
+/// Takes an endpoint over, or does the rest of that. Returns whether the endpoint is on the network.
 pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) -> Result<bool, PluginError> {
     let links = Netlink::new()?;
     let Ends { host, .. } = Ends::of(&endpoint.id)?;
     let before = host.replacen(HOST_PREFIX, THEIR_PREFIX, 1);
-    if !links.exists(&before).await? {
+    let is_renamed = !links.exists(&before).await?;
+    if is_renamed && !links.exists(&host).await? {
         return Ok(false);
     }
-    for cidr in &endpoint.addresses {
-        reserve(router, &new_holder(Owner::DockerAddress)?, AddressSpec::Exact(*cidr)).await?;
+    let (holder, request) =
+        network::record(&endpoint.id, NetworkKey::Default, endpoint.mac, &host, &endpoint.addresses)?;
+    let records = router.endpoints().await?;
+    if is_renamed && records.get(&holder).is_some() {
+        return Ok(true);
     }
-    links.rename(&before, &host).await?;
+
+    for cidr in &endpoint.addresses {
+        if !records.of(Owner::DockerAddress).any(|record| record.addresses.contains(cidr)) {
+            reserve(router, &new_holder(Owner::DockerAddress)?, AddressSpec::Exact(*cidr)).await?;
+        }
+    }
+    if !is_renamed {
+        links.rename(&before, &host).await?;
+    }
     let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();
     let note = format!("{} {}", endpoint.sandbox, addresses.join(" "));
     links.set_note(&host, &note).await?;
-    let (holder, request) =
-        network::record(&endpoint.id, NetworkKey::Default, endpoint.mac, &host, &endpoint.addresses)?;
     // Others learn where it is from what it sends, if not from this.
     let _ = router.attach(&holder, &request.made(&[])).await;
     Ok(true)
@@ -63,9 +73,9 @@ mod tests {
             let settings = json!({ "SandboxKey": "/run/docker/netns/c", "Networks": { "weave": end } });
             docker.contents().containers.get_mut(ID).unwrap()["NetworkSettings"] = settings;
             let api = docker.open().await;
-            for expected in [&["c1"][..], &[]] {
+            for _ in 0..2 {
                 let adopted = adopt(&router.client, &api, true).await.unwrap();
-                assert_eq!(adopted.containers, expected, "{adopted:?}");
+                assert_eq!(adopted.containers, ["c1"], "{adopted:?}");
             }
             assert_eq!(router.held(), [cidr("10.32.0.9/16")]);
             assert_eq!(router.bindings()[0].port, "weftplcb91aa370");

@@ -127,6 +127,14 @@ pub(crate) enum PluginError {
     #[error("weft: Docker's own IPAM would give the same addresses on every host: add `--ipam-driver weft`")]
     ForeignIpam,
     #[error(
+        "weft: the swarm does not know the addresses of other containers on `weft.network`: create the network with this plugin as its --ipam-driver too"
+    )]
+    SwarmIpamOnSharedNetwork,
+    #[error(
+        "weft: the swarm would assign addresses of {subnet}, which overlaps weft's range {range}: create the network with another --subnet, or with this plugin as its --ipam-driver too"
+    )]
+    SwarmSubnetInRange { subnet: weft_api::Cidr, range: weft_api::Cidr },
+    #[error(
         "weft: Docker does not take {0}, which this host has a route to or a name server in: name the subnet, with --subnet {0}"
     )]
     NotTaken(weft_api::Cidr),

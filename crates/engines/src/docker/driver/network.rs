@@ -36,8 +36,8 @@ impl Plugin {
                 return Err(PluginError::Mtu { asked, ours });
             }
         }
-        if asked.subnets().any(|data| data.address_space.parse::<Space>().is_err()) {
-            return Err(PluginError::ForeignIpam);
+        for data in asked.subnets().filter(|data| data.address_space.parse::<Space>().is_err()) {
+            self.check_foreign_subnet(&data.pool, &options).await?;
         }
         let first = asked.subnets().find_map(|data| data.pool.parse::<Cidr>().ok());
         let key = match self.role {
@@ -52,6 +52,25 @@ impl Plugin {
         }
         info!(network = asked.network, %key, "Docker made a network");
         Ok(())
+    }
+
+    /// Accepts a subnet of Docker's own IPAM only where its addresses are unique: a swarm's manager assigns them for all
+    /// nodes, the network is an Ethernet of its own, and weft gives out none of them.
+    async fn check_foreign_subnet(&self, subnet: &str, options: &NetworkOptions) -> Result<(), PluginError> {
+        if self.role == Role::Host {
+            return Err(PluginError::ForeignIpam);
+        }
+        if options.name.is_some() {
+            return Err(PluginError::SwarmIpamOnSharedNetwork);
+        }
+        let Ok(subnet) = subnet.parse::<Cidr>() else {
+            return Ok(());
+        };
+        let report = self.router().await?.status().await?;
+        match report.all_pools().map(|pool| pool.range).find(|range| overlap(*range, subnet)) {
+            Some(range) => Err(PluginError::SwarmSubnetInRange { subnet, range }),
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn delete_network(&self, gone: &OfNetwork) -> Result<(), PluginError> {

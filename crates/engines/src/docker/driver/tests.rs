@@ -380,6 +380,24 @@ async fn a_network_with_dockers_own_addresses_is_refused() {
 }
 
 #[tokio::test]
+async fn a_swarm_may_assign_the_addresses_of_a_separate_network_outside_the_range() {
+    let router = FakeRouter::start();
+    let dockerd = Dockerd(Plugin::new(router.client.clone(), Role::Swarm));
+    let network = |subnet: &str, options: Value| {
+        let data = json!({ "AddressSpace": "GlobalDefault", "Pool": subnet });
+        let options = json!({ "com.docker.network.generic": options });
+        json!({ "NetworkID": "q2v7tmsyb0ljrcsvn7ihlq0ze", "IPv4Data": [data], "Options": options })
+    };
+    dockerd.ok("NetworkDriver.CreateNetwork", network("10.1.1.0/24", json!({}))).await;
+
+    let shared = network("10.1.1.0/24", json!({ "weft.network": "default" }));
+    for refused in [network("10.32.1.0/24", json!({})), shared] {
+        let message = dockerd.refused("NetworkDriver.CreateNetwork", refused).await;
+        assert!(message.contains("with this plugin as its --ipam-driver"), "{message}");
+    }
+}
+
+#[tokio::test]
 async fn without_a_router_the_reason_is_said_and_what_needs_none_is_done() {
     let folder = TempDir::new().unwrap();
     let client = Client::new(folder.path().join("weft.sock"));

@@ -1,8 +1,6 @@
 //! Starting a container that was marked when it was created: where it did not get our runtime,
 //! the proxy attaches it, right after its first process started and before the caller hears of it.
 
-use std::time::Duration;
-
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
@@ -12,6 +10,7 @@ use weft_linux::net::netns::NetNs;
 use super::create::MARK;
 use super::{Body, Proxy, ProxyError};
 use crate::attach::{AttachOptions, attach_found};
+use crate::docker::runtime::address_timeout;
 use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, addresses, is_on, network, wanted_cidr, wanted_network};
 use crate::docker_client::model::ContainerDetails;
 use crate::docker_client::{self, DaemonError};
@@ -71,7 +70,7 @@ impl Proxy {
         let target = Target::Docker(found.names.name.clone());
         let container = Container { id: found.id, ns: Some(ns), docker: Some(found.names) };
         let options = AttachOptions {
-            timeout: Some(ADDRESS_TIMEOUT),
+            timeout: Some(address_timeout(&self.router.network().await?)),
             multicast_route: !is_on(env.iter().map(String::as_str), NO_MULTICAST_ROUTE),
             network,
             ..AttachOptions::default()
@@ -80,6 +79,3 @@ impl Proxy {
         Ok(())
     }
 }
-
-/// How long an address may take, as for the hook of the runtime.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);

@@ -61,7 +61,7 @@ pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::
         docker: record.as_ref().map(|r| r.names.clone()).or_else(named_by_host),
     };
     let options = AttachOptions {
-        timeout: Some(ADDRESS_TIMEOUT),
+        timeout: Some(address_timeout(&network)),
         multicast_route: !bundle.keeps_multicast(),
         network: wanted,
         ..AttachOptions::default()
@@ -76,6 +76,11 @@ pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::
         let _ = fs::write(state.bundle.join(ADDRESSES), words.join(" "));
     }
     Ok(())
+}
+
+/// Returns how long the start of a container waits for its addresses.
+pub(crate) fn address_timeout(network: &Network) -> Duration {
+    if network.bridge == weft_wire::weave::BRIDGE { WEAVE_ADDRESS_TIMEOUT } else { ADDRESS_TIMEOUT }
 }
 
 /// Names the container once more: since Docker 28 its `/etc/hosts` is written anew between the hook and the start of its
@@ -175,6 +180,9 @@ fn name_itself(bundle: &Bundle, record: &Record, addresses: &[IpAddr]) {
 
 /// How long an address may take: other peers may have to be asked for space first.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same in the place of Weave Net, whose scripts may start a container before they launch the other hosts. It is
+/// bounded, because Docker cannot inspect or remove a container while it starts.
+const WEAVE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long Docker may take to say what a network is, where much depends on it and elsewhere.
 const FIRST_ANSWER: Duration = Duration::from_secs(10);
 const ANSWER: Duration = Duration::from_secs(1);

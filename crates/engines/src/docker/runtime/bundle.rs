@@ -170,7 +170,7 @@ pub(super) const ATTACH: &str = "attach";
 /// The hook that frees.
 pub(super) const FREE: &str = "free";
 /// When runc kills a hook, in seconds: later than the hook itself gives up.
-const HOOK_SECONDS: u64 = 60;
+const HOOK_SECONDS: u64 = 360;
 
 #[cfg(test)]
 mod tests {

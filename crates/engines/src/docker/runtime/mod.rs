@@ -35,6 +35,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, anyhow, ensure};
 
 use crate::cannot;
+pub(crate) use attach_at_start::address_timeout;
 pub use bundle::Bundle;
 use command::RuncCommand;
 use weft_api::values::one_line;

@@ -13,7 +13,7 @@ use weft_linux::container::ports::NotedPorts;
 use weft_linux::net::netns::NetNs;
 
 use super::reattach::attach_again;
-use crate::attach::{IFNAME, is_ifname};
+use crate::attach::{AttachError, IFNAME, is_ifname};
 use crate::docker::adopt::waiting;
 use crate::docker_client::Docker;
 
@@ -30,7 +30,7 @@ pub(super) async fn follow_all(
     for (id, since) in containers {
         match follow(router, docker, &id).await {
             Ok(()) => {}
-            Err(_) if since.elapsed() < PATIENCE => drop(again.insert(id, since)),
+            Err(error) if since.elapsed() < PATIENCE || waits_for_address(&error) => drop(again.insert(id, since)),
             // The next router starts a watch of its own.
             Err(error) if error.downcast_ref().is_some_and(CallError::is_absence) => {}
             Err(error) => {
@@ -39,6 +39,11 @@ pub(super) async fn follow_all(
         }
     }
     again
+}
+
+/// Returns whether an attach failed only because other hosts must answer first, which may take any time.
+fn waits_for_address(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(AttachError::NoAddressYet(_)))
 }
 
 async fn follow(router: &Client, docker: &Docker, id: &ContainerId) -> anyhow::Result<()> {

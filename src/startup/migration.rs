@@ -1,0 +1,35 @@
+//! Warns for as long as a step of `weft migrate` is unfinished on this host.
+//!
+//! A step writes its journal before it launches a router, so a router that starts without one never has to look again.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use weft_peer::{HostWarning, Input};
+use weft_settings::weave::MIGRATION_JOURNAL;
+
+use crate::daemon::{Daemon, Handle};
+use crate::host::clock::now;
+
+/// How often to check whether the journal is gone. The command that has removed it waits for that.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Raises the warning if the state directory has a journal, and clears it when the journal is removed.
+pub(super) fn warn_while_unfinished(daemon: &mut Daemon, handle: Handle, state_dir: &Path) {
+    let journal = state_dir.join(MIGRATION_JOURNAL);
+    if !journal.exists() {
+        return;
+    }
+    daemon.peer.handle(Input::Warning(HostWarning::HalfMoved), now());
+    tokio::spawn(async move {
+        while exists(journal.clone()).await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let _ = handle.call(|daemon, now| daemon.peer.handle(Input::WarningOver(HostWarning::HalfMoved), now)).await;
+    });
+}
+
+/// Looks for a file on another thread, since a slow disk must not hold up the router's loop.
+async fn exists(file: PathBuf) -> bool {
+    tokio::task::spawn_blocking(move || file.exists()).await.unwrap_or_default()
+}
