@@ -1,4 +1,4 @@
-//! Which tracked flows have a translation that the present rules would not give.
+//! Finds the stale flows: tracked flows whose address translation the present rules would not give.
 //!
 //! The kernel translates a flow as it did its first packet, for as long as packets keep coming. A stale flow is deleted
 //! from its table, and the next packet is translated anew. Deleting one that was right loses nothing but its timers.
@@ -16,126 +16,132 @@ use crate::HostPort;
 use crate::gateway::Gateway;
 use crate::nft::Ip;
 use crate::policy::Container;
-use crate::service::{Service, ServiceRules, balance};
+use crate::service::{PublishedService, Service, ServiceRules, balance};
 
 /// An entry of the kernel's connection tracking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow {
-    /// Its transport protocol.
+    /// The number of the flow's transport protocol.
     pub protocol: u8,
-    /// Where its first packet came from.
+    /// The source address of the flow's first packet.
     pub client: IpAddr,
-    /// Where that was sent to.
+    /// The destination of the flow's first packet, before translation.
     pub asked: SocketAddr,
-    /// Where it went after translation.
+    /// The flow's destination after translation.
     pub server: SocketAddr,
-    /// Where it came from after translation.
+    /// The flow's source address after translation.
     pub seen_as: IpAddr,
-    /// How far it has come.
+    /// The state of the connection, which decides whether the flow may be translated anew.
     pub stage: Stage,
 }
 
-/// The stage of a [`Flow`].
+/// The state of a tracked flow, as far as it decides whether the flow may be translated anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// It is not TCP, or has not been answered.
+    /// The flow is not TCP, or has not been answered, so its translation may change.
     Movable,
     /// A TCP connection over which data can pass in some direction.
     Open,
-    /// One that has ended. The kernel replaces it when its ports are used again.
+    /// A TCP connection that has ended. The kernel replaces its entry when its ports are used again.
     Closed,
 }
 
-/// Where a flow has reached a service.
+/// The entry point by which a flow has reached a service: the service's own address, or a published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Entrance {
+enum EntryPoint {
     Address,
     PublishedPort,
 }
 
-/// Judges flows by the table of services.
+/// Finds the flows that do not agree with the table of services.
 #[derive(Debug)]
 pub struct ServiceFlows<'a> {
     rules: &'a ServiceRules,
     by_address: BTreeMap<IpAddr, &'a Arc<Service>>,
-    /// The backends of the services that flows have asked for.
-    backends: BTreeMap<(&'a str, Ip, Entrance), Vec<IpAddr>>,
+    /// A cache of the backends of the services that flows were sent to, by service name, IP version and entry point.
+    backends: BTreeMap<(&'a str, Ip, EntryPoint), Vec<IpAddr>>,
 }
 
 impl<'a> ServiceFlows<'a> {
-    /// A judge for these rules.
+    /// Prepares to compare flows with these rules.
     pub fn new(rules: &'a ServiceRules) -> Self {
-        let addresses =
-            |service: &'a Arc<Service>| service.spec().addresses.iter().map(move |own| (own.addr(), service));
-        Self {
-            rules,
-            // The first by name has an address that several share.
-            by_address: rules.services.iter().rev().flat_map(addresses).collect(),
-            backends: BTreeMap::new(),
-        }
-    }
-
-    /// Whether a flow goes elsewhere than a new one to the same address of a service could.
-    pub fn is_stale(&mut self, flow: &Flow) -> bool {
-        flow.stage == Stage::Movable
-            && match self.by_address.get(&flow.asked.ip()).copied() {
-                Some(service) => !self.leads_to_backend(
-                    flow,
-                    service,
-                    Entrance::Address,
-                    port(flow, service.spec().ports.iter().copied()),
-                ),
-                None => self.is_balanced(flow),
+        let mut by_address = BTreeMap::new();
+        for service in &rules.services {
+            for address in &service.spec().addresses {
+                // If several services share an address, the first by name has it.
+                by_address.entry(address.addr()).or_insert(service);
             }
+        }
+        Self { rules, by_address, backends: BTreeMap::new() }
     }
 
-    /// Whether a flow was translated from one address of the network to another, as services do, also those that are gone.
+    /// Returns whether a flow to a service's address has a destination that a new flow to that address could not get.
+    pub fn is_stale(&mut self, flow: &Flow) -> bool {
+        if flow.stage != Stage::Movable {
+            return false;
+        }
+        let Some(service) = self.by_address.get(&flow.asked.ip()).copied() else {
+            // A balanced flow belongs to a service that has been removed.
+            return self.is_balanced(flow);
+        };
+        let port = requested_port(flow, service.spec().ports.iter().copied());
+        !self.leads_to_backend(flow, service, EntryPoint::Address, port)
+    }
+
+    /// Returns whether a flow was translated from one address of the network to another. Services do that, so the flow
+    /// belongs to a present or a removed service.
     pub fn is_balanced(&self, flow: &Flow) -> bool {
-        let is_inside = |at: SocketAddr| self.rules.ranges.iter().any(|range| range.contains(at.ip()));
-        flow.asked != flow.server && is_inside(flow.asked) && is_inside(flow.server)
+        flow.asked != flow.server && self.is_in_ranges(flow.asked.ip()) && self.is_in_ranges(flow.server.ip())
+    }
+
+    fn is_in_ranges(&self, addr: IpAddr) -> bool {
+        self.rules.ranges.iter().any(|range| range.contains(addr))
     }
 
     fn leads_to_backend(
         &mut self,
         flow: &Flow,
         service: &'a Arc<Service>,
-        entrance: Entrance,
+        entry_point: EntryPoint,
         port: Option<Port>,
     ) -> bool {
         let ServiceRules { reached, lost, .. } = self.rules;
         let ip = Ip::of(flow.asked.ip());
-        let backends = self.backends.entry((&service.spec().name, ip, entrance)).or_insert_with(|| match entrance {
-            Entrance::Address => balance(service, reached, lost).for_clients(ip),
-            Entrance::PublishedPort => balance(service, reached, lost).for_published_ports(ip),
-        });
+        let backends =
+            self.backends.entry((&service.spec().name, ip, entry_point)).or_insert_with(|| match entry_point {
+                EntryPoint::Address => balance(service, reached, lost).for_clients(ip),
+                EntryPoint::PublishedPort => balance(service, reached, lost).for_published_ports(ip),
+            });
         port.is_some_and(|port| port.target == flow.server.port()) && backends.binary_search(&flow.server.ip()).is_ok()
     }
 }
 
-/// The one of these ports that a flow has asked for.
-fn port(flow: &Flow, mut ports: impl Iterator<Item = Port>) -> Option<Port> {
+/// Returns the port, among these, to which a flow's first packet was sent.
+fn requested_port(flow: &Flow, mut ports: impl Iterator<Item = Port>) -> Option<Port> {
     ports.find(|port| (port.protocol.number(), port.port) == (flow.protocol, flow.asked.port()))
 }
 
-/// All that a host translates by.
+/// Everything by which a host translates addresses: services, gateways, masquerading and host ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostFlows {
-    /// Its table of services.
+    /// The inputs of the host's table of services.
     pub services: ServiceRules,
-    /// All gateways, each with whether this host carries it.
+    /// All gateways, each with whether this host is active for it.
     pub gateways: Vec<(Arc<Gateway>, bool)>,
-    /// The containers that may use them.
+    /// The containers that may use the gateways.
     pub containers: Vec<Arc<Container>>,
     /// The host's addresses in the network, each with whether it masquerades that subnet.
     pub exposed: Vec<(Cidr, bool)>,
-    /// The host's ports that lead to containers. None if it never had any: then such translations are other programs'.
+    /// The host's ports that lead to containers. `None` if the host never had any: then such translations belong to
+    /// other programs.
     pub ports: Option<Vec<HostPort>>,
-    /// The protocols and ports that it has ever published in the local mode, whose flows look like those of other programs.
+    /// The protocols and ports that the host has ever published in the local mode. Their flows look like those of other
+    /// programs.
     pub local_ports: BTreeSet<(u8, u16)>,
 }
 
 impl HostFlows {
-    /// Whether the host translates by anything that may change under a flow: a service, a gateway or a port.
+    /// Returns whether the host has anything whose change can make a flow stale: a service, a gateway or a host port.
     pub fn can_go_stale(&self) -> bool {
         let publishes = self.services.host.iter().any(|host| !host.services.is_empty());
         publishes
@@ -144,56 +150,68 @@ impl HostFlows {
             || self.ports.iter().any(|ports| !ports.is_empty())
     }
 
-    /// Tells the stale flows of a host that has these addresses.
+    /// Returns a predicate that is true for the stale flows of a host whose addresses are `own`.
     pub fn judge<'a>(&'a self, own: &'a BTreeSet<IpAddr>) -> impl FnMut(&Flow) -> bool + 'a {
         let mut services = ServiceFlows::new(&self.services);
-        let published: Vec<_> = self.services.host.iter().flat_map(|host| host.ways_in()).collect();
+        let published: Vec<_> = self.services.host.iter().flat_map(|host| host.published_services()).collect();
         let users: Vec<BTreeSet<IpAddr>> =
             self.gateways.iter().map(|(gateway, _)| gateway.users(&self.containers).collect()).collect();
+
         move |flow| {
-            let (asked, is_translated) = (flow.asked.ip(), flow.seen_as != flow.client);
             if flow.stage != Stage::Movable {
-                // It was bridged to the last carrier. As it is, it cannot leave.
-                return !is_translated && self.gateway(flow, &users, own).is_some_and(|(_, is_here)| *is_here);
+                // An untranslated connection through a gateway was bridged to the previous active host. It cannot leave
+                // through this one.
+                let is_untranslated = flow.seen_as == flow.client;
+                return is_untranslated && self.gateway(flow, &users, own).is_some_and(|(_, is_active)| *is_active);
             }
-            let way_in = published.iter().find_map(|(service, at, ingress)| {
-                let is_at = at.map_or(!asked.is_loopback() && !ingress.contains(asked), |at| at == asked);
-                let is_at = is_at
-                    && own.contains(&asked)
-                    && asked.is_ipv4() == ingress.addr().is_ipv4()
-                    && service.admits(flow.client);
-                Some((*service, port(flow, service.published_ports()).filter(|_| is_at)?, *ingress))
-            });
-            match way_in {
-                Some((service, port, ingress)) => {
+
+            if own.contains(&flow.asked.ip()) {
+                if let Some((PublishedService { service, ingress, .. }, port)) = published_port(flow, &published) {
                     let keeps_source = service.options().publish_local && !ingress.contains(flow.client);
                     let source = if keeps_source { flow.client } else { ingress.addr() };
-                    flow.seen_as != source
-                        || !services.leads_to_backend(flow, service, Entrance::PublishedPort, Some(port))
+                    return flow.seen_as != source
+                        || !services.leads_to_backend(flow, service, EntryPoint::PublishedPort, Some(port));
                 }
-                None if own.contains(&asked) && self.has_wrong_target(flow) => true,
-                None if own.contains(&asked) && self.host_port(flow).is_some() => false,
-                None if services.is_stale(flow) => true,
-                // It came by a port that is no longer published.
-                None if self.is_inside(flow.server.ip()) => {
-                    let is_ingress = published.iter().any(|(.., ingress)| ingress.addr() == flow.seen_as);
-                    let was_local =
-                        flow.asked != flow.server && self.local_ports.contains(&(flow.protocol, flow.asked.port()));
-                    is_translated && (is_ingress || !own.contains(&flow.seen_as)) || was_local && !self.is_inside(asked)
+                if self.has_wrong_target(flow) {
+                    return true;
                 }
-                None => self.leaves(flow, own) && !self.is_right_source(flow, self.gateway(flow, &users, own), own),
+                if self.host_port(flow).is_some() {
+                    return false;
+                }
             }
+
+            if services.is_stale(flow) {
+                return true;
+            }
+            if self.is_inside(flow.server.ip()) {
+                return self.came_by_withdrawn_port(flow, &published, own);
+            }
+            self.leaves(flow, own) && !self.is_right_source(flow, self.gateway(flow, &users, own), own)
         }
     }
 
-    /// The host port that a flow to an address of the host has asked for.
+    /// Returns whether a flow to a container was translated for a port that is no longer published.
+    fn came_by_withdrawn_port(&self, flow: &Flow, published: &[PublishedService<'_>], own: &BTreeSet<IpAddr>) -> bool {
+        let is_translated = flow.seen_as != flow.client;
+        let is_from_ingress = published.iter().any(|service| service.ingress.addr() == flow.seen_as);
+        if is_translated && (is_from_ingress || !own.contains(&flow.seen_as)) {
+            return true;
+        }
+
+        // A port in the local mode keeps the source, so only the port's number identifies its flows.
+        flow.asked != flow.server
+            && self.local_ports.contains(&(flow.protocol, flow.asked.port()))
+            && !self.is_inside(flow.asked.ip())
+    }
+
+    /// Returns the host port that a flow to an address of the host was sent to.
     fn host_port(&self, flow: &Flow) -> Option<&HostPort> {
         self.ports.iter().flatten().find(|port| {
             (port.protocol.number(), port.port) == (flow.protocol, flow.asked.port()) && port.is_at(flow.asked.ip())
         })
     }
 
-    /// Whether a flow to an address of the host goes elsewhere than its port leads now.
+    /// Returns whether a flow to an address of the host goes elsewhere than its host port leads now.
     fn has_wrong_target(&self, flow: &Flow) -> bool {
         match self.host_port(flow) {
             Some(port) => flow.server != SocketAddr::new(port.target.addr(), port.target_port),
@@ -201,6 +219,7 @@ impl HostFlows {
         }
     }
 
+    /// Returns whether a flow that leaves the network has the source address that a new flow would get.
     fn is_right_source(&self, flow: &Flow, gateway: Option<&(Arc<Gateway>, bool)>, own: &BTreeSet<IpAddr>) -> bool {
         let is_floating = self.gateways.iter().any(|(gateway, _)| gateway.spec().address == Some(flow.seen_as));
         let is_masqueraded = own.contains(&flow.seen_as) && !is_floating;
@@ -209,25 +228,35 @@ impl HostFlows {
             (Some((gateway, true)), _) => gateway.spec().address.map_or(is_masqueraded, |addr| addr == flow.seen_as),
             (Some((_, false)), _) | (None, None) => flow.seen_as == flow.client,
             (None, Some((_, true))) => is_masqueraded,
-            // Its operator's rules decide.
+            // The host does not masquerade this subnet, so the operator's own rules decide.
             (None, Some((_, false))) => true,
         }
     }
 
-    /// The gateway that a flow takes. As with routes, the longest prefix wins, and then the first name.
+    /// Returns the gateway that a flow takes, and whether this host is active for it. As with routes, the longest
+    /// prefix wins, and then the first name.
     fn gateway(
         &self,
         flow: &Flow,
         users: &[BTreeSet<IpAddr>],
         own: &BTreeSet<IpAddr>,
     ) -> Option<&(Arc<Gateway>, bool)> {
-        let used = self.gateways.iter().zip(users).rev().filter(|(_, users)| users.contains(&flow.client));
-        let routes = used.flat_map(|(one, _)| one.0.spec().to.iter().map(move |to| (to, one)));
-        let routes = routes.filter(|(to, _)| to.contains(flow.server.ip()) && self.leaves(flow, own));
-        routes.max_by_key(|(to, _)| to.prefix()).map(|(_, one)| one)
+        if !self.leaves(flow, own) {
+            return None;
+        }
+        // `max_by_key` returns the last of equal items, hence the reverse order.
+        self.gateways
+            .iter()
+            .zip(users)
+            .rev()
+            .filter(|(_, users)| users.contains(&flow.client))
+            .flat_map(|(entry, _)| entry.0.spec().to.iter().map(move |to| (to, entry)))
+            .filter(|(to, _)| to.contains(flow.server.ip()))
+            .max_by_key(|(to, _)| to.prefix())
+            .map(|(_, entry)| entry)
     }
 
-    /// Whether a flow goes from a container to another machine outside the network.
+    /// Returns whether a flow goes from a container to another machine outside the network.
     fn leaves(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
         let server = flow.server.ip();
         let is_on_link = match server {
@@ -238,12 +267,22 @@ impl HostFlows {
         self.is_inside(flow.client) && !own.contains(&flow.client) && !stays
     }
 
+    /// Returns whether an address is in one of the network's subnets.
     fn is_inside(&self, addr: IpAddr) -> bool {
         let inner = self.gateways.iter().filter_map(|(gateway, _)| gateway.inner());
         let exposed = self.exposed.iter().map(|(cidr, _)| *cidr);
         let mut subnets = self.services.ranges.iter().copied().chain(inner).chain(exposed);
         subnets.any(|subnet| subnet.contains(addr))
     }
+}
+
+/// Returns the published service and port that a flow to an address of the host was sent to, if they admit its client.
+fn published_port<'a>(flow: &Flow, published: &[PublishedService<'a>]) -> Option<(PublishedService<'a>, Port)> {
+    let destination = flow.asked.ip();
+    published
+        .iter()
+        .filter(|entry| entry.is_at(destination) && entry.service.admits(flow.client))
+        .find_map(|entry| Some((*entry, requested_port(flow, entry.service.published_ports())?)))
 }
 
 #[cfg(test)]
@@ -257,7 +296,7 @@ mod tests {
     use crate::policy::Labels;
     use crate::service::Publishing;
 
-    /// `CLIENT ASKED SERVER SEEN_AS`
+    /// Parses a UDP flow from `CLIENT ORIGINAL_DESTINATION SERVER TRANSLATED_SOURCE`.
     fn flow(text: &str) -> Flow {
         let words: Vec<&str> = text.split(' ').collect();
         Flow {
@@ -271,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_follow_the_ports_of_the_host() {
+    fn a_flow_is_stale_if_its_host_port_leads_elsewhere_or_is_removed() {
         let own = ["192.0.2.1", "10.32.0.6"].map(|addr| addr.parse().unwrap()).into();
         let port = HostPort {
             protocol: Protocol::Udp,
@@ -293,7 +332,7 @@ mod tests {
         }
     }
 
-    fn host(carries: bool) -> HostFlows {
+    fn host(is_active: bool) -> HostFlows {
         let service = json!({
             "name": "dns", "labels": { "app": "dns" }, "addresses": ["10.32.0.9/12"],
             "ports": [{ "protocol": "udp", "port": 53, "target": 5353 }],
@@ -315,7 +354,7 @@ mod tests {
                 ranges: vec!["10.32.0.0/12".parse().unwrap()],
                 ..ServiceRules::default()
             },
-            gateways: vec![(Arc::new(Gateway::new(serde_json::from_value(gateway).unwrap()).unwrap()), carries)],
+            gateways: vec![(Arc::new(Gateway::new(serde_json::from_value(gateway).unwrap()).unwrap()), is_active)],
             containers,
             exposed: vec![("10.32.0.6/12".parse().unwrap(), true)],
             ..HostFlows::default()
@@ -325,7 +364,7 @@ mod tests {
     #[test]
     fn a_flow_is_stale_if_a_new_one_would_be_translated_otherwise() {
         let own = ["192.0.2.1", "192.0.2.7", "10.32.0.6", "10.32.0.7"].map(|addr| addr.parse().unwrap()).into();
-        for (carries, text, is_stale, why) in [
+        for (is_active, text, is_stale, why) in [
             (true, "10.32.0.6 10.32.0.9:53 10.32.0.1:5353 10.32.0.6", false, "a backend"),
             (true, "10.32.0.6 10.32.0.9:53 10.32.0.2:5353 10.32.0.6", true, "a backend that is gone"),
             (true, "10.32.0.6 10.32.0.9:53 10.32.0.1:53 10.32.0.6", true, "the old target port"),
@@ -336,17 +375,18 @@ mod tests {
             (true, "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 10.32.0.7", true, "no longer published"),
             (true, "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 192.0.2.9", false, "another program's port"),
             (true, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.7", false, "by the gateway"),
-            (true, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1", true, "bridged to the last carrier"),
-            (false, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1", false, "bridged to the carrier"),
+            (true, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1", true, "bridged to the previous active host"),
+            (false, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1", false, "bridged to the active host"),
             (false, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.1", true, "older than the gateway"),
             (true, "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.1", false, "masqueraded"),
             (true, "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.7", true, "no longer a user"),
             (true, "172.17.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.5", false, "not of this network"),
         ] {
-            let (host, flow) = (host(carries), flow(text));
+            let host = host(is_active);
+            let flow = flow(text);
             assert_eq!(host.judge(&own)(&flow), is_stale, "{why}");
             let open = Flow { protocol: TCP, stage: Stage::Open, ..flow };
-            assert_eq!(host.judge(&own)(&open), why == "bridged to the last carrier", "{why}");
+            assert_eq!(host.judge(&own)(&open), why == "bridged to the previous active host", "{why}");
         }
     }
 }

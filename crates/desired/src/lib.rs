@@ -1,12 +1,13 @@
-//! What a host's kernel should hold, and what the kernel reports back.
+//! The desired state of a host's kernel, and the reports on its actual state.
 //!
 //! ```text
 //!   peer ──── Desired, Placement ────▶ driver in weft-linux ──▶ netlink
 //!        ◀──── Report ────────────────
 //! ```
 //!
-//! The peer decides and the driver carries out; neither knows the other. [`Desired`] holds inputs that are cheap to
-//! gather. The rules that follow from them are built by [`policy`], [`service`] and [`gateway`], on the driver's threads.
+//! The peer decides and the driver applies; neither knows the other. [`Desired`] holds inputs that are cheap to
+//! gather. The rules that follow from them are built by [`policy`], [`service`] and [`gateway`], on the driver's
+//! threads.
 //!
 //! Nothing here does I/O or reads a clock.
 #![forbid(unsafe_code)]
@@ -33,43 +34,43 @@ pub use service::ServiceRules;
 pub use tables::expose::{Exposed, Masqueraded};
 pub use tables::host_ports::HostPort;
 
-/// The longest manifest of a policy, service or gateway in bytes, so that it fits one gossip message.
-const MAX_MANIFEST: usize = 5 * 1024;
+/// The maximum size in bytes of the manifest of a policy, service or gateway, so that it fits one gossip message.
+const MAX_MANIFEST_SIZE: usize = 5 * 1024;
 
-/// A manifest of this many bytes cannot be published.
+/// The error for a manifest that is too long to publish, with its size in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("it has {0} bytes as JSON, more than {MAX_MANIFEST}: split it into several")]
+#[error("it has {0} bytes as JSON, more than {MAX_MANIFEST_SIZE}: split it into several")]
 pub struct TooLong(usize);
 
-/// Refuses a manifest that cannot be published.
+/// Checks that a manifest is short enough to be published by gossip.
 ///
 /// # Errors
-/// [`TooLong`].
+/// Returns [`TooLong`] if the manifest does not fit one gossip message.
 pub fn check_length(manifest: &str) -> Result<(), TooLong> {
-    if manifest.len() > MAX_MANIFEST {
+    if manifest.len() > MAX_MANIFEST_SIZE {
         return Err(TooLong(manifest.len()));
     }
     Ok(())
 }
 
-/// What this host's kernel should hold. Each field is one [`Part`], and is kept on its own.
+/// The desired state of this host's kernel. Each field is one [`Part`], and is reconciled on its own.
 #[derive(Debug, Clone, Default)]
 pub struct Desired {
     /// Bridges, TAPs and the host's addresses on them.
     pub links: Versioned<Links>,
-    /// Rules that let frames through the host's packet filter, and those of an exposed host.
+    /// The rules that let frames through the host's packet filter, and the rules of an exposed host.
     pub filter: Versioned<HostFilter>,
     /// The VXLAN, and the table that guards its port.
     pub fast_datapath: Versioned<FastDatapath>,
-    /// The table of network policies.
+    /// The inputs of the nftables table that enforces network policies.
     pub policies: Versioned<PolicyRules>,
-    /// The table of services for the host itself.
+    /// The inputs of the nftables table of services for the host itself.
     pub services: Versioned<ServiceRules>,
-    /// The table of the gateways that this host may carry.
+    /// The inputs of the nftables table of the gateways for which this host is a candidate.
     pub gateway_rules: Versioned<GatewayRules>,
-    /// The addresses of those gateways.
+    /// The gateways for which this host is a candidate, each with whether the host should have its addresses.
     pub gateways: Versioned<Vec<GatewayInstance>>,
-    /// What the host's tracked flows are compared with.
+    /// The address translations with which the host's tracked flows are compared, to find the stale ones.
     pub flows: Versioned<HostFlows>,
     /// Interfaces, routes and tables in containers.
     pub containers: Versioned<Containers>,
@@ -79,7 +80,7 @@ pub struct Desired {
     pub listeners: Versioned<Vec<Arc<service::Service>>>,
 }
 
-/// A field of [`Desired`].
+/// One field of [`Desired`], which has its own version and is reconciled on its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "the fields of the same names describe them")]
 pub enum Part {
@@ -97,7 +98,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// All parts.
+    /// All parts of the desired state, in the order of the fields of [`Desired`].
     pub const ALL: [Self; 11] = [
         Self::Links,
         Self::Filter,
@@ -114,7 +115,7 @@ impl Part {
 }
 
 impl Desired {
-    /// The version of a part.
+    /// Returns the current version of one part of the desired state.
     pub fn version(&self, part: Part) -> u64 {
         match part {
             Part::Links => self.links.version,
@@ -132,7 +133,8 @@ impl Desired {
     }
 }
 
-/// A value that counts its changes. At version 0 it is not known yet, and the kernel is left as it is.
+/// A value with a version that counts its changes. At version 0 the value is not known yet, and the kernel is left as
+/// it is.
 #[derive(Debug, Default)]
 pub struct Versioned<T> {
     version: u64,
@@ -140,17 +142,17 @@ pub struct Versioned<T> {
 }
 
 impl<T> Versioned<T> {
-    /// How often it has changed.
+    /// Returns the version, which rises by one with each change of the value.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The value, to be shared.
+    /// Returns the value in its `Arc`, so that it can be shared without a copy.
     pub fn value(&self) -> &Arc<T> {
         &self.value
     }
 
-    /// Replaces the value. An equal one makes no new version.
+    /// Replaces the value and raises the version, unless the value is known and equal to the new one.
     pub fn set(&mut self, value: T)
     where
         T: PartialEq,
@@ -161,9 +163,11 @@ impl<T> Versioned<T> {
         }
     }
 
-    /// Makes a new version of the same value, so that the driver compares the kernel with it at once.
+    /// Raises the version of a known value without changing it, so that the driver reconciles it at once.
     pub fn touch(&mut self) {
-        self.version += u64::from(self.version > 0);
+        if self.version > 0 {
+            self.version += 1;
+        }
     }
 }
 

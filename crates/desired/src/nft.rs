@@ -27,25 +27,25 @@ pub use diff::{Change, diff};
 pub use rule::{Field, Ip, Map, Rule, Source, Step, Test, Verdict, protocol};
 pub use set::{Data, Dynamic, Element, Key, Set, Type, Value};
 
-/// `RTN_LOCAL`: what [`Field::SaddrType`] and [`Field::DaddrType`] are for the host's own addresses.
+/// `RTN_LOCAL`: the value of [`Field::SaddrType`] and [`Field::DaddrType`] for the host's own addresses.
 pub const LOCAL: u32 = 2;
 
 /// The name of a chain or a set.
 pub type Name = Arc<str>;
 
-/// The name of a set or chain for one IP version, such as `host_ip6`.
+/// Returns the name of a set or chain for one IP version, such as `host_ip6`.
 pub(crate) fn versioned(name: &str, ip: Ip) -> Name {
     format!("{name}_{}", ip.name()).into()
 }
 
-/// The packets that a table sees.
+/// The address family of an nftables table, which decides what packets the table sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
-    /// IPv4.
+    /// IPv4 packets.
     Ip,
-    /// IPv6.
+    /// IPv6 packets.
     Ip6,
-    /// Both.
+    /// Both IPv4 and IPv6 packets.
     Inet,
     /// Frames on bridges.
     Bridge,
@@ -62,17 +62,17 @@ impl fmt::Display for Family {
     }
 }
 
-/// What identifies one of weft's tables in a network namespace.
+/// The family and name that identify one of weft's nftables tables in a network namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableId {
-    /// Its family.
+    /// The table's address family.
     pub family: Family,
-    /// Its name.
+    /// The table's name.
     pub name: &'static str,
 }
 
 impl TableId {
-    /// The table of this family and name.
+    /// Returns the id of the table with this family and name.
     pub const fn new(family: Family, name: &'static str) -> Self {
         Self { family, name }
     }
@@ -84,22 +84,22 @@ impl fmt::Display for TableId {
     }
 }
 
-/// A table with all that it holds.
+/// An nftables table with its chains and sets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Table {
-    /// Its family and name.
+    /// The table's family and name.
     pub id: TableId,
-    /// Whether it belongs to its writer: no other program can change or flush it, and it ends with the writer. Linux
-    /// has such tables from 5.12 on.
+    /// True if the table belongs to the process that writes it: no other program can change or flush it, and it is
+    /// deleted when that process exits. Linux has such tables from 5.12 on.
     pub is_owned: bool,
-    /// Its chains.
+    /// The table's chains, by name.
     pub chains: BTreeMap<Name, Arc<Chain>>,
-    /// Its named sets and maps.
+    /// The table's named sets and maps, by name.
     pub sets: BTreeMap<Name, Arc<Set>>,
 }
 
 impl Table {
-    /// An empty table without an owner.
+    /// Creates an empty table without an owner.
     pub fn new(id: TableId) -> Self {
         Self { id, is_owned: false, chains: BTreeMap::new(), sets: BTreeMap::new() }
     }
@@ -115,32 +115,32 @@ impl Table {
     }
 }
 
-/// A list of rules. If any of them changes, all are written again.
+/// An nftables chain: a list of rules. If any rule changes, the whole chain is written again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Chain {
-    /// Where packets enter it; `None` if only other chains lead to it.
+    /// The hook at which packets enter the chain; `None` if only other chains lead to it.
     pub base: Option<Base>,
-    /// Its rules, in order.
+    /// The chain's rules, in the order of evaluation.
     pub rules: Vec<Rule>,
 }
 
 impl Chain {
-    /// A chain that other chains lead to.
+    /// Creates a regular chain, which packets reach only from other chains.
     pub fn new(rules: impl IntoIterator<Item = Rule>) -> Self {
         Self { base: None, rules: rules.into_iter().collect() }
     }
 
-    /// A base chain that filters.
+    /// Creates a base chain that filters packets.
     pub fn filter(hook: Hook, priority: i32, rules: impl IntoIterator<Item = Rule>) -> Self {
         Self::new(rules).hooked(ChainType::Filter, hook, priority)
     }
 
-    /// A base chain that translates addresses. It sees the first packet of each connection.
+    /// Creates a base chain that translates addresses. It sees only the first packet of each connection.
     pub fn nat(hook: Hook, priority: i32, rules: impl IntoIterator<Item = Rule>) -> Self {
         Self::new(rules).hooked(ChainType::Nat, hook, priority)
     }
 
-    /// A base chain after which a packet that this host sends is routed again, if its mark has changed.
+    /// Creates a base chain after which a packet that this host sends is routed again, if its mark has changed.
     pub fn route(priority: i32, rules: impl IntoIterator<Item = Rule>) -> Self {
         Self::new(rules).hooked(ChainType::Route, Hook::Output, priority)
     }
@@ -151,29 +151,29 @@ impl Chain {
     }
 }
 
-/// How a base chain is attached. Its policy is to accept.
+/// The attachment of a base chain to a netfilter hook. The chain's policy is always to accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Base {
-    /// What it may do.
+    /// The chain's type, which decides what its rules may do.
     pub kind: ChainType,
-    /// Where it is.
+    /// The hook that the chain is attached to.
     pub hook: Hook,
-    /// Lower numbers run first.
+    /// The chain's priority at its hook. Lower numbers run first.
     pub priority: i32,
 }
 
-/// What a base chain may do.
+/// The type of a base chain, which decides what its rules may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ChainType {
-    /// Accept and drop.
+    /// The chain accepts and drops packets.
     Filter,
-    /// Translate addresses.
+    /// The chain translates addresses.
     Nat,
-    /// Change the route.
+    /// The chain can have outgoing packets routed again.
     Route,
 }
 
-/// A place on a packet's path, with the number that all families give it.
+/// A netfilter hook on a packet's path, with the number that all families give it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[expect(missing_docs, reason = "netfilter's own names")]
 pub enum Hook {

@@ -14,103 +14,109 @@ use crate::gateway::Gateway;
 use crate::service::{ReturnRoute, ServiceRules};
 use crate::tables::expose::Exposed;
 
-/// The links of this host's networks. Those of the default network are fixed when the router starts.
+/// The desired links of this host's networks. The links of the default network are fixed when the router starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Links {
     /// The host's own addresses in the default network.
     pub exposed: BTreeSet<Cidr>,
-    /// The other networks, each with the names that its links may have: the first that are free or its own are taken.
+    /// The other networks, each with candidate names for its links. The first candidate whose names are free, or belong
+    /// to that network already, is used.
     pub networks: BTreeMap<NetworkKey, Vec<LinkNames>>,
 }
 
-/// The links of one network.
+/// The names of the links of one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkNames {
-    /// Where containers are plugged in.
+    /// The name of the bridge that containers are attached to.
     pub bridge: String,
-    /// The router's port on it.
+    /// The name of the TAP, which is the router's port on the bridge.
     pub tap: String,
 }
 
-/// What the host's packet filter must let through.
+/// The traffic that the host's packet filter must let through.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostFilter {
     /// The bridges of all networks.
     pub bridges: BTreeSet<String>,
-    /// Whether containers have IPv6 addresses.
+    /// True if containers have IPv6 addresses.
     pub has_ipv6: bool,
-    /// Whether pods depend on the packet filter seeing bridged frames, as they do for Kubernetes Services.
+    /// True if pods depend on the packet filter seeing bridged frames, as they do for Kubernetes Services.
     pub needs_bridge_netfilter: bool,
-    /// Set while the host has addresses in the default network, or may carry a gateway.
+    /// The forwarding and NAT rules of a host that has addresses in the default network, or is a candidate for a
+    /// gateway.
     pub exposed: Option<Exposed>,
 }
 
-/// The VXLAN, which exists only while some host is admitted and the guard of its port is in place.
+/// The desired state of the VXLAN, which exists only while some host is admitted and the guard of its port is in place.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FastDatapath {
-    /// If not, what an earlier run left is removed at once instead of being adopted.
+    /// True if the fast datapath is enabled. If not, the VXLAN of an earlier run is removed at once, not adopted.
     pub is_enabled: bool,
-    /// The hosts that may send to it.
+    /// The addresses of the hosts that may send to the VXLAN's port.
     pub admitted: BTreeSet<Ipv4Addr>,
 }
 
-/// A gateway that this host may carry.
+/// The desired state of one gateway for which this host is a candidate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayInstance {
-    /// The gateway.
+    /// The gateway's definition.
     pub gateway: Arc<Gateway>,
-    /// Whether this host has its addresses. They expire unless the driver renews them.
+    /// True if this host should have the gateway's addresses. They expire unless the driver renews them.
     pub is_active: bool,
-    /// Whether to announce the addresses to neighbours, because another host has or had them.
+    /// True if the addresses are to be announced to neighbours, because another host has or had them.
     pub announces: bool,
-    /// Whether to ask the LAN for the outer address before taking it. Not after a host that may still answer for it.
+    /// True if the LAN is to be probed for the outer address before it is taken. False after a takeover from a host
+    /// that may still answer for the address.
     pub probes: bool,
-    /// Whether to give the outer address up while another machine answers for it, because this host could serve nobody.
+    /// True if the outer address is to be given up while another machine answers for it, because this host could serve
+    /// nobody.
     pub yields: bool,
-    /// The containers that leave by the outer address, while it is active.
+    /// The addresses of the containers that leave by the outer address, while this host is active.
     pub users: Vec<IpAddr>,
 }
 
-/// This host's containers.
+/// The desired state of this host's containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Containers {
-    /// Their interfaces, by the names of the host's ends. One that is deleted while it is listed here is made again.
+    /// The containers' interfaces, by the name of the host's end. A listed interface that is deleted is created again.
     pub ports: BTreeMap<String, ContainerPort>,
     /// The services, for the containers of all networks; `None` if there never was one, so that none has a table.
     /// A new container has its table when the part is applied; a change that takes seconds may reach the others later.
     pub services: Option<ServiceRules>,
 }
 
-/// An interface of a container.
+/// The desired state of one interface of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerPort {
-    /// Its network, unless that is down.
+    /// The interface's network; `None` while that network is down.
     pub network: Option<Network>,
-    /// Its MAC, which the bridge ties to the port.
+    /// The interface's MAC, which the bridge ties to the port.
     pub mac: MacAddr,
-    /// The subnets that it reaches through gateways, each with the gateway's address; `None` if there never was a gateway.
+    /// The subnets that the container reaches through gateways, each with the gateway's address; `None` if there never
+    /// was a gateway.
     pub routes: Option<BTreeMap<Cidr, IpAddr>>,
-    /// Its routes to the clients of published ports; `None` if no service was ever added.
+    /// The container's routes to the clients of published ports; `None` if no service was ever added.
     pub return_routes: Option<BTreeSet<ReturnRoute>>,
 }
 
-/// Where a bridge sends the frames for a MAC. MACs are too many to compare as a whole, so each change is passed on its own.
+/// The port to which a bridge sends the frames for a MAC. There are too many MACs to compare as a whole, so each change
+/// is passed to the driver on its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
-    /// To whichever port the bridge learns: the MAC is local or unknown.
+    /// The frames go to whichever port the bridge learns: the MAC is local or unknown.
     Learned,
-    /// To the router.
+    /// The frames go to the router.
     Router {
-        /// Whether it stays so even if a local container sends from this MAC.
+        /// True if the entry stays even when a local container sends from this MAC.
         is_pinned: bool,
-        /// Whether an entry of an earlier run on the VXLAN stays, because the peer's datapath is not decided yet.
+        /// True if an earlier run's entry on the VXLAN stays, because the peer's datapath is not decided yet.
         may_adopt: bool,
     },
-    /// Through the VXLAN, or to the router while that cannot be done.
+    /// The frames go through the VXLAN, or to the router while that is not possible.
     Vxlan {
-        /// The peer's host and port.
+        /// The underlay address and VXLAN port of the peer.
         to: (Ipv4Addr, u16),
-        /// As for [`Placement::Router`].
+        /// True if the entry stays even when a local container sends from this MAC.
         is_pinned: bool,
     },
 }

@@ -1,4 +1,4 @@
-//! What the driver tells the peer: how far the desired state is in force, and what it observes on the host.
+//! The driver's reports to the peer: how far the desired state is in force, and what the driver observes on the host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,47 +9,48 @@ use weft_wire::{MacAddr, NetworkKey};
 
 use crate::{LinkNames, Part};
 
-/// News from the kernel.
+/// A report from the driver to the peer about the state of the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Report {
-    /// A part was reconciled with a new version, or its trouble has changed.
+    /// A new version of a part was reconciled, or the part's faults have changed.
     Applied(Applied),
-    /// The links of a network are up, or cannot be made. Precedes the [`Report::Applied`] of the version that asked.
+    /// The links of a network are up, or cannot be created. Precedes the [`Report::Applied`] of the version that added
+    /// the network.
     Network(NetworkKey, Result<LinkNames, String>),
     /// The host's addresses on all links.
     Addresses(Vec<Cidr>),
-    /// Which of them other hosts may use.
+    /// The host's addresses, divided into underlay and overlay addresses.
     Cards(Cards),
     /// The host's ends of containers' interfaces.
     Ports(Ports),
     /// Containers' interfaces to networks that are not weft's, by the containers' ports.
     OtherLinks(BTreeMap<String, Vec<OtherLink>>),
-    /// The gateways that this host may carry, by name.
+    /// The status of each gateway for which this host is a candidate, by name.
     Gateways(BTreeMap<String, GatewayStatus>),
     /// The number of the port behind which a bridge has learned a MAC that the peer asked about.
     Learned(NetworkKey, MacAddr, Option<u32>),
     /// A frame from the VXLAN that looks like a probe.
     VxlanProbe(Vec<u8>),
-    /// How full a table of tracked flows is, in percent.
+    /// The fill level of a connection tracking table, in percent.
     Tracking(Tracker, u8),
 }
 
-/// The host's addresses, by what their links lead to. Those of engines' private bridges are in neither list.
+/// The host's addresses, divided by the kind of their interface. Addresses on engines' private bridges are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cards {
-    /// Those at which other hosts may reach this one.
+    /// The addresses at which other hosts may reach this one.
     pub underlay: Vec<IpAddr>,
-    /// Those on weft's own bridges.
+    /// The addresses on weft's own bridges.
     pub overlay: Vec<IpAddr>,
 }
 
 weft_wire::labelled! {
-    /// Whose table of tracked flows is meant.
+    /// The connection tracking table that a fill level refers to.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Tracker {
-        /// That of the host itself.
+        /// The table of the host itself.
         Host = "host",
-        /// The fullest among those of its containers.
+        /// The fullest table among those of the host's containers.
         Containers = "containers",
     }
 }
@@ -57,27 +58,27 @@ weft_wire::labelled! {
 /// The outcome of reconciling a part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The part.
+    /// The part of the desired state that was reconciled.
     pub part: Part,
     /// The version that was reconciled. Earlier ones may have been skipped.
     pub version: u64,
-    /// What is not as desired; the driver keeps trying.
+    /// The faults that remain; the driver keeps trying to correct them.
     pub trouble: Vec<Trouble>,
 }
 
-/// Something that is not as desired.
+/// A difference between the kernel and the desired state that the driver could not correct.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Trouble {
-    /// What it concerns.
+    /// The thing that the fault concerns.
     pub subject: Subject,
-    /// Why, and what to do about it.
+    /// The message for the operator: the cause, and what to do about it.
     pub why: String,
 }
 
-/// What a [`Trouble`] concerns.
+/// The thing that a fault in reconciling concerns.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// The part as a whole, or something that its text names.
+    /// The part as a whole, or something that the fault's message names.
     Host,
     /// An exposed address, or the rules that an exposed host needs.
     Exposed,
@@ -94,45 +95,46 @@ pub enum Subject {
 /// The host's ends of containers' interfaces, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ports {
-    /// The version of [`Part::Containers`] before they were listed. The list says nothing about ports added later.
+    /// The version of [`Part::Containers`] before the ports were listed. The list says nothing about ports added later.
     pub version: u64,
-    /// Those that exist.
+    /// The ports that exist.
     pub present: BTreeSet<String>,
-    /// Those that the driver would make again if they were deleted, or that went a moment ago and may be replaced.
+    /// The ports that the driver would create again if they were deleted, or that vanished a moment ago and may be
+    /// replaced.
     pub restorable: BTreeSet<String>,
-    /// The ids of the containers that all these are noted for.
+    /// The ids of the containers that the aliases of these ports name.
     pub containers: BTreeSet<String>,
-    /// Those that pass BIG TCP packets whole.
+    /// The ports that pass BIG TCP packets whole.
     pub big_tcp: BTreeSet<String>,
 }
 
 /// An interface by which a container sends and receives without passing a bridge of weft's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherLink {
-    /// The host's bridge that it leads to, or else its name in the container.
+    /// The host's bridge that the interface leads to, or else the interface's name in the container.
     pub network: String,
-    /// Its first address.
+    /// The interface's first address.
     pub address: Cidr,
 }
 
 /// A gateway's status on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayStatus {
-    /// Why this host cannot carry it, if so.
+    /// The reason why this host cannot or should not be active for the gateway, if there is one.
     pub trouble: Option<GatewayTrouble>,
-    /// Whether the host has its addresses.
+    /// True if the host has the gateway's addresses.
     pub has_address: bool,
-    /// Whether another machine answers for the outer address too.
+    /// True if another machine answers for the outer address too.
     pub is_contested: bool,
 }
 
-/// Why a host cannot carry a gateway, or should not.
+/// The reason why a host cannot or should not be active for a gateway.
 ///
-/// Gossip and the handover carry the text, and the hosts of release 0.2.0 act on it, so it must not be reworded. Earlier
-/// releases take each trouble for a reason not to carry the gateway.
+/// The text travels in gossip and in the handover, and the hosts of release 0.2.0 act on it, so it must not be
+/// reworded. Earlier releases take any such text as a reason not to be active for the gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GatewayTrouble {
-    /// The host can carry it, but any host with a route of its own to the destination is preferred.
+    /// The host can be active, but any host with a specific route to the destination is preferred.
     #[error("{}", LAST_RESORT)]
     LastResort,
     /// The host has found the outer address in use.
@@ -150,7 +152,7 @@ pub enum GatewayTrouble {
 }
 
 impl GatewayTrouble {
-    /// Reads the trouble that another router has sent.
+    /// Parses the text of a gateway's fault that another router has sent.
     pub fn from_wire(text: &str) -> Self {
         if text == LAST_RESORT {
             return Self::LastResort;
@@ -164,7 +166,7 @@ impl GatewayTrouble {
         }
     }
 
-    /// Whether another machine has the outer address.
+    /// Returns whether the fault is that another machine has the outer address.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::AddressInUse { .. })
     }
@@ -186,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateways_trouble_travels_in_the_words_of_the_released_routers() {
+    fn gateway_faults_keep_the_wire_texts_of_released_routers() {
         for (trouble, text) in [
             (GatewayTrouble::LastResort, "only its default route leads to the destination"),
             (

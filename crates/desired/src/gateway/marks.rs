@@ -24,11 +24,12 @@ use crate::nft::{Chain, Hook, Ip, Rule, Set, Table, Type, versioned};
 /// use others.
 pub const TO_CONTAINERS: u32 = 0x0800_0000;
 
-/// After other programs have set their marks at -150, and before any destination is translated.
+/// The priority of the chains that set the mark: after other programs have set theirs at -150, and before any
+/// destination is translated.
 const MARK_PRIORITY: i32 = -111;
-/// Before other programs' rules at the hooks that follow routing.
+/// The priority of the chains that clear the mark: before other programs' rules at the hooks that follow routing.
 const CLEAR_PRIORITY: i32 = -300;
-/// The chain that marks by what a packet's flow is.
+/// The name of the chain that marks a packet according to its tracked flow.
 const BY_FLOW: &str = "mark_by_flow";
 
 /// Adds the chains that set and clear the mark. The table of services marks the first packet to a published port.
@@ -42,6 +43,7 @@ pub(super) fn add_chains(
     let mut by_flow = Vec::new();
     let mut arriving = Vec::new();
     let mut sent = Vec::new();
+
     for gateway in gateways {
         let Some(inner) = gateway.inner() else {
             continue;
@@ -49,23 +51,27 @@ pub(super) fn add_chains(
         by_flow.push(towards_containers(gateway, inner.addr()).set_mark_bits(TO_CONTAINERS));
         let reply = from_bridge.clone().ct_reply();
         arriving.push(reply.in_subnet(OriginalSaddr, inner.subnet()).goto(BY_FLOW));
-        // A host without a default route finds these routes too, but it was not attached.
+        // A host without a default route finds these routes too, but it was not attached, so its own flows are dropped.
         let own = Rule::new().eq(Oifname, bridge).eq(Saddr(gateway.ip()), inner.addr());
         sent.push(own.ct_new().drop());
     }
-    for ip in Ip::ALL.into_iter().filter(|_| !local_backends.is_empty()) {
-        let set = versioned("local_backends", ip);
-        let backends = local_backends.iter().copied().filter(|addr| Ip::of(*addr) == ip);
-        table.add_set(set.clone(), Set::new([Type::Addr(ip)]).with_keys(backends));
-        let to_backend = Rule::new().ip(ip).ct_original().ct_dnat().in_set([ReplySaddr(ip)], set);
-        by_flow.push(to_backend.set_mark_bits(TO_CONTAINERS));
+    if !local_backends.is_empty() {
+        for ip in Ip::ALL {
+            let set = versioned("local_backends", ip);
+            let backends = local_backends.iter().copied().filter(|addr| Ip::of(*addr) == ip);
+            table.add_set(set.clone(), Set::new([Type::Addr(ip)]).with_keys(backends));
+            let to_backend = Rule::new().ip(ip).ct_original().ct_dnat().in_set([ReplySaddr(ip)], set);
+            by_flow.push(to_backend.set_mark_bits(TO_CONTAINERS));
+        }
     }
+
     arriving.push(from_bridge.set_mark_bits(TO_CONTAINERS).accept());
     arriving.push(Rule::new().goto(BY_FLOW));
     sent.push(Rule::new().goto(BY_FLOW));
     table.add_chain(BY_FLOW, Chain::new(by_flow));
     table.add_chain("mark_arriving", Chain::filter(Hook::Prerouting, MARK_PRIORITY, arriving));
     table.add_chain("mark_sent", Chain::route(MARK_PRIORITY, sent));
+
     for (name, hook) in
         [("unmark_received", Hook::Input), ("unmark_forwarded", Hook::Forward), ("unmark_sent", Hook::Postrouting)]
     {

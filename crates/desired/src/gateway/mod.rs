@@ -1,12 +1,12 @@
-//! Gateways: exits from the network, each carried by one host at a time.
+//! Gateways: exits from the network, each with one active host at a time.
 //!
 //! ```text
-//!   Gateway: what all peers agree on ──┬──▶ Candidacy: does this host carry it? ──▶ rules for the kernel
-//!   what other peers say of theirs ────┘
+//!   Gateway: what all peers agree on ──┬──▶ Candidacy: is this host active? ──▶ rules for the kernel
+//!   the status that other peers report ┘
 //! ```
 //!
-//! There is no election: the first candidate that is able and reachable carries the gateway. Each host decides locally,
-//! so two hosts that cannot see each other may both carry it, each for the containers that it reaches.
+//! There is no election: the first candidate that is able and reachable is the active host. Each host decides locally,
+//! so two hosts that cannot see each other may both be active, each for the containers that it reaches.
 //!
 //! Nothing here does I/O or reads a clock. Start with [`Gateway`], then [`Builder`].
 

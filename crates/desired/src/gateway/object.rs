@@ -1,4 +1,4 @@
-//! What a gateway is, and who uses it.
+//! The definition of a gateway, and the selection of the containers that use it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use weft_wire::PeerName;
 use crate::nft::{Ip, Name, versioned};
 use crate::policy::Container;
 
-/// A host's rank among the candidates for a gateway; the lowest carries it.
+/// A host's rank among the candidates for a gateway; the candidate with the lowest rank is the active host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank(pub usize, pub PeerName);
 
@@ -24,22 +24,22 @@ pub struct Gateway {
     spec: api::Gateway,
 }
 
-/// Why a gateway is invalid.
+/// The reason why a gateway's definition is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GatewayError {
-    /// The name is invalid.
+    /// The gateway's name is invalid.
     #[error("{0:?} is not a valid gateway name: use 1 to {MAX_NAME} lower-case letters, digits and hyphens")]
     Name(String),
-    /// It has no destination subnet.
+    /// The gateway has no destination subnet.
     #[error("a gateway needs a destination, such as 0.0.0.0/0")]
-    Nowhere,
-    /// It mixes address families.
-    #[error("{0} and {1} are of two address families: make one gateway for each")]
+    NoDestination,
+    /// The gateway mixes address families.
+    #[error("{0} and {1} are of two address families: add one gateway for each")]
     Families(IpAddr, IpAddr),
-    /// It has neither an address of its own nor a list of candidate hosts.
-    #[error("a gateway without an address of its own needs the hosts that may carry it")]
+    /// The gateway has neither an address of its own nor a list of candidate hosts.
+    #[error("a gateway without an address of its own needs the hosts that may be active for it")]
     NoHosts,
-    /// It has no address in the network.
+    /// The gateway has no address in the network.
     #[error("a gateway needs an address in the network")]
     NoInner,
     /// A destination lies inside the containers' subnet.
@@ -48,7 +48,7 @@ pub enum GatewayError {
 }
 
 impl Gateway {
-    /// Checks a gateway.
+    /// Validates a gateway's definition, and reduces its destinations to their subnets.
     pub fn new(mut spec: api::Gateway) -> Result<Self, GatewayError> {
         check(&spec)?;
         for to in &mut spec.to {
@@ -61,77 +61,82 @@ impl Gateway {
         Ok(Self { spec })
     }
 
-    /// The outer half alone: the floating address of a service, if it has one.
+    /// Returns the floating address of a service, if it has one, as a gateway that has only the outer half.
     pub fn floating(service: &str, publication: &Publication) -> Option<Self> {
         let spec = api::Gateway {
             hosts: publication.hosts.clone(),
             address: Some(publication.address?),
             interface: publication.interface.clone(),
-            ..nowhere(format!("service:{service}"))
+            ..empty_spec(format!("service:{service}"))
         };
         Some(Self { spec })
     }
 
-    /// The inner half alone: an address of one host, from which it passes connections to published ports on.
+    /// Returns an ingress address as a gateway that has only the inner half. From that address one host forwards the
+    /// connections to its published ports.
     pub fn ingress(inner: Cidr) -> Self {
-        let spec = api::Gateway { inner: Some(inner), ..nowhere(format!("ingress:{inner}")) };
+        let spec = api::Gateway { inner: Some(inner), ..empty_spec(format!("ingress:{inner}")) };
         Self { spec }
     }
 
-    /// Whether it is an [`Self::ingress`], for which no other host is a candidate.
+    /// Returns whether the gateway is an ingress address ([`Self::ingress`]), for which no other host is a candidate.
     pub fn is_ingress(&self) -> bool {
         self.spec.to.is_empty() && self.spec.address.is_none()
     }
 
-    /// The full specification.
+    /// Returns the gateway's full specification.
     pub fn spec(&self) -> &api::Gateway {
         &self.spec
     }
 
-    /// Its address in the network, with the prefix of its subnet.
+    /// Returns the gateway's address in the network, with the prefix of its subnet.
     pub fn inner(&self) -> Option<Cidr> {
         self.spec.inner
     }
 
-    /// Its inner and its outer address.
+    /// Returns the gateway's inner and outer address, as far as it has them.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
         self.spec.inner.map(Cidr::addr).into_iter().chain(self.spec.address)
     }
 
-    /// The version of its addresses.
+    /// Returns the IP version of the gateway's addresses.
     pub fn ip(&self) -> Ip {
         self.addresses().next().map_or(Ip::V4, Ip::of)
     }
 
-    /// The name of the nftables set that holds its [`Self::users`].
+    /// Returns the name of the nftables set that holds the addresses of the gateway's users.
     pub(super) fn users_set(&self) -> Name {
         versioned(&format!("users_{}", self.spec.name), self.ip())
     }
 
-    /// The addresses from which these containers use it.
+    /// Returns the addresses from which these containers use the gateway.
     pub fn users<'a>(&'a self, containers: &'a [Arc<Container>]) -> impl Iterator<Item = IpAddr> + 'a {
-        containers.iter().filter_map(|one| self.user(one.labels.as_ref()?, &one.addresses))
+        containers.iter().filter_map(|container| self.user(container.labels.as_ref()?, &container.addresses))
     }
 
-    /// The address from which a container uses the gateway, if it does.
+    /// Returns the address from which a container uses the gateway, if it does.
     pub fn user(&self, labels: &BTreeMap<String, String>, addresses: &[IpAddr]) -> Option<IpAddr> {
-        let has = |(key, value): (&String, &String)| labels.get(key) == Some(value);
-        let inner = self.inner().filter(|_| !self.is_ingress())?;
-        let mut own = addresses.iter().copied();
-        let own = own.find(|addr| inner.contains(*addr) && *addr != inner.addr());
-        own.filter(|_| self.spec.labels.iter().all(has))
+        let is_selected = self.spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value));
+        if self.is_ingress() || !is_selected {
+            return None;
+        }
+        let inner = self.inner()?;
+        addresses.iter().copied().find(|addr| inner.contains(*addr) && *addr != inner.addr())
     }
 }
 
-/// A host's place in a list of nicknames and names, which is empty for all hosts; none if it is not there.
+/// Returns a host's rank in a list of nicknames and names, or `None` if it is not listed. An empty list admits all
+/// hosts.
 pub fn rank(hosts: &[String], peer: PeerName, nickname: &str) -> Option<Rank> {
+    if hosts.is_empty() {
+        return Some(Rank(0, peer));
+    }
     let name = peer.to_string();
-    let place = hosts.iter().position(|h| h == nickname || *h == name);
-    let place = place.or_else(|| hosts.is_empty().then_some(0))?;
-    Some(Rank(place, peer))
+    let position = hosts.iter().position(|host| host == nickname || *host == name)?;
+    Some(Rank(position, peer))
 }
 
-fn nowhere(name: String) -> api::Gateway {
+fn empty_spec(name: String) -> api::Gateway {
     api::Gateway {
         name,
         to: Vec::new(),
@@ -148,9 +153,8 @@ pub fn check(spec: &api::Gateway) -> Result<(), GatewayError> {
     if !is_name(&spec.name) {
         return Err(GatewayError::Name(spec.name.clone()));
     }
-    let first = spec.to.first().ok_or(GatewayError::Nowhere)?.addr();
-    let others = spec.to.iter().chain(&spec.inner).map(|cidr| cidr.addr());
-    let mut others = others.chain(spec.address);
+    let first = spec.to.first().ok_or(GatewayError::NoDestination)?.addr();
+    let mut others = spec.to.iter().chain(&spec.inner).map(|cidr| cidr.addr()).chain(spec.address);
     if let Some(other) = others.find(|other| other.is_ipv4() != first.is_ipv4()) {
         return Err(GatewayError::Families(first, other));
     }
@@ -161,11 +165,11 @@ pub fn check(spec: &api::Gateway) -> Result<(), GatewayError> {
 }
 
 fn is_name(name: &str) -> bool {
-    let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
-    (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(fits)
+    (1..=MAX_NAME).contains(&name.len())
+        && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
 }
 
-/// Maximum length of a name, in bytes.
+/// The maximum length of a gateway's name, in bytes.
 const MAX_NAME: usize = 40;
 
 #[cfg(test)]
@@ -174,18 +178,18 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A gateway with this and what all need.
-    pub(crate) fn gateway(more: &Value) -> Result<Gateway, GatewayError> {
+    /// Builds a gateway from a minimal valid definition, with the fields of `overrides` replaced.
+    pub(crate) fn gateway(overrides: &Value) -> Result<Gateway, GatewayError> {
         let mut spec = json!({ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.9/12", "hosts": ["host1"] });
-        for (key, value) in more.as_object().unwrap() {
+        for (key, value) in overrides.as_object().unwrap() {
             spec[key] = value.clone();
         }
         Gateway::new(serde_json::from_value(spec).unwrap())
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
-        for (wrong, said) in [
+    fn an_invalid_gateway_is_refused_with_the_reason() {
+        for (invalid, reason) in [
             (json!({ "name": "a b" }), "not a valid gateway name"),
             (json!({ "to": [] }), "needs a destination"),
             (json!({ "to": ["::/0"] }), "two address families"),
@@ -193,8 +197,8 @@ pub(crate) mod tests {
             (json!({ "hosts": [] }), "needs the hosts"),
             (json!({ "to": ["10.33.0.0/16"] }), "leads out of it"),
         ] {
-            let error = gateway(&wrong).unwrap_err().to_string();
-            assert!(error.contains(said), "{wrong}: {error}");
+            let error = gateway(&invalid).unwrap_err().to_string();
+            assert!(error.contains(reason), "{invalid}: {error}");
         }
     }
 
@@ -208,14 +212,17 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn containers_use_it_by_their_labels_and_an_address_of_its_subnet() {
-        let labels = |value: &str| BTreeMap::from([("out".to_owned(), value.to_owned())]);
+    fn a_container_uses_a_gateway_if_it_has_the_labels_and_an_address_in_its_subnet() {
         let [own, other]: [IpAddr; 2] = ["10.32.0.1", "10.99.0.1"].map(|a| a.parse().unwrap());
         let some = gateway(&json!({ "for": { "out": "yes" } })).unwrap();
-        assert_eq!(some.user(&labels("yes"), &[other, own]), Some(own));
-        assert_eq!(some.user(&labels("yes"), &[other]), None);
-        assert_eq!(some.user(&labels("no"), &[own]), None);
+        assert_eq!(some.user(&out_label("yes"), &[other, own]), Some(own));
+        assert_eq!(some.user(&out_label("yes"), &[other]), None);
+        assert_eq!(some.user(&out_label("no"), &[own]), None);
         let all = gateway(&json!({})).unwrap();
         assert_eq!(all.user(&BTreeMap::new(), &[own]), Some(own));
+    }
+
+    fn out_label(value: &str) -> BTreeMap<String, String> {
+        BTreeMap::from([("out".to_owned(), value.to_owned())])
     }
 }

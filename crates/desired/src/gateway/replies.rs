@@ -5,12 +5,12 @@
 
 use crate::nft::{Chain, Family, Field, Rule, Table, TableId};
 
-/// The table.
+/// The id of the nftables table that marks a container's replies.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_replies");
-/// The mark of a reply. It does not leave the container.
+/// The packet mark of a reply. The mark does not leave the container.
 pub const MARK: u32 = 6783;
 
-/// The table, which leaves the container's own marks alone.
+/// Builds the table that marks replies. It leaves the container's own marks alone.
 pub fn table() -> Table {
     let mark = Rule::new().ct_reply().eq(Field::Mark, 0_u32).set(Field::Mark, MARK);
     let mut table = Table::new(TABLE);

@@ -1,4 +1,4 @@
-//! The nftables table of a host that may carry gateways.
+//! The nftables table of a host that is a candidate for gateways.
 //!
 //! ```text
 //!   from a user to where its gateway leads     passes, under the gateway's address or not at all
@@ -7,7 +7,7 @@
 //!   what comes to a gateway's own addresses    only pings
 //! ```
 //!
-//! The last rule also drops packets for connections of the host that carried the gateway before: otherwise this host
+//! The last rule also drops packets for connections of the gateway's previous active host: otherwise this host
 //! would answer them with a reset.
 //!
 //! Containers appear only as elements of each gateway's set of users.
@@ -25,52 +25,57 @@ use crate::nft::protocol::{ICMP, ICMPV6};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, Table, TableId, Type};
 use crate::policy::Container;
 
-/// The table of gateways.
+/// The id of the nftables table of gateways.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_gateway");
 
-/// Before 100, where other rules do source NAT, including those of an exposed host.
+/// The priority of source NAT for gateways: before 100, where other rules do source NAT, such as an exposed host's.
 const NAT_PRIORITY: i32 = 99;
+/// The priority of the chain that drops users' packets that source NAT has left untranslated.
 const AFTER_NAT: i32 = 110;
+/// The priority of the filter chains: just before those of an exposed host, at -10.
 const FILTER_PRIORITY: i32 = -11;
 
-/// What the table of gateways is built from.
+/// The inputs from which the nftables table of gateways is built.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GatewayRules {
     /// The default network's bridge.
     pub bridge: String,
-    /// The gateways that this host may carry and has an uplink for.
+    /// The gateways for which this host is a candidate and has an uplink.
     pub gateways: Vec<Arc<Gateway>>,
     /// The containers of all hosts.
     pub containers: Vec<Arc<Container>>,
     /// The host's own backends of the ports that it publishes in the local mode.
     pub local_backends: BTreeSet<IpAddr>,
-    /// Whether the host may carry any gateway. It may be forwarding then, so it keeps the table while its uplinks are down.
+    /// True if the host is a candidate for any gateway. It may be forwarding then, so it keeps the table while its
+    /// uplinks are down.
     pub is_candidate: bool,
-    /// Whether the host has addresses of its own in the network.
+    /// True if the host has addresses of its own in the network.
     pub is_exposed: bool,
-    /// As [`crate::PolicyRules::is_complete`].
+    /// True once a new run has caught up with its peers. Until then the table of an earlier run stays as it is.
     pub is_complete: bool,
 }
 
-/// Builds the table. Gateways are few, so it remembers nothing from one build to the next.
+/// The builder of the table of gateways. Gateways are few, so it keeps nothing from one build to the next.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Builder;
 
 impl Builder {
-    /// The table for these inputs; none on a host that has no part in any gateway.
+    /// Builds the table of gateways; returns `None` on a host that has no part in any gateway.
     pub fn build(&mut self, rules: &GatewayRules) -> Option<Arc<Table>> {
-        (rules.is_candidate || !rules.gateways.is_empty()).then(|| Arc::new(table(rules)))
+        if !rules.is_candidate && rules.gateways.is_empty() {
+            return None;
+        }
+        Some(Arc::new(table(rules)))
     }
 }
 
 fn table(rules: &GatewayRules) -> Table {
     let mut table = Table::new(TABLE);
-    let from_bridge = || Rule::new().eq(Iifname, &rules.bridge);
-    let outbound = || from_bridge().ne(Oifname, &rules.bridge);
+    let outbound = Rule::new().eq(Iifname, &rules.bridge).ne(Oifname, &rules.bridge);
     let mut pass = vec![Rule::new().ct_established().accept(), Rule::new().ct_dnat().accept()];
     let mut routes = Vec::new();
-    for gateway in rules.gateways.iter().filter(|one| !one.spec().to.is_empty()) {
+    for gateway in rules.gateways.iter().filter(|gateway| !gateway.spec().to.is_empty()) {
         let ip = gateway.ip();
         let set = gateway.users_set();
         let users = gateway.users(&rules.containers);
@@ -79,7 +84,7 @@ fn table(rules: &GatewayRules) -> Table {
             // These addresses mean something else on each host, such as a cloud's metadata service (RFC 3927 §7).
             // The resolver has one too, but is on the bridge, whose frames the filter may see.
             let link_local = Cidr::of([169, 254, 0, 0].into(), 16);
-            let from_user = outbound().in_set([Saddr(ip)], set.clone());
+            let from_user = outbound.clone().in_set([Saddr(ip)], set.clone());
             pass.push(from_user.in_subnet(Daddr, link_local).drop());
         }
         let destinations = gateway.spec().to.iter();
@@ -89,10 +94,11 @@ fn table(rules: &GatewayRules) -> Table {
     // As with routes, the gateway with the longest prefix wins.
     routes.sort_by_key(|(to, set, _)| (Reverse(to.prefix()), set.clone()));
     let mut leave = Vec::new();
-    // What is invalid, or was tracked before these rules were there, is not translated.
+    // Packets that are invalid, or whose flow was tracked before these rules existed, are not translated. The chain
+    // `hide` drops them, so that no container's address leaves the host.
     let mut hide = vec![Rule::new().ct_reply().accept()];
     for (to, set, address) in routes {
-        let rule = outbound().in_set([Saddr(Ip::of(to.addr()))], set).in_subnet(Daddr, to);
+        let rule = outbound.clone().in_set([Saddr(Ip::of(to.addr()))], set).in_subnet(Daddr, to);
         pass.push(rule.clone().accept());
         hide.push(rule.clone().drop());
         leave.push(match address {
@@ -102,8 +108,9 @@ fn table(rules: &GatewayRules) -> Table {
     }
     if !rules.is_exposed {
         let inbound = Rule::new().ne(Iifname, &rules.bridge).eq(Oifname, &rules.bridge);
-        pass.extend([outbound().drop(), inbound.drop()]);
+        pass.extend([outbound.drop(), inbound.drop()]);
     }
+
     table.add_chain("leave", Chain::nat(Hook::Postrouting, NAT_PRIORITY, leave));
     table.add_chain("hide", Chain::filter(Hook::Postrouting, AFTER_NAT, hide));
     table.add_chain("pass", Chain::filter(Hook::Forward, FILTER_PRIORITY, pass));
@@ -112,7 +119,7 @@ fn table(rules: &GatewayRules) -> Table {
     table
 }
 
-/// The chain that lets only pings reach the gateways' own addresses.
+/// Builds the chain that lets only pings reach the gateways' own addresses.
 fn arrive<'a>(gateways: impl Iterator<Item = &'a Gateway>) -> Chain {
     let accepted = [
         Rule::new().eq(Iifname, "lo").accept(),
@@ -143,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smaller_subnet_counts_and_nothing_else_passes() {
+    fn the_gateway_with_the_longest_prefix_wins_and_other_traffic_is_dropped() {
         let outbound = Rule::new().eq(Iifname, "weft").ne(Oifname, "weft");
         let route = |set: &str, to: &str| {
             let rule = outbound.clone().in_set([Saddr(Ip::V4)], set);
@@ -163,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_user_is_one_element_for_each_gateway() {
+    fn a_new_user_adds_one_set_element_for_each_gateway() {
         let mut rules = rules();
         let before = table(&rules);
         rules.containers.push(Arc::new(Container {

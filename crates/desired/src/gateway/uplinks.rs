@@ -9,24 +9,24 @@ use weft_api::Cidr;
 use crate::nft::Field::{OriginalDaddr, OriginalSaddr, ReplySaddr};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Table, TableId};
 
-/// The table.
+/// The id of the nftables table that marks flows by their uplink.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_uplinks");
 /// The bits of a packet's mark that hold the number of an uplink: those below [`super::TO_CONTAINERS`].
 pub const MASK: u32 = 0x0700_0000;
 
-/// After all destinations are translated, and before the packet is routed.
+/// The priority of the chain that sets the mark: after all destinations are translated, and before routing.
 const MARK_PRIORITY: i32 = -90;
-/// Before other programs' rules that follow routing.
+/// The priority of the chain that clears the mark: before other programs' rules that follow routing.
 const CLEAR_PRIORITY: i32 = -300;
 
-/// The mark of each uplink that there can be.
+/// Returns all packet marks that can stand for an uplink.
 pub fn marks() -> impl Iterator<Item = u32> {
     let first = 1 << MASK.trailing_zeros();
     (first..=MASK).step_by(first as usize)
 }
 
-/// The table that marks flows to backends in these `subnets`. `sources` are the host's addresses, each with the mark of
-/// its uplink; the first that fits counts.
+/// Builds the table that marks flows to backends in these `subnets`. `sources` are the host's addresses, each with the
+/// mark of its uplink; the first that matches wins.
 pub fn table(sources: &[(Cidr, u32)], subnets: &[Cidr]) -> Table {
     let mut rules = Vec::new();
     for (source, mark) in sources {
@@ -37,6 +37,7 @@ pub fn table(sources: &[(Cidr, u32)], subnets: &[Cidr]) -> Table {
             rules.push(published.not_in_subnet(OriginalSaddr, *subnet).set_mark_bits(*mark).accept());
         }
     }
+
     let mut table = Table::new(TABLE);
     table.add_chain("mark_arriving", Chain::filter(Hook::Prerouting, MARK_PRIORITY, rules));
     let translated = Rule::new().ct_dnat().clear_mark_bits(MASK);

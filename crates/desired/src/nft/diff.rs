@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Base, Chain, Data, Key, Name, Rule, Set, Table, Type};
 
-/// One step of a transaction.
+/// One step of an nftables transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change<'a> {
     /// Deletes all rules of a chain.
@@ -28,13 +28,13 @@ pub enum Change<'a> {
     AddElements(&'a Name, &'a Set, Vec<(&'a Key, &'a Option<Data>)>),
 }
 
-/// What turns `before` into `after`, in an order that the kernel accepts: nothing is deleted while it is in use, and
-/// nothing is used before it is added. Empty if they hold the same.
+/// Returns the changes that turn `before` into `after`, in an order that the kernel accepts: nothing is deleted while
+/// it is in use, and nothing is used before it is added. The list is empty if the tables are equal.
 pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
     let mut chains: Vec<_> = paired(&before.chains, &after.chains).collect();
     let mut sets: Vec<_> = paired(&before.sets, &after.sets).collect();
-    // The kernel cannot change a declaration. Such a chain or set is deleted and added, and so is all that may refer
-    // to it.
+    // The kernel cannot change a declaration. Such a chain or set is deleted and added again, and so is everything that
+    // may refer to it.
     let is_redeclared = chains.iter().any(|(_, old, new)| differ(*old, *new, has_same_base))
         || sets.iter().any(|(_, old, new)| differ(*old, *new, Set::is_declared_as));
     if !is_redeclared {
@@ -47,13 +47,18 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
         let stays = old.zip(new).is_some_and(|(old, new)| has_same_base(old, new));
         if let Some(old) = old {
             changes.push(Change::FlushChain(name));
-            changes.extend((!stays).then_some(Change::DeleteChain(name, old.base)));
+            if !stays {
+                changes.push(Change::DeleteChain(name, old.base));
+            }
         }
         if let Some(new) = new {
-            changes.extend((!stays).then_some(Change::AddChain(name, new.base)));
+            if !stays {
+                changes.push(Change::AddChain(name, new.base));
+            }
             changes.push(Change::AddRules(name, &new.rules));
         }
     }
+
     for (name, old, new) in sets {
         let kept = old.filter(|old| {
             let may_hold_chain = is_redeclared && old.data == Some(Type::Verdict);
@@ -63,7 +68,9 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
             changes.push(Change::DeleteSet(name, old));
         }
         if let Some(new) = new {
-            changes.extend(kept.is_none().then_some(Change::AddSet(name, new)));
+            if kept.is_none() {
+                changes.push(Change::AddSet(name, new));
+            }
             let old = kept.map_or(NO_ELEMENTS, |old| &old.elements);
             diff_elements(name, old, new, &mut changes);
             if kept.is_none() && !new.initial.is_empty() {
@@ -72,6 +79,7 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
             }
         }
     }
+
     changes.sort_by_key(Change::stage);
     changes
 }
@@ -79,6 +87,7 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
 const NO_ELEMENTS: &BTreeMap<Key, Option<Data>> = &BTreeMap::new();
 
 impl Change<'_> {
+    /// Returns the position of this kind of change in a transaction.
     const fn stage(&self) -> u8 {
         match self {
             Self::FlushChain(_) => 0,
@@ -98,6 +107,7 @@ fn has_same_base(old: &Chain, new: &Chain) -> bool {
     old.base == new.base
 }
 
+/// Returns whether both versions exist and are not the same according to `is_same`.
 fn differ<T>(old: Option<&Arc<T>>, new: Option<&Arc<T>>, is_same: fn(&T, &T) -> bool) -> bool {
     old.zip(new).is_some_and(|(old, new)| !Arc::ptr_eq(old, new) && !is_same(old, new))
 }
@@ -108,11 +118,17 @@ fn diff_elements<'a>(
     set: &'a Set,
     changes: &mut Vec<Change<'a>>,
 ) {
-    let (mut deleted, mut added) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut added = Vec::new();
     for (key, old, new) in paired(old, &set.elements).filter(|(_, old, new)| old != new) {
-        deleted.extend(old.map(|_| key));
-        added.extend(new.map(|data| (key, data)));
+        if old.is_some() {
+            deleted.push(key);
+        }
+        if let Some(data) = new {
+            added.push((key, data));
+        }
     }
+
     if !deleted.is_empty() && set.dynamic.is_none() {
         changes.push(Change::DeleteElements(name, set, deleted));
     }
@@ -121,20 +137,22 @@ fn diff_elements<'a>(
     }
 }
 
-/// Each key of two maps, with its value in either.
+/// Iterates over the keys of two maps in order, each with its old and its new value.
 fn paired<'a, K: Ord, V>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
-    let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
+    let mut old = old.iter().peekable();
+    let mut new = new.iter().peekable();
     iter::from_fn(move || {
         let order = match (old.peek(), new.peek()) {
             (Some((old, _)), Some((new, _))) => old.cmp(new),
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
-        let (old, new) = (old.next_if(|_| order.is_le()), new.next_if(|_| order.is_ge()));
-        let (key, _) = old.or(new)?;
-        Some((key, old.map(|(_, old)| old), new.map(|(_, new)| new)))
+        let old_entry = if order.is_le() { old.next() } else { None };
+        let new_entry = if order.is_ge() { new.next() } else { None };
+        let (key, _) = old_entry.or(new_entry)?;
+        Some((key, old_entry.map(|(_, value)| value), new_entry.map(|(_, value)| value)))
     })
 }

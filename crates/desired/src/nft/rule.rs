@@ -22,22 +22,22 @@ pub mod protocol {
 /// An IP version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Ip {
-    /// IPv4.
+    /// IP version 4.
     V4,
-    /// IPv6.
+    /// IP version 6.
     V6,
 }
 
 impl Ip {
-    /// Both versions.
+    /// Both IP versions, IPv4 first.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
-    /// The version of an address.
+    /// Returns the IP version of an address.
     pub const fn of(addr: IpAddr) -> Self {
         if addr.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// `ip` or `ip6`, for the names of sets and chains.
+    /// Returns `ip` or `ip6`, for the names of sets and chains.
     pub const fn name(self) -> &'static str {
         match self {
             Self::V4 => "ip",
@@ -46,88 +46,89 @@ impl Ip {
     }
 }
 
-/// Something that a rule reads, each with its name in `nft`.
+/// A field of a packet, or of its metadata, that a rule reads. Each variant gives its spelling in `nft`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Field {
-    /// `iifname`
+    /// The name of the input interface: `iifname`.
     Iifname,
-    /// `oifname`
+    /// The name of the output interface: `oifname`.
     Oifname,
-    /// `iif`
+    /// The index of the input interface: `iif`.
     Iif,
-    /// `meta l4proto`
+    /// The transport protocol: `meta l4proto`.
     L4proto,
-    /// `meta priority`; it can be set.
+    /// The packet's priority, which a rule can also set: `meta priority`.
     Priority,
-    /// `meta skuid`, which only packets from a local socket have.
+    /// The user of the sending socket, which only packets from a local socket have: `meta skuid`.
     Skuid,
-    /// `ether saddr`
+    /// The source MAC: `ether saddr`.
     EtherSaddr,
-    /// `ether daddr`
+    /// The destination MAC: `ether daddr`.
     EtherDaddr,
-    /// `ether type`
+    /// The frame's EtherType: `ether type`.
     EtherType,
-    /// `@ll,112,16`: the priority and id in a VLAN tag, whichever its type.
+    /// The priority and id in a VLAN tag of any type: `@ll,112,16`.
     VlanTag,
-    /// `arp saddr ip`
+    /// The sender's IP address in an ARP message: `arp saddr ip`.
     ArpSaddrIp,
-    /// `arp saddr ether`
+    /// The sender's MAC in an ARP message: `arp saddr ether`.
     ArpSaddrEther,
-    /// `ip saddr` or `ip6 saddr`
+    /// The source address: `ip saddr` or `ip6 saddr`.
     Saddr(Ip),
-    /// `ip daddr` or `ip6 daddr`
+    /// The destination address: `ip daddr` or `ip6 daddr`.
     Daddr(Ip),
-    /// `ip frag-off`, with the flags in its three highest bits.
+    /// The IPv4 fragment offset, with the flags in the three highest bits: `ip frag-off`.
     IpFragOff,
-    /// The same 16 bits of IPv6's fragment header, with the offset in the 13 highest: `frag frag-off`.
+    /// The 16 bits of IPv6's fragment header that have the offset in the 13 highest: `frag frag-off`.
     Ip6FragOff,
-    /// `th sport`
+    /// The source port: `th sport`.
     Sport,
-    /// `th dport`
+    /// The destination port: `th dport`.
     Dport,
-    /// `tcp flags`
+    /// The flags of a TCP segment: `tcp flags`.
     TcpFlags,
-    /// `icmp type`
+    /// The type of an ICMP message: `icmp type`.
     IcmpType,
-    /// `icmpv6 type`
+    /// The type of an ICMPv6 message: `icmpv6 type`.
     Icmpv6Type,
-    /// `@th,64,128`: the target of a neighbour advertisement. `nft` takes it for a number, and cannot load a
+    /// The target of a neighbour advertisement: `@th,64,128`. `nft` takes it for a number, and cannot load a
     /// saved rule that looks it up in a named set.
     NdTarget,
-    /// `ct state`
+    /// The packet's state in connection tracking: `ct state`.
     CtState,
-    /// `ct status`
+    /// The status bits of the tracked flow: `ct status`.
     CtStatus,
-    /// `ct direction`: 1 for a reply.
+    /// The packet's direction in its flow, 1 for a reply: `ct direction`.
     CtDirection,
-    /// `ct original ip daddr` or `ct original ip6 daddr`
+    /// The flow's destination before translation: `ct original ip daddr` or `ct original ip6 daddr`.
     OriginalDaddr(Ip),
-    /// `ct original ip saddr` or `ct original ip6 saddr`
+    /// The flow's source before translation: `ct original ip saddr` or `ct original ip6 saddr`.
     OriginalSaddr(Ip),
-    /// `ct reply ip daddr` or `ct reply ip6 daddr`: the flow's source after translation.
+    /// The flow's source after translation: `ct reply ip daddr` or `ct reply ip6 daddr`.
     ReplyDaddr(Ip),
-    /// `ct reply ip saddr` or `ct reply ip6 saddr`: the flow's destination after translation.
+    /// The flow's destination after translation: `ct reply ip saddr` or `ct reply ip6 saddr`.
     ReplySaddr(Ip),
-    /// `ct original proto-dst`
+    /// The flow's destination port before translation: `ct original proto-dst`.
     OriginalDport,
-    /// `meta mark`; it can be set.
+    /// The packet's mark, which a rule can also set: `meta mark`.
     Mark,
-    /// `fib saddr type`
+    /// The routing type of the source address, such as local: `fib saddr type`.
     SaddrType,
-    /// `fib daddr type`
+    /// The routing type of the destination address, such as local: `fib daddr type`.
     DaddrType,
-    /// `fib saddr . iif oif`: 1 if answers to the sender would leave by the interface that the packet came by, else 0.
+    /// The reverse path check, `fib saddr . iif oif`: 1 if replies to the sender would leave by the interface that the
+    /// packet came by, else 0.
     ReversePath,
-    /// `numgen random mod N`
+    /// A random number below N: `numgen random mod N`.
     Random(u32),
-    /// `jhash ip saddr mod N`, with the same seed on all hosts.
+    /// A hash of the source address, with the same seed on all hosts: `jhash ip saddr mod N`.
     SaddrHash(Ip, u32),
     /// A constant zero, as a part of a key.
     Zero(Type),
 }
 
 impl Field {
-    /// The type of its values.
+    /// Returns the type of the field's values.
     pub const fn kind(self) -> Type {
         match self {
             Self::Iifname | Self::Oifname => Type::Ifname,
@@ -163,71 +164,70 @@ impl Field {
     }
 }
 
-/// What becomes of a packet.
+/// An nftables verdict, which decides what happens next to a packet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It leaves this base chain; others may still drop it.
+    /// The packet leaves this base chain; other base chains may still drop it.
     Accept,
-    /// It is dropped.
+    /// The packet is dropped.
     Drop,
-    /// It returns to the chain that jumped.
+    /// The packet returns to the chain that jumped to this one.
     Return,
-    /// It passes another chain and comes back.
+    /// The packet traverses another chain and comes back.
     Jump(Name),
-    /// It passes another chain instead of the rest of this one.
+    /// The packet traverses another chain instead of the rest of this one.
     Goto(Name),
 }
 
-/// What a field is compared with.
+/// The comparison that a rule applies to a field.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Test {
-    /// One value.
+    /// The field equals this value.
     Equal(Value),
-    /// The beginning of an interface's name.
+    /// The interface's name starts with this prefix.
     StartsWith(String),
-    /// The addresses of a subnet.
+    /// The address is in this subnet.
     Subnet(Cidr),
-    /// A range of numbers.
+    /// The number is in this range.
     Range(RangeInclusive<u32>),
-    /// Some bits of a number.
+    /// Some bits of the number have a given value.
     Masked {
-        /// The bits that count.
+        /// The bits that are compared.
         mask: u32,
-        /// What they are.
+        /// The value that the masked bits must have.
         value: u32,
     },
-    /// An anonymous set. Each is an object in the kernel, so thousands of them are slow to write.
+    /// The field is in an anonymous set. Each such set is an object in the kernel, so thousands are slow to write.
     OneOf(Vec<Value>),
 }
 
 /// A map in which a rule looks a field up. The rule ends if the key is missing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Map {
-    /// One of the table's.
+    /// A named map of the table.
     Named(Name),
-    /// An anonymous one.
+    /// An anonymous map with these elements.
     Inline(Vec<(Value, Data)>),
 }
 
 impl Map {
-    /// The table's map of this name.
+    /// Refers to the table's map of this name.
     pub fn named(name: impl Into<Name>) -> Self {
         Self::Named(name.into())
     }
 
-    /// An anonymous map with these elements.
+    /// Creates an anonymous map with these elements.
     pub fn inline(elements: impl IntoIterator<Item = (impl Into<Value>, impl Into<Data>)>) -> Self {
-        let elements = elements.into_iter();
-        Self::Inline(elements.map(|(key, data)| (key.into(), data.into())).collect())
+        Self::Inline(elements.into_iter().map(|(key, data)| (key.into(), data.into())).collect())
     }
 }
 
-/// Where a statement gets a value.
+/// The source of the value that a statement uses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// A constant.
+    /// A constant value.
     Value(Value),
-    /// What a map gives for a field.
+    /// The value that a map holds for a field of the packet.
     Map(Field, Map),
 }
 
@@ -259,17 +259,17 @@ pub enum Step {
     Verdict(Verdict),
 }
 
-/// A rule. It ends for a packet at the first match that fails.
+/// An nftables rule. Its evaluation ends at the first match that fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 #[must_use]
 pub struct Rule {
-    /// Its matches and statements.
+    /// The rule's matches and statements, in the order of evaluation.
     pub steps: Vec<Step>,
 }
 
-/// Matches.
+/// The methods that append a match to a rule.
 impl Rule {
-    /// A rule that matches all packets and does nothing.
+    /// Creates a rule that matches all packets and does nothing.
     pub fn new() -> Self {
         Self::default()
     }
@@ -284,67 +284,67 @@ impl Rule {
         self.step(Step::Match { field, test, is_negated: false })
     }
 
-    /// Matches if the packet has the field, and it fails the test.
+    /// Matches if the packet has the field, and the field fails the test.
     pub fn is_not(self, field: Field, test: Test) -> Self {
         self.step(Step::Match { field, test, is_negated: true })
     }
 
-    /// `field value`
+    /// Matches if the field equals the value: `field value`.
     pub fn eq(self, field: Field, value: impl Into<Value>) -> Self {
         self.is(field, Test::Equal(value.into()))
     }
 
-    /// `field != value`
+    /// Matches if the field differs from the value: `field != value`.
     pub fn ne(self, field: Field, value: impl Into<Value>) -> Self {
         self.is_not(field, Test::Equal(value.into()))
     }
 
-    /// `field { values }`
+    /// Matches if the field has one of these values: `field { values }`.
     pub fn one_of(self, field: Field, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
         self.is(field, Test::OneOf(values.into_iter().map(Into::into).collect()))
     }
 
-    /// `field != { values }`
+    /// Matches if the field has none of these values: `field != { values }`.
     pub fn none_of(self, field: Field, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
         self.is_not(field, Test::OneOf(values.into_iter().map(Into::into).collect()))
     }
 
-    /// `field "prefix*"`
+    /// Matches if an interface's name starts with the prefix: `field "prefix*"`.
     pub fn starts_with(self, field: Field, prefix: &str) -> Self {
         self.is(field, Test::StartsWith(prefix.to_owned()))
     }
 
-    /// `field first-last`
+    /// Matches if the field is in the range: `field first-last`.
     pub fn in_range(self, field: Field, range: RangeInclusive<impl Into<u32> + Copy>) -> Self {
         self.is(field, Test::Range((*range.start()).into()..=(*range.end()).into()))
     }
 
-    /// `ip saddr subnet`, with [`Field::Saddr`] or [`Field::Daddr`] as `field`.
+    /// Matches if an address field, such as [`Field::Saddr`], is in the subnet: `ip saddr subnet`.
     pub fn in_subnet(self, field: fn(Ip) -> Field, subnet: Cidr) -> Self {
         self.is(field(Ip::of(subnet.addr())), Test::Subnet(subnet))
     }
 
-    /// `ip saddr != subnet`, with [`Field::Saddr`] or [`Field::Daddr`] as `field`.
+    /// Matches if an address field, such as [`Field::Saddr`], is outside the subnet: `ip saddr != subnet`.
     pub fn not_in_subnet(self, field: fn(Ip) -> Field, subnet: Cidr) -> Self {
         self.is_not(field(Ip::of(subnet.addr())), Test::Subnet(subnet))
     }
 
-    /// `field & mask == value`
+    /// Matches if the masked bits of the field equal the value: `field & mask == value`.
     pub fn masked_eq(self, field: Field, mask: u32, value: u32) -> Self {
         self.is(field, Test::Masked { mask, value })
     }
 
-    /// `field & mask != value`
+    /// Matches if the masked bits of the field differ from the value: `field & mask != value`.
     pub fn masked_ne(self, field: Field, mask: u32, value: u32) -> Self {
         self.is_not(field, Test::Masked { mask, value })
     }
 
-    /// `field . field @set`
+    /// Matches if the concatenated fields are an element of a named set: `field . field @set`.
     pub fn in_set(self, key: impl Into<Vec<Field>>, set: impl Into<Name>) -> Self {
         self.step(Step::Lookup { key: key.into(), set: set.into(), is_negated: false })
     }
 
-    /// `field . field != @set`
+    /// Matches if the concatenated fields are not an element of a named set: `field . field != @set`.
     pub fn not_in_set(self, key: impl Into<Vec<Field>>, set: impl Into<Name>) -> Self {
         self.step(Step::Lookup { key: key.into(), set: set.into(), is_negated: true })
     }
@@ -354,22 +354,22 @@ impl Rule {
         self.step(Step::Ip(ip))
     }
 
-    /// `meta l4proto tcp`
+    /// Matches TCP segments: `meta l4proto tcp`.
     pub fn tcp(self) -> Self {
         self.eq(Field::L4proto, protocol::TCP)
     }
 
-    /// `meta l4proto udp`
+    /// Matches UDP datagrams: `meta l4proto udp`.
     pub fn udp(self) -> Self {
         self.eq(Field::L4proto, protocol::UDP)
     }
 
-    /// `tcp flags & (syn | ack) != syn`: any TCP segment but the first of a connection.
+    /// Matches any TCP segment but the first of a connection: `tcp flags & (syn | ack) != syn`.
     pub fn tcp_not_opening(self) -> Self {
         self.masked_ne(Field::TcpFlags, 0x12, 0x02)
     }
 
-    /// Matches the fragments of a packet but the first.
+    /// Matches all fragments of a packet except the first.
     pub fn later_fragment(self, ip: Ip) -> Self {
         match ip {
             Ip::V4 => self.masked_ne(Field::IpFragOff, 0x1fff, 0),
@@ -377,50 +377,50 @@ impl Rule {
         }
     }
 
-    /// `ct state new`
+    /// Matches packets that start a tracked flow: `ct state new`.
     pub fn ct_new(self) -> Self {
         self.masked_ne(Field::CtState, 0x08, 0)
     }
 
-    /// `ct state established,related`
+    /// Matches packets of an established flow, or related to one: `ct state established,related`.
     pub fn ct_established(self) -> Self {
         self.masked_ne(Field::CtState, 0x06, 0)
     }
 
-    /// `ct state invalid`
+    /// Matches packets that connection tracking finds invalid: `ct state invalid`.
     pub fn ct_invalid(self) -> Self {
         self.masked_ne(Field::CtState, 0x01, 0)
     }
 
-    /// `ct direction original`
+    /// Matches packets from the end that started their flow: `ct direction original`.
     pub fn ct_original(self) -> Self {
         self.eq(Field::CtDirection, 0_u8)
     }
 
-    /// `ct direction reply`
+    /// Matches the replies of a tracked flow: `ct direction reply`.
     pub fn ct_reply(self) -> Self {
         self.eq(Field::CtDirection, 1_u8)
     }
 
-    /// `ct status dnat`
+    /// Matches packets of a flow whose destination was translated: `ct status dnat`.
     pub fn ct_dnat(self) -> Self {
         self.masked_ne(Field::CtStatus, 0x20, 0)
     }
 }
 
-/// Statements.
+/// The methods that append a statement to a rule.
 impl Rule {
-    /// `add @set { key }`: adds an element to a dynamic set, unless it is there.
+    /// Adds an element to a dynamic set, unless it is there: `add @set { key }`.
     pub fn add_to(self, set: impl Into<Name>, key: impl Into<Vec<Field>>) -> Self {
         self.record(set.into(), key.into(), false, false)
     }
 
-    /// `update @set { key }`: adds an element to a dynamic set, or starts its timeout again.
+    /// Adds an element to a dynamic set, or restarts its timeout: `update @set { key }`.
     pub fn update(self, set: impl Into<Name>, key: impl Into<Vec<Field>>) -> Self {
         self.record(set.into(), key.into(), true, false)
     }
 
-    /// `update @set { key counter }`: as [`Self::update`], and counts the packet for the element.
+    /// Adds or refreshes an element of a dynamic set, and counts the packet for it: `update @set { key counter }`.
     pub fn update_counting(self, set: impl Into<Name>, key: impl Into<Vec<Field>>) -> Self {
         self.record(set.into(), key.into(), true, true)
     }
@@ -429,63 +429,62 @@ impl Rule {
         self.step(Step::Record { key, set, refreshes, counts })
     }
 
-    /// `field set source`, for [`Field::Priority`] and [`Field::Mark`].
+    /// Assigns a value to [`Field::Priority`] or [`Field::Mark`]: `field set source`.
     pub fn set(self, field: Field, source: impl Into<Source>) -> Self {
         self.step(Step::Assign(field, source.into()))
     }
 
-    /// `meta mark set meta mark | bits`
+    /// Sets bits of the packet's mark: `meta mark set meta mark | bits`.
     pub fn set_mark_bits(self, bits: u32) -> Self {
         self.step(Step::MarkBits { mask: bits, value: bits })
     }
 
-    /// `meta mark set meta mark & ~bits`
+    /// Clears bits of the packet's mark: `meta mark set meta mark & ~bits`.
     pub fn clear_mark_bits(self, bits: u32) -> Self {
         self.step(Step::MarkBits { mask: bits, value: 0 })
     }
 
-    /// `field vmap map`
+    /// Takes the verdict from a map, by the value of a field: `field vmap map`.
     pub fn vmap(self, field: Field, map: Map) -> Self {
         self.step(Step::Vmap(field, map))
     }
 
-    /// `counter`
+    /// Counts the packets that reach this point of the rule: `counter`.
     pub fn counter(self) -> Self {
         self.step(Step::Counter)
     }
 
-    /// `notrack`
+    /// Exempts the packet from connection tracking: `notrack`.
     pub fn notrack(self) -> Self {
         self.step(Step::Notrack)
     }
 
-    /// `masquerade`
+    /// Translates the flow's source to an address of the output interface: `masquerade`.
     pub fn masquerade(self) -> Self {
         self.step(Step::Masquerade)
     }
 
-    /// `snat to addr`
+    /// Translates the flow's source to this address: `snat to addr`.
     pub fn snat(self, addr: IpAddr) -> Self {
         self.step(Step::Snat(addr))
     }
 
-    /// `snat ip to ip saddr`, after which no other rule translates the flow's source.
+    /// Translates the flow's source to itself, so that no other rule translates it: `snat ip to ip saddr`.
     pub fn keep_source(self, ip: Ip) -> Self {
         self.step(Step::KeepSource(ip))
     }
 
-    /// `dnat ip to addr:port`
+    /// Translates the flow's destination: `dnat ip to addr:port`.
     pub fn dnat(self, ip: Ip, addr: impl Into<Source>, port: u16) -> Self {
-        let addr = addr.into();
-        self.step(Step::Dnat { ip, addr, port })
+        self.step(Step::Dnat { ip, addr: addr.into(), port })
     }
 
-    /// `reject`, with "port unreachable".
+    /// Rejects the packet with the ICMP error "port unreachable": `reject`.
     pub fn reject(self) -> Self {
         self.step(Step::Reject)
     }
 
-    /// `reject with tcp reset`; it matches only TCP.
+    /// Rejects a TCP segment with a reset, and matches no other packet: `reject with tcp reset`.
     pub fn reject_with_reset(self) -> Self {
         self.step(Step::RejectWithReset)
     }
@@ -495,27 +494,27 @@ impl Rule {
         self.step(Step::Verdict(verdict))
     }
 
-    /// `accept`
+    /// Ends the rule by accepting the packet: `accept`.
     pub fn accept(self) -> Self {
         self.verdict(Verdict::Accept)
     }
 
-    /// `drop`
+    /// Ends the rule by dropping the packet: `drop`.
     pub fn drop(self) -> Self {
         self.verdict(Verdict::Drop)
     }
 
-    /// `return`
+    /// Ends the rule by returning to the calling chain: `return`.
     pub fn ret(self) -> Self {
         self.verdict(Verdict::Return)
     }
 
-    /// `jump chain`
+    /// Ends the rule by calling another chain, from which the packet may return: `jump chain`.
     pub fn jump(self, chain: impl Into<Name>) -> Self {
         self.verdict(Verdict::Jump(chain.into()))
     }
 
-    /// `goto chain`
+    /// Ends the rule by continuing in another chain, without returning to this one: `goto chain`.
     pub fn goto(self, chain: impl Into<Name>) -> Self {
         self.verdict(Verdict::Goto(chain.into()))
     }

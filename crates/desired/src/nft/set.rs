@@ -11,37 +11,37 @@ use super::{Ip, Verdict};
 /// The type of a field, of a part of a key, or of a map's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Type {
-    /// `ipv4_addr` or `ipv6_addr`.
+    /// An IP address: `ipv4_addr` or `ipv6_addr`.
     Addr(Ip),
-    /// `ether_addr`.
+    /// An Ethernet address: `ether_addr`.
     Mac,
-    /// `ether_type`.
+    /// The EtherType of a frame: `ether_type`.
     EtherType,
-    /// `ifname`.
+    /// The name of an interface: `ifname`.
     Ifname,
-    /// `iface_index`.
+    /// The index of an interface: `iface_index`.
     Ifindex,
-    /// `inet_proto`.
+    /// The number of a transport protocol: `inet_proto`.
     Protocol,
-    /// `inet_service`.
+    /// A port number: `inet_service`.
     Port,
-    /// `icmp_type`.
+    /// The type of an ICMP message: `icmp_type`.
     IcmpType,
-    /// `icmpv6_type`.
+    /// The type of an ICMPv6 message: `icmpv6_type`.
     Icmpv6Type,
-    /// `classid`, a packet's priority.
+    /// A packet's priority: `classid`.
     Classid,
-    /// `mark`.
+    /// A packet's mark: `mark`.
     Mark,
-    /// `verdict`, only as a map's data.
+    /// A verdict, which can only be a map's data: `verdict`.
     Verdict,
     /// A number of this many bytes in network order. Not for named sets: `nft` has no name for it.
     Bytes(u8),
-    /// A number of 32 bits in the host's order. Not for named sets either.
+    /// A number of 32 bits in the host's byte order. Not for named sets: `nft` has no name for it.
     Integer,
 }
 
-/// A constant. The field or set that it is used with decides how a number is encoded.
+/// A constant in a rule or set. The field or set that it is used with decides how a number is encoded.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Value {
     /// An IP address.
@@ -50,7 +50,7 @@ pub enum Value {
     Mac(MacAddr),
     /// An interface's name.
     Ifname(String),
-    /// Anything else.
+    /// A number, such as a port, a protocol or a mark.
     Number(u32),
 }
 
@@ -73,12 +73,12 @@ value_from!(
 /// An element's key: one value for each type of the set's key.
 pub type Key = Vec<Value>;
 
-/// What a map gives for a key.
+/// The data that an nftables map holds for a key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Data {
-    /// A constant.
+    /// A constant value.
     Value(Value),
-    /// What becomes of the packet.
+    /// A verdict for the packet.
     Verdict(Verdict),
 }
 
@@ -101,36 +101,36 @@ pub struct Set {
     pub key: Vec<Type>,
     /// The type of a map's data.
     pub data: Option<Type>,
-    /// Set if rules add elements.
+    /// The limits of a dynamic set, to which rules add elements; `None` for any other set.
     pub dynamic: Option<Dynamic>,
     /// The elements, with their data in a map. In a dynamic set, an element is added when it first appears here, and
     /// then left to expire.
     pub elements: BTreeMap<Key, Option<Data>>,
-    /// Further elements of a dynamic set, which are added only when the set is made.
+    /// Further elements of a dynamic set, which are added only when the set is created.
     pub initial: BTreeSet<Key>,
 }
 
 /// The limits of a set that rules add to. Its elements outlast changes of the table and restarts of the router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Dynamic {
-    /// How long an element stays.
+    /// The time after which an element expires.
     pub timeout: Duration,
-    /// The most elements.
+    /// The maximum number of elements.
     pub size: u32,
 }
 
 impl Set {
-    /// An empty set.
+    /// Creates an empty set with a key of these types.
     pub fn new(key: impl Into<Vec<Type>>) -> Self {
         Self { key: key.into(), data: None, dynamic: None, elements: BTreeMap::new(), initial: BTreeSet::new() }
     }
 
-    /// An empty map.
+    /// Creates an empty map with these types of key and data.
     pub fn map(key: impl Into<Vec<Type>>, data: Type) -> Self {
         Self { data: Some(data), ..Self::new(key) }
     }
 
-    /// A set that rules add to.
+    /// Creates an empty dynamic set, to which rules add elements that expire.
     pub fn dynamic(key: impl Into<Vec<Type>>, timeout: Duration, size: u32) -> Self {
         Self { dynamic: Some(Dynamic { timeout, size }), ..Self::new(key) }
     }
@@ -153,19 +153,19 @@ impl Set {
         self.elements.insert(key.into(), Some(data.into()));
     }
 
-    /// Whether both are declared alike, whatever their elements.
+    /// Returns whether two sets have the same declaration, whatever their elements.
     pub fn is_declared_as(&self, other: &Self) -> bool {
         (&self.key, self.data, self.dynamic) == (&other.key, other.data, other.dynamic)
     }
 }
 
-/// An element as the kernel lists it.
+/// An element of a set or map, as the kernel lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Element {
-    /// Its key.
+    /// The element's key.
     pub key: Key,
-    /// Its data, in a map.
+    /// The element's data; `None` unless it is in a map.
     pub data: Option<Data>,
-    /// The packets that its counter has seen; 0 without a counter.
+    /// The number of packets that the element's counter has seen; 0 without a counter.
     pub packets: u64,
 }

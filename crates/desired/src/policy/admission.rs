@@ -1,4 +1,4 @@
-//! Checks the manifests of one `weft policy apply`, which are taken all or not at all.
+//! Validates the manifests of one `weft policy apply`, which are applied all together or not at all.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use serde_json::Value;
 use crate::policy::field::ManifestError;
 use crate::policy::manifest::Policy;
 
-/// The first manifest that is rejected.
+/// The first manifest of a batch that is rejected, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejected {
-    /// Its position among the manifests.
+    /// The position of the rejected manifest in the batch.
     pub index: usize,
-    /// What is wrong with it.
+    /// The error in the manifest.
     pub error: ManifestError,
     /// The position of an earlier manifest with the same name, if that is the cause.
     pub namesake: Option<usize>,
@@ -26,30 +26,30 @@ pub fn admit<'a>(manifests: impl IntoIterator<Item = &'a Value>) -> Result<Vec<P
     let mut policies: Vec<Policy> = Vec::new();
     let mut first_of_name = BTreeMap::new();
     for (index, manifest) in manifests.into_iter().enumerate() {
-        let rejected = |error, namesake| Rejected { index, error, namesake };
-        let policy = publishable(manifest).map_err(|error| rejected(error, None))?;
+        let policy = publishable(manifest).map_err(|error| Rejected { index, error, namesake: None })?;
         let first = *first_of_name.entry(policy.id.clone()).or_insert(index);
         if policies.get(first).is_some_and(|first| *first != policy) {
             let cause = format!("two different policies are called {}: rename one, or merge them", policy.id);
-            return Err(rejected(ManifestError::at(NAME, cause), Some(first)));
+            return Err(Rejected { index, error: ManifestError::at(NAME_PATH, cause), namesake: Some(first) });
         }
         policies.push(policy);
     }
     Ok(policies)
 }
 
+/// Reads a manifest, and checks that its name and its length allow it to be published.
 fn publishable(manifest: &Value) -> Result<Policy, ManifestError> {
     let policy = Policy::new(manifest.clone())?;
-    if policy.id.is_trial() {
+    if policy.id.is_dry_run() {
         let cause = "the policy name dry-run is reserved for --dry-run: choose another name";
-        return Err(ManifestError::at(NAME, cause));
+        return Err(ManifestError::at(NAME_PATH, cause));
     }
     crate::check_length(&policy.to_json().to_string()).map_err(|error| ManifestError::at(&[], error))?;
     Ok(policy)
 }
 
-/// The way to a manifest's name.
-const NAME: &[&str] = &["metadata", "name"];
+/// The path of the field with a manifest's name.
+const NAME_PATH: &[&str] = &["metadata", "name"];
 
 #[cfg(test)]
 mod tests {
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_published_is_rejected() {
+    fn a_reserved_name_and_an_oversized_manifest_are_rejected() {
         let rules = vec![json!({ "ports": [{ "port": 80 }] }); 200];
         for (name, spec, cause) in
             [("dry-run", json!({}), "reserved"), ("long", json!({ "ingress": rules }), "split it")]

@@ -7,17 +7,17 @@ use crate::policy::{Container, PolicyProtocol};
 
 /// The sets of [`TABLE`](super::TABLE) that count denied flows, one for each IP version.
 pub const DENIED_SETS: [&str; 2] = ["denied_ip", "denied_ip6"];
-/// The sets that count spoofed frames.
+/// The sets of the table of policies that count spoofed frames, one for each IP version.
 pub const SPOOFED_SETS: [&str; 2] = ["spoofed_ip", "spoofed_ip6"];
 
-/// The flow that an element of [`DENIED_SETS`] counts.
+/// Converts an element of one of the [`DENIED_SETS`] into the denied flow that it counts.
 pub fn denied_flow(element: &Element) -> Option<DeniedFlow> {
     let [Value::Addr(from), Value::Addr(to), Value::Number(number), Value::Number(port)] = element.key[..] else {
         return None;
     };
     let protocol = match u8::try_from(number).ok()? {
         protocol::ICMP | protocol::ICMPV6 => "icmp",
-        number => PolicyProtocol::ALL.into_iter().find(|one| one.number() == number)?.label(),
+        number => PolicyProtocol::ALL.into_iter().find(|protocol| protocol.number() == number)?.label(),
     };
     Some(DeniedFlow {
         from,
@@ -29,12 +29,13 @@ pub fn denied_flow(element: &Element) -> Option<DeniedFlow> {
     })
 }
 
-/// The frames that an element of [`SPOOFED_SETS`] counts; none if their sender is not among the containers any more.
+/// Converts an element of one of the [`SPOOFED_SETS`] into a denied flow; returns `None` if the sender is no longer
+/// among the containers.
 pub fn spoofed_flow<'a>(element: &Element, containers: impl IntoIterator<Item = &'a Container>) -> Option<DeniedFlow> {
     let [Value::Ifname(port), Value::Addr(claimed)] = &element.key[..] else {
         return None;
     };
-    let sender = containers.into_iter().find(|one| one.port.as_ref() == Some(port))?;
+    let sender = containers.into_iter().find(|container| container.port.as_ref() == Some(port))?;
     Some(DeniedFlow {
         from: *sender.addresses.first()?,
         to: *claimed,
@@ -52,9 +53,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counted_elements_become_flows() {
-        let [from, to]: [IpAddr; 2] = [[10, 0, 0, 1].into(), [10, 0, 0, 2].into()];
-        let element = |key| Element { key, data: None, packets: 3 };
+    fn elements_of_the_drop_counters_are_converted_to_denied_flows() {
+        let from = IpAddr::from([10, 0, 0, 1]);
+        let to = IpAddr::from([10, 0, 0, 2]);
         let flow = |protocol: &str, port| DeniedFlow {
             from,
             to,
@@ -72,5 +73,9 @@ mod tests {
         let spoofed = |port: &str| spoofed_flow(&element(vec![port.into(), to.into()]), [&sender]);
         assert_eq!(spoofed("weftpl1"), Some(flow(SPOOFED, None)));
         assert_eq!(spoofed("weftpl2"), None);
+    }
+
+    fn element(key: Vec<Value>) -> Element {
+        Element { key, data: None, packets: 3 }
     }
 }

@@ -8,32 +8,32 @@ use std::fmt::{self, Display};
 use serde_json::Value;
 use thiserror::Error;
 
-/// Why a manifest is rejected, and where.
+/// An error in a manifest: the field at fault, and the cause.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub struct ManifestError {
-    /// The way from the top of the manifest to the field at fault; empty if it is the whole manifest.
+    /// The path from the top of the manifest to the field at fault; empty if the fault is in the whole manifest.
     pub path: Vec<Step>,
     cause: String,
 }
 
-/// One step into a manifest.
+/// One step of the path to a field of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// To a field of a mapping.
+    /// The key of a field in a mapping.
     Key(String),
-    /// To an item of a list.
+    /// The index of an item in a list.
     Index(usize),
 }
 
 impl ManifestError {
-    /// An error in the field that these keys lead to.
+    /// Creates an error in the field that these keys lead to.
     pub(crate) fn at(keys: &[&str], cause: impl Display) -> Self {
         let path = keys.iter().map(|key| Step::Key((*key).to_owned()));
         Self { path: path.collect(), cause: cause.to_string() }
     }
 }
 
-/// `spec.ingress[0].from: CAUSE`
+/// Formats the error as in `spec.ingress[0].from: CAUSE`.
 impl Display for ManifestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, step) in self.path.iter().enumerate() {
@@ -48,15 +48,16 @@ impl Display for ManifestError {
     }
 }
 
-/// What was read from a field, or why it is rejected.
-pub(crate) type Read<T> = Result<T, ManifestError>;
+/// The result of reading a field of a manifest.
+pub(crate) type ReadResult<T> = Result<T, ManifestError>;
 
-/// Where a manifest comes from.
+/// The origin of a manifest, which decides how strictly it is validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A user, or the Kubernetes API server.
+    /// The manifest comes from a user or from the Kubernetes API server.
     Written,
-    /// The state file or a peer. Some release has accepted it, so rejecting it would take a policy out of force.
+    /// The manifest comes from the state file or a peer. Some release has accepted it, so rejecting it would take a
+    /// policy out of force.
     Stored,
 }
 
@@ -69,72 +70,74 @@ pub(crate) struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// The top of a manifest.
+    /// Wraps the top-level value of a manifest.
     pub(crate) const fn root(value: &'a Value, origin: Origin) -> Self {
-        let path = Vec::new();
-        Self { value, origin, path }
+        Self { value, origin, path: Vec::new() }
     }
 
-    /// An error in this field.
+    /// Creates an error in this field.
     pub(crate) fn error(&self, cause: impl Display) -> ManifestError {
         ManifestError { path: self.path.clone(), cause: cause.to_string() }
     }
 
-    /// The field of this name.
+    /// Returns the child field with this key, which is null if it is absent.
     pub(crate) fn get(&self, key: &str) -> Self {
         let value = self.value.get(key).unwrap_or(&Value::Null);
         self.child(Step::Key(key.to_owned()), value)
     }
 
-    /// The fields of a mapping that may have no others.
-    pub(crate) fn fields<const N: usize>(&self, known: [&str; N]) -> Read<[Self; N]> {
-        let mut entries = self.entries()?.into_iter();
-        match entries.find(|(key, _)| !known.contains(key)) {
-            None => Ok(known.map(|key| self.get(key))),
-            Some((key, field)) => Err(field.error(format!(
-                "unknown field `{}`: check its spelling and indentation; here may be {}",
-                key.escape_debug(),
-                known.join(", ")
-            ))),
+    /// Returns the `known` fields of a mapping, and rejects any other field.
+    pub(crate) fn fields<const N: usize>(&self, known: [&str; N]) -> ReadResult<[Self; N]> {
+        for (key, field) in self.entries()? {
+            if !known.contains(&key) {
+                return Err(field.error(format!(
+                    "unknown field `{}`: check its spelling and indentation; the valid fields here are {}",
+                    key.escape_debug(),
+                    known.join(", ")
+                )));
+            }
         }
+        Ok(known.map(|key| self.get(key)))
     }
 
-    /// The entries of a mapping; none if it is absent.
-    pub(crate) fn entries(&self) -> Read<Vec<(&'a str, Self)>> {
+    /// Returns the entries of a mapping. An absent mapping has none.
+    pub(crate) fn entries(&self) -> ReadResult<Vec<(&'a str, Self)>> {
         if self.value.is_null() {
             return Ok(Vec::new());
         }
-        let entries = self.value.as_object();
-        let entries = entries.ok_or_else(|| self.expected("a mapping, written as `KEY: VALUE`"))?;
-        let entry = |(key, value): (&'a String, &'a Value)| (key.as_str(), self.child(Step::Key(key.clone()), value));
-        Ok(entries.iter().map(entry).collect())
+        let entries = self.value.as_object().ok_or_else(|| self.expected("a mapping, written as `KEY: VALUE`"))?;
+        Ok(entries.iter().map(|(key, value)| (key.as_str(), self.child(Step::Key(key.clone()), value))).collect())
     }
 
-    /// Reads each item of a list; none if it is absent.
-    pub(crate) fn list<T>(&self, read: impl Fn(&Self) -> Read<T>) -> Read<Vec<T>> {
+    /// Reads each item of a list. An absent list has none.
+    pub(crate) fn list<T>(&self, read: impl Fn(&Self) -> ReadResult<T>) -> ReadResult<Vec<T>> {
         if self.value.is_null() {
             return Ok(Vec::new());
         }
-        let items = self.value.as_array();
-        let items = items.ok_or_else(|| self.expected("a list, with `- ` before each item"))?;
-        let item = |(index, value): (usize, &'a Value)| {
+        let values = self.value.as_array().ok_or_else(|| self.expected("a list, with `- ` before each item"))?;
+
+        let mut items = Vec::new();
+        for (index, value) in values.iter().enumerate() {
             let item = self.child(Step::Index(index), value);
-            // As a mapping without fields, it would allow everything.
+            // Read as a mapping without fields, an empty item would allow everything.
             if value.is_null() {
                 return Err(item.error("the item is empty: fill it in or remove it"));
             }
-            read(&item)
-        };
-        items.iter().enumerate().map(item).collect()
+            items.push(read(&item)?);
+        }
+        Ok(items)
     }
 
     /// Reads the field unless it is absent.
-    pub(crate) fn optional<T>(&self, read: impl FnOnce(&Self) -> Read<T>) -> Read<Option<T>> {
-        (!self.value.is_null()).then(|| read(self)).transpose()
+    pub(crate) fn optional<T>(&self, read: impl FnOnce(&Self) -> ReadResult<T>) -> ReadResult<Option<T>> {
+        if self.value.is_null() {
+            return Ok(None);
+        }
+        read(self).map(Some)
     }
 
-    /// The field as a string.
-    pub(crate) fn text(&self) -> Read<&'a str> {
+    /// Reads the field as a string.
+    pub(crate) fn text(&self) -> ReadResult<&'a str> {
         match self.value {
             Value::String(text) => Ok(text),
             Value::Bool(_) | Value::Number(_) => {
@@ -144,17 +147,17 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The meaning of the keyword in the field.
-    pub(crate) fn keyword<T: Copy>(&self, known: &[(&str, T)]) -> Read<T> {
+    /// Reads the field as one of the `known` keywords, ignoring case, and returns the keyword's meaning.
+    pub(crate) fn keyword<T: Copy>(&self, known: &[(&str, T)]) -> ReadResult<T> {
         let text = self.text()?;
-        let found = known.iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
-        found.map(|(_, meaning)| *meaning).ok_or_else(|| {
-            let words: Vec<&str> = known.iter().map(|(word, _)| *word).collect();
-            self.error(format!("{text:?} is not one of {}", words.join(", ")))
-        })
+        if let Some((_, meaning)) = known.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)) {
+            return Ok(*meaning);
+        }
+        let words: Vec<&str> = known.iter().map(|(word, _)| *word).collect();
+        Err(self.error(format!("{text:?} is not one of {}", words.join(", "))))
     }
 
-    /// The error for a value of the wrong type.
+    /// Creates the error for a value that is missing or of the wrong type.
     pub(crate) fn expected(&self, what: &str) -> ManifestError {
         let found = match self.value {
             Value::Null => return self.error(format!("it is missing: expected {what}")),

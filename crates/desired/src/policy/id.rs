@@ -14,13 +14,13 @@ pub struct PolicyId {
     name: String,
 }
 
-/// An invalid name.
+/// The error for an invalid name of a policy or namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is not a valid name: at most 253 lower-case letters, digits, dots and hyphens")]
 pub struct NameError(String);
 
 impl PolicyId {
-    /// The id of a policy in a namespace.
+    /// Creates the id of a policy in a namespace.
     ///
     /// # Errors
     /// The namespace or the name is invalid.
@@ -31,7 +31,7 @@ impl PolicyId {
         }
     }
 
-    /// The id of a cluster-wide policy: `_cluster/NAME`.
+    /// Creates the id of a cluster-wide policy: `_cluster/NAME`.
     ///
     /// # Errors
     /// The name is invalid.
@@ -39,22 +39,22 @@ impl PolicyId {
         Ok(Self { namespace: CLUSTER.to_owned(), ..Self::new(DEFAULT_NAMESPACE, name)? })
     }
 
-    /// Whether it is a cluster-wide policy's.
+    /// Returns whether this is the id of a cluster-wide policy.
     pub fn is_of_cluster(&self) -> bool {
         self.namespace == CLUSTER
     }
 
-    /// Whether this is the id under which release 0.2.0 publishes the selector of a dry run.
-    pub fn is_trial(&self) -> bool {
-        self.name == TRIAL
+    /// Returns whether this is the id under which release 0.2.0 publishes the selector of a dry run.
+    pub fn is_dry_run(&self) -> bool {
+        self.name == DRY_RUN
     }
 
-    /// Its name in the namespace.
+    /// Returns the policy's name within its namespace.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The namespace whose containers it applies to.
+    /// Returns the namespace whose containers the policy applies to.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
@@ -79,16 +79,15 @@ impl fmt::Display for PolicyId {
 }
 
 fn is_name(text: &str) -> bool {
-    let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'.');
     (1..=MAX_NAME).contains(&text.len())
-        && text.bytes().all(fits)
+        && text.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'.'))
         && !text.starts_with(['-', '.'])
         && !text.ends_with(['-', '.'])
 }
 
-/// Stands in the place of a namespace, none of which can have this name.
+/// The namespace part of a cluster-wide policy's id. No real namespace can have this name.
 const CLUSTER: &str = "_cluster";
 /// The name of a dry-run policy, which only tests its selector.
-const TRIAL: &str = "dry-run";
-/// Maximum length of a name, in bytes.
+const DRY_RUN: &str = "dry-run";
+/// The maximum length in bytes of the name of a policy or namespace, as for objects in Kubernetes.
 const MAX_NAME: usize = 253;

@@ -1,4 +1,4 @@
-//! A policy as users write it: a manifest of kind `NetworkPolicy`, or one for the whole `cluster`.
+//! A policy as users write it: a manifest of kind `NetworkPolicy` or `ClusterNetworkPolicy`.
 
 mod cluster;
 mod read;
@@ -16,10 +16,10 @@ use crate::policy::field::{Field, ManifestError, Origin};
 use crate::policy::id::PolicyId;
 use crate::policy::selector::{Labels, Namespaces, Selector, namespace};
 
-/// Who may talk to the containers that are selected, and whom they may talk to.
+/// A network policy: the traffic that the containers which it selects may receive and send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// Its namespace and name.
+    /// The policy's namespace and name.
     pub id: PolicyId,
     body: Body,
 }
@@ -30,27 +30,27 @@ enum Body {
     Cluster(Box<ClusterSpec>),
 }
 
-/// The policies that are asked together, in the order in which they are.
+/// A group of policies that are evaluated together. The tiers are declared in the order of evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tier {
     /// Cluster-wide policies that no namespace can override.
     Admin,
-    /// Those of namespaces. If any selects a container, nothing after them is asked.
+    /// The policies of namespaces. If any of them selects a container, no later tier is evaluated.
     Namespace,
-    /// Cluster-wide policies for the other containers.
+    /// Cluster-wide policies for the containers that no policy of a namespace selects.
     Baseline,
 }
 
-/// What a rule does with the traffic that it matches.
+/// The action that a policy's rule takes on the traffic that it matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     Accept,
     Deny,
-    /// Leaves it to the next tier.
+    /// Leaves the decision to the next tier.
     Pass,
 }
 
-/// A rule of either kind of policy. An empty list means all.
+/// A rule of either kind of policy. An empty list of peers or ports matches all.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PolicyRule<'a> {
     pub(crate) action: Action,
@@ -86,7 +86,7 @@ struct EgressRule {
     ports: Vec<Port>,
 }
 
-/// A peer that a rule allows.
+/// The other end of the traffic that a policy's rule matches: selected containers, or an address range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Peer {
@@ -99,7 +99,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Whether it stands for the clients from outside the network, and for no container.
+    /// Returns whether the peer stands for the clients from outside the network, and for no container.
     pub(crate) fn is_outside(&self) -> bool {
         self.pod_selector.as_ref().is_some_and(Selector::names_outside)
     }
@@ -113,13 +113,13 @@ pub(crate) struct IpBlock {
     pub(crate) except: Vec<Cidr>,
 }
 
-/// The ports that a rule allows.
+/// A port, or a range of ports, that a policy's rule matches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Port {
     pub(crate) protocol: PolicyProtocol,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) port: Option<Number>,
+    pub(crate) port: Option<PortRef>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) end_port: Option<u16>,
 }
@@ -127,7 +127,7 @@ pub(crate) struct Port {
 /// A port by its number or by the name that its container gives it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-pub(crate) enum Number {
+pub(crate) enum PortRef {
     Number(u16),
     Name(String),
 }
@@ -150,21 +150,21 @@ weft_wire::labelled! {
         Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize,
     )]
     pub enum PolicyProtocol {
-        /// TCP.
+        /// The Transmission Control Protocol, which applies if a manifest names none.
         #[default]
         #[serde(rename = "TCP")]
         Tcp = "tcp",
-        /// UDP.
+        /// The User Datagram Protocol.
         #[serde(rename = "UDP")]
         Udp = "udp",
-        /// SCTP.
+        /// The Stream Control Transmission Protocol.
         #[serde(rename = "SCTP")]
         Sctp = "sctp",
     }
 }
 
 impl PolicyProtocol {
-    /// Its number in IP headers.
+    /// Returns the protocol's number in IP headers.
     pub const fn number(self) -> u8 {
         match self {
             Self::Tcp => weft_wire::Protocol::Tcp.number(),
@@ -178,10 +178,10 @@ impl FromStr for PolicyProtocol {
     type Err = ManifestError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut all = Self::ALL.into_iter();
-        let known = all.find(|p| p.label().eq_ignore_ascii_case(text));
-        let fault = || format!("{text:?} is not a protocol: tcp, udp or sctp");
-        known.ok_or_else(|| ManifestError::at(&[], fault()))
+        Self::ALL
+            .into_iter()
+            .find(|protocol| protocol.label().eq_ignore_ascii_case(text))
+            .ok_or_else(|| ManifestError::at(&[], format!("{text:?} is not a protocol: tcp, udp or sctp")))
     }
 }
 
@@ -193,9 +193,9 @@ impl Policy {
     pub fn new(manifest: Value) -> Result<Self, ManifestError> {
         let policy = read::policy(&Field::root(&manifest, Origin::Written))?;
         let pairs = policy.pairs();
-        if pairs > MAX_PAIRS {
+        if pairs > MAX_PEER_PORT_PAIRS {
             let cause = format!(
-                "its rules combine {pairs} pairs of a peer and a port, and at most {MAX_PAIRS} fit the kernel: use port ranges or larger subnets"
+                "its rules combine {pairs} pairs of a peer and a port, and at most {MAX_PEER_PORT_PAIRS} fit the kernel: use port ranges or larger subnets"
             );
             return Err(ManifestError::at(&["spec"], cause));
         }
@@ -207,8 +207,8 @@ impl Policy {
         read::policy(&Field::root(manifest, Origin::Stored))
     }
 
-    /// The fail-closed substitute for a specification that cannot be parsed, such as one from a later release. It
-    /// isolates the selected containers, as far as they can be determined, and allows nothing.
+    /// Returns the fail-closed substitute for a specification that cannot be parsed, such as one from a later release.
+    /// It isolates the selected containers, as far as they can be determined, and allows nothing.
     pub fn closed(id: PolicyId, spec: &serde_json::Value) -> Self {
         let spec = Field::root(spec, Origin::Written);
         if id.is_of_cluster() {
@@ -216,20 +216,21 @@ impl Policy {
             return Self { id, body };
         }
         let selector = Selector::read(&spec.get("podSelector"));
-        let types = read::directions(&spec.get("policyTypes")).ok();
-        let types = types.filter(|types| !types.is_empty());
-        let types = types.unwrap_or_else(|| Direction::ALL.to_vec());
+        let types = match read::directions(&spec.get("policyTypes")) {
+            Ok(types) if !types.is_empty() => types,
+            Ok(_) | Err(_) => Direction::ALL.to_vec(),
+        };
         let spec = Spec::without_rules(selector.unwrap_or_default(), types);
         Self { id, body: Body::Namespace(spec) }
     }
 
-    /// The fail-closed substitute for this policy, if the kernel refuses its rules. It isolates the same containers, and
-    /// allows nothing.
+    /// Returns the fail-closed substitute that is used if the kernel refuses this policy's rules. It isolates the same
+    /// containers, and allows nothing.
     #[must_use]
     pub fn to_closed(&self) -> Self {
         let body = match &self.body {
             Body::Namespace(spec) => {
-                let isolated = Direction::ALL.into_iter().filter(|way| spec.isolates(*way));
+                let isolated = Direction::ALL.into_iter().filter(|direction| spec.isolates(*direction));
                 Body::Namespace(Spec::without_rules(spec.pod_selector.clone(), isolated.collect()))
             }
             Body::Cluster(spec) => Body::Cluster(Box::new(spec.to_closed())),
@@ -237,11 +238,11 @@ impl Policy {
         Self { id: self.id.clone(), body }
     }
 
-    /// How many pairs of a peer and a port its rules have; an exception counts as a peer. The kernel holds or checks a
-    /// rule for each.
+    /// Counts the pairs of a peer and a port in the policy's rules; an exception counts as a peer. The kernel holds or
+    /// checks a rule for each pair.
     fn pairs(&self) -> usize {
         let mut pairs = 0_usize;
-        for rule in Direction::ALL.into_iter().flat_map(|way| self.rules(way)) {
+        for rule in Direction::ALL.into_iter().flat_map(|direction| self.rules(direction)) {
             let blocks = rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
             let exceptions: usize = blocks.map(|block| block.except.len()).sum();
             let peers = rule.peers.len().max(1) + exceptions;
@@ -250,9 +251,10 @@ impl Policy {
         pairs
     }
 
-    /// The manifest, as [`Policy::new`] takes it.
+    /// Returns the policy's manifest, in the form that [`Policy::new`] reads.
     pub fn to_json(&self) -> Value {
-        let (name, namespace) = (self.id.name(), self.id.namespace());
+        let name = self.id.name();
+        let namespace = self.id.namespace();
         match &self.body {
             Body::Namespace(spec) => json!({
                 "apiVersion": VERSION, "kind": KIND, "metadata": { "name": name, "namespace": namespace }, "spec": spec,
@@ -263,22 +265,24 @@ impl Policy {
         }
     }
 
-    /// The directions that have a list of rules but are not isolated, so that all their traffic passes.
+    /// Returns the directions that have a list of rules but are not isolated, so that all their traffic passes.
     pub fn ignored_rules(&self) -> impl Iterator<Item = Direction> {
-        let written = match &self.body {
-            Body::Namespace(spec) => [spec.ingress.is_some(), spec.egress.is_some()],
-            Body::Cluster(_) => [false; 2],
-        };
-        let directions = Direction::ALL.into_iter().zip(written);
-        directions.filter_map(|(way, written)| (written && !self.restricts(way)).then_some(way))
+        Direction::ALL.into_iter().filter(|direction| {
+            let has_rule_list = match (&self.body, direction) {
+                (Body::Namespace(spec), Direction::Ingress) => spec.ingress.is_some(),
+                (Body::Namespace(spec), Direction::Egress) => spec.egress.is_some(),
+                (Body::Cluster(_), _) => false,
+            };
+            has_rule_list && !self.restricts(*direction)
+        })
     }
 
-    /// Whether it has a say in the traffic of the containers that it selects, in any direction.
+    /// Returns whether the policy restricts the traffic of the containers that it selects, in any direction.
     pub fn isolates(&self) -> bool {
-        Direction::ALL.iter().any(|way| self.restricts(*way))
+        Direction::ALL.iter().any(|direction| self.restricts(*direction))
     }
 
-    /// Whether it has a say in the traffic of the containers that it selects in this direction.
+    /// Returns whether the policy restricts the traffic of the containers that it selects, in this direction.
     pub fn restricts(&self, direction: Direction) -> bool {
         match &self.body {
             Body::Namespace(spec) => spec.isolates(direction),
@@ -286,25 +290,27 @@ impl Policy {
         }
     }
 
-    /// Whether it isolates a container whose labels are unknown. Such a one is in no rule that denies, so a cluster-wide
-    /// policy keeps it from everything.
+    /// Returns whether the policy isolates a container whose labels are unknown. No rule that denies can select such a
+    /// container as a peer, so a cluster-wide policy isolates it in both directions.
     pub(crate) fn restricts_unlabelled(&self, direction: Direction) -> bool {
-        self.restricts(direction) || self.id.is_of_cluster() && self.isolates()
+        self.restricts(direction) || (self.id.is_of_cluster() && self.isolates())
     }
 
-    /// Whether it selects a container with these labels.
+    /// Returns whether the policy selects a container with these labels.
     pub fn selects(&self, labels: &Labels, namespaces: &Namespaces) -> bool {
         match &self.body {
             Body::Namespace(spec) => self.id.namespace() == namespace(labels) && spec.pod_selector.matches(labels),
             Body::Cluster(spec) => {
                 let Peer { namespace_selector, pod_selector, .. } = &spec.subject;
-                namespace_selector.iter().all(|it| it.matches_namespace(namespace(labels), namespaces))
-                    && pod_selector.iter().all(|it| it.matches(labels))
+                namespace_selector
+                    .as_ref()
+                    .is_none_or(|selector| selector.matches_namespace(namespace(labels), namespaces))
+                    && pod_selector.as_ref().is_none_or(|selector| selector.matches(labels))
             }
         }
     }
 
-    /// Its tier, and its priority there: the lowest is asked first.
+    /// Returns the policy's tier and its priority in that tier. The policy with the lowest rank is evaluated first.
     pub(crate) fn rank(&self) -> (Tier, u64) {
         match &self.body {
             Body::Namespace(_) => (Tier::Namespace, 0),
@@ -312,34 +318,43 @@ impl Policy {
         }
     }
 
-    /// Its rules for a direction, in their order.
+    /// Returns the policy's rules for a direction, in the order of the manifest.
     pub(crate) fn rules(&self, direction: Direction) -> Vec<PolicyRule<'_>> {
-        let rule = |action, peers, ports| PolicyRule { action, peers, ports };
         match (&self.body, direction) {
-            (Body::Namespace(spec), Direction::Ingress) => {
-                spec.ingress.iter().flatten().map(|it| rule(Action::Accept, &it.from, &it.ports)).collect()
-            }
-            (Body::Namespace(spec), Direction::Egress) => {
-                spec.egress.iter().flatten().map(|it| rule(Action::Accept, &it.to, &it.ports)).collect()
-            }
-            (Body::Cluster(spec), _) => {
-                spec.rules(direction).iter().map(|it| rule(it.action, &it.peers, &it.ports)).collect()
-            }
+            (Body::Namespace(spec), Direction::Ingress) => spec
+                .ingress
+                .iter()
+                .flatten()
+                .map(|rule| PolicyRule { action: Action::Accept, peers: &rule.from, ports: &rule.ports })
+                .collect(),
+            (Body::Namespace(spec), Direction::Egress) => spec
+                .egress
+                .iter()
+                .flatten()
+                .map(|rule| PolicyRule { action: Action::Accept, peers: &rule.to, ports: &rule.ports })
+                .collect(),
+            (Body::Cluster(spec), _) => spec
+                .rules(direction)
+                .iter()
+                .map(|rule| PolicyRule { action: rule.action, peers: &rule.peers, ports: &rule.ports })
+                .collect(),
         }
     }
 
-    /// Collects the container label keys that it refers to.
+    /// Collects the keys of the container labels that the policy refers to.
     pub(crate) fn label_keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
         let own = match &self.body {
             Body::Namespace(spec) => Some(&spec.pod_selector),
             Body::Cluster(spec) => spec.subject.pod_selector.as_ref(),
         };
-        own.into_iter().chain(self.peer_selectors()).for_each(|selector| selector.keys(into));
+        for selector in own.into_iter().chain(self.peer_selectors()) {
+            selector.keys(into);
+        }
     }
 
-    /// The selectors by which its rules choose containers.
+    /// Returns the selectors by which the policy's rules choose containers as peers.
     pub(crate) fn peer_selectors(&self) -> impl Iterator<Item = &Selector> {
-        let rules = Direction::ALL.into_iter().flat_map(|way| self.rules(way));
+        let rules = Direction::ALL.into_iter().flat_map(|direction| self.rules(direction));
         rules.flat_map(|rule| rule.peers).filter_map(|peer| peer.pod_selector.as_ref())
     }
 }
@@ -349,7 +364,7 @@ impl Spec {
         Self { pod_selector, policy_types: Some(types), ingress: None, egress: None }
     }
 
-    /// Whether it isolates the containers it selects in this direction.
+    /// Returns whether the policy isolates the containers that it selects in this direction.
     pub(crate) fn isolates(&self, direction: Direction) -> bool {
         match (&self.policy_types, direction) {
             (Some(types), _) => types.contains(&direction),
@@ -359,9 +374,9 @@ impl Spec {
     }
 }
 
-/// The most pairs of a peer and a port in a policy. No manifest of 5 KiB has as many, but one from Kubernetes could have
-/// enough to exhaust the host's memory.
-const MAX_PAIRS: usize = 131_072;
+/// The maximum number of pairs of a peer and a port in a policy. No manifest of 5 KiB has as many, but one from
+/// Kubernetes could have enough to exhaust the host's memory.
+const MAX_PEER_PORT_PAIRS: usize = 131_072;
 const VERSION: &str = "networking.k8s.io/v1";
 /// The `kind` of a policy's manifest.
 pub const KIND: &str = "NetworkPolicy";
@@ -404,24 +419,31 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_isolates_and_allows_nothing() {
-        let id = || PolicyId::new("shop", "new").unwrap();
-        let labels = |role: &str| {
-            let labels = [("role", role), ("weft.namespace", "shop")];
-            labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into()
-        };
+    fn an_unreadable_policy_isolates_its_containers_and_allows_nothing() {
+        let id = PolicyId::new("shop", "new").unwrap();
         let spec = json!({ "podSelector": { "matchLabels": { "role": "db" } }, "policyTypes": ["Ingress"], "ingress": [{ "until": 5 }] });
-        let closed = Policy::closed(id(), &spec);
+        let closed = Policy::closed(id.clone(), &spec);
         assert!(
-            closed.selects(&labels("db"), &Namespaces::new()) && !closed.selects(&labels("web"), &Namespaces::new())
+            closed.selects(&shop_labels("db"), &Namespaces::new())
+                && !closed.selects(&shop_labels("web"), &Namespaces::new())
         );
-        let isolates = |policy: &Policy| Direction::ALL.map(|way| policy.restricts(way));
-        assert_eq!(isolates(&closed), [true, false]);
-        assert!(Direction::ALL.iter().all(|way| closed.rules(*way).is_empty()));
-        let closed = Policy::closed(id(), &json!({ "podSelector": 5 }));
-        assert!(closed.selects(&labels("web"), &Namespaces::new()) && isolates(&closed) == [true, true]);
-        let closed = Policy::closed(id(), &json!({ "policyTypes": [], "until": 5 }));
-        assert_eq!(isolates(&closed), [true, true]);
+        assert_eq!(isolated_directions(&closed), [true, false]);
+        assert!(Direction::ALL.iter().all(|direction| closed.rules(*direction).is_empty()));
+        let closed = Policy::closed(id.clone(), &json!({ "podSelector": 5 }));
+        assert!(
+            closed.selects(&shop_labels("web"), &Namespaces::new()) && isolated_directions(&closed) == [true, true]
+        );
+        let closed = Policy::closed(id, &json!({ "policyTypes": [], "until": 5 }));
+        assert_eq!(isolated_directions(&closed), [true, true]);
+    }
+
+    fn isolated_directions(policy: &Policy) -> [bool; 2] {
+        Direction::ALL.map(|direction| policy.restricts(direction))
+    }
+
+    fn shop_labels(role: &str) -> Labels {
+        let labels = [("role", role), ("weft.namespace", "shop")];
+        labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into()
     }
 
     #[test]
@@ -443,17 +465,20 @@ mod tests {
 
     #[test]
     fn a_number_in_quotes_is_a_port() {
-        let ports = |port: serde_json::Value| with_spec(json!({ "ingress": [{ "ports": [{ "port": port }] }] }));
-        assert_eq!(ports(json!("5432")), ports(json!(5432)));
-        assert!(ports(json!("web")).is_ok());
+        assert_eq!(with_port(json!("5432")), with_port(json!(5432)));
+        assert!(with_port(json!("web")).is_ok());
         for wrong in ["Web", "66000", "a port", ""] {
-            let refused = ports(json!(wrong)).unwrap_err().to_string();
+            let refused = with_port(json!(wrong)).unwrap_err().to_string();
             assert!(refused.contains("is not a port"), "{refused}");
         }
     }
 
+    fn with_port(port: serde_json::Value) -> Result<Policy, ManifestError> {
+        with_spec(json!({ "ingress": [{ "ports": [{ "port": port }] }] }))
+    }
+
     #[test]
-    fn what_has_no_value_is_as_if_it_were_left_out() {
+    fn a_null_field_is_read_as_absent_but_a_null_label_or_peer_is_refused() {
         for (written, meant) in [
             (json!({ "podSelector": null, "egress": null }), json!({})),
             (
@@ -472,26 +497,30 @@ mod tests {
             let refused = with_spec(spec.clone()).unwrap_err().to_string();
             assert!(refused.contains("the label role"), "{spec}: {refused}");
         }
-        // Nothing at all would allow everything.
+        // An empty peer would allow everything.
         assert!(with_spec(json!({ "ingress": [{ "from": [null] }] })).is_err());
     }
 
     #[test]
     fn keywords_may_be_in_lower_case() {
-        let spec = |protocol: &str, direction: &str| {
-            with_spec(json!({ "policyTypes": [direction], "ingress": [{ "ports": [{ "protocol": protocol }] }] }))
-        };
-        assert_eq!(spec("udp", "ingress"), spec("UDP", "Ingress"));
-        assert_eq!(spec("tcp", "egress").unwrap().to_json(), spec("TCP", "Egress").unwrap().to_json());
+        assert_eq!(with_keywords("udp", "ingress"), with_keywords("UDP", "Ingress"));
+        assert_eq!(
+            with_keywords("tcp", "egress").unwrap().to_json(),
+            with_keywords("TCP", "Egress").unwrap().to_json()
+        );
+    }
+
+    fn with_keywords(protocol: &str, direction: &str) -> Result<Policy, ManifestError> {
+        with_spec(json!({ "policyTypes": [direction], "ingress": [{ "ports": [{ "protocol": protocol }] }] }))
     }
 
     #[test]
     fn the_dry_run_of_release_0_2_0_asks_for_labels_and_isolates_nobody() {
         let selector = json!({ "matchExpressions": [{ "key": "a", "operator": "Exists" }] });
         let spec = json!({ "podSelector": selector, "policyTypes": [] });
-        let trial = Policy::stored(&json!({ "metadata": { "name": "dry-run" }, "spec": spec })).unwrap();
-        assert!(trial.selects(&Labels::from([("a".to_owned(), "1".to_owned())]), &Namespaces::new()));
-        assert!(!trial.selects(&Labels::new(), &Namespaces::new()) && !trial.isolates());
+        let dry_run = Policy::stored(&json!({ "metadata": { "name": "dry-run" }, "spec": spec })).unwrap();
+        assert!(dry_run.selects(&Labels::from([("a".to_owned(), "1".to_owned())]), &Namespaces::new()));
+        assert!(!dry_run.selects(&Labels::new(), &Namespaces::new()) && !dry_run.isolates());
     }
 
     #[test]
@@ -502,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn what_earlier_releases_stored_is_read() {
+    fn a_stored_policy_is_read_even_if_its_labels_are_no_longer_valid() {
         let labels = json!({ "matchLabels": { "a=b": "\u{1b}", "": "x".repeat(2000) } });
         let spec = json!({ "podSelector": labels, "policyTypes": [] });
         let manifest = json!({ "metadata": { "name": "p" }, "spec": spec });
@@ -511,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_a_direction_that_is_not_isolated_are_pointed_out() {
+    fn rules_of_a_direction_that_is_not_isolated_are_reported_as_ignored() {
         for (spec, ignored) in [
             (json!({ "ingress": [], "egress": [{}] }), None),
             (json!({ "egress": [] }), Some(Direction::Egress)),
@@ -522,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn the_directions_follow_from_what_is_there() {
+    fn the_isolated_directions_follow_from_policy_types_or_else_from_the_rules() {
         for (spec, ingress, egress) in [
             (json!({}), true, false),
             (json!({ "policyTypes": [] }), true, false),
@@ -539,8 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_mean_something_else_is_refused_with_a_reason() {
-        let block = |cidr: &str, except: &str| json!({ "ingress": [{ "from": [{ "ipBlock": { "cidr": cidr, "except": [except] } }] }] });
+    fn a_malformed_manifest_is_refused_with_the_reason() {
         for (spec, reason) in [
             (json!({ "podselector": {} }), "podselector"),
             (json!([]), "spec: found a list"),
@@ -555,8 +583,8 @@ mod tests {
             (json!({ "ingress": [{ "ports": [{ "port": "web", "endPort": 70 }] }] }), "needs a port with a number"),
             (json!({ "ingress": [{ "ports": [{ "protocol": "ICMP" }] }] }), "ICMP"),
             (json!({ "ingress": [{ "ports": [{ "port": 0 }] }] }), "0 is not a port"),
-            (block("10.0.0.0/8", "11.0.0.0/16"), "11.0.0.0/16 is not part of 10.0.0.0/8"),
-            (block("10.0.0.0/8", "10.0.0.0/8"), "is not part of"),
+            (spec_with_block("10.0.0.0/8", "11.0.0.0/16"), "11.0.0.0/16 is not part of 10.0.0.0/8"),
+            (spec_with_block("10.0.0.0/8", "10.0.0.0/8"), "is not part of"),
             (json!({ "podSelector": { "matchExpressions": [{ "key": "a", "operator": "In" }] } }), "needs values"),
         ] {
             let refused = with_spec(spec.clone()).unwrap_err().to_string();
@@ -568,5 +596,9 @@ mod tests {
         for name in ["", "Big", "a/b", "-a", &"a".repeat(254)] {
             assert!(PolicyId::new("default", name).is_err(), "{name}");
         }
+    }
+
+    fn spec_with_block(cidr: &str, except: &str) -> Value {
+        json!({ "ingress": [{ "from": [{ "ipBlock": { "cidr": cidr, "except": [except] } }] }] })
     }
 }

@@ -9,10 +9,11 @@
 //! isolated in that direction: only traffic allowed by one of its policies passes. Each host filters in the kernel at
 //! its own containers' ports, so both the sender's and the receiver's policies must allow a connection.
 //!
-//! A `ClusterNetworkPolicy` has ordered rules that accept, deny or pass on. Those of the tier `Admin` are asked before
-//! the policies of namespaces, and those of `Baseline` after them, for containers that they do not isolate.
+//! A `ClusterNetworkPolicy` has ordered rules that accept, deny or pass on. Those of the tier `Admin` are evaluated
+//! before the policies of namespaces, and those of `Baseline` after them, for containers that they do not isolate.
 //!
-//! Nothing here does I/O or reads a clock. Start with [`Policy`], then [`Verdicts`], which says what it means, and [`Builder`].
+//! Nothing here does I/O or reads a clock. Start with [`Policy`], then [`Verdicts`], which defines what policies mean,
+//! and [`Builder`].
 
 mod admission;
 mod container;
@@ -20,8 +21,8 @@ pub mod denied;
 mod field;
 mod id;
 mod manifest;
+mod published_labels;
 mod selector;
-mod shared;
 mod table;
 mod verdicts;
 
@@ -30,7 +31,7 @@ pub use container::Container;
 pub use field::{ManifestError, Step};
 pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, KIND, Policy, PolicyProtocol};
+pub use published_labels::{NegatedKeys, label_keys};
 pub use selector::{Labels, Namespaces, namespace};
-pub use shared::{NegatedKeys, label_keys};
 pub use table::{Builder, Host, Interface, PolicyRules, TABLE};
 pub use verdicts::{Denied, Outside, Packet, Verdict, Verdicts, compile};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use weft_api::policy::{NAMESPACE_LABEL, OUTSIDE_LABEL, check_label};
 
-use crate::policy::field::{Field, Origin, Read};
+use crate::policy::field::{Field, Origin, ReadResult};
 
 /// Labels of a container or of a namespace.
 pub type Labels = BTreeMap<String, String>;
@@ -20,10 +20,11 @@ pub type Namespaces = BTreeMap<String, Labels>;
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 
 /// The label in which a host lists keys that its container lacks, separated by `=`. A host publishes only the labels
-/// that the policies it knows ask for, so a missing key alone says nothing. Labels without this one are complete.
+/// that the policies it knows ask for, so a missing key alone proves nothing. Labels without this one are complete.
 pub(crate) const ABSENT_LABEL: &str = "weft.absent";
 
-/// The namespace a container with these labels is in. An empty name, as from an unset variable, is none.
+/// Returns the namespace of a container with these labels. An empty name, as from an unset variable, means the default
+/// namespace.
 pub fn namespace(labels: &Labels) -> &str {
     let named = labels.get(NAMESPACE_LABEL).filter(|name| !name.is_empty());
     named.map_or(DEFAULT_NAMESPACE, String::as_str)
@@ -57,26 +58,28 @@ enum Operator {
 
 impl Selector {
     /// Reads a selector; an absent one is empty.
-    pub(crate) fn read(selector: &Field<'_>) -> Read<Self> {
+    pub(crate) fn read(selector: &Field<'_>) -> ReadResult<Self> {
         let [labels, expressions] = selector.fields(["matchLabels", "matchExpressions"])?;
-        let label = |(key, field): (&str, Field<'_>)| Ok((key.to_owned(), value(key, &field)?));
-        let labels: Read<Labels> = labels.entries()?.into_iter().map(label).collect();
-        Ok(Self { match_labels: labels?, match_expressions: expressions.list(Requirement::read)? })
+        let mut match_labels = Labels::new();
+        for (key, field) in labels.entries()? {
+            match_labels.insert(key.to_owned(), read_label_value(key, &field)?);
+        }
+        Ok(Self { match_labels, match_expressions: expressions.list(Requirement::read)? })
     }
 
-    /// Whether it asks for [`OUTSIDE_LABEL`] and nothing else.
+    /// Returns whether the selector asks for [`OUTSIDE_LABEL`] and nothing else.
     pub(crate) fn names_outside(&self) -> bool {
         self.match_expressions.is_empty()
             && self.match_labels.len() == 1
             && self.match_labels.get(OUTSIDE_LABEL).is_some_and(|value| value == "true")
     }
 
-    /// Whether these labels meet every requirement.
+    /// Returns whether these labels meet every requirement of the selector.
     pub(crate) fn matches(&self, labels: &Labels) -> bool {
         self.matches_by(|key| labels.get(key).map(String::as_str))
     }
 
-    /// Whether the labels of the namespace of this name meet every requirement.
+    /// Returns whether the labels of the named namespace meet every requirement of the selector.
     pub(crate) fn matches_namespace(&self, name: &str, namespaces: &Namespaces) -> bool {
         self.matches_by(|key| match key {
             NAMESPACE_NAME => Some(name),
@@ -84,31 +87,30 @@ impl Selector {
         })
     }
 
-    /// Whether the labels that `value_of` looks up meet every requirement.
-    pub(crate) fn matches_by<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
-        let has = |(key, value): (&String, &String)| value_of(key) == Some(value);
-        let holds = |requirement: &Requirement| requirement.holds(value_of(&requirement.key));
-        self.match_labels.iter().all(has) && self.match_expressions.iter().all(holds)
+    /// Returns whether the labels that `value_of` looks up meet every requirement of the selector.
+    fn matches_by<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.match_labels.iter().all(|(key, value)| value_of(key) == Some(value))
+            && self.match_expressions.iter().all(|requirement| requirement.holds(value_of(&requirement.key)))
     }
 
-    /// Whether these labels meet every requirement, whatever their host has left out of them.
+    /// Returns whether a container's published labels match the selector, whichever labels its host has left out.
     pub(crate) fn surely_matches(&self, labels: &Labels) -> bool {
-        let absent = labels.get(ABSENT_LABEL);
-        let is_known =
-            |key: &str| labels.contains_key(key) || absent.is_none_or(|all| all.split('=').any(|k| k == key));
-        self.matches(labels) && self.negated_keys().all(is_known)
+        self.matches(labels)
+            && self.negated_keys().all(|key| labels.contains_key(key) || is_confirmed_absent(key, labels))
     }
 
-    /// The keys whose absence meets a requirement.
+    /// Returns the label keys whose absence meets a requirement of the selector.
     pub(crate) fn negated_keys(&self) -> impl Iterator<Item = &str> {
-        let is_negated = |r: &&Requirement| matches!(r.operator, Operator::NotIn | Operator::DoesNotExist);
-        self.match_expressions.iter().filter(is_negated).map(|r| r.key.as_str())
+        self.match_expressions
+            .iter()
+            .filter(|requirement| matches!(requirement.operator, Operator::NotIn | Operator::DoesNotExist))
+            .map(|requirement| requirement.key.as_str())
     }
 
-    /// Collects the keys that it refers to.
+    /// Collects the label keys that the selector refers to.
     pub(crate) fn keys<'a>(&'a self, into: &mut BTreeSet<&'a str>) {
         into.extend(self.match_labels.keys().map(String::as_str));
-        into.extend(self.match_expressions.iter().map(|r| r.key.as_str()));
+        into.extend(self.match_expressions.iter().map(|requirement| requirement.key.as_str()));
     }
 }
 
@@ -124,7 +126,7 @@ impl Requirement {
         }
     }
 
-    fn read(requirement: &Field<'_>) -> Read<Self> {
+    fn read(requirement: &Field<'_>) -> ReadResult<Self> {
         let [key_field, operator, values] = requirement.fields(["key", "operator", "values"])?;
         let key = key_field.text()?;
         check(key, "", &key_field)?;
@@ -134,24 +136,26 @@ impl Requirement {
             ("Exists", Operator::Exists),
             ("DoesNotExist", Operator::DoesNotExist),
         ])?;
-        let values = values.list(|field| value(key, field))?;
+        let values = values.list(|field| read_label_value(key, field))?;
         let fault = match (operator, values.is_empty()) {
             (Operator::In | Operator::NotIn, true) => "needs values",
             (Operator::Exists | Operator::DoesNotExist, false) => "takes no values",
-            _ => {
-                let key = key.to_owned();
-                return Ok(Self { key, operator, values });
-            }
+            _ => return Ok(Self { key: key.to_owned(), operator, values }),
         };
         Err(requirement.error(format!("{operator:?} of the label {key} {fault}")))
     }
 }
 
-/// The value of a label. It may not be absent: leaving the label out would make a selector match more.
-fn value(key: &str, field: &Field<'_>) -> Read<String> {
+/// Returns whether a key that is missing from a container's published labels is known to be absent from the container.
+fn is_confirmed_absent(key: &str, labels: &Labels) -> bool {
+    labels.get(ABSENT_LABEL).is_none_or(|absent_keys| absent_keys.split('=').any(|absent| absent == key))
+}
+
+/// Reads the value of a label. It must not be null: leaving the label out would make a selector match more.
+fn read_label_value(key: &str, field: &Field<'_>) -> ReadResult<String> {
     if field.value.is_null() {
         let key = key.escape_debug();
-        return Err(field.error(format!("the label {key} has no value: \"\" is an empty one")));
+        return Err(field.error(format!("the label {key} has no value: write \"\" for an empty one")));
     }
     let value = field.text()?;
     check(key, value, field)?;
@@ -159,7 +163,7 @@ fn value(key: &str, field: &Field<'_>) -> Read<String> {
 }
 
 /// Rejects a label that would never match: its containers would not be isolated, or not be kept out by `NotIn`.
-fn check(key: &str, value: &str, field: &Field<'_>) -> Read<()> {
+fn check(key: &str, value: &str, field: &Field<'_>) -> ReadResult<()> {
     match field.origin {
         Origin::Written => check_label(key, value).map_err(|error| field.error(error)),
         Origin::Stored => Ok(()),
@@ -175,7 +179,7 @@ mod tests {
         pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
     }
 
-    fn read(text: &str) -> Read<Selector> {
+    fn read(text: &str) -> ReadResult<Selector> {
         let selector = serde_json::from_str(text).unwrap();
         Selector::read(&Field::root(&selector, Origin::Written))
     }
@@ -187,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_asks_for_all_its_parts() {
+    fn a_selector_matches_only_if_all_its_requirements_hold() {
         for (selector, of, expected) in [
             ("{}", "", true),
             ("{}", "a=1", true),
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_that_say_nothing_are_faults() {
+    fn an_expression_with_missing_or_superfluous_values_is_refused() {
         for (expression, fault) in [
             (r#"{"key": "a", "operator": "In"}"#, "In of the label a needs values"),
             (r#"{"key": "a", "operator": "Exists", "values": ["1"]}"#, "Exists of the label a takes no values"),

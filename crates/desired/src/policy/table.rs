@@ -6,13 +6,13 @@
 //!
 //! ```text
 //!   TCP               only the first segment is judged: without it there is no connection
-//!   UDP, SCTP         each packet is judged; a reply by the rules for the end that began its flow
+//!   UDP, SCTP         each packet is judged; a reply by the rules for the end that started its flow
 //!   ICMP              echo requests are judged; errors and answers pass
 //!   ARP, neighbours   pass; anything else that is not IP is dropped
 //! ```
 //!
-//! So an established TCP connection survives a policy change, and a UDP flow does not. Who began a flow is recorded
-//! until none of its packets has passed for two minutes.
+//! So an established TCP connection survives a policy change, and a UDP flow does not. The end that started a flow is
+//! recorded until none of the flow's packets has passed for two minutes.
 //!
 //! ```text
 //!   base chains ──▶ map by port ──▶ chain of a list of policies ──▶ chain of a policy ──▶ set of a selector
@@ -32,21 +32,21 @@ mod spoofing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::RandomState;
+use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_wire::MacAddr;
 
 use self::isolation::Isolation;
-use self::members::Query;
 use crate::changed::changed;
 use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId};
 use crate::policy::{Container, Direction, Namespaces, Policy};
 
-/// The table that holds all policy rules.
+/// The id of the nftables table that holds all policy rules.
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_policy");
 
-/// What the table of policies is built from. Without policies there is no table.
+/// The inputs from which the nftables table of policies is built. Without policies there is no table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PolicyRules {
     /// All policies, from any source.
@@ -57,21 +57,21 @@ pub struct PolicyRules {
     pub containers: Vec<Arc<Container>>,
     /// This host's addresses and interfaces.
     pub host: Host,
-    /// Whether a new run has caught up with its peers. Until then a table of an earlier run stays as it is, and the part
-    /// does not count as applied; where there is none, the table is written at once.
+    /// True once a new run has caught up with its peers. Until then the table of an earlier run stays as it is, and the
+    /// part does not count as applied. If there is no such table, the new one is written at once.
     pub is_complete: bool,
 }
 
-/// What the rules need to know beside policies and containers.
+/// The addresses and interfaces that policy rules depend on, besides policies and containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Host {
     /// The host's own addresses; all traffic between them and its containers passes.
     pub addresses: BTreeSet<IpAddr>,
-    /// The MAC of its bridges.
+    /// The MAC of the host's bridges.
     pub mac: MacAddr,
     /// The ingress addresses of all hosts.
     pub ingress: BTreeSet<IpAddr>,
-    /// The interfaces of its containers.
+    /// The interfaces of the host's containers.
     pub interfaces: Vec<Interface>,
     /// The addresses that are registered on any host.
     pub known_addresses: BTreeSet<IpAddr>,
@@ -84,26 +84,27 @@ pub struct Host {
 pub struct Interface {
     /// The container's id.
     pub container: String,
-    /// The host's end of it.
+    /// The name of the host's end of the interface.
     pub port: String,
-    /// Its MAC.
+    /// The interface's MAC.
     pub mac: MacAddr,
-    /// Its addresses.
+    /// The interface's addresses.
     pub addresses: Vec<IpAddr>,
-    /// Whether it exists already, and so may have open flows.
+    /// True if the interface exists already, and so may have open flows.
     pub is_up: bool,
 }
 
-/// Builds the table again and again, and recomputes only what a changed container or policy touches.
+/// An incremental builder of the table of policies, which recomputes only what a changed container or policy affects.
 #[derive(Debug)]
 pub struct Builder {
-    /// Names what has no short name. Its key is random, so that nobody can write two selectors that share a set.
+    /// The hasher that names sets and chains which have no short name. Its key is random, so that nobody can write two
+    /// selectors that share a set.
     hasher: RandomState,
-    /// The fixed part, with what follows from these local interfaces.
+    /// The chains and sets that do not depend on policies, with the elements for the local `interfaces`.
     base: Table,
     interfaces: Option<Vec<Interface>>,
     isolation: Isolation,
-    /// The sets that the policies' chains look containers up in, and what they were filled from.
+    /// The sets in which the policies' chains look containers up, as filled from `containers` and `namespaces`.
     members: BTreeMap<Name, Arc<Set>>,
     containers: Vec<Arc<Container>>,
     namespaces: Arc<Namespaces>,
@@ -128,13 +129,14 @@ impl Builder {
         }
     }
 
-    /// The table for these inputs; none without policies. It has the base rules even if no container is isolated, so
-    /// that a host that cannot load them reports it early.
+    /// Builds the table of policies; returns `None` without policies. The table has the base rules even if no container
+    /// is isolated, so that a host that cannot load them reports it early.
     pub fn build(&mut self, rules: &PolicyRules) -> Option<Arc<Table>> {
         if rules.policies.is_empty() {
             *self = Self::with_hasher(self.hasher.clone());
             return None;
         }
+
         self.isolation.update(rules, &self.hasher);
         self.update_members(rules);
         let interfaces = &rules.host.interfaces;
@@ -158,28 +160,30 @@ impl Builder {
         let changed = changed(&self.containers, &rules.containers);
         let namespaces = &rules.namespaces;
         let are_relabelled = self.namespaces != *namespaces;
-        let is_touched = |query: &Query| {
-            (are_relabelled && query.reads_namespace_labels()) || changed.iter().any(|one| query.has(one, namespaces))
-        };
-        let members = self.isolation.queries().iter().map(|(name, query)| {
-            let kept = self.members.remove(name).filter(|_| !is_touched(query));
-            let fill = || Arc::new(query.set(&rules.containers, namespaces));
-            (name.clone(), kept.unwrap_or_else(fill))
-        });
-        self.members = members.collect();
+        let mut old = mem::take(&mut self.members);
+        for (name, query) in self.isolation.queries() {
+            let is_outdated = (are_relabelled && query.reads_namespace_labels())
+                || changed.iter().any(|container| query.has(container, namespaces));
+            let set = match old.remove(name) {
+                Some(set) if !is_outdated => set,
+                Some(_) | None => Arc::new(query.set(&rules.containers, namespaces)),
+            };
+            self.members.insert(name.clone(), set);
+        }
+
         self.containers.clone_from(&rules.containers);
         self.namespaces = namespaces.clone();
     }
 }
 
-/// The packets of a container's flows in one direction: those from the end that began the flow, or the replies.
+/// One half of a container's ingress or egress flows: the packets from the end that started the flow, or the replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Way {
+struct HalfFlow {
     direction: Direction,
     is_reply: bool,
 }
 
-impl Way {
+impl HalfFlow {
     const ALL: [Self; 4] = [
         Self::new(Direction::Ingress, false),
         Self::new(Direction::Ingress, true),
@@ -191,7 +195,7 @@ impl Way {
         Self { direction, is_reply }
     }
 
-    /// The name of the map that leads to its chains.
+    /// Returns the name of the verdict map that leads these packets to the chains of their port.
     const fn name(self) -> &'static str {
         match (self.direction, self.is_reply) {
             (Direction::Ingress, false) => "ingress",
@@ -201,27 +205,27 @@ impl Way {
         }
     }
 
-    /// The chain that records an allowed packet's flow and accepts it.
+    /// Returns the name of the chain that records an allowed packet's flow and accepts the packet.
     fn pass(self) -> Name {
         format!("pass_{}", self.name()).into()
     }
 
-    /// Whether its packets go to the container.
+    /// Returns whether these packets go to the container.
     fn is_inbound(self) -> bool {
         (self.direction == Direction::Ingress) != self.is_reply
     }
 
-    /// The field with the container's port on the bridge.
+    /// Returns the field that holds the container's port on the bridge.
     fn interface(self) -> Field {
         if self.is_inbound() { Field::Oifname } else { Field::Iifname }
     }
 
-    /// The field with the address of the container's peer.
+    /// Returns the field that holds the address of the container's peer.
     fn peer(self) -> fn(Ip) -> Field {
         if self.is_inbound() { Field::Saddr } else { Field::Daddr }
     }
 
-    /// The field with the port that the flow was begun to.
+    /// Returns the field that holds the port of the flow's listening end.
     const fn listening_port(self) -> Field {
         if self.is_reply { Field::Sport } else { Field::Dport }
     }

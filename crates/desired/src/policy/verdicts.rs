@@ -1,4 +1,4 @@
-//! What policies mean: whether they allow a connection, and which of them deny it.
+//! The meaning of policies: whether they allow a connection, and which of them deny it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,12 +7,10 @@ use weft_api::Cidr;
 
 use crate::policy::container::{Container, PeerSelector, named_port};
 use crate::policy::id::PolicyId;
-use crate::policy::manifest::{
-    Action, Direction, IpBlock, Number, Peer, Policy, PolicyProtocol, PolicyRule, Port, Tier,
-};
+use crate::policy::manifest::{Action, Direction, IpBlock, Policy, PolicyProtocol, PolicyRule, Port, PortRef, Tier};
 use crate::policy::selector::{Labels, Namespaces};
 
-/// Policies, and the containers that they are about.
+/// An evaluator of policies for a set of containers, which decides on connections without the kernel.
 #[derive(Debug, Clone)]
 pub struct Verdicts {
     policies: Vec<Policy>,
@@ -21,7 +19,7 @@ pub struct Verdicts {
     outside: Outside,
 }
 
-/// What tells the clients from outside the network from its containers.
+/// The addresses that distinguish clients from outside the network from the network's containers.
 #[derive(Debug, Clone, Default)]
 pub struct Outside {
     /// The ingress addresses of all hosts.
@@ -47,57 +45,62 @@ pub struct Packet {
     pub port: Option<(PolicyProtocol, u16)>,
 }
 
-/// Whether a new connection is allowed.
+/// The decision of all policies on a new connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Neither end denies it.
+    /// Neither end denies the connection.
     Allowed,
-    /// These ends deny it.
+    /// These ends deny the connection.
     Denied(Vec<Denied>),
 }
 
 /// One end that denies a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied {
-    /// Whether the receiver or the sender is isolated.
+    /// The direction that is denied: ingress at the receiver, or egress at the sender.
     pub direction: Direction,
-    /// The cluster-wide policy that denies this, or those that isolate the container, none of which allows it; none while its labels are not known.
+    /// The cluster-wide policy that denies the connection, or else the policies that isolate the container and do not
+    /// allow it. Empty while the container's labels are unknown.
     pub policies: Vec<PolicyId>,
 }
 
-/// The verdicts of these policies for the containers that have a port.
+/// Prepares the evaluation of these policies for the containers that have a port on a bridge.
 pub fn compile<'a>(
     policies: impl IntoIterator<Item = &'a Policy>,
     containers: &[Container],
     namespaces: &Namespaces,
 ) -> Verdicts {
     let mut policies: Vec<Policy> = policies.into_iter().cloned().collect();
-    policies.sort_by_cached_key(|policy| (policy.rank(), policy.id.is_of_cluster().then(|| policy.id.clone())));
+    // Cluster-wide policies of equal rank are ordered by id. The policies of namespaces keep their order.
+    policies.sort_by_cached_key(|policy| {
+        let tie_breaker = if policy.id.is_of_cluster() { Some(policy.id.clone()) } else { None };
+        (policy.rank(), tie_breaker)
+    });
     Verdicts { policies, containers: containers.to_vec(), namespaces: namespaces.clone(), outside: Outside::default() }
 }
 
 impl Verdicts {
-    /// Tells which addresses are those of clients from outside. Without that, all are that no container has.
+    /// Sets which addresses belong to clients from outside the network. By default, all that no container has do.
     #[must_use]
     pub fn with_outside(self, outside: Outside) -> Self {
         Self { outside, ..self }
     }
 
-    /// An address at each end of every `ipBlock`. If a policy admits any client by its address, it admits one of these,
-    /// unless exceptions cover both ends.
+    /// Returns the first and the last address of every `ipBlock` in an ingress rule. If a policy admits any client by
+    /// its address, it admits one of these, unless exceptions cover both ends.
     pub fn named_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let rules = self.policies.iter().flat_map(|policy| policy.rules(Direction::Ingress));
         let blocks = rules.flat_map(|rule| rule.peers).filter_map(|peer| peer.ip_block.as_ref());
         blocks.flat_map(|block| [block.cidr.subnet().addr(), last_address(block.cidr)])
     }
 
-    /// Whether a new connection is allowed. Only an end that is a container with a port can deny it.
+    /// Decides whether a new connection is allowed. Only an end that is a container with a port can deny it.
     pub fn judge(&self, packet: &Packet) -> Verdict {
         let ends = [(Direction::Egress, packet.from), (Direction::Ingress, packet.to)];
         let denied: Vec<Denied> = ends
             .into_iter()
             .filter_map(|(direction, addr)| {
-                self.at(addr)
+                self.containers_at(addr)
                     .filter(|container| container.port.is_some())
                     .find_map(|container| self.denial(container, direction, packet))
             })
@@ -105,53 +108,63 @@ impl Verdicts {
         if denied.is_empty() { Verdict::Allowed } else { Verdict::Denied(denied) }
     }
 
-    fn at(&self, addr: IpAddr) -> impl Iterator<Item = &Container> {
+    fn containers_at(&self, addr: IpAddr) -> impl Iterator<Item = &Container> {
         self.containers.iter().filter(move |container| container.addresses.contains(&addr))
     }
 
-    /// Why a container at one end denies a connection, if it does.
+    /// Returns the reason why the container at one end denies a connection, if it does.
     fn denial(&self, own: &Container, direction: Direction, packet: &Packet) -> Option<Denied> {
-        let denied = |policies| Denied { direction, policies };
         let Some(labels) = &own.labels else {
             let is_isolated = self.policies.iter().any(|policy| policy.restricts_unlabelled(direction));
-            return is_isolated.then(|| denied(Vec::new()));
+            return if is_isolated { Some(Denied { direction, policies: Vec::new() }) } else { None };
         };
-        let addr = match direction {
+
+        let selecting: Vec<&Policy> = self
+            .policies
+            .iter()
+            .filter(|policy| policy.restricts(direction) && policy.selects(labels, &self.namespaces))
+            .collect();
+        for tier in selecting.chunk_by(|left, right| left.rank().0 == right.rank().0) {
+            match tier.iter().find_map(|policy| Some((policy, self.action(policy, labels, direction, packet)?))) {
+                Some((_, Action::Accept)) => return None,
+                Some((policy, Action::Deny)) => return Some(Denied { direction, policies: vec![policy.id.clone()] }),
+                None if tier.iter().any(|policy| policy.rank().0 == Tier::Namespace) => {
+                    return Some(Denied { direction, policies: tier.iter().map(|policy| policy.id.clone()).collect() });
+                }
+                Some((_, Action::Pass)) | None => {}
+            }
+        }
+        None
+    }
+
+    /// Returns the action of a policy's first rule that matches a packet, at a container with the labels `own_labels`.
+    fn action(&self, policy: &Policy, own_labels: &Labels, direction: Direction, packet: &Packet) -> Option<Action> {
+        let peer_addr = match direction {
             Direction::Ingress => packet.from,
             Direction::Egress => packet.to,
         };
-        let others: Vec<&Labels> = self.at(addr).filter_map(|one| one.labels.as_ref()).collect();
+        let peer_labels: Vec<&Labels> =
+            self.containers_at(peer_addr).filter_map(|container| container.labels.as_ref()).collect();
         // Named ports are defined by the listener.
         let listeners = match direction {
-            Direction::Ingress => &[labels][..],
-            Direction::Egress => &others,
+            Direction::Ingress => &[own_labels][..],
+            Direction::Egress => &peer_labels,
         };
-        // What the first rule of a policy that matches does.
-        let action = |policy: &Policy| {
-            let matches = |rule: &PolicyRule<'_>| {
-                let has_peer = |peer: &Peer| match &peer.ip_block {
-                    Some(block) => is_in_block(addr, block),
-                    None if peer.is_outside() => self.outside.contains(addr) && self.at(addr).next().is_none(),
-                    None => {
-                        let selector = PeerSelector::new(policy, peer, rule.action);
-                        others.iter().any(|other| selector.selects(other, &self.namespaces))
+
+        for PolicyRule { action, peers, ports } in policy.rules(direction) {
+            let matches_peer = peers.is_empty()
+                || peers.iter().any(|peer| match &peer.ip_block {
+                    Some(block) => is_in_block(peer_addr, block),
+                    None if peer.is_outside() => {
+                        self.outside.contains(peer_addr) && self.containers_at(peer_addr).next().is_none()
                     }
-                };
-                (rule.peers.is_empty() || rule.peers.iter().any(has_peer))
-                    && (rule.ports.is_empty() || rule.ports.iter().any(|port| is_to_port(packet, port, listeners)))
-            };
-            policy.rules(direction).into_iter().find(matches).map(|rule| rule.action)
-        };
-        let selects = |policy: &&Policy| policy.restricts(direction) && policy.selects(labels, &self.namespaces);
-        let selecting: Vec<&Policy> = self.policies.iter().filter(selects).collect();
-        for tier in selecting.chunk_by(|one, next| one.rank().0 == next.rank().0) {
-            match tier.iter().find_map(|policy| Some((policy, action(policy)?))) {
-                Some((_, Action::Accept)) => return None,
-                Some((policy, Action::Deny)) => return Some(denied(vec![policy.id.clone()])),
-                None if tier.iter().any(|policy| policy.rank().0 == Tier::Namespace) => {
-                    return Some(denied(tier.iter().map(|policy| policy.id.clone()).collect()));
-                }
-                Some((_, Action::Pass)) | None => {}
+                    None => {
+                        let selector = PeerSelector::new(policy, peer, action);
+                        peer_labels.iter().any(|labels| selector.selects(labels, &self.namespaces))
+                    }
+                });
+            if matches_peer && (ports.is_empty() || ports.iter().any(|port| is_to_port(packet, port, listeners))) {
+                return Some(action);
             }
         }
         None
@@ -177,8 +190,8 @@ fn is_to_port(packet: &Packet, port: &Port, listeners: &[&Labels]) -> bool {
     protocol == port.protocol
         && match &port.port {
             None => true,
-            Some(Number::Number(first)) => (*first..=port.end_port.unwrap_or(*first)).contains(&number),
-            Some(Number::Name(name)) => {
+            Some(PortRef::Number(first)) => (*first..=port.end_port.unwrap_or(*first)).contains(&number),
+            Some(PortRef::Name(name)) => {
                 listeners.iter().any(|labels| named_port(labels, name, protocol) == Some(number))
             }
         }

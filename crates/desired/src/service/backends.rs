@@ -14,11 +14,11 @@ use crate::service::Service;
 /// A service, and the addresses that connections to it go to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Balanced {
-    /// The service.
+    /// The service whose backends these are.
     pub service: Arc<Service>,
     /// The addresses of the backends, of either family.
     pub backends: Vec<IpAddr>,
-    /// Those of them that are on this host.
+    /// The addresses of the backends on this host.
     pub local: Vec<IpAddr>,
     /// The addresses of containers excluded as unhealthy, each with its health status.
     pub ill: BTreeMap<IpAddr, String>,
@@ -48,7 +48,7 @@ impl Balanced {
         Self { backends: backends.into_iter().collect(), local: local.into_iter().collect(), ill, service }
     }
 
-    /// The backends of one IP version that a client on this host may get, in ascending order.
+    /// Returns the backends of one IP version that a client on this host may get, in ascending order.
     pub(crate) fn for_clients(&self, ip: Ip) -> Vec<IpAddr> {
         let local = of_version(&self.local, ip);
         if self.service.options().balance == Balance::Local && !local.is_empty() {
@@ -57,7 +57,7 @@ impl Balanced {
         of_version(&self.backends, ip)
     }
 
-    /// The backends of one IP version that a client of this host's published ports may get, in ascending order.
+    /// Returns the backends of one IP version that a client of this host's published ports may get, in ascending order.
     pub(crate) fn for_published_ports(&self, ip: Ip) -> Vec<IpAddr> {
         if self.service.options().publish_local { of_version(&self.local, ip) } else { self.for_clients(ip) }
     }
@@ -67,7 +67,7 @@ fn of_version(all: &[IpAddr], ip: Ip) -> Vec<IpAddr> {
     all.iter().copied().filter(|addr| Ip::of(*addr) == ip).collect()
 }
 
-/// Why a service does not work, if another of these, which come in the order of their names, has its address.
+/// Returns a warning if a service does not work because an earlier one has its address. `all` is sorted by name.
 pub fn overshadowed<'a>(service: &Service, all: impl Iterator<Item = &'a Arc<Service>>) -> Option<String> {
     let name = &service.spec().name;
     let mut before = all.take_while(|other| other.spec().name != *name);
@@ -78,8 +78,8 @@ pub fn overshadowed<'a>(service: &Service, all: impl Iterator<Item = &'a Arc<Ser
     ))
 }
 
-/// Selects a service's backends among the containers of hosts within reach. If there are none, uses those of hosts that were
-/// just lost and may be back soon, for example after a router upgrade, so that connections wait for them.
+/// Selects a service's backends among the containers of reachable hosts. If there are none, uses those of hosts that
+/// were just lost and may be back soon, for example after a router upgrade, so that connections wait for them.
 pub fn balance<C: Borrow<Container>>(service: &Arc<Service>, reached: &[C], lost: &[C]) -> Balanced {
     let reached = Balanced::new(service.clone(), reached);
     if !reached.backends.is_empty() {
@@ -97,7 +97,7 @@ mod tests {
     use crate::service::object::tests::service;
 
     #[test]
-    fn who_is_ill_does_not_serve() {
+    fn an_unhealthy_container_is_not_a_backend() {
         let service = Arc::new(service(&json!({})).unwrap());
         let addr: IpAddr = "10.32.0.1".parse().unwrap();
         for (health, serves) in [(None, true), (Some("healthy"), true), (Some("starting"), false)] {

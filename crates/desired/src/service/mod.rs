@@ -5,7 +5,8 @@
 //!   labels and addresses of containers ┘
 //! ```
 //!
-//! The client's own kernel chooses a container for each connection, so frames carry that container's address from the start.
+//! The client's own kernel chooses a container for each connection, so frames carry that container's address from the
+//! start.
 //!
 //! Nothing here does I/O or reads a clock. Start with [`Service`], then [`Builder`].
 
@@ -17,5 +18,6 @@ mod table;
 
 pub use backends::{Balanced, balance, overshadowed};
 pub use object::{Service, ServiceError, check};
+pub(crate) use rules::PublishedService;
 pub use rules::{Publishing, ReturnRoute, ServiceRules};
 pub use table::{Builder, TABLE, idle_table};

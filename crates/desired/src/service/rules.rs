@@ -1,4 +1,4 @@
-//! What the table of services is built from.
+//! The inputs from which the table of services is built.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -13,29 +13,51 @@ use crate::service::Service;
 /// The services of one client, and the containers that may serve them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceRules {
-    /// Those whose addresses it reaches, in the order of their names.
+    /// The services that this client can reach, in the order of their names.
     pub services: Vec<Arc<Service>>,
-    /// The containers of hosts within reach.
+    /// The containers of reachable hosts.
     pub reached: Vec<Arc<Container>>,
-    /// The containers of hosts that were just lost, which serve only if no others do.
+    /// The containers of hosts that were just lost, which are backends only if a service has no others.
     pub lost: Vec<Arc<Container>>,
     /// The addresses that are not on the default network, each with its network.
     pub elsewhere: BTreeMap<IpAddr, Network>,
     /// weft's address ranges.
     pub ranges: Vec<Cidr>,
-    /// Set if the client is the host, and not a container.
+    /// The published services, if the client is the host; `None` for a container.
     pub host: Option<Publishing>,
-    /// As [`crate::PolicyRules::is_complete`].
+    /// True once a new run has caught up with its peers. Until then the table of an earlier run stays as it is.
     pub is_complete: bool,
 }
 
-/// What a host publishes.
+/// The services that a host publishes, and the addresses from which it forwards their connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Publishing {
-    /// The services, in the order of their names.
+    /// The published services, in the order of their names.
     pub services: Vec<Arc<Service>>,
-    /// Its ingress addresses, one for each subnet: backends answer to them, so that the answers pass this host.
+    /// The host's ingress addresses, one for each subnet. Backends reply to them, so that the replies pass this host.
     pub ingress: Vec<Cidr>,
+}
+
+/// A published service, with one ingress address from which the host forwards its connections.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PublishedService<'a> {
+    pub(crate) service: &'a Arc<Service>,
+    /// The only address at which the service is published; `None` if it is published at the host's own addresses.
+    pub(crate) floating_address: Option<IpAddr>,
+    pub(crate) ingress: Cidr,
+}
+
+impl PublishedService<'_> {
+    /// Returns whether the service is published at this address of the host.
+    pub(crate) fn is_at(&self, addr: IpAddr) -> bool {
+        if addr.is_ipv4() != self.ingress.addr().is_ipv4() {
+            return false;
+        }
+        match self.floating_address {
+            Some(floating) => floating == addr,
+            None => !addr.is_loopback() && !self.ingress.contains(addr),
+        }
+    }
 }
 
 /// A backend's route for what it sends from one port, which leads back through the host that has published that port.
@@ -50,27 +72,29 @@ pub struct ReturnRoute {
 }
 
 impl Publishing {
-    /// Each service with each ingress address by which it is published. Floating addresses come first, since they are among
-    /// the host's own.
-    pub(crate) fn ways_in(&self) -> Vec<(&Arc<Service>, Option<IpAddr>, Cidr)> {
-        let mut ways = Vec::new();
+    /// Returns each service once for each ingress address by which it is published. Services with a floating address
+    /// come first, since that address is also among the host's own.
+    pub(crate) fn published_services(&self) -> Vec<PublishedService<'_>> {
+        let mut published = Vec::new();
         for service in &self.services {
-            let at = service.publication().and_then(|it| it.address);
-            let serves = |ingress: &&Cidr| {
-                service.spec().addresses.iter().any(|own| own.subnet() == ingress.subnet())
-                    && at.is_none_or(|at| at.is_ipv4() == ingress.addr().is_ipv4())
-            };
-            ways.extend(self.ingress.iter().filter(serves).map(|ingress| (service, at, *ingress)));
+            let floating_address = service.publication().and_then(|publication| publication.address);
+            for &ingress in &self.ingress {
+                let is_in_subnet = service.spec().addresses.iter().any(|own| own.subnet() == ingress.subnet());
+                let is_same_family = floating_address.is_none_or(|addr| addr.is_ipv4() == ingress.addr().is_ipv4());
+                if is_in_subnet && is_same_family {
+                    published.push(PublishedService { service, floating_address, ingress });
+                }
+            }
         }
-        ways.sort_by_key(|(_, at, _)| at.is_none());
-        ways
+        published.sort_by_key(|entry| entry.floating_address.is_none());
+        published
     }
 
-    /// The routes by which a local container with these labels and addresses answers the clients of ports that are
-    /// published in the local mode. It keeps them while it is unhealthy, for the connections that it has.
+    /// Returns the routes by which a local container with these labels and addresses replies to the clients of ports
+    /// that are published in the local mode. An unhealthy container keeps them, for its open connections.
     pub fn return_routes(&self, labels: &Labels, addresses: &[IpAddr]) -> BTreeSet<ReturnRoute> {
         let mut routes = BTreeSet::new();
-        for (service, _, ingress) in self.ways_in() {
+        for PublishedService { service, ingress, .. } in self.published_services() {
             if !service.options().publish_local {
                 continue;
             }
@@ -87,23 +111,21 @@ impl Publishing {
 }
 
 impl ServiceRules {
-    /// The part that a client on these networks reaches. Off the default network it has only the services that select a
-    /// container there, so that most networks need no table.
+    /// Returns the services and backends that a client on these networks can reach. A client that is not on the default
+    /// network gets only the services that select a container on its networks, so that most networks need no table.
     #[must_use]
     pub fn on(&self, networks: &BTreeSet<Network>) -> Self {
-        let is_there = |addr: &IpAddr| networks.contains(self.elsewhere.get(addr).unwrap_or(&Network::DEFAULT));
-        let trim = |container: &Arc<Container>| {
-            if container.addresses.iter().all(is_there) {
-                return Some(container.clone());
-            }
-            let addresses: Vec<IpAddr> = container.addresses.iter().copied().filter(is_there).collect();
-            (!addresses.is_empty()).then(|| Arc::new(Container { addresses, ..Container::clone(container) }))
-        };
-        let [reached, lost] = [&self.reached, &self.lost].map(|all| all.iter().filter_map(trim).collect::<Vec<_>>());
+        let reached = self.containers_on(&self.reached, networks);
+        let lost = self.containers_on(&self.lost, networks);
         let mut services = self.services.clone();
         if !networks.contains(&Network::DEFAULT) {
-            let labels = || reached.iter().chain(&lost).filter_map(|one| one.labels.as_ref());
-            services.retain(|service| labels().any(|labels| service.selects(labels)));
+            services.retain(|service| {
+                reached
+                    .iter()
+                    .chain(&lost)
+                    .filter_map(|container| container.labels.as_ref())
+                    .any(|labels| service.selects(labels))
+            });
         }
         Self {
             services,
@@ -114,5 +136,27 @@ impl ServiceRules {
             host: self.host.clone(),
             is_complete: self.is_complete,
         }
+    }
+
+    /// Returns the containers with only their addresses on these networks, and leaves out those that lose all
+    /// addresses. A container that keeps all its addresses keeps its allocation.
+    fn containers_on(&self, containers: &[Arc<Container>], networks: &BTreeSet<Network>) -> Vec<Arc<Container>> {
+        let mut selected = Vec::new();
+        for container in containers {
+            if container.addresses.iter().all(|addr| self.is_on(addr, networks)) {
+                selected.push(container.clone());
+                continue;
+            }
+            let addresses: Vec<IpAddr> =
+                container.addresses.iter().copied().filter(|addr| self.is_on(addr, networks)).collect();
+            if !addresses.is_empty() {
+                selected.push(Arc::new(Container { addresses, ..Container::clone(container) }));
+            }
+        }
+        selected
+    }
+
+    fn is_on(&self, addr: &IpAddr, networks: &BTreeSet<Network>) -> bool {
+        networks.contains(self.elsewhere.get(addr).unwrap_or(&Network::DEFAULT))
     }
 }

@@ -11,7 +11,7 @@
 //! Only the first packet of a connection traverses these rules. The kernel translates the rest, so a connection stays
 //! with its backend even if the rules change.
 //!
-//! A backend that is told to stop may close its port before any host has heard of that. Its refusal ends the tracked
+//! A backend that is being stopped may close its port before any host has learned of that. Its refusal ends the tracked
 //! flow, so the client's next attempt, a second later, is balanced anew.
 //!
 //! A map leads from each service's address to a chain of its own, so a backend that comes or goes changes only the
@@ -33,47 +33,53 @@ use crate::nft::{
 };
 use crate::policy::Container;
 use crate::service::backends::balance;
-use crate::service::{Publishing, Service, ServiceRules, choice};
+use crate::service::{PublishedService, Publishing, Service, ServiceRules, choice};
 use crate::tables::stray_resets;
 
-/// The table of services.
+/// The id of the nftables table of services.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_service");
 
-/// Before -100, where other rules do destination NAT.
+/// The priority of destination NAT for services: before -100, where other rules do destination NAT.
 const PRIORITY: i32 = -110;
 
-/// After connection tracking.
+/// The priority of the chain that inspects backends' handshakes: after connection tracking, at -200.
 const FILTER_PRIORITY: i32 = -150;
-/// Before 100, where an exposed host masquerades.
+/// The priority of source NAT for published ports: before 100, where an exposed host masquerades.
 const SOURCE_PRIORITY: i32 = 98;
-/// How long after its last accepted connection a backend's refusals are dropped.
-const ACCEPTING_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_ACCEPTING: u32 = 65_536;
+/// The time after a backend's last accepted connection during which its refusals are dropped, so that clients retry.
+const DROP_BACKEND_REFUSALS_FOR: Duration = Duration::from_secs(10);
+/// The maximum number of backend ports that are remembered as accepting connections.
+const MAX_ACCEPTING_BACKENDS: u32 = 65_536;
 
-/// The table without services. Open connections are translated only while it is there.
+/// Builds the table without any service. Open connections are translated only as long as a table exists.
 pub fn idle_table() -> Table {
     Builder::default().assemble(&ServiceRules::default())
 }
 
-/// Builds the table again and again, and recomputes only the services that a change touches.
+/// An incremental builder of the table of services, which recomputes only the services that a change affects.
 #[derive(Debug, Default)]
 pub struct Builder {
     reached: Vec<Arc<Container>>,
     lost: Vec<Arc<Container>>,
-    /// By the services' names.
-    compiled: BTreeMap<String, Compiled>,
+    /// The chains of each service, by the service's name.
+    compiled: BTreeMap<String, CompiledService>,
+    /// True if the last build had published services.
     published: bool,
     table: Option<Arc<Table>>,
 }
 
 impl Builder {
-    /// The table for these inputs; none without services. One that equals the last keeps its allocation, which spares
-    /// every container a comparison.
+    /// Builds the table of services; returns `None` without services. A table that equals the previous one keeps its
+    /// allocation, which spares every container a comparison.
     pub fn build(&mut self, rules: &ServiceRules) -> Option<Arc<Table>> {
+        let has_changed = self.update(rules);
         let publishes = rules.host.as_ref().is_some_and(|host| !host.services.is_empty());
-        // Published services are few, so their rules are always made anew.
-        if self.update(rules) | publishes | mem::replace(&mut self.published, publishes) {
-            let table = (publishes || !self.compiled.is_empty()).then(|| Arc::new(self.assemble(rules)));
+        let published_before = mem::replace(&mut self.published, publishes);
+
+        // Published services are few, so their rules are always built anew.
+        if has_changed || publishes || published_before {
+            let table =
+                if publishes || !self.compiled.is_empty() { Some(Arc::new(self.assemble(rules))) } else { None };
             if self.table != table {
                 self.table = table;
             }
@@ -81,14 +87,15 @@ impl Builder {
         self.table.clone()
     }
 
-    /// Joins the services' parts. If two share an address, the first by name has it.
+    /// Joins the chains of all services into a table. If two services share an address, the first by name has it.
     fn assemble(&self, rules: &ServiceRules) -> Table {
         let mut table = Table::new(TABLE);
-        let (mut connect, mut handshake) = (Vec::new(), Vec::new());
+        let mut connect = Vec::new();
+        let mut handshake = Vec::new();
         for ip in Ip::ALL {
             let mut map = Set::map([Type::Addr(ip)], Type::Verdict);
             let mut addresses = Set::new([Type::Addr(ip)]);
-            for (addr, name, chain) in self.compiled.values().flat_map(|one| &one.chains) {
+            for (addr, name, chain) in self.compiled.values().flat_map(|service| &service.chains) {
                 let key = vec![(*addr).into()];
                 if Ip::of(*addr) == ip && !map.elements.contains_key(&key) {
                     addresses.insert(key.clone());
@@ -98,13 +105,14 @@ impl Builder {
             }
             table.add_set(versioned("services", ip), map);
             table.add_set(versioned("addresses", ip), addresses);
-            // Such a chain needs connection tracking, which the kernel enables only if a rule uses it.
+            // A NAT chain needs connection tracking, which the kernel enables only if a rule uses it.
             connect.push(Rule::new().ct_new().vmap(Field::Daddr(ip), Map::named(versioned("services", ip))));
             let of_service = Rule::new().in_set([Field::OriginalDaddr(ip)], versioned("addresses", ip));
             handshake.push(of_service.goto(RETRY));
         }
+
         let arrive = match &rules.host {
-            // What a host forwards may come from anywhere, so it reaches only what is published.
+            // Packets that a host forwards may come from anywhere, so they reach only the published ports.
             Some(host) => {
                 let arrive = publish(&mut table, &mut handshake, host, rules);
                 connect.extend(arrive.clone());
@@ -112,6 +120,7 @@ impl Builder {
             }
             None => connect.clone(),
         };
+
         table.add_chain("connect", Chain::nat(Hook::Output, PRIORITY, connect));
         table.add_chain("arrive", Chain::nat(Hook::Prerouting, PRIORITY, arrive));
         add_retry(&mut table, handshake);
@@ -119,27 +128,28 @@ impl Builder {
         table
     }
 
-    /// Compiles the services that are new, and those that a changed container serves or served. Returns whether there
-    /// were any, or any service is gone.
+    /// Compiles the services that are new or changed, and those that select or selected a changed container. Returns
+    /// whether any service was compiled or removed.
     fn update(&mut self, rules: &ServiceRules) -> bool {
         let mut touched = changed(&self.reached, &rules.reached);
         touched.extend(changed(&self.lost, &rules.lost));
         let mut old = mem::take(&mut self.compiled);
         let mut has_changed = false;
         for service in &rules.services {
-            let is_candidate = |container: &Arc<Container>| {
+            let is_affected = touched.iter().any(|container| {
                 let labels = container.labels.as_ref();
                 labels.is_some_and(|labels| service.backends(labels, &container.addresses).next().is_some())
-            };
-            let (name, compiled) = old
-                .remove_entry(&service.spec().name)
-                .filter(|(_, old)| old.service == *service && !touched.iter().any(is_candidate))
-                .unwrap_or_else(|| {
+            });
+            let (name, compiled) = match old.remove_entry(&service.spec().name) {
+                Some((name, compiled)) if compiled.service == *service && !is_affected => (name, compiled),
+                Some(_) | None => {
                     has_changed = true;
-                    (service.spec().name.clone(), Compiled::new(service, rules))
-                });
+                    (service.spec().name.clone(), CompiledService::new(service, rules))
+                }
+            };
             self.compiled.insert(name, compiled);
         }
+
         self.reached.clone_from(&rules.reached);
         self.lost.clone_from(&rules.lost);
         has_changed || !old.is_empty()
@@ -148,13 +158,13 @@ impl Builder {
 
 /// One service's part of the table.
 #[derive(Debug)]
-struct Compiled {
+struct CompiledService {
     service: Arc<Service>,
-    /// A chain for each of its addresses.
+    /// Each address of the service, with the name and the rules of its chain.
     chains: Vec<(IpAddr, Name, Arc<Chain>)>,
 }
 
-impl Compiled {
+impl CompiledService {
     fn new(service: &Arc<Service>, rules: &ServiceRules) -> Self {
         let spec = service.spec();
         let balanced = balance(service, &rules.reached, &rules.lost);
@@ -167,14 +177,14 @@ impl Compiled {
     }
 }
 
-/// The chain for a service's address of one IP version.
+/// Builds the chain that sends new connections to a service's backends of one IP version, and rejects everything else.
 fn chain(service: &Service, ip: Ip, ports: &[Port], backends: &[IpAddr]) -> Chain {
     let mut rules = Vec::new();
     if !backends.is_empty() {
         let backend = choice::backend(service.options().balance, ip, backends);
-        rules.extend(
-            ports.iter().map(|port| of(port).eq(Field::Dport, port.port).dnat(ip, backend.clone(), port.target)),
-        );
+        for port in ports {
+            rules.push(match_protocol(port).eq(Field::Dport, port.port).dnat(ip, backend.clone(), port.target));
+        }
     }
     rules.extend([Rule::new().reject_with_reset(), Rule::new().reject()]);
     Chain::new(rules)
@@ -182,23 +192,25 @@ fn chain(service: &Service, ip: Ip, ports: &[Port], backends: &[IpAddr]) -> Chai
 
 /// Adds the chains of published ports, and returns the rules that lead to them.
 fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rules: &ServiceRules) -> Vec<Rule> {
-    let (mut arrive, mut leave) = (Vec::new(), Vec::new());
-    for (service, at, ingress) in host.ways_in() {
-        let (ip, subnet) = (Ip::of(ingress.addr()), ingress.subnet());
+    let mut arrive = Vec::new();
+    let mut leave = Vec::new();
+    for published in host.published_services() {
+        let PublishedService { service, ingress, .. } = published;
+        let ip = Ip::of(ingress.addr());
+        let subnet = ingress.subnet();
         let ports: Vec<Port> = service.published_ports().collect();
         let name = versioned(&format!("published_{}", service.spec().name), ip);
         let backends = balance(service, &rules.reached, &rules.lost).for_published_ports(ip);
         table.add_chain(name.clone(), chain(service, ip, &ports, &backends));
         let clients = versioned(&format!("clients_{}", service.spec().name), ip);
         table.add_chain(clients.clone(), admit(service, ip, name));
-        let to = |rule: Rule, field: fn(Ip) -> Field| match at {
-            Some(addr) => rule.eq(field(ip), addr),
-            None => rule.not_in_subnet(field, subnet).not_in_subnet(field, loopback(ip)),
-        };
         for port in &ports {
-            let new = to(of(port).eq(Field::Dport, port.port), Field::Daddr);
+            let new =
+                match_published_address(match_protocol(port).eq(Field::Dport, port.port), Field::Daddr, published);
             arrive.push(new.eq(Field::DaddrType, LOCAL).jump(clients.clone()));
-            let translated = to(of(port).ip(ip).ct_dnat().eq(Field::OriginalDport, port.port), Field::OriginalDaddr);
+
+            let to_port = match_protocol(port).ip(ip).ct_dnat().eq(Field::OriginalDport, port.port);
+            let translated = match_published_address(to_port, Field::OriginalDaddr, published);
             let to_backend = translated.clone().in_subnet(Field::Daddr, subnet);
             if service.options().publish_local {
                 // A backend would answer a client of its own subnet directly.
@@ -212,8 +224,17 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
     arrive
 }
 
-/// The chain that passes the clients that a service admits on to the chain `published`. To all others the port is the
-/// host's own.
+/// Extends a rule to match if `field` is an address at which a service can be published.
+fn match_published_address(rule: Rule, field: fn(Ip) -> Field, published: PublishedService<'_>) -> Rule {
+    let ip = Ip::of(published.ingress.addr());
+    match published.floating_address {
+        Some(addr) => rule.eq(field(ip), addr),
+        None => rule.not_in_subnet(field, published.ingress.subnet()).not_in_subnet(field, loopback(ip)),
+    }
+}
+
+/// Builds the chain that passes the clients which a service admits on to the chain `published`. All other clients reach
+/// the host's own port.
 fn admit(service: &Service, ip: Ip, published: Name) -> Chain {
     let subnets = &service.options().publish_from;
     let mut clients: Vec<Rule> = subnets
@@ -229,29 +250,34 @@ fn admit(service: &Service, ip: Ip, published: Name) -> Chain {
 
 const RETRY: &str = "retry";
 
-/// Adds the chains that drop the refusals of backends that have just been accepting. `handshake` picks those of services.
+/// Adds the chains that drop the refusals of backends that have just been accepting. The rules in `handshake` select
+/// the flows of services.
 fn add_retry(table: &mut Table, handshake: Vec<Rule>) {
     const DNAT: u32 = 0x20;
     /// The status of a connection whose handshake is complete.
     const ASSURED: u32 = 0x04;
     const SYN_ACK: u32 = 0x12;
     const RST_ACK: u32 = 0x14;
-    let flags = |flags| Rule::new().masked_eq(Field::TcpFlags, flags, flags);
     let mut retry = Vec::new();
     for ip in Ip::ALL {
-        let (set, backend) = (versioned("accepting", ip), [Field::Saddr(ip), Field::Sport]);
-        table.add_set(set.clone(), Set::dynamic(backend.map(Field::kind), ACCEPTING_TIMEOUT, MAX_ACCEPTING));
-        retry.push(flags(SYN_ACK).update(set.clone(), backend));
-        retry.push(flags(RST_ACK).in_set(backend, set).drop());
+        let set = versioned("accepting", ip);
+        let backend = [Field::Saddr(ip), Field::Sport];
+        table.add_set(
+            set.clone(),
+            Set::dynamic(backend.map(Field::kind), DROP_BACKEND_REFUSALS_FOR, MAX_ACCEPTING_BACKENDS),
+        );
+        retry.push(Rule::new().masked_eq(Field::TcpFlags, SYN_ACK, SYN_ACK).update(set.clone(), backend));
+        retry.push(Rule::new().masked_eq(Field::TcpFlags, RST_ACK, RST_ACK).in_set(backend, set).drop());
     }
+
     let answer = Rule::new().masked_eq(Field::CtStatus, DNAT | ASSURED, DNAT).ct_reply();
     table.add_chain("answer", Chain::filter(Hook::Prerouting, FILTER_PRIORITY, [answer.goto("handshake")]));
     table.add_chain("handshake", Chain::new(handshake));
     table.add_chain(RETRY, Chain::new(retry));
 }
 
-/// Matches the protocol of a port.
-fn of(port: &Port) -> Rule {
+/// Returns a rule that matches the protocol of a port.
+fn match_protocol(port: &Port) -> Rule {
     match port.protocol {
         Protocol::Tcp => Rule::new().tcp(),
         Protocol::Udp => Rule::new().udp(),

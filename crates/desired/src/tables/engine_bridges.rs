@@ -8,9 +8,9 @@ use crate::nft::{Rule, Set, Table, Type};
 
 /// The bridges of Docker, swarm, Nomad and nerdctl, and the default one of the CNI plugin `bridge`.
 const NAMES: [&str; 5] = ["docker0", "docker_gwbridge", "nomad", "nerdctl0", "cni0"];
-/// How the names of podman's bridges begin, with netavark and with CNI. A number follows.
+/// The prefixes of the names of podman's bridges, with netavark and with CNI. A number follows.
 const PREFIXES: [&str; 2] = ["podman", "cni-podman"];
-/// The set of all engines' bridges that have no such prefix.
+/// The name of the set of engines' bridges that are not matched by a prefix.
 const SET: &str = "engine_bridges";
 
 /// Adds the set of bridges, and returns the rules that drop what passes between them and weft's `bridge`. Bridges with
@@ -30,7 +30,7 @@ pub(super) fn separate(table: &mut Table, bridge: &str, links: &[String]) -> Vec
     rules
 }
 
-/// Whether a link is the bridge of a network of Docker or nerdctl: `br-` and the beginning of the network's id.
+/// Returns whether a link is the bridge of a network of Docker or nerdctl: `br-` and the start of the network's id.
 fn is_of_network(link: &str) -> bool {
     link.strip_prefix("br-").is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }

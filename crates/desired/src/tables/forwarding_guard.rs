@@ -26,7 +26,7 @@ pub struct ForwardingGuard {
 }
 
 impl ForwardingGuard {
-    /// Adds the chain, unless no IP version needs it.
+    /// Adds the chain that drops unwanted forwarding, unless no IP version needs it.
     pub(super) fn add_to(&self, table: &mut Table, bridge: &str, admits_routed_clients: bool) {
         if self.exempt_links.is_empty() {
             return;
@@ -57,5 +57,5 @@ impl ForwardingGuard {
 
 /// The set that pairs each bridge with itself.
 const BRIDGED: &str = "bridged";
-/// Before weft's other chains at this hook, which need not see what the guard drops.
+/// The priority of the guard: before weft's other chains at this hook, which need not see what the guard drops.
 const PRIORITY: i32 = -12;

@@ -17,59 +17,65 @@ use weft_api::service::Protocol;
 use crate::nft::Field::{Daddr, DaddrType, Dport, Iifname, L4proto, Saddr, SaddrType};
 use crate::nft::{Chain, Hook, Ip, LOCAL, Rule, Table};
 
-/// After published services. Before the -100 of podman's own networks, whose default route ranks behind weft's.
+/// The priority of destination NAT for host ports: after published services, and before the -100 of podman's own
+/// networks, whose default route ranks behind weft's.
 const PRIORITY: i32 = -105;
-/// Before the masquerading of an exposed host, which leaves bridged frames alone.
+/// The priority of source NAT for host ports: before an exposed host's masquerading, which leaves bridged frames alone.
 const SOURCE_PRIORITY: i32 = 99;
-/// Before replies are translated back to a loopback address.
+/// The priority of the chain that guards the loopback: before replies are translated back to a loopback address.
 const GUARD_PRIORITY: i32 = -300;
 
-/// One port of the host, for one IP version.
+/// A port of the host that leads to a container, for one IP version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostPort {
     /// The transport protocol.
     pub protocol: Protocol,
-    /// The host's address; none for all.
+    /// The host's address at which the port is published; `None` for all its addresses.
     pub addr: Option<IpAddr>,
-    /// The host's port.
+    /// The port number on the host.
     pub port: u16,
     /// The container's address, with the prefix of its subnet.
     pub target: Cidr,
-    /// The container's port.
+    /// The port number in the container.
     pub target_port: u16,
 }
 
 impl HostPort {
-    /// Whether the host reaches it at 127.0.0.1. IPv6 cannot route its loopback address.
+    /// Returns whether the host reaches the port at 127.0.0.1. IPv6 cannot route its loopback address.
     pub fn is_on_loopback(&self) -> bool {
         self.target.addr().is_ipv4() && self.addr.is_none_or(|addr| addr.is_loopback())
     }
 
-    /// Whether it is published at this address of the host.
+    /// Returns whether the port is published at this address of the host.
     pub(crate) fn is_at(&self, addr: IpAddr) -> bool {
         let ip = Ip::of(self.target.addr());
         Ip::of(addr) == ip && !unpublished(ip).contains(addr) && self.addr.is_none_or(|at| at == addr)
     }
 }
 
-/// Adds the chains for these ports. Of two that are the same, the first counts.
+/// Adds the chains for these host ports. If two have the same protocol, address and number, the first wins.
 pub(super) fn add_chains(table: &mut Table, bridge: &str, ports: &[HostPort]) {
     if ports.is_empty() {
         return;
     }
-    let (mut translate, mut leave) = (Vec::new(), Vec::new());
+    let mut translate = Vec::new();
+    let mut leave = Vec::new();
     for port in ports {
-        let (target, ip) = (port.target.addr(), Ip::of(port.target.addr()));
-        let of_protocol = || Rule::new().ip(ip).eq(L4proto, port.protocol.number());
-        let mut asked = of_protocol().eq(Dport, port.port);
+        let target = port.target.addr();
+        let ip = Ip::of(target);
+        let of_protocol = Rule::new().ip(ip).eq(L4proto, port.protocol.number());
+
+        let mut to_host_port = of_protocol.clone().eq(Dport, port.port);
         if let Some(addr) = port.addr {
-            asked = asked.eq(Daddr(ip), addr);
+            to_host_port = to_host_port.eq(Daddr(ip), addr);
         }
-        translate.push(asked.dnat(ip, target, port.target_port));
-        let translated = of_protocol().eq(Daddr(ip), target).eq(Dport, port.target_port).ct_dnat();
+        translate.push(to_host_port.dnat(ip, target, port.target_port));
+
+        let translated = of_protocol.eq(Daddr(ip), target).eq(Dport, port.target_port).ct_dnat();
         leave.push(translated.clone().in_subnet(Saddr, port.target.subnet()).masquerade());
         leave.push(translated.eq(SaddrType, LOCAL).masquerade());
     }
+
     let loopback = Cidr::of(Ipv4Addr::new(127, 0, 0, 0).into(), 8);
     let connect = Ip::ALL.map(|ip| {
         let to_host = Rule::new().not_in_subnet(Daddr, unpublished(ip)).eq(DaddrType, LOCAL);
@@ -79,6 +85,7 @@ pub(super) fn add_chains(table: &mut Table, bridge: &str, ports: &[HostPort]) {
     let martian = Rule::new().in_subnet(Daddr, loopback).ret();
     let arrive = [martian].into_iter().chain(connect.clone());
     let guard = [Saddr, Daddr].map(|field| Rule::new().eq(Iifname, bridge).in_subnet(field, loopback).drop());
+
     table.add_chain(TRANSLATE, Chain::new(translate));
     table.add_chain("ports_arrive", Chain::nat(Hook::Prerouting, PRIORITY, arrive));
     table.add_chain("ports_connect", Chain::nat(Hook::Output, PRIORITY, connect));
@@ -88,7 +95,8 @@ pub(super) fn add_chains(table: &mut Table, bridge: &str, ports: &[HostPort]) {
 
 const TRANSLATE: &str = "ports";
 
-/// The host's addresses at which nothing is published: the resolver's, and one that cannot be routed.
+/// Returns the host's addresses at which no port is published: IPv4's link-local range, which has the resolver, and
+/// IPv6's loopback address, which cannot be routed.
 fn unpublished(ip: Ip) -> Cidr {
     match ip {
         Ip::V4 => Cidr::of(Ipv4Addr::new(169, 254, 0, 0).into(), 16),

@@ -3,21 +3,23 @@
 //! The policies stamp each frame of a container that they see, by setting its priority, which no frame keeps through a
 //! veth pair. This table drops frames without the stamp, apart from segments of established TCP connections.
 //!
-//! It is owned, so no other program can flush it, and it ends with the router. The table of policies has no owner,
-//! because it must go on filtering while the router is down. Write this table after that one, and remove it before.
+//! This table is owned, so no other program can flush it, and it is deleted when the router exits. The table of
+//! policies has no owner, because it must go on filtering while the router is down. Write this table after that one,
+//! and remove it before.
 
 use crate::nft::Field::{self, Iifname, Oifname, Priority};
 use crate::nft::{Chain, Family, Hook, Rule, Table, TableId};
 
-/// The table that checks the stamps.
+/// The id of the nftables table that drops frames which the policies have not stamped.
 ///
-/// Its name ends in a space, which `nft` prints but does not read. A saved rule set therefore names another table, which
-/// belongs to the `nft` that loads it, and ends with that. If it named this one, the kernel would refuse the whole file.
+/// The table's name ends in a space, which `nft` prints but does not read. A saved rule set therefore names another
+/// table, which belongs to the `nft` that loads it, and is deleted when that exits. If it named this one, the kernel
+/// would refuse the whole file.
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_interlock ");
 
-/// How the names of containers' ports begin.
+/// The prefix of the names of containers' ports on the bridge.
 pub const PORT_PREFIX: &str = "weftpl";
-/// How the names of the resolver's links begin, which every container reaches.
+/// The prefix of the names of the resolver's links, which every container may reach.
 pub const RESOLVER_PREFIX: &str = "weftdns";
 /// The priority of a frame from a container after priority -202 of the hooks `forward` and `input`. Its low bits, by
 /// which queues choose a band, are 0.
@@ -25,20 +27,27 @@ pub const EGRESS_STAMP: u32 = 0x7765_0000;
 /// The priority of a frame to a container after priority -200 of the hooks `forward` and `output`.
 pub const INGRESS_STAMP: u32 = 0x7766_0000;
 
-/// The table, which is always the same.
+/// Builds the interlock table, which is always the same.
 pub fn table() -> Table {
-    let egress = |hook| Chain::filter(hook, -201, rules(EGRESS_STAMP, Iifname, Oifname));
-    let ingress = |hook| Chain::filter(hook, -199, rules(INGRESS_STAMP, Oifname, Iifname));
     let mut table = Table::new(TABLE);
     table.is_owned = true;
-    table.add_chain("forward_egress", egress(Hook::Forward));
-    table.add_chain("input_egress", egress(Hook::Input));
-    table.add_chain("forward_ingress", ingress(Hook::Forward));
-    table.add_chain("output_ingress", ingress(Hook::Output));
+    table.add_chain("forward_egress", egress_chain(Hook::Forward));
+    table.add_chain("input_egress", egress_chain(Hook::Input));
+    table.add_chain("forward_ingress", ingress_chain(Hook::Forward));
+    table.add_chain("output_ingress", ingress_chain(Hook::Output));
     table
 }
 
-/// The rules of one chain, in which `port` names the container's port and `other` the frame's other one.
+fn egress_chain(hook: Hook) -> Chain {
+    Chain::filter(hook, -201, rules(EGRESS_STAMP, Iifname, Oifname))
+}
+
+fn ingress_chain(hook: Hook) -> Chain {
+    Chain::filter(hook, -199, rules(INGRESS_STAMP, Oifname, Iifname))
+}
+
+/// Returns the rules that check one stamp. `port` is the field with the container's port, `other` the frame's other
+/// port.
 fn rules(stamp: u32, port: Field, other: Field) -> [Rule; 4] {
     [
         Rule::new().eq(Priority, stamp).accept(),

@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use crate::nft::Field::{Daddr, Dport, Iifname, Saddr};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Table, TableId};
 
-/// The table of [`untracked`].
+/// The id of the table that exempts the resolver's traffic from connection tracking; see [`untracked`].
 pub const UNTRACKED: TableId = TableId::new(Family::Ip, "weft_names");
-/// The table of [`redirected`].
+/// The id of the table that redirects DNS queries to the resolver; see [`redirected`].
 pub const REDIRECTED: TableId = TableId::new(Family::Ip, "weft_asked");
 
 /// Exempts traffic between containers and the resolver at `addr` from the host's NAT; `None` without bridges.
@@ -33,13 +33,13 @@ pub fn untracked(addr: Ipv4Addr, bridges: &BTreeSet<String>) -> Option<Table> {
 /// Weave Net containers query the address of Docker's bridge. Packets to a host address traverse the input rules, where
 /// a firewall such as ufw drops them; packets to the resolver's own address are forwarded, like all outbound container
 /// traffic.
-pub fn redirected(to: Ipv4Addr, asked: &[SocketAddr]) -> Option<Table> {
+pub fn redirected(to: Ipv4Addr, other_addresses: &[SocketAddr]) -> Option<Table> {
     let mut rules = Vec::new();
-    for at in asked {
-        if at.is_ipv4() && !at.ip().is_loopback() && !at.ip().is_unspecified() {
-            for transport in [Rule::udp, Rule::tcp] {
-                let query = transport(Rule::new().eq(Daddr(Ip::V4), at.ip())).eq(Dport, at.port());
-                rules.push(query.dnat(Ip::V4, to, 53));
+    for address in other_addresses {
+        if address.is_ipv4() && !address.ip().is_loopback() && !address.ip().is_unspecified() {
+            let to_address = Rule::new().eq(Daddr(Ip::V4), address.ip());
+            for query in [to_address.clone().udp(), to_address.tcp()] {
+                rules.push(query.eq(Dport, address.port()).dnat(Ip::V4, to, 53));
             }
         }
     }

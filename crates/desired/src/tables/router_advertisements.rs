@@ -6,12 +6,12 @@
 
 use crate::nft::{Chain, Family, Field, Hook, Rule, Table, TableId};
 
-/// The table that drops router advertisements.
+/// The id of the nftables table that drops router advertisements.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_routers");
 
 const ROUTER_ADVERTISEMENT: u8 = 134;
 
-/// Drops them on these bridges; `None` without any.
+/// Builds the table that drops router advertisements on these bridges; returns `None` without bridges.
 pub fn table<'a>(bridges: impl IntoIterator<Item = &'a str>) -> Option<Table> {
     let rules = bridges
         .into_iter()

@@ -19,8 +19,8 @@
 //!
 //! Older kernels check reverse paths only before routing. There a chain `spoofed` does it, for every packet.
 //!
-//! The VXLAN varies its source port with the inner flow, so each connection between containers would take two entries in
-//! the host's connection table. Its packets to and from peers are therefore not tracked.
+//! The VXLAN varies its source port with the inner flow, so each connection between containers would take two entries
+//! in the host's connection table. Its packets to and from peers are therefore not tracked.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -29,36 +29,41 @@ use std::time::Duration;
 use crate::nft::Field::{Daddr, DaddrType, Dport, Iif, ReversePath, Saddr};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, Table, TableId, Type};
 
-/// The table that guards the port.
+/// The id of the nftables table that guards the VXLAN's port.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft");
-/// Its set of the hosts that may send.
+/// The name of the set of hosts that may send to the VXLAN's port.
 pub const ADMITTED: &str = "fast";
 
 /// `RTN_UNICAST`: the type of other hosts' addresses.
 const UNICAST: u32 = 1;
+/// The time for which a sender that passed the reverse path check is accepted without another check. A host that loses
+/// its admission is accepted for that long too, so it is short.
+const VERIFIED_SENDER_LIFETIME: Duration = Duration::from_secs(1);
+/// The maximum number of verified pairs of address and interface: far more than a host has peers.
+const MAX_VERIFIED_SENDERS: u32 = 65_535;
 
-/// How senders are checked.
+/// The method by which the guard checks the senders of VXLAN packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
-    /// By address and reverse path, once a second.
+    /// Checks the address and the reverse path, once a second for each sender.
     Cached,
-    /// The same for every packet, with the reverse path checked before routing.
+    /// Checks the address of every packet, and its reverse path before routing.
     Prerouting,
-    /// By address alone.
+    /// Checks only the sender's address.
     Address,
 }
 
-/// The form of the table, which depends on what the kernel supports.
+/// The form of the VXLAN's guard table, which depends on what the kernel supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Variant {
-    /// How senders are checked.
+    /// The method by which senders are checked.
     pub check: Check,
-    /// Whether the VXLAN's packets bypass connection tracking.
+    /// True if the VXLAN's packets bypass connection tracking.
     pub is_untracked: bool,
 }
 
 impl Variant {
-    /// All variants, from the best to the one that every kernel supports.
+    /// Returns all variants of the guard, from the best to the one that every kernel supports.
     pub fn all() -> impl Iterator<Item = Self> {
         [Check::Cached, Check::Prerouting, Check::Address]
             .into_iter()
@@ -66,44 +71,43 @@ impl Variant {
     }
 }
 
-/// The table that admits these hosts to the port, and no others.
+/// Builds the table that admits these hosts to the VXLAN's port, and no others.
 pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Table {
     let mut table = Table::new(TABLE);
     let hosts = Set::new([Type::Addr(Ip::V4)]).with_keys(admitted.iter().copied());
     table.add_set(ADMITTED, hosts);
 
-    let to_port = || Rule::new().udp().eq(Dport, port);
-    let from_peer = || to_port().in_set([Saddr(Ip::V4)], ADMITTED);
-    let spoofed = || to_port().eq(ReversePath, 0_u32);
+    let to_port = Rule::new().udp().eq(Dport, port);
+    let from_peer = to_port.clone().in_set([Saddr(Ip::V4)], ADMITTED);
+    let spoofed = to_port.clone().eq(ReversePath, 0_u32);
     let mut input = match variant.check {
         Check::Cached => {
             let pair = [Saddr(Ip::V4), Iif];
             let types = pair.map(|field| field.kind());
-            table.add_set("verified", Set::dynamic(types, Duration::from_secs(1), 65_535));
+            table.add_set("verified", Set::dynamic(types, VERIFIED_SENDER_LIFETIME, MAX_VERIFIED_SENDERS));
             vec![
-                // It need not look at the port: what the chain does not drop, it accepts anyway.
+                // This rule need not look at the port: the chain accepts all other ports anyway.
                 Rule::new().in_set(pair, "verified").accept(),
-                spoofed().drop(),
-                from_peer().add_to("verified", pair).accept(),
+                spoofed.drop(),
+                from_peer.clone().add_to("verified", pair).accept(),
             ]
         }
         Check::Prerouting => {
-            // Packets for other hosts come by here too.
-            let rule = spoofed().ne(DaddrType, UNICAST).drop();
+            // Packets for other hosts pass this hook too.
+            let rule = spoofed.ne(DaddrType, UNICAST).drop();
             table.add_chain("spoofed", Chain::filter(Hook::Prerouting, -200, [rule]));
-            vec![from_peer().accept()]
+            vec![from_peer.clone().accept()]
         }
-        Check::Address => vec![from_peer().accept()],
+        Check::Address => vec![from_peer.clone().accept()],
     };
-    input.push(to_port().counter().drop());
+    input.push(to_port.clone().counter().drop());
     table.add_chain("fast", Chain::filter(Hook::Input, -200, input));
 
     if variant.is_untracked {
-        let to_peer = to_port().in_set([Daddr(Ip::V4)], ADMITTED);
+        let to_peer = to_port.in_set([Daddr(Ip::V4)], ADMITTED);
         // Connections are tracked from priority -200 on.
-        let untracked = |hook, rule: Rule| Chain::filter(hook, -300, [rule.notrack()]);
-        table.add_chain("untracked_in", untracked(Hook::Prerouting, from_peer()));
-        table.add_chain("untracked_out", untracked(Hook::Output, to_peer));
+        table.add_chain("untracked_in", Chain::filter(Hook::Prerouting, -300, [from_peer.notrack()]));
+        table.add_chain("untracked_out", Chain::filter(Hook::Output, -300, [to_peer.notrack()]));
     }
     table
 }

@@ -3,12 +3,13 @@
 use serde_json::Value;
 
 use super::values::{cidr, number, number_or_name, protocol};
-use super::{Action, Direction, IpBlock, Number, Peer, PolicyProtocol, Port, Tier};
-use crate::policy::field::{Field, Read};
+use super::{Action, Direction, IpBlock, Peer, PolicyProtocol, Port, PortRef, Tier};
+use crate::policy::field::{Field, ReadResult};
 use crate::policy::selector::Selector;
 
 pub(super) const KIND: &str = "ClusterNetworkPolicy";
 pub(super) const VERSION: &str = "policy.networking.k8s.io/v1alpha2";
+/// The highest priority number that the Kubernetes API allows for a `ClusterNetworkPolicy`.
 const MAX_PRIORITY: u64 = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,11 +19,11 @@ pub(crate) struct ClusterSpec {
     pub(super) subject: Peer,
     ingress: Vec<Rule>,
     egress: Vec<Rule>,
-    /// As it was written.
+    /// The specification as it was written, which is published unchanged.
     pub(super) written: Value,
 }
 
-/// An empty list of peers or ports means all.
+/// A rule of a cluster-wide policy. An empty list of peers or ports matches all.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rule {
     pub(super) action: Action,
@@ -37,7 +38,7 @@ impl Rule {
 }
 
 impl ClusterSpec {
-    pub(super) fn read(spec: &Field<'_>) -> Read<Self> {
+    pub(super) fn read(spec: &Field<'_>) -> ReadResult<Self> {
         let [tier_field, priority_field, subject, ingress, egress] =
             spec.fields(["tier", "priority", "subject", "ingress", "egress"])?;
         Ok(Self {
@@ -50,27 +51,19 @@ impl ClusterSpec {
         })
     }
 
-    /// What is left of a specification that cannot be read whole. As the API asks, a rule that is not understood accepts
-    /// nothing, or else denies everything.
+    /// Returns the fail-closed form of a specification that cannot be read whole.
     pub(super) fn closed(spec: &Field<'_>) -> Self {
-        let rules = |direction: Direction| {
-            let read = spec.get(direction.label()).list(|field| {
-                let accepts = action(&field.get("action")) == Ok(Action::Accept);
-                Ok(rule(field, direction).ok().or_else(|| (!accepts).then(Rule::deny_all)))
-            });
-            read.map_or_else(|_| vec![Rule::deny_all()], |rules| rules.into_iter().flatten().collect())
-        };
         Self {
             tier: tier(&spec.get("tier")).unwrap_or(Tier::Admin),
             priority: priority(&spec.get("priority")).unwrap_or_default(),
             subject: containers(&spec.get("subject")).unwrap_or_else(|_| selecting(Selector::default(), None)),
-            ingress: rules(Direction::Ingress),
-            egress: rules(Direction::Egress),
+            ingress: closed_rules(spec, Direction::Ingress),
+            egress: closed_rules(spec, Direction::Egress),
             written: spec.value.clone(),
         }
     }
 
-    /// As [`Self::closed`], if none of the rules can be used.
+    /// Returns the fail-closed form of this specification, for when none of its rules can be used.
     pub(super) fn to_closed(&self) -> Self {
         let [ingress, egress] = Direction::ALL.map(|direction| {
             let only_accepts = self.rules(direction).iter().all(|rule| rule.action == Action::Accept);
@@ -87,20 +80,34 @@ impl ClusterSpec {
     }
 }
 
-fn tier(field: &Field<'_>) -> Read<Tier> {
+/// Reads the rules of one direction as far as possible. As the API requires, an unreadable rule accepts nothing if its
+/// action is `Accept`, and denies everything otherwise.
+fn closed_rules(spec: &Field<'_>, direction: Direction) -> Vec<Rule> {
+    let rules = spec.get(direction.label()).list(|field| match rule(field, direction) {
+        Ok(rule) => Ok(Some(rule)),
+        Err(_) if action(&field.get("action")) == Ok(Action::Accept) => Ok(None),
+        Err(_) => Ok(Some(Rule::deny_all())),
+    });
+    match rules {
+        Ok(rules) => rules.into_iter().flatten().collect(),
+        Err(_) => vec![Rule::deny_all()],
+    }
+}
+
+fn tier(field: &Field<'_>) -> ReadResult<Tier> {
     field.keyword(&[("Admin", Tier::Admin), ("Baseline", Tier::Baseline)])
 }
 
-fn priority(field: &Field<'_>) -> Read<u64> {
+fn priority(field: &Field<'_>) -> ReadResult<u64> {
     let priority = field.value.as_u64().filter(|priority| *priority <= MAX_PRIORITY);
     priority.ok_or_else(|| field.expected("a number from 0 to 1000"))
 }
 
-fn action(field: &Field<'_>) -> Read<Action> {
+fn action(field: &Field<'_>) -> ReadResult<Action> {
     field.keyword(&[("Accept", Action::Accept), ("Deny", Action::Deny), ("Pass", Action::Pass)])
 }
 
-fn rule(field: &Field<'_>, direction: Direction) -> Read<Rule> {
+fn rule(field: &Field<'_>, direction: Direction) -> ReadResult<Rule> {
     let key = if direction == Direction::Ingress { "from" } else { "to" };
     let [name, action_field, peers_field, protocols, early] =
         field.fields(["name", "action", key, "protocols", "ports"])?;
@@ -116,17 +123,16 @@ fn rule(field: &Field<'_>, direction: Direction) -> Read<Rule> {
     })
 }
 
-/// The name and the content of the only field of a mapping, which is one of these.
-fn one_of<'a, const N: usize>(field: &Field<'a>, known: [&'static str; N]) -> Read<(&'static str, Field<'a>)> {
-    let given = known.into_iter().zip(field.fields(known)?);
-    let mut given = given.filter(|(_, field)| !field.value.is_null());
+/// Returns the name and the content of the only field of a mapping, which must be one of the `known` ones.
+fn one_of<'a, const N: usize>(field: &Field<'a>, known: [&'static str; N]) -> ReadResult<(&'static str, Field<'a>)> {
+    let mut given = known.into_iter().zip(field.fields(known)?).filter(|(_, field)| !field.value.is_null());
     match (given.next(), given.next()) {
         (Some(only), None) => Ok(only),
         (None, _) | (_, Some(_)) => Err(field.error(format!("give exactly one of {}", known.join(", ")))),
     }
 }
 
-fn peers(field: &Field<'_>, direction: Direction) -> Read<Vec<Peer>> {
+fn peers(field: &Field<'_>, direction: Direction) -> ReadResult<Vec<Peer>> {
     if direction == Direction::Ingress {
         return Ok(vec![containers(field)?]);
     }
@@ -146,7 +152,7 @@ fn peers(field: &Field<'_>, direction: Direction) -> Read<Vec<Peer>> {
     }
 }
 
-fn containers(field: &Field<'_>) -> Read<Peer> {
+fn containers(field: &Field<'_>) -> ReadResult<Peer> {
     match one_of(field, ["namespaces", "pods"])? {
         ("namespaces", selector) => Ok(selecting(Selector::read(&selector)?, None)),
         (_, both) => {
@@ -163,8 +169,8 @@ const fn selecting(namespaces: Selector, pod_selector: Option<Selector>) -> Peer
     Peer { pod_selector, namespace_selector: Some(namespaces), ip_block: None }
 }
 
-/// An item of `protocols`.
-fn ports(field: &Field<'_>) -> Read<Vec<Port>> {
+/// Reads an item of a rule's `protocols`.
+fn ports(field: &Field<'_>) -> ReadResult<Vec<Port>> {
     let (name, content) = one_of(field, ["tcp", "udp", "sctp", "destinationNamedPort"])?;
     let Ok(protocol) = name.parse() else {
         return named(&content);
@@ -181,26 +187,33 @@ fn ports(field: &Field<'_>) -> Read<Vec<Port>> {
     Ok(vec![port])
 }
 
-/// An item of `ports`, which early definitions of this version have instead.
-fn early_ports(field: &Field<'_>) -> Read<Vec<Port>> {
-    let (of, first, last) = match one_of(field, ["portNumber", "portRange", "namedPort"])? {
+/// Reads an item of a rule's `ports`, which early definitions of this API version have instead of `protocols`.
+fn early_ports(field: &Field<'_>) -> ReadResult<Vec<Port>> {
+    let port = match one_of(field, ["portNumber", "portRange", "namedPort"])? {
         ("namedPort", name) => return named(&name),
-        ("portNumber", content) => content.fields(["protocol", "port"]).map(|[of, only]| (of, only.clone(), only))?,
-        (_, content) => content.fields(["protocol", "start", "end"])?.into(),
+        ("portNumber", content) => {
+            let [protocol_field, port] = content.fields(["protocol", "port"])?;
+            range(protocol(&protocol_field)?, &port, &port)?
+        }
+        (_, content) => {
+            let [protocol_field, start, end] = content.fields(["protocol", "start", "end"])?;
+            range(protocol(&protocol_field)?, &start, &end)?
+        }
     };
-    Ok(vec![range(protocol(&of)?, &first, &last)?])
+    Ok(vec![port])
 }
 
-fn range(protocol: PolicyProtocol, start: &Field<'_>, end: &Field<'_>) -> Read<Port> {
-    let (first, last) = (number(start)?, number(end)?);
+fn range(protocol: PolicyProtocol, start: &Field<'_>, end: &Field<'_>) -> ReadResult<Port> {
+    let first = number(start)?;
+    let last = number(end)?;
     if last < first {
         return Err(end.error(format!("the end {last} is before the start {first}")));
     }
-    Ok(Port { protocol, port: Some(Number::Number(first)), end_port: (last > first).then_some(last) })
+    Ok(Port { protocol, port: Some(PortRef::Number(first)), end_port: (last > first).then_some(last) })
 }
 
-/// A name stands for a port of whichever protocol the container gives it.
-fn named(field: &Field<'_>) -> Read<Vec<Port>> {
+/// Reads a named port, which stands for a port of whichever protocol the container gives it.
+fn named(field: &Field<'_>) -> ReadResult<Vec<Port>> {
     let name = number_or_name(field)?;
     Ok(PolicyProtocol::ALL.map(|protocol| Port { protocol, port: Some(name.clone()), end_port: None }).into())
 }
@@ -216,18 +229,15 @@ mod tests {
         json!({ "tier": "Baseline", "priority": 7, "subject": { "namespaces": {} }, "egress": rules })
     }
 
-    fn read(spec: Value) -> Read<Policy> {
+    fn read(spec: Value) -> ReadResult<Policy> {
         Policy::new(json!({ "apiVersion": VERSION, "kind": KIND, "metadata": { "name": "all" }, "spec": spec }))
     }
 
     #[test]
-    fn both_forms_of_ports_mean_the_same_and_a_policy_is_read_as_it_is_written() {
-        let rule = |key: &str, ports: Value| {
-            read(spec(json!([{ "action": "Deny", "to": [{ "networks": ["::/0"] }], key: ports }]))).unwrap()
-        };
+    fn both_forms_of_ports_are_equivalent_and_a_cluster_policy_round_trips_through_json() {
         let range = json!({ "udp": { "destinationPort": { "range": { "start": 5, "end": 9 } } } });
-        let new = rule("protocols", json!([{ "tcp": { "destinationPort": { "number": 80 } } }, range]));
-        let early = rule(
+        let new = denying_ports("protocols", json!([{ "tcp": { "destinationPort": { "number": 80 } } }, range]));
+        let early = denying_ports(
             "ports",
             json!([{ "portNumber": { "port": 80 } }, { "portRange": { "protocol": "UDP", "start": 5, "end": 9 } }]),
         );
@@ -236,11 +246,14 @@ mod tests {
         assert_eq!(new.id, "_cluster/all".parse().unwrap());
     }
 
+    fn denying_ports(key: &str, ports: Value) -> Policy {
+        read(spec(json!([{ "action": "Deny", "to": [{ "networks": ["::/0"] }], key: ports }]))).unwrap()
+    }
+
     #[test]
-    fn what_is_not_understood_is_refused_or_else_denies() {
-        let nodes = |action: &str| json!({ "action": action, "to": [{ "nodes": {} }] });
+    fn an_unreadable_cluster_rule_is_refused_or_fails_closed() {
         for (rule, named) in [
-            (nodes("Deny"), "egress[0].to[0].nodes"),
+            (rule_for_nodes("Deny"), "egress[0].to[0].nodes"),
             (json!({ "action": "Allow", "to": [{ "namespaces": {} }] }), "Accept, Deny, Pass"),
             (json!({ "action": "Accept", "to": [] }), "at least one peer"),
             (json!({ "action": "Accept", "to": [{}] }), "exactly one of"),
@@ -248,11 +261,17 @@ mod tests {
             let error = read(spec(json!([rule]))).unwrap_err().to_string();
             assert!(error.contains(named), "{error}");
         }
-        let closed =
-            Policy::closed(PolicyId::of_cluster("all").unwrap(), &spec(json!([nodes("Accept"), nodes("Pass")])));
+        let closed = Policy::closed(
+            PolicyId::of_cluster("all").unwrap(),
+            &spec(json!([rule_for_nodes("Accept"), rule_for_nodes("Pass")])),
+        );
         let [rule] = &closed.rules(Direction::Egress)[..] else {
             panic!("{closed:?}");
         };
         assert!(rule.action == Action::Deny && rule.peers.is_empty() && !closed.restricts(Direction::Ingress));
+    }
+
+    fn rule_for_nodes(action: &str) -> Value {
+        json!({ "action": action, "to": [{ "nodes": {} }] })
     }
 }

@@ -1,47 +1,50 @@
 //! Reads and validates the fields of a manifest.
 //!
-//! A misspelt or misplaced field would silently allow traffic, so every field that Kubernetes does not know is rejected.
+//! A misspelt or misplaced field would silently allow traffic, so every field that Kubernetes does not know is
+//! rejected.
 
 use super::values::{cidr, number, number_or_name, protocol};
 use super::{
-    Body, ClusterSpec, Direction, EgressRule, IngressRule, IpBlock, KIND, Number, Peer, Policy, Port, Spec, VERSION,
+    Body, ClusterSpec, Direction, EgressRule, IngressRule, IpBlock, KIND, Peer, Policy, Port, PortRef, Spec, VERSION,
     cluster,
 };
-use crate::policy::field::{Field, Origin, Read};
+use crate::policy::field::{Field, Origin, ReadResult};
 use crate::policy::id::PolicyId;
 use crate::policy::selector::{DEFAULT_NAMESPACE, Selector};
 
-pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
-    // The fields of another kind are unknown too, but that is not the cause.
+pub(super) fn policy(manifest: &Field<'_>) -> ReadResult<Policy> {
+    // The kind is checked first: a manifest of another kind has unknown fields too, but they are not the cause.
     let is_of_cluster = is_of_cluster(manifest)?;
     let [_, _, metadata, spec, status] = manifest.fields(["apiVersion", "kind", "metadata", "spec", "status"])?;
     status.fields(["conditions"])?;
     let id = id(&metadata)?;
     if is_of_cluster {
-        // As in Kubernetes, its namespace means nothing.
+        // As in Kubernetes, the namespace of a cluster-wide policy is ignored.
         let id = PolicyId::of_cluster(id.name()).map_err(|error| metadata.error(error))?;
         let body = Body::Cluster(Box::new(ClusterSpec::read(&spec)?));
         return Ok(Policy { id, body });
     }
+
     if spec.value.is_null() {
         return Err(spec.expected("a mapping with a podSelector"));
     }
     let [pod_selector, types, ingress, egress] = spec.fields(["podSelector", "policyTypes", "ingress", "egress"])?;
     let types = types.optional(directions)?;
-    // To Kubernetes an empty list is an absent one. Only a dry run tells its peers to isolate nothing.
-    let is_trial = id.is_trial() && manifest.origin == Origin::Stored;
+    // To Kubernetes an empty list is an absent one. Only in the published policy of a dry run does it isolate nothing.
+    let is_dry_run = id.is_dry_run() && manifest.origin == Origin::Stored;
     let spec = Spec {
         pod_selector: Selector::read(&pod_selector)?,
-        policy_types: types.filter(|types| is_trial || !types.is_empty()),
+        policy_types: types.filter(|types| is_dry_run || !types.is_empty()),
         ingress: ingress.optional(|rules| rules.list(ingress_rule))?,
         egress: egress.optional(|rules| rules.list(egress_rule))?,
     };
     Ok(Policy { id, body: Body::Namespace(spec) })
 }
 
-/// Which of the two kinds of policy a manifest is.
-fn is_of_cluster(manifest: &Field<'_>) -> Read<bool> {
-    let (kind_field, version_field) = (manifest.get("kind"), manifest.get("apiVersion"));
+/// Checks a manifest's kind and API version, and returns whether it is a cluster-wide policy.
+fn is_of_cluster(manifest: &Field<'_>) -> ReadResult<bool> {
+    let kind_field = manifest.get("kind");
+    let version_field = manifest.get("apiVersion");
     let kind = kind_field.optional(Field::text)?.unwrap_or(KIND);
     let version = version_field.optional(Field::text)?.unwrap_or(VERSION);
     let wrong = match (kind, version) {
@@ -59,7 +62,7 @@ fn is_of_cluster(manifest: &Field<'_>) -> Read<bool> {
     )))
 }
 
-fn id(metadata: &Field<'_>) -> Read<PolicyId> {
+fn id(metadata: &Field<'_>) -> ReadResult<PolicyId> {
     let [name, namespace, labels, annotations, ..] = metadata.fields([
         "name",
         "namespace",
@@ -77,14 +80,13 @@ fn id(metadata: &Field<'_>) -> Read<PolicyId> {
         "selfLink",
         "uid",
     ])?;
-    // These mean nothing to weft, but rules that were indented too far would vanish in them.
+    // Labels and annotations mean nothing to weft, but rules that were indented too far would vanish in them.
     for (_, entry) in [labels.entries()?, annotations.entries()?].concat() {
         if entry.value.is_array() || entry.value.is_object() {
             return Err(entry.expected("a string"));
         }
     }
-    let in_default = PolicyId::new(DEFAULT_NAMESPACE, name.text()?);
-    let in_default = in_default.map_err(|error| name.error(error))?;
+    let in_default = PolicyId::new(DEFAULT_NAMESPACE, name.text()?).map_err(|error| name.error(error))?;
     match namespace.optional(Field::text)? {
         None => Ok(in_default),
         Some("") => Err(namespace
@@ -93,22 +95,22 @@ fn id(metadata: &Field<'_>) -> Read<PolicyId> {
     }
 }
 
-pub(super) fn directions(types: &Field<'_>) -> Read<Vec<Direction>> {
+pub(super) fn directions(types: &Field<'_>) -> ReadResult<Vec<Direction>> {
     let known = [("Ingress", Direction::Ingress), ("Egress", Direction::Egress)];
     types.list(|direction| direction.keyword(&known))
 }
 
-fn ingress_rule(rule: &Field<'_>) -> Read<IngressRule> {
+fn ingress_rule(rule: &Field<'_>) -> ReadResult<IngressRule> {
     let [from, ports] = rule.fields(["from", "ports"])?;
     Ok(IngressRule { from: from.list(peer)?, ports: ports.list(port)? })
 }
 
-fn egress_rule(rule: &Field<'_>) -> Read<EgressRule> {
+fn egress_rule(rule: &Field<'_>) -> ReadResult<EgressRule> {
     let [to, ports] = rule.fields(["to", "ports"])?;
     Ok(EgressRule { to: to.list(peer)?, ports: ports.list(port)? })
 }
 
-fn peer(field: &Field<'_>) -> Read<Peer> {
+fn peer(field: &Field<'_>) -> ReadResult<Peer> {
     let [pods, namespaces, block] = field.fields(["podSelector", "namespaceSelector", "ipBlock"])?;
     let peer = Peer {
         pod_selector: pods.optional(Selector::read)?,
@@ -125,7 +127,7 @@ fn peer(field: &Field<'_>) -> Read<Peer> {
     }
 }
 
-fn ip_block(block: &Field<'_>) -> Read<IpBlock> {
+fn ip_block(block: &Field<'_>) -> ReadResult<IpBlock> {
     let [whole, except] = block.fields(["cidr", "except"])?;
     let whole = cidr(&whole)?;
     let except = except.list(|field| {
@@ -138,15 +140,18 @@ fn ip_block(block: &Field<'_>) -> Read<IpBlock> {
     Ok(IpBlock { cidr: whole, except })
 }
 
-fn port(field: &Field<'_>) -> Read<Port> {
-    let [of, first, last] = field.fields(["protocol", "port", "endPort"])?;
-    let port =
-        Port { protocol: protocol(&of)?, port: first.optional(number_or_name)?, end_port: last.optional(number)? };
+fn port(field: &Field<'_>) -> ReadResult<Port> {
+    let [protocol_field, first, last] = field.fields(["protocol", "port", "endPort"])?;
+    let port = Port {
+        protocol: protocol(&protocol_field)?,
+        port: first.optional(number_or_name)?,
+        end_port: last.optional(number)?,
+    };
     match (&port.port, port.end_port) {
-        (Some(Number::Number(first)), Some(end)) if end < *first => {
+        (Some(PortRef::Number(first)), Some(end)) if end < *first => {
             Err(last.error(format!("the endPort {end} is before the port {first}")))
         }
-        (Some(Number::Name(_)) | None, Some(end)) => {
+        (Some(PortRef::Name(_)) | None, Some(end)) => {
             Err(last.error(format!("the endPort {end} needs a port with a number before it")))
         }
         _ => Ok(port),

@@ -11,40 +11,40 @@ use weft_api::Cidr;
 
 use super::base::denial;
 use super::members::{PortName, Query};
-use super::{Way, outside};
+use super::{HalfFlow, outside};
 use crate::nft::{Chain, Field, Ip, Name, Rule};
 use crate::policy::container::PeerSelector;
-use crate::policy::manifest::{Action, IpBlock, Number, Peer, PolicyRule, Port};
+use crate::policy::manifest::{Action, IpBlock, Peer, PolicyRule, Port, PortRef};
 use crate::policy::{Direction, Policy, PolicyProtocol};
 
-/// The longest label that fits into a chain's name, which the kernel limits to 255 bytes.
-const MAX_LABEL: usize = 200;
+/// The length of the longest policy key that is used in a chain's name, which the kernel limits to 255 bytes.
+const MAX_POLICY_KEY_IN_NAME: usize = 200;
 
-/// What a policy allows in one direction. It is the same whichever containers there are.
+/// The chains that one policy compiles to for one direction. They do not depend on which containers exist.
 #[derive(Debug)]
-pub(super) struct Allowed {
-    /// The chains for requests and for replies, except one that would pass nothing.
-    pub(super) chains: BTreeMap<Way, (Name, Arc<Chain>)>,
-    /// The chains of exceptions that they lead to.
+pub(super) struct CompiledPolicy {
+    /// The chains for requests and for replies, with their names. A chain without rules is left out.
+    pub(super) chains: BTreeMap<HalfFlow, (Name, Arc<Chain>)>,
+    /// The chains for the exceptions of `ipBlock`s, by name.
     pub(super) exceptions: BTreeMap<Name, Arc<Chain>>,
-    /// The sets that they use.
+    /// The sets of containers that the chains use, by name.
     pub(super) queries: BTreeMap<Name, Arc<Query>>,
 }
 
-impl Allowed {
-    /// Names the chains after `label`, which no other policy has.
-    pub(super) fn new(label: &str, policy: &Policy, direction: Direction, hasher: &RandomState) -> Self {
+impl CompiledPolicy {
+    /// Compiles one direction of a policy. The chains are named after `policy_key`, which no other policy has.
+    pub(super) fn new(policy_key: &str, policy: &Policy, direction: Direction, hasher: &RandomState) -> Self {
         let mut compiler = Compiler { policy, hasher, exceptions: BTreeMap::new(), queries: BTreeMap::new() };
         let mut chains = BTreeMap::new();
-        for way in [false, true].map(|is_reply| Way::new(direction, is_reply)) {
-            let name = if label.len() <= MAX_LABEL {
-                format!("{}/{label}", way.name())
+        for half in [false, true].map(|is_reply| HalfFlow::new(direction, is_reply)) {
+            let name = if policy_key.len() <= MAX_POLICY_KEY_IN_NAME {
+                format!("{}/{policy_key}", half.name())
             } else {
-                format!("{}/{:016x}", way.name(), hasher.hash_one(label))
+                format!("{}/{:016x}", half.name(), hasher.hash_one(policy_key))
             };
-            let rules = compiler.rules(way);
+            let rules = compiler.rules(half);
             if !rules.is_empty() {
-                chains.insert(way, (name.into(), Arc::new(Chain::new(rules))));
+                chains.insert(half, (name.into(), Arc::new(Chain::new(rules))));
             }
         }
         Self { chains, exceptions: compiler.exceptions, queries: compiler.queries }
@@ -59,21 +59,21 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    fn rules(&mut self, way: Way) -> Vec<Rule> {
+    fn rules(&mut self, half: HalfFlow) -> Vec<Rule> {
         let mut rules = Vec::new();
-        for PolicyRule { action, peers, ports } in self.policy.rules(way.direction) {
+        for PolicyRule { action, peers, ports } in self.policy.rules(half.direction) {
             // A TCP segment is never judged as a reply.
             let ports = any_if_empty(ports)
-                .filter(|port| !way.is_reply || port.is_none_or(|p| p.protocol != PolicyProtocol::Tcp));
+                .filter(|port| !half.is_reply || port.is_none_or(|p| p.protocol != PolicyProtocol::Tcp));
             for port in ports {
                 for peer in any_if_empty(peers) {
-                    for ip in versions(peer, port, way) {
+                    for ip in versions(peer, port, half) {
                         let rule = ip.map_or_else(Rule::new, |ip| Rule::new().ip(ip));
-                        let rule = self.match_port(rule, port, ip, way);
-                        for rule in self.match_peer(rule, peer.zip(ip), way, action) {
+                        let rule = self.match_port(rule, port, ip, half);
+                        for rule in self.match_peer(rule, peer.zip(ip), half, action) {
                             rules.push(match action {
-                                Action::Accept => self.accept(rule, peer, way),
-                                Action::Deny => denial(rule, way),
+                                Action::Accept => self.accept(rule, peer, half),
+                                Action::Deny => denial(rule, half),
                                 Action::Pass => rule.ret(),
                             });
                         }
@@ -84,62 +84,65 @@ impl Compiler<'_> {
         rules
     }
 
-    fn match_port(&mut self, rule: Rule, port: Option<&Port>, ip: Option<Ip>, way: Way) -> Rule {
+    /// Extends a rule to match a port of a policy's rule; `None` matches any port.
+    fn match_port(&mut self, rule: Rule, port: Option<&Port>, ip: Option<Ip>, half: HalfFlow) -> Rule {
         let Some(port) = port else {
             return rule;
         };
         let rule = rule.eq(Field::L4proto, port.protocol.number());
-        let field = way.listening_port();
+        let field = half.listening_port();
         match (&port.port, port.end_port) {
             (None, _) => rule,
-            (Some(Number::Number(number)), None) => rule.eq(field, *number),
-            (Some(Number::Number(first)), Some(last)) => rule.in_range(field, *first..=last),
-            (Some(Number::Name(name)), _) => {
+            (Some(PortRef::Number(number)), None) => rule.eq(field, *number),
+            (Some(PortRef::Number(first)), Some(last)) => rule.in_range(field, *first..=last),
+            (Some(PortRef::Name(name)), _) => {
                 let name = PortName { name: name.clone(), protocol: port.protocol };
                 // The listener defines the name: the peer for egress, and the container itself for ingress.
-                let (listener, query) = match (way.direction, ip) {
-                    (Direction::Egress, Some(ip)) => (way.peer()(ip), Query::PortByAddress(name, ip)),
-                    _ => (way.interface(), Query::PortByInterface(name)),
+                let (listener, query) = match (half.direction, ip) {
+                    (Direction::Egress, Some(ip)) => (half.peer()(ip), Query::PortByAddress(name, ip)),
+                    _ => (half.interface(), Query::PortByInterface(name)),
                 };
                 rule.in_set([listener, field], self.set(query))
             }
         }
     }
 
-    fn match_peer(&mut self, rule: Rule, peer: Option<(&Peer, Ip)>, way: Way, action: Action) -> Vec<Rule> {
+    /// Extends a rule to match a peer of a policy's rule. Clients from outside the network need several rules.
+    fn match_peer(&mut self, rule: Rule, peer: Option<(&Peer, Ip)>, half: HalfFlow, action: Action) -> Vec<Rule> {
         let Some((peer, ip)) = peer else {
             return vec![rule];
         };
-        let field = way.peer();
+        let field = half.peer();
         if let Some(block) = &peer.ip_block {
             return vec![rule.in_subnet(field, block.cidr.subnet())];
         }
         if peer.is_outside() {
-            return outside::matches(rule, ip, way);
+            return outside::matches(rule, ip, half);
         }
         let query = Query::Peers(PeerSelector::new(self.policy, peer, action), ip);
         vec![rule.in_set([field(ip)], self.set(query))]
     }
 
-    /// Ends a rule by passing its packets, unless their peer is excepted. Only rules that accept have exceptions.
-    fn accept(&mut self, rule: Rule, peer: Option<&Peer>, way: Way) -> Rule {
+    /// Ends a rule by accepting its packets, unless their peer is excepted. Only rules that accept have exceptions.
+    fn accept(&mut self, rule: Rule, peer: Option<&Peer>, half: HalfFlow) -> Rule {
         let block = peer.and_then(|peer| peer.ip_block.as_ref());
         match block {
-            Some(IpBlock { except, .. }) if !except.is_empty() => rule.jump(self.except(except, way)),
-            Some(_) | None => rule.goto(way.pass()),
+            Some(IpBlock { except, .. }) if !except.is_empty() => rule.jump(self.except(except, half)),
+            Some(_) | None => rule.goto(half.pass()),
         }
     }
 
     /// Adds the chain that passes packets unless their peer is in one of these subnets, and returns its name.
-    fn except(&mut self, subnets: &[Cidr], way: Way) -> Name {
-        let name: Name = format!("{}_except_{:016x}", way.name(), self.hasher.hash_one(subnets)).into();
+    fn except(&mut self, subnets: &[Cidr], half: HalfFlow) -> Name {
+        let name: Name = format!("{}_except_{:016x}", half.name(), self.hasher.hash_one(subnets)).into();
         self.exceptions.entry(name.clone()).or_insert_with(|| {
-            let excepted = subnets.iter().map(|subnet| Rule::new().in_subnet(way.peer(), subnet.subnet()).ret());
-            Arc::new(Chain::new(excepted.chain([Rule::new().goto(way.pass())])))
+            let excepted = subnets.iter().map(|subnet| Rule::new().in_subnet(half.peer(), subnet.subnet()).ret());
+            Arc::new(Chain::new(excepted.chain([Rule::new().goto(half.pass())])))
         });
         name
     }
 
+    /// Registers the set of a query, and returns the set's name.
     fn set(&mut self, query: Query) -> Name {
         let name = query.name(self.hasher);
         self.queries.insert(name.clone(), Arc::new(query));
@@ -147,17 +150,18 @@ impl Compiler<'_> {
     }
 }
 
-/// The items of a rule's list, or a single `None`, which stands for any, if it has none.
+/// Returns the items of a rule's list. An empty list yields a single `None`, which stands for any item.
 fn any_if_empty<T>(items: &[T]) -> impl Iterator<Item = Option<&T>> {
     items.iter().map(Some).chain(items.is_empty().then_some(None))
 }
 
-/// The IP versions that need a rule each for a peer and a port; a single `None` if no address is read.
-fn versions(peer: Option<&Peer>, port: Option<&Port>, way: Way) -> Vec<Option<Ip>> {
-    let is_named = port.is_some_and(|port| matches!(port.port, Some(Number::Name(_))));
+/// Returns the IP versions that each need a rule for a peer and a port, or a single `None` if the rule reads no
+/// address.
+fn versions(peer: Option<&Peer>, port: Option<&Port>, half: HalfFlow) -> Vec<Option<Ip>> {
+    let is_named = port.is_some_and(|port| matches!(port.port, Some(PortRef::Name(_))));
     if let Some(block) = peer.and_then(|peer| peer.ip_block.as_ref()) {
         vec![Some(Ip::of(block.cidr.addr()))]
-    } else if peer.is_some() || (is_named && way.direction == Direction::Egress) {
+    } else if peer.is_some() || (is_named && half.direction == Direction::Egress) {
         Ip::ALL.map(Some).into()
     } else {
         vec![None]

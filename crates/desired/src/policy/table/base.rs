@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::blocks::{Rules, drop_counters, types};
-use super::{TABLE, Way, spoofing};
+use super::{HalfFlow, TABLE, spoofing};
 use crate::nft::Field::{
     self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifname, Priority, Saddr, Skuid,
     Sport,
@@ -18,53 +18,62 @@ use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type, versioned};
 use crate::policy::Direction;
 use crate::tables::interlock::{EGRESS_STAMP, INGRESS_STAMP, PORT_PREFIX, RESOLVER_PREFIX};
 
-/// The ports of isolated containers.
+/// The name of the set of the ports of isolated containers.
 pub(super) const ISOLATED: &str = "isolated";
-/// Those of them that are isolated for egress.
+/// The name of the set of the ports that are isolated for egress.
 pub(super) const ISOLATED_EGRESS: &str = "isolated_egress";
-/// Ports that have just become isolated, with flows whose beginning nobody saw.
+/// The name of the set of ports that have just become isolated, and may have flows whose start was not recorded.
 pub(super) const MIDSTREAM: &str = "midstream";
-/// The chain that accepts what no policy is asked about.
+/// The name of the chain that decides on packets which policies do not judge, such as ARP and later TCP segments.
 pub(super) const KNOWN: &str = "known";
-/// The chain that counts and drops what no policy allows.
+/// The name of the chain that counts and drops the packets that no policy allows.
 const DENY: &str = "deny";
-/// What that chain has dropped, by source, destination, protocol and port.
+/// The name of the sets that count denied packets, by source, destination, protocol and port.
 const DENIED: &str = "denied";
 
-/// The host's own addresses.
+/// The name of the sets of the host's own addresses.
 const HOST: &str = "host";
-/// Flows that came in, as their replies look.
+/// The name of the sets of allowed inbound flows, keyed by the addresses and ports of their replies.
 const INGRESS_REPLIES: &str = "ingress_replies";
-/// Flows that went out, as their replies look.
+/// The name of the sets of allowed outbound flows, keyed by the addresses and ports of their replies.
 const EGRESS_REPLIES: &str = "egress_replies";
-/// Flows as a container addressed them, before the host translated them; again as their replies look.
+/// The name of the sets of flows as a container addressed them before the host translated them, keyed like their
+/// replies.
 const UNTRANSLATED: &str = "untranslated";
-/// The sockets that were allowed to send.
+/// The name of the sets of the sockets that were allowed to send.
 const SENDERS: &str = "senders";
 
 /// The protocols whose flows need no record.
 const UNTRACKED: [u8; 3] = [ICMP, TCP, ICMPV6];
+/// The time after its last packet at which the record of a UDP or SCTP flow expires: the two minutes of RFC 4787,
+/// REQ-5.
 const FLOW_TIMEOUT: Duration = Duration::from_secs(120);
+/// The maximum number of flows in each set of recorded flows, which bounds the kernel's memory.
 const MAX_FLOWS: u32 = 262_144;
+/// The time for which the open flows of a newly isolated port are picked up without their first packet.
+const MIDSTREAM_PICKUP_TIME: Duration = Duration::from_secs(5);
+/// The maximum number of ports in the set [`MIDSTREAM`]: far more than a host has containers.
+const MAX_MIDSTREAM_PORTS: u32 = 65_536;
+/// The start of Linux's default range of ephemeral ports.
 const FIRST_EPHEMERAL_PORT: u16 = 32768;
 
-/// The table without the sets that depend on the host and its containers.
+/// Builds the table of policies without the sets that depend on the host and its containers.
 pub(super) fn table() -> Table {
     let mut table = Table::new(TABLE);
     for ip in Ip::ALL {
-        let flows = |key: &[Field]| Set::dynamic(types(key), FLOW_TIMEOUT, MAX_FLOWS);
         for name in [INGRESS_REPLIES, EGRESS_REPLIES, UNTRANSLATED] {
-            table.add_set(versioned(name, ip), flows(&flow(ip)));
+            table.add_set(versioned(name, ip), flow_records(&flow(ip)));
         }
-        table.add_set(versioned(SENDERS, ip), flows(&sender(ip)));
+        table.add_set(versioned(SENDERS, ip), flow_records(&sender(ip)));
         table.add_set(versioned(DENIED, ip), drop_counters(&attempt(ip, Dport)));
     }
+
     table.add_chain("prerouting", prerouting());
     add_egress_hooks(&mut table);
     add_ingress_hooks(&mut table);
     for direction in Direction::ALL {
-        table.add_chain(Way::new(direction, false).pass(), pass(direction));
-        table.add_chain(Way::new(direction, true).pass(), pass_reply(direction));
+        table.add_chain(HalfFlow::new(direction, false).pass(), pass(direction));
+        table.add_chain(HalfFlow::new(direction, true).pass(), pass_reply(direction));
     }
     table.add_chain(KNOWN, known());
     table.add_chain(DENY, deny());
@@ -72,7 +81,12 @@ pub(super) fn table() -> Table {
     table
 }
 
-/// Adds the addresses between which and the containers all traffic passes.
+/// Returns an empty dynamic set that records flows by this key.
+fn flow_records(key: &[Field]) -> Set {
+    Set::dynamic(types(key), FLOW_TIMEOUT, MAX_FLOWS)
+}
+
+/// Adds the sets of the host's own addresses. All traffic between them and the host's containers passes.
 pub(super) fn add_host_addresses(table: &mut Table, addresses: &BTreeSet<IpAddr>) {
     for ip in Ip::ALL {
         let own = addresses.iter().copied().filter(|addr| Ip::of(*addr) == ip);
@@ -80,12 +94,12 @@ pub(super) fn add_host_addresses(table: &mut Table, addresses: &BTreeSet<IpAddr>
     }
 }
 
-/// The set [`MIDSTREAM`], empty.
+/// Returns the set [`MIDSTREAM`] without elements.
 pub(super) fn midstream() -> Set {
-    Set::dynamic([Type::Ifname], Duration::from_secs(5), 65_536)
+    Set::dynamic([Type::Ifname], MIDSTREAM_PICKUP_TIME, MAX_MIDSTREAM_PORTS)
 }
 
-/// Sees a container's frames before the host translates any address.
+/// Builds the chain that sees a container's frames before the host translates any address.
 fn prerouting() -> Chain {
     let mut rules = Rules::default()
         .rule(from_container().jump(spoofing::CHECK_SOURCE))
@@ -127,7 +141,7 @@ fn add_egress_hooks(table: &mut Table) {
 }
 
 fn add_ingress_hooks(table: &mut Table) {
-    let forward = accept_established(Rules::default().rule(to_container().jump(spoofing::NOTE_ROUTED)))
+    let forward = accept_established(Rules::default().rule(to_container().jump(spoofing::RECORD_ROUTED)))
         .rule(Rule::new().jump("begin_ingress"))
         .rule(Rule::new().starts_with(Iifname, RESOLVER_PREFIX).accept())
         .rule(tracked().jump("reply_in"));
@@ -135,7 +149,7 @@ fn add_ingress_hooks(table: &mut Table) {
     table.add_chain("forward_ingress", forward);
 
     let output = Rules::default()
-        .rule(to_container().jump(spoofing::NOTE_ROUTED))
+        .rule(to_container().jump(spoofing::RECORD_ROUTED))
         .rule(Rule::new().jump("begin_ingress"))
         // Only packets from a socket of this host have a user; forwarded ones may be masqueraded.
         .per_ip(|ip| Rule::new().in_set([Saddr(ip)], versioned(HOST, ip)).in_range(Skuid, 0..=u32::MAX).accept())
@@ -156,10 +170,11 @@ fn add_ingress_hooks(table: &mut Table) {
     let reply = Rules::default().per_ip(|ip| judge_reply(Direction::Egress, ip));
     table.add_chain("reply_in", reply.chain());
 
-    // Such a reply hides its true source, so egress rules cannot judge it. It passes as long as they let its socket send.
+    // A translated reply hides its true source, so egress rules cannot judge it. It passes as long as they let its
+    // socket send.
     let translated = Rules::default()
         .rule(Rule::new().in_set([Oifname], ISOLATED_EGRESS).accept())
-        .rule(Rule::new().goto(Way::new(Direction::Egress, true).pass()));
+        .rule(Rule::new().goto(HalfFlow::new(Direction::Egress, true).pass()));
     table.add_chain("translated_reply", translated.chain());
 }
 
@@ -167,31 +182,34 @@ fn to_container() -> Rule {
     Rule::new().starts_with(Oifname, PORT_PREFIX)
 }
 
-/// Accepts the later segments of TCP connections, as [`known`] would, without the lookups that lead there. They are most
-/// of all frames. The type of the frame keeps those with a VLAN tag out.
+/// Appends rules that accept the later segments of TCP connections, as [`known`] would, without the lookups that lead
+/// there. Most frames are such segments. Matching the EtherType keeps frames with a VLAN tag out.
 fn accept_established(rules: Rules) -> Rules {
     let segment = Rule::new().tcp_not_opening();
-    rules.rule(segment.clone().eq(EtherType, IP[0]).accept()).rule(segment.eq(EtherType, IP[1]).accept())
-}
-
-/// Hands a packet to the chain of its port. While the kernel deletes the table, the rules still run but the maps are
-/// empty, so an isolated port without an entry drops.
-fn judge(rules: Rules, direction: Direction) -> Rules {
-    let way = Way::new(direction, false);
     rules
-        .rule(Rule::new().vmap(way.interface(), Map::named(way.name())))
-        .rule(Rule::new().in_set([way.interface()], ISOLATED).drop())
+        .rule(segment.clone().eq(EtherType, ETHERTYPE_IPV4).accept())
+        .rule(segment.eq(EtherType, ETHERTYPE_IPV6).accept())
 }
 
-/// Hands a reply to a recorded flow of this direction to the chain of its port.
+/// Appends rules that hand a packet to the chain of its port. While the kernel deletes the table, the rules still run
+/// but the maps are empty, so the packets of an isolated port without an entry are dropped.
+fn judge(rules: Rules, direction: Direction) -> Rules {
+    let half = HalfFlow::new(direction, false);
+    rules
+        .rule(Rule::new().vmap(half.interface(), Map::named(half.name())))
+        .rule(Rule::new().in_set([half.interface()], ISOLATED).drop())
+}
+
+/// Returns the rule that hands a reply to a recorded flow of this direction to the chain of its port.
 fn judge_reply(direction: Direction, ip: Ip) -> Rule {
-    let way = Way::new(direction, true);
-    Rule::new().in_set(flow(ip), versioned(replies(direction), ip)).vmap(way.interface(), Map::named(way.name()))
+    let half = HalfFlow::new(direction, true);
+    Rule::new().in_set(flow(ip), versioned(replies(direction), ip)).vmap(half.interface(), Map::named(half.name()))
 }
 
-/// Records the flow of an allowed packet, and accepts it. A rule ends where a set is full, so the last one accepts, too.
+/// Builds the chain that records the flow of an allowed packet and accepts it. A rule ends where a set is full, so a
+/// last rule accepts unconditionally.
 fn pass(direction: Direction) -> Chain {
-    let way = Way::new(direction, false);
+    let half = HalfFlow::new(direction, false);
     let opposite = match direction {
         Direction::Ingress => Direction::Egress,
         Direction::Egress => Direction::Ingress,
@@ -204,9 +222,9 @@ fn pass(direction: Direction) -> Chain {
             .ip(ip)
             .in_range(Sport, 0..=FIRST_EPHEMERAL_PORT - 1)
             .in_range(Dport, FIRST_EPHEMERAL_PORT..=u16::MAX)
-            .in_set([way.interface()], MIDSTREAM)
+            .in_set([half.interface()], MIDSTREAM)
             .not_in_set(reverse_flow(ip), replies.clone())
-            .goto(Way::new(opposite, true).pass());
+            .goto(HalfFlow::new(opposite, true).pass());
         let record = Rule::new().update(replies, reverse_flow(ip));
         rules = match direction {
             Direction::Ingress => rules.rule(midstream).rule(record.accept()),
@@ -219,28 +237,33 @@ fn pass(direction: Direction) -> Chain {
     rules.rule(Rule::new().accept()).chain()
 }
 
-/// Keeps the record of an allowed reply's flow from expiring, and accepts the reply.
+/// Builds the chain that keeps the record of an allowed reply's flow from expiring, and accepts the reply.
 fn pass_reply(direction: Direction) -> Chain {
-    let accept = |rule: Rule| match direction {
-        Direction::Ingress => rule.set(Priority, EGRESS_STAMP).accept(),
-        Direction::Egress => rule.accept(),
-    };
     Rules::default()
-        .per_ip(|ip| accept(Rule::new().update(versioned(replies(direction), ip), flow(ip))))
-        .rule(accept(Rule::new()))
+        .per_ip(|ip| accept_reply(Rule::new().update(versioned(replies(direction), ip), flow(ip)), direction))
+        .rule(accept_reply(Rule::new(), direction))
         .chain()
 }
 
+/// Ends a rule by accepting a reply. A container's reply to an inbound flow is stamped, so that egress rules skip it.
+fn accept_reply(rule: Rule, direction: Direction) -> Rule {
+    match direction {
+        Direction::Ingress => rule.set(Priority, EGRESS_STAMP).accept(),
+        Direction::Egress => rule.accept(),
+    }
+}
+
+/// Builds the chain that accepts or drops the packets which policies do not judge, and returns for all others.
 fn known() -> Chain {
     const ARP: u16 = 0x0806;
     /// Echo reply, destination unreachable, time exceeded and parameter problem.
     const ICMP_ANSWERS: [u8; 4] = [0, 3, 11, 12];
     // No later rule matches these datagrams, which are most of what comes here.
-    let datagram = Rule::new().udp().eq(EtherType, IP[0]).masked_eq(IpFragOff, 0x1fff, 0);
+    let datagram = Rule::new().udp().eq(EtherType, ETHERTYPE_IPV4).masked_eq(IpFragOff, 0x1fff, 0);
     Rules::default()
         .rule(datagram.ret())
         .rule(Rule::new().eq(EtherType, ARP).accept())
-        .rule(Rule::new().ne(EtherType, IP[0]).ne(EtherType, IP[1]).drop())
+        .rule(Rule::new().ne(EtherType, ETHERTYPE_IPV4).ne(EtherType, ETHERTYPE_IPV6).drop())
         .rule(Rule::new().tcp_not_opening().accept())
         .rule(Rule::new().one_of(IcmpType, ICMP_ANSWERS).accept())
         .rule(Rule::new().ne(Icmpv6Type, ICMPV6_ECHO_REQUEST).accept())
@@ -248,29 +271,33 @@ fn known() -> Chain {
         .chain()
 }
 
-/// The types of IPv4 and IPv6 frames.
-const IP: [u16; 2] = [0x0800, 0x86dd];
+const ETHERTYPE_IPV4: u16 = 0x0800;
+const ETHERTYPE_IPV6: u16 = 0x86dd;
 const ICMP_ECHO_REQUEST: u8 = 8;
 const ICMPV6_ECHO_REQUEST: u8 = 128;
 
+/// Builds the chain that counts denied packets and drops them.
 fn deny() -> Chain {
-    let count = |rule: Rule, ip, port| rule.update_counting(versioned(DENIED, ip), attempt(ip, port));
     Rules::default()
-        .per_ip(|ip| count(Rule::new().one_of(L4proto, [TCP, UDP, SCTP]), ip, Dport))
+        .per_ip(|ip| count_denied(Rule::new().one_of(L4proto, [TCP, UDP, SCTP]), ip, Dport))
         .per_ip(|ip| {
             let ping = match ip {
                 Ip::V4 => Rule::new().eq(IcmpType, ICMP_ECHO_REQUEST),
                 Ip::V6 => Rule::new().eq(Icmpv6Type, ICMPV6_ECHO_REQUEST),
             };
-            count(ping, ip, Field::Zero(Type::Port))
+            count_denied(ping, ip, Field::Zero(Type::Port))
         })
         .rule(Rule::new().drop())
         .chain()
 }
 
+fn count_denied(rule: Rule, ip: Ip, port: Field) -> Rule {
+    rule.update_counting(versioned(DENIED, ip), attempt(ip, port))
+}
+
 /// Ends a rule by denying its packets. Only requests are counted.
-pub(super) fn denial(rule: Rule, way: Way) -> Rule {
-    if way.is_reply { rule.drop() } else { rule.goto(DENY) }
+pub(super) fn denial(rule: Rule, half: HalfFlow) -> Rule {
+    if half.is_reply { rule.drop() } else { rule.goto(DENY) }
 }
 
 fn from_container() -> Rule {

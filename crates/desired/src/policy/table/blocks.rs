@@ -1,8 +1,13 @@
-//! What the fixed chains and sets are built from.
+//! Building blocks for the chains and sets that do not depend on policies.
 
 use std::time::Duration;
 
 use crate::nft::{Chain, Field, Hook, Ip, Rule, Set, Type};
+
+/// The time after its last dropped frame for which a denied flow is still listed by `weft policy denied`.
+const DENIED_FLOW_LIFETIME: Duration = Duration::from_secs(3600);
+/// The maximum number of denied flows that each set counts, so that a port scan cannot exhaust the kernel's memory.
+const MAX_DENIED_FLOWS: u32 = 1024;
 
 /// A list of rules, some of which stand for one rule per IP version.
 #[derive(Default)]
@@ -29,9 +34,9 @@ impl Rules {
     }
 }
 
-/// A set that counts dropped frames by this key, for `weft policy denied`.
+/// Returns an empty set that counts dropped frames by this key, for `weft policy denied`.
 pub(super) fn drop_counters(key: &[Field]) -> Set {
-    Set::dynamic(types(key), Duration::from_secs(3600), 1024)
+    Set::dynamic(types(key), DENIED_FLOW_LIFETIME, MAX_DENIED_FLOWS)
 }
 
 pub(super) fn types(key: &[Field]) -> Vec<Type> {

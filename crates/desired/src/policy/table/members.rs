@@ -1,4 +1,4 @@
-//! The sets in which policies' rules look containers up. Policies that ask the same share a set.
+//! The sets in which policies' rules look containers up. Policies with the same query share a set.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::nft::{Ip, Key, Name, Set, Type, Value};
 use crate::policy::container::{PeerSelector, named_port};
 use crate::policy::{Container, Namespaces, PolicyProtocol};
 
-/// What a set holds.
+/// A query over all containers, whose result is the content of one nftables set.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Query {
     /// The addresses of the containers that a selector chooses.
@@ -18,7 +18,7 @@ pub(super) enum Query {
     PortByInterface(PortName),
 }
 
-/// A port that each container may give another number.
+/// A named port, to which each container may give a different number.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct PortName {
     pub(super) name: String,
@@ -26,7 +26,7 @@ pub(super) struct PortName {
 }
 
 impl Query {
-    /// The name of its set, which does not depend on the members.
+    /// Returns the name of the query's set, which does not depend on the set's members.
     pub(super) fn name(&self, hasher: &RandomState) -> Name {
         let kind = match self {
             Self::Peers(..) => "peers",
@@ -35,50 +35,61 @@ impl Query {
         format!("{kind}_{:016x}", hasher.hash_one(self)).into()
     }
 
-    /// Whether the labels of namespaces decide who is in its set.
+    /// Returns whether the members of the query's set depend on the labels of namespaces.
     pub(super) fn reads_namespace_labels(&self) -> bool {
         matches!(self, Self::Peers(selector, _) if selector.reads_namespace_labels())
     }
 
-    /// Whether a container has elements in its set.
+    /// Returns whether a container has elements in the query's set.
     pub(super) fn has(&self, container: &Container, namespaces: &Namespaces) -> bool {
         !self.keys(container, namespaces).is_empty()
     }
 
-    /// Its set among these containers.
+    /// Builds the query's set from these containers.
     pub(super) fn set(&self, containers: &[Arc<Container>], namespaces: &Namespaces) -> Set {
         let mut set = match self {
             Self::Peers(_, ip) => Set::new([Type::Addr(*ip)]),
             Self::PortByAddress(_, ip) => Set::new([Type::Addr(*ip), Type::Port]),
             Self::PortByInterface(_) => Set::new([Type::Ifname, Type::Port]),
         };
-        for key in containers.iter().flat_map(|one| self.keys(one, namespaces)) {
+        for key in containers.iter().flat_map(|container| self.keys(container, namespaces)) {
             set.insert(key);
         }
         set
     }
 
+    /// Returns the elements that one container contributes to the query's set.
     fn keys(&self, container: &Container, namespaces: &Namespaces) -> Vec<Key> {
         let Some(labels) = &container.labels else {
             return Vec::new();
         };
-        let addresses = |ip: Ip| {
-            let all = container.addresses.iter().copied();
-            all.filter(move |addr| Ip::of(*addr) == ip).map(Value::from)
-        };
-        let number = |port: &PortName| named_port(labels, &port.name, port.protocol);
         match self {
             Self::Peers(selector, ip) => {
-                addresses(*ip).filter(|_| selector.selects(labels, namespaces)).map(|addr| vec![addr]).collect()
+                let mut addresses = addresses_of(container, *ip).peekable();
+                // Matching the selector costs more than finding that there is no address of this version.
+                if addresses.peek().is_none() || !selector.selects(labels, namespaces) {
+                    return Vec::new();
+                }
+                addresses.map(|addr| vec![addr]).collect()
             }
-            Self::PortByAddress(port, ip) => {
-                addresses(*ip).filter_map(|addr| Some(vec![addr, number(port)?.into()])).collect()
+            Self::PortByAddress(port, ip) => match named_port(labels, &port.name, port.protocol) {
+                Some(number) => addresses_of(container, *ip).map(|addr| vec![addr, number.into()]).collect(),
+                None => Vec::new(),
+            },
+            Self::PortByInterface(port) => {
+                let Some(interface) = &container.port else {
+                    return Vec::new();
+                };
+                match named_port(labels, &port.name, port.protocol) {
+                    Some(number) => vec![vec![interface.into(), number.into()]],
+                    None => Vec::new(),
+                }
             }
-            Self::PortByInterface(port) => container
-                .port
-                .iter()
-                .filter_map(|interface| Some(vec![interface.into(), number(port)?.into()]))
-                .collect(),
         }
     }
+}
+
+/// Returns a container's addresses of one IP version.
+fn addresses_of(container: &Container, ip: Ip) -> impl Iterator<Item = Value> {
+    container.addresses.iter().copied().filter(move |addr| Ip::of(*addr) == ip).map(Value::from)
 }

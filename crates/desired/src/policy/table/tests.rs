@@ -1,4 +1,4 @@
-//! That the table gives the verdicts of [`compile`], and what a change of its inputs costs.
+//! Tests that the table of policies gives the verdicts of [`compile`], and of what a change of its inputs costs.
 
 use std::net::IpAddr;
 
@@ -55,31 +55,36 @@ fn inputs(policies: Vec<Arc<Policy>>, containers: Vec<Arc<Container>>) -> Policy
     rules
 }
 
-/// The numbers of chains, sets and rules that a transaction touches, and of elements.
+/// Counts what the transaction between two tables touches: first chains, sets and rules, then set elements.
 fn cost(before: &Table, after: &Table) -> (usize, usize) {
-    let size = |change: &Change<'_>| match change {
-        Change::AddElements(_, _, elements) => (0, elements.len()),
-        Change::DeleteElements(_, _, keys) => (0, keys.len()),
-        Change::AddRules(_, rules) => (rules.len(), 0),
-        Change::FlushChain(_)
-        | Change::DeleteSet(..)
-        | Change::DeleteChain(..)
-        | Change::AddChain(..)
-        | Change::AddSet(..) => (1, 0),
-    };
-    let changes = diff(before, after);
-    changes.iter().map(size).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
+    let mut objects = 0;
+    let mut elements = 0;
+    for change in diff(before, after) {
+        match change {
+            Change::AddElements(_, _, added) => elements += added.len(),
+            Change::DeleteElements(_, _, deleted) => elements += deleted.len(),
+            Change::AddRules(_, rules) => objects += rules.len(),
+            Change::FlushChain(_)
+            | Change::DeleteSet(..)
+            | Change::DeleteChain(..)
+            | Change::AddChain(..)
+            | Change::AddSet(..) => objects += 1,
+        }
+    }
+    (objects, elements)
+}
+
+/// Returns a policy for the app `a{n}` that admits the next app and the monitor to one port.
+fn allowing(n: u16, port: u16) -> Arc<Policy> {
+    let from = [app(&format!("a{}", n + 1)), app("monitor")].map(|selector| json!({ "podSelector": selector }));
+    let ingress = json!([{ "from": from, "ports": [{ "port": port }] }]);
+    let spec = json!({ "podSelector": app(&format!("a{n}")), "ingress": ingress });
+    policy("default", &format!("p{n}"), &spec)
 }
 
 #[test]
 fn a_change_costs_the_same_however_many_policies_and_containers_there_are() {
     for count in [3, 500] {
-        let allowing = |n: u16, port: u16| {
-            let from = [app(&format!("a{}", n + 1)), app("monitor")].map(|one| json!({ "podSelector": one }));
-            let ingress = json!([{ "from": from, "ports": [{ "port": port }] }]);
-            let spec = json!({ "podSelector": app(&format!("a{n}")), "ingress": ingress });
-            policy("default", &format!("p{n}"), &spec)
-        };
         let mut policies: Vec<_> = (0..count).map(|n| allowing(n, 80)).collect();
         let mut containers: Vec<_> = (0..count).map(|n| container(n, Some(&format!("app=a{n}")), true)).collect();
         let mut builder = Builder::default();
@@ -91,11 +96,11 @@ fn a_change_costs_the_same_however_many_policies_and_containers_there_are() {
             cost(&before, &table)
         };
 
-        // Every policy allows it: two addresses, as registered ones and in the set of one selector. The rule that lists
-        // the IPv6 addresses for neighbour advertisements is written again.
+        // A remote container that every policy allows adds two addresses, as registered ones and to the set of one
+        // selector. The rule that lists the IPv6 addresses for neighbour advertisements is written again.
         containers.push(container(1000, Some("app=monitor"), false));
         assert_eq!(step(&policies, &containers), (2, 4));
-        // The same for a local one, and its MAC, own addresses, number and port, and a chain for its advertisements.
+        // A local container also adds its MAC, own addresses, number and port, and a chain for its advertisements.
         containers.push(container(1001, Some("app=a1"), true));
         assert_eq!(step(&policies, &containers), (5, 16));
         // One chain is flushed, and gets a rule for each peer and IP version.
@@ -104,14 +109,15 @@ fn a_change_costs_the_same_however_many_policies_and_containers_there_are() {
     }
 }
 
+/// Returns whether the transaction between two tables starts to pick up the open flows of some port.
+fn picks_up(before: &Table, after: &Table) -> bool {
+    diff(before, after).iter().any(|change| matches!(change, Change::AddElements(set, ..) if &***set == "midstream"))
+}
+
 #[test]
-fn only_a_port_that_has_been_up_without_rules_is_in_midstream() {
+fn open_flows_are_picked_up_only_on_a_port_that_was_up_without_rules() {
     let closed = vec![policy("default", "p", &json!({}))];
     let mut rules = inputs(closed, vec![container(1, Some(""), true)]);
-    let picks_up = |before: &Table, after: &Table| {
-        let is_it = |change: &Change<'_>| matches!(change, Change::AddElements(set, ..) if &***set == "midstream");
-        diff(before, after).iter().any(is_it)
-    };
     let nothing = Table::new(TABLE);
     assert!(picks_up(&nothing, &Builder::default().build(&rules).unwrap()));
 
@@ -121,12 +127,12 @@ fn only_a_port_that_has_been_up_without_rules_is_in_midstream() {
     rules.host.interfaces[0].is_up = true;
     let up = builder.build(&rules).unwrap();
     assert!(!picks_up(&nothing, &announced) && !picks_up(&announced, &up));
-    // As after a firewall's flush.
+    // The table is created anew, as after a firewall's flush.
     assert!(picks_up(&nothing, &up));
 }
 
 #[test]
-fn the_sets_that_count_drops_are_those_that_are_read() {
+fn the_table_has_the_sets_from_which_denied_flows_are_read() {
     let table = base::table();
     for name in denied::DENIED_SETS.into_iter().chain(denied::SPOOFED_SETS) {
         assert!(table.sets.contains_key(name), "{name}");
@@ -135,17 +141,17 @@ fn the_sets_that_count_drops_are_those_that_are_read() {
 
 /// A packet of a flow between a local container and a peer.
 struct Frame<'a> {
-    way: Way,
+    half: HalfFlow,
     port: &'a str,
     peer: IpAddr,
     listening: Option<(PolicyProtocol, u16)>,
 }
 
 impl Frame<'_> {
-    /// Only the fields that policies may read have a value.
+    /// Returns the value of a field of the frame. Only the fields that policies may read have one.
     fn read(&self, field: Field) -> Option<Value> {
-        let is_inbound = matches!(self.way.name(), "ingress" | "egress_reply");
-        match (field, is_inbound, self.way.is_reply) {
+        let is_inbound = matches!(self.half.name(), "ingress" | "egress_reply");
+        match (field, is_inbound, self.half.is_reply) {
             (Field::Oifname, true, _) | (Field::Iifname, false, _) => Some(self.port.into()),
             (Field::Saddr(ip), true, _) | (Field::Daddr(ip), false, _) if ip == Ip::of(self.peer) => {
                 Some(self.peer.into())
@@ -157,16 +163,16 @@ impl Frame<'_> {
     }
 
     fn passes(&self, table: &Table) -> bool {
-        match table.sets[self.way.name()].elements.get(&vec![self.port.into()]) {
+        match table.sets[self.half.name()].elements.get(&vec![self.port.into()]) {
             Some(Some(Data::Verdict(verdict))) => self.follow(table, verdict).unwrap(),
             _ => table.sets["isolated"].elements.keys().all(|key| key[0] != self.port.into()),
         }
     }
 
-    /// Whether it passes; none if the verdict leads to no decision.
+    /// Follows a verdict, and returns whether the frame passes; `None` if the verdict leads to no decision.
     fn follow(&self, table: &Table, verdict: &Verdict) -> Option<bool> {
         match verdict {
-            Verdict::Goto(chain) if *chain == self.way.pass() => Some(true),
+            Verdict::Goto(chain) if *chain == self.half.pass() => Some(true),
             Verdict::Jump(chain) if &**chain == "known" => None,
             Verdict::Goto(chain) if &**chain == "deny" => Some(false),
             Verdict::Drop => Some(false),
@@ -180,7 +186,7 @@ impl Frame<'_> {
         }
     }
 
-    /// The verdict of a rule, if it matches.
+    /// Returns the verdict of a rule, if the rule matches the frame.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a policy's chains have no other steps")]
     fn verdict<'r>(&self, table: &Table, rule: &'r Rule) -> Option<&'r Verdict> {
         for step in &rule.steps {
@@ -202,35 +208,40 @@ impl Frame<'_> {
                 }
                 other => panic!("{other:?}"),
             };
-            matches.then_some(())?;
+            if !matches {
+                return None;
+            }
         }
         None
     }
 }
 
-/// Compares the table with [`compile`] for each local container, way, peer and port.
+/// Compares the table with [`compile`] for each local container, half of a flow, peer and port.
 fn assert_same_verdicts(table: &Table, rules: &PolicyRules) {
-    let containers: Vec<Container> = rules.containers.iter().map(|one| (**one).clone()).collect();
+    let containers: Vec<Container> = rules.containers.iter().map(|container| (**container).clone()).collect();
     let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
     let ports =
         [(PolicyProtocol::Tcp, 80), (PolicyProtocol::Tcp, 81), (PolicyProtocol::Udp, 53), (PolicyProtocol::Udp, 54)];
-    let ports = || ports.into_iter().map(Some).chain([None]);
-    for (container, port) in containers.iter().filter_map(|one| Some((one, one.port.as_ref()?))) {
-        for (way, peer) in
-            Way::ALL.into_iter().flat_map(|way| (0..=CONTAINERS).flat_map(addresses).map(move |peer| (way, peer)))
+    let ports: Vec<_> = ports.into_iter().map(Some).chain([None]).collect();
+    for (container, port) in containers.iter().filter_map(|container| Some((container, container.port.as_ref()?))) {
+        for (half, peer) in HalfFlow::ALL
+            .into_iter()
+            .flat_map(|half| (0..=CONTAINERS).flat_map(addresses).map(move |peer| (half, peer)))
         {
-            for listening in ports().filter(|port| !way.is_reply || matches!(port, Some((PolicyProtocol::Udp, _)))) {
-                let (from, to) = match way.direction {
+            for listening in
+                ports.iter().copied().filter(|port| !half.is_reply || matches!(port, Some((PolicyProtocol::Udp, _))))
+            {
+                let (from, to) = match half.direction {
                     Direction::Ingress => (peer, container.addresses[0]),
                     Direction::Egress => (container.addresses[0], peer),
                 };
                 let packet = Packet { from, to, port: listening };
                 let is_allowed = match verdicts.judge(&packet) {
                     policy::Verdict::Allowed => true,
-                    policy::Verdict::Denied(ends) => ends.iter().all(|end| end.direction != way.direction),
+                    policy::Verdict::Denied(ends) => ends.iter().all(|end| end.direction != half.direction),
                 };
-                let frame = Frame { way, port, peer, listening };
-                assert_eq!(frame.passes(table), is_allowed, "{way:?} {packet:?}");
+                let frame = Frame { half, port, peer, listening };
+                assert_eq!(frame.passes(table), is_allowed, "{half:?} {packet:?}");
             }
         }
     }
@@ -240,7 +251,7 @@ const CONTAINERS: u16 = 4;
 
 #[derive(Debug, Clone)]
 enum Event {
-    /// Two policies may have one id, so each has a slot.
+    /// Sets or removes the policy in a slot. Two policies may have one id, so the id cannot be the key.
     Policy(u8, Option<Arc<Policy>>),
     Container(u16, Option<Arc<Container>>),
     Namespace(&'static str, &'static str),
@@ -263,9 +274,9 @@ fn any_policy() -> impl Strategy<Value = Arc<Policy>> {
         json!({ "protocol": "UDP", "port": 50, "endPort": 53 }),
         json!({ "protocol": "UDP", "port": "dns" }),
     ];
-    let some = |items: &Vec<Json>| prop::collection::vec(select(items.clone()), 0..3);
     let rules = |key: &'static str| {
-        let rule = (some(&peers), some(&ports)).prop_map(move |(peers, ports)| json!({ key: peers, "ports": ports }));
+        let rule = (up_to_two_of(&peers), up_to_two_of(&ports))
+            .prop_map(move |(peers, ports)| json!({ key: peers, "ports": ports }));
         prop::collection::vec(rule, 0..3)
     };
     let id = (select(vec!["default", "shop"]), select(vec!["p", "q"]));
@@ -275,6 +286,10 @@ fn any_policy() -> impl Strategy<Value = Arc<Policy>> {
         let spec = json!({ "podSelector": pods, "policyTypes": types, "ingress": ingress, "egress": egress });
         policy(namespace, name, &spec)
     })
+}
+
+fn up_to_two_of(items: &[Json]) -> impl Strategy<Value = Vec<Json>> + use<> {
+    prop::collection::vec(select(items.to_vec()), 0..3)
 }
 
 fn any_event() -> impl Strategy<Value = Event> {
@@ -301,10 +316,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_table_built_step_by_step_equals_one_built_at_once_and_gives_the_verdicts(
+    fn an_incrementally_built_table_equals_a_fresh_one_and_gives_the_reference_verdicts(
         events in prop::collection::vec(any_event(), 1..30),
     ) {
-        let (mut policies, mut containers, mut namespaces) = (BTreeMap::new(), BTreeMap::new(), Namespaces::new());
+        let mut policies = BTreeMap::new();
+        let mut containers = BTreeMap::new();
+        let mut namespaces = Namespaces::new();
         let mut builder = Builder::default();
         for event in events {
             match event {

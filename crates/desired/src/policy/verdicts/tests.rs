@@ -1,11 +1,11 @@
-//! What policies mean for containers, case by case.
+//! Tests of what policies allow and deny, case by case.
 
 use serde_json::{Value, json};
 
 use super::*;
 use crate::policy::selector::NAMESPACE_NAME;
 
-/// A container on this host: its address and its labels.
+/// Returns a local container with this address and these labels.
 fn container(addr: &str, labels: &str) -> Container {
     let pairs = labels.split_whitespace().filter_map(|pair| pair.split_once('='));
     Container {
@@ -21,7 +21,7 @@ fn policy(name: &str, spec: Value) -> Policy {
     Policy::new(json!({ "metadata": metadata, "spec": spec })).unwrap()
 }
 
-/// `10.0.0.1 > 10.0.0.2:80/udp`, without a port for a ping.
+/// Parses a packet such as `10.0.0.1 > 10.0.0.2:80/udp`. Without a port it is a ping.
 fn packet(text: &str) -> Packet {
     let (from, to) = text.split_once(" > ").unwrap();
     let (to, port) = to.split_once(':').map_or((to, None), |(to, port)| (to, Some(port)));
@@ -33,23 +33,24 @@ fn packet(text: &str) -> Packet {
     Packet { from, to, port }
 }
 
-/// Who refuses it: `ingress of default/p1`, nothing if it may begin.
+/// Describes the ends that deny a connection, as in `ingress of default/p1`. The text is empty if it is allowed.
 fn denials(verdicts: &Verdicts, text: &str) -> String {
     match verdicts.judge(&packet(text)) {
         Verdict::Allowed => String::new(),
         Verdict::Denied(denied) => {
-            let one = |denied: &Denied| {
-                let policies: Vec<_> = denied.policies.iter().map(PolicyId::to_string).collect();
-                format!("{} of {}", denied.direction.label(), policies.join(", "))
-            };
-            denied.iter().map(one).collect::<Vec<_>>().join("; ")
+            let mut descriptions = Vec::new();
+            for end in denied {
+                let policies: Vec<_> = end.policies.iter().map(PolicyId::to_string).collect();
+                descriptions.push(format!("{} of {}", end.direction.label(), policies.join(", ")));
+            }
+            descriptions.join("; ")
         }
     }
 }
 
-/// The cases of the API's own documentation, and those beside them that its words decide.
+/// Checks the examples of the NetworkPolicy API's documentation, and related cases that its text decides.
 #[test]
-fn policies_mean_what_the_documentation_of_the_api_says() {
+fn verdicts_agree_with_the_kubernetes_documentation() {
     let containers = [
         container("10.0.0.1", "role=db"),
         container("10.0.0.2", "role=frontend"),
@@ -111,7 +112,7 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
                 ("10.0.0.3 > 10.0.0.2:80", ""),
             ],
         ),
-        // One for namespaces: all pods in them.
+        // One selector for namespaces: all pods in them.
         (
             ingress(json!([{ "from": [{ "namespaceSelector": myproject }] }])),
             vec![("10.0.0.4 > 10.0.0.1:80", ""), ("10.0.0.5 > 10.0.0.1:80", ""), ("10.0.0.2 > 10.0.0.1:80", denied_in)],
@@ -194,10 +195,10 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
 }
 
 #[test]
-fn policies_add_up() {
+fn a_connection_is_allowed_if_any_selecting_policy_allows_it() {
     let containers = [container("10.0.0.1", "a=1"), container("10.0.0.2", "a=2")];
-    let from = |value: &str| json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{ "from": [{ "podSelector": { "matchLabels": { "a": value } } }] }] });
-    let (one, other) = (policy("one", from("2")), policy("other", from("3")));
+    let one = policy("one", spec_allowing_from("2"));
+    let other = policy("other", spec_allowing_from("3"));
     assert_eq!(denials(&compile([&one, &other], &containers, &Namespaces::new()), "10.0.0.2 > 10.0.0.1"), "");
     assert_eq!(
         denials(&compile([&other], &containers, &Namespaces::new()), "10.0.0.2 > 10.0.0.1"),
@@ -205,8 +206,12 @@ fn policies_add_up() {
     );
 }
 
+fn spec_allowing_from(value: &str) -> Value {
+    json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{ "from": [{ "podSelector": { "matchLabels": { "a": value } } }] }] })
+}
+
 #[test]
-fn a_port_by_name_is_that_of_whoever_listens() {
+fn a_named_port_is_resolved_by_the_listening_container() {
     let containers = [
         container("10.0.0.1", "weft.ports=web=80,dns=53/udp"),
         container("10.0.0.2", "weft.ports=web=8080"),
@@ -230,7 +235,7 @@ fn a_port_by_name_is_that_of_whoever_listens() {
 }
 
 #[test]
-fn a_container_whose_labels_are_not_known_yet_is_shut() {
+fn a_container_with_unknown_labels_is_isolated_by_any_policy() {
     let unknown = Container { labels: None, ..container("10.0.0.1", "") };
     let containers = [unknown, container("10.0.0.2", "")];
     let ingress = policy("p", json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{}] }));
@@ -248,11 +253,10 @@ fn namespaces_are_selected_by_their_labels() {
         container("10.0.0.2", "weft.namespace=shop"),
         container("10.0.0.3", "weft.namespace=other"),
     ];
-    let labels = |name: &str, labels: [(&str, &str); 1]| {
-        let labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned()));
-        (name.to_owned(), Labels::from(labels))
-    };
-    let namespaces = Namespaces::from([labels("shop", [("team", "a")]), labels("other", [(NAMESPACE_NAME, "shop")])]);
+    let namespaces = Namespaces::from([
+        labelled_namespace("shop", [("team", "a")]),
+        labelled_namespace("other", [(NAMESPACE_NAME, "shop")]),
+    ]);
     let verdicts = |by: Value| {
         let from = json!([{ "namespaceSelector": { "matchLabels": by } }]);
         let spec = json!({ "ingress": [{ "from": from }] });
@@ -267,12 +271,17 @@ fn namespaces_are_selected_by_their_labels() {
     }
 }
 
+fn labelled_namespace(name: &str, labels: [(&str, &str); 1]) -> (String, Labels) {
+    let labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned()));
+    (name.to_owned(), Labels::from(labels))
+}
+
 #[test]
-fn a_label_that_another_host_has_not_been_asked_for_is_not_taken_for_absent() {
+fn an_unpublished_label_is_not_taken_for_absent_until_its_host_confirms_that() {
     let untrusted = json!({ "matchExpressions": [{ "key": "untrusted", "operator": "DoesNotExist" }] });
     let spec = json!({ "podSelector": {}, "ingress": [{ "from": [{ "podSelector": untrusted }] }] });
     let policies = [policy("p", spec)];
-    // The client's host has not heard of the policy yet, and then it has.
+    // First the client's host does not know the policy, and then it does.
     for (known, expected) in [(0, "ingress of default/p"), (1, "")] {
         let mut client = container("10.0.0.1", "");
         let keys = crate::policy::NegatedKeys::of(policies[..known].iter());

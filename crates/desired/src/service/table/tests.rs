@@ -1,4 +1,4 @@
-//! The table's rules, and what a change of its inputs costs.
+//! Tests of the rules in the table of services, and of what a change of its inputs costs.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -32,7 +32,7 @@ fn rules(services: &[serde_json::Value], reached: &[Arc<Container>]) -> ServiceR
 }
 
 #[test]
-fn connections_are_spread_by_family_and_refused_where_nobody_serves() {
+fn connections_are_balanced_per_family_and_refused_without_a_backend() {
     let backends = [
         backend("web", "healthy", &["10.32.0.1"]),
         backend("web", "healthy", &["10.32.0.2"]),
@@ -54,7 +54,8 @@ fn connections_are_spread_by_family_and_refused_where_nobody_serves() {
 
 #[test]
 fn a_client_gets_the_backends_of_its_own_networks() {
-    let (blue, red) = (Network::from_bytes([7; 3]), Network::from_bytes([8; 3]));
+    let blue = Network::from_bytes([7; 3]);
+    let red = Network::from_bytes([8; 3]);
     let mut all = rules(&[json!({})], &["10.32.0.1", "10.32.0.2"].map(|addr| backend("web", "healthy", &[addr])));
     all.elsewhere.insert(addr("10.32.0.2"), blue);
     let backends = |networks: &[Network]| {
@@ -68,7 +69,7 @@ fn a_client_gets_the_backends_of_its_own_networks() {
 }
 
 #[test]
-fn of_two_services_with_one_address_the_first_counts() {
+fn of_two_services_with_one_address_the_first_by_name_wins() {
     let zoo = json!({ "name": "zoo", "addresses": ["10.32.0.9/16"] });
     let table = Builder::default().build(&rules(&[json!({}), zoo], &[])).unwrap();
     let targets: Vec<_> = table.sets["services_ip"].elements.values().collect();
@@ -112,10 +113,11 @@ proptest! {
     fn a_table_built_step_by_step_equals_one_built_at_once(
         steps in prop::collection::vec((0..6_u8, 0..4_u16, 0..3_u16), 1..40),
     ) {
-        let (mut services, mut containers) = (BTreeMap::new(), BTreeMap::new());
+        let mut services = BTreeMap::new();
+        let mut containers = BTreeMap::new();
         let mut builder = Builder::default();
-        for (what, n, app) in steps {
-            match what {
+        for (operation, n, app) in steps {
+            match operation {
                 0 => drop(services.insert(n, Arc::new(service(&numbered(n, app)).unwrap()))),
                 1 => drop(services.remove(&n)),
                 2 => drop(containers.insert(n, (true, numbered_backend(n, app, "healthy")))),
@@ -123,14 +125,11 @@ proptest! {
                 4 => drop(containers.entry(n).and_modify(|(is_reached, _)| *is_reached ^= true)),
                 _ => drop(containers.remove(&n)),
             }
-            let of = |reach: bool| {
-                let chosen = containers.values().filter(|(is_reached, _)| *is_reached == reach);
-                chosen.map(|(_, container)| container.clone()).collect()
-            };
+            let (reached, lost): (Vec<_>, Vec<_>) = containers.values().partition(|(is_reached, _)| *is_reached);
             let rules = ServiceRules {
                 services: services.values().cloned().collect(),
-                reached: of(true),
-                lost: of(false),
+                reached: reached.into_iter().map(|(_, container)| container.clone()).collect(),
+                lost: lost.into_iter().map(|(_, container)| container.clone()).collect(),
                 ..ServiceRules::default()
             };
             let mut fresh = Builder::default();

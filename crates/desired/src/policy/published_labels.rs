@@ -7,7 +7,7 @@ use weft_api::policy::{NAMESPACE_LABEL, PORTS_LABEL};
 use crate::policy::manifest::Policy;
 use crate::policy::selector::{ABSENT_LABEL, Labels, Selector};
 
-/// The label keys that policies refer to; other labels need not be published.
+/// Returns the label keys that these policies refer to; other labels need not be published.
 pub fn label_keys<'a>(policies: impl Iterator<Item = &'a Policy>) -> BTreeSet<&'a str> {
     let mut keys = BTreeSet::new();
     for policy in policies {
@@ -17,21 +17,20 @@ pub fn label_keys<'a>(policies: impl Iterator<Item = &'a Policy>) -> BTreeSet<&'
     keys
 }
 
-/// The keys that policies allow a peer for lacking.
+/// The label keys whose absence makes a container match a peer selector of some policy.
 #[derive(Debug)]
 pub struct NegatedKeys<'a>(BTreeSet<&'a str>);
 
 impl<'a> NegatedKeys<'a> {
-    /// Those of these policies.
+    /// Collects the negated keys of these policies.
     pub fn of(policies: impl Iterator<Item = &'a Policy>) -> Self {
         let selectors = policies.flat_map(Policy::peer_selectors);
         Self(selectors.flat_map(Selector::negated_keys).collect())
     }
 
-    /// Adds to the labels that are published for a container which of the keys it lacks.
+    /// Adds a label to a container's published labels that lists the negated keys which the container lacks.
     pub fn note_absent(&self, labels: &mut Labels) {
-        let absent = self.0.iter().filter(|key| !labels.contains_key(**key));
-        let absent: Vec<&str> = absent.copied().collect();
+        let absent: Vec<&str> = self.0.iter().copied().filter(|key| !labels.contains_key(*key)).collect();
         labels.insert(ABSENT_LABEL.to_owned(), absent.join("="));
     }
 }
@@ -43,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_read_back_and_names_the_labels_it_asks_for() {
+    fn a_policy_round_trips_through_json_and_names_the_label_keys_to_publish() {
         let spec = json!({ "podSelector": { "matchLabels": { "role": "db" } } });
         let policy = Policy::new(json!({ "metadata": { "name": "p" }, "spec": spec })).unwrap();
         assert_eq!(Policy::stored(&policy.to_json()), Ok(policy.clone()));
