@@ -1,9 +1,9 @@
 //! Answers one query, if this resolver is authoritative for it.
 //!
-//! It is authoritative for names in the domain, the addresses of bare labels, `localhost`, and the reverse names of
-//! addresses in the table. These queries never leave the host, whatever the answer; all others go upstream. That
-//! includes other record types for a bare label: it may be a top-level domain, whose keys and servers others need. A
-//! reply never exceeds the size that the client accepts.
+//! The resolver is authoritative for names in the domain, the addresses of bare labels, `localhost`, and the reverse
+//! names of addresses in the table. These queries never leave the host, whatever the answer; all others go upstream.
+//! That includes other record types for a bare label: it may be a top-level domain, whose keys and servers others need.
+//! A reply never exceeds the size that the client accepts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,47 +14,47 @@ use crate::query::{Header, PLAIN_UDP, Query, QueryError, Transport, class, flag,
 use crate::reply::{Code, Data, Reply};
 use crate::{Client, Domain, Name, NameTable};
 
-/// What answers are made from.
+/// The data from which the resolver answers a query.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// The name table.
+    /// The names of all containers.
     pub table: &'a NameTable,
     /// The local domain.
     pub domain: &'a Domain,
-    /// How long a client may cache an answer, in seconds; also applies to NXDOMAIN.
+    /// The time in seconds for which a client may cache an answer, including NXDOMAIN.
     pub ttl: u32,
     /// The client, if its Compose project may decide what a name means.
     pub client: Option<&'a Client>,
 }
 
-/// What to do with a query.
+/// The resolver's decision on how to handle a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Send this back.
+    /// Send this reply to the client.
     Reply {
         /// The whole message, without the TCP length prefix.
         bytes: Vec<u8>,
         /// The kind of reply, for the counters.
         verdict: Verdict,
     },
-    /// Ask an upstream server.
+    /// Forward the query to an upstream server.
     Forward,
-    /// Ask again in a moment: the answer depends on the client's project, which is not known yet.
+    /// Handle the query again in a moment: the answer depends on the client's project, which is not known yet.
     Wait,
-    /// Not a query: stay silent, since a reply could start a loop.
+    /// Send nothing: the message is not a query, and a reply could start a loop.
     Ignore,
 }
 
-/// The kind of a reply.
+/// The kind of a DNS reply, by which replies are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Records were found.
+    /// The reply has records of the requested type.
     Found,
     /// The name exists, but has no record of that type (NODATA).
     NoData,
     /// There is no such name (NXDOMAIN).
     NoName,
-    /// Not a query we answer: malformed, another operation, a zone transfer.
+    /// The query is refused: it is malformed, another operation or a zone transfer, or is for another resolver.
     Refused,
 }
 
@@ -75,21 +75,17 @@ pub fn answer(
         Err(QueryError::Operation(header)) => return rejection(header, Code::NotImp),
         Err(QueryError::Malformed(header)) => return rejection(header, Code::FormErr),
     };
-    let must_wait = |client: &Client| match place(query.name, query.kind, view) {
-        Some(Place::Inside(Some(name))) => client.must_wait(&name),
-        Some(_) | None => false,
-    };
-    if view.client.is_some_and(must_wait) {
+    if must_wait(&query, view) {
         return Answer::Wait;
     }
-    let Some(finding) = find(&query, view, is_elsewhere) else {
+    let Some(lookup) = find(&query, view, is_elsewhere) else {
         return if query.wants_own_names() { rejection(query.header, Code::Refused) } else { Answer::Forward };
     };
-    reply(&query, finding, view, query.limit(transport), rng)
+    reply(&query, lookup, view, query.limit(transport), rng)
 }
 
-/// A reply that came over a connection, as it goes to a client that asked over UDP: if it is too long, only
-/// word of that, so that the client asks again over a connection itself.
+/// Adapts a reply that came over TCP for a client that asked over UDP. A reply that is too long is replaced by an
+/// empty, truncated one, so that the client asks again over TCP.
 pub fn over_udp(reply: Vec<u8>, query: &[u8]) -> Vec<u8> {
     match Query::parse(query) {
         Ok(query) if reply.len() > usize::from(query.udp_limit()) => {
@@ -101,7 +97,7 @@ pub fn over_udp(reply: Vec<u8>, query: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The reply to a query that no upstream server answered (SERVFAIL); none if it is not a query.
+/// Builds the SERVFAIL reply to a query that no upstream server answered; returns `None` if it is not a query.
 pub fn failure(query: &[u8]) -> Option<Vec<u8>> {
     match Query::parse(query) {
         Ok(query) => Some(Reply::new(&query, Code::ServFail, PLAIN_UDP).finish()),
@@ -111,7 +107,7 @@ pub fn failure(query: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The result of looking a question up in the table.
-enum Finding {
+enum Lookup {
     Addresses(Vec<IpAddr>),
     Names(Vec<Name>),
     /// The domain's SOA record.
@@ -123,11 +119,11 @@ enum Finding {
     Refused(Code),
 }
 
-/// Where the queried name belongs.
-enum Place {
+/// The zone of this resolver that a queried name belongs to.
+enum Zone {
     /// The domain itself.
     Apex,
-    /// A name in the domain; none if it is invalid and so cannot exist.
+    /// A name in the domain; `None` if it is invalid and so cannot exist.
     Inside(Option<Name>),
     /// The reverse name of an address that has a name.
     Reverse(Vec<Name>),
@@ -135,130 +131,154 @@ enum Place {
     Localhost,
 }
 
-/// None if an upstream server is to be asked.
-fn find(query: &Query<'_>, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Option<Finding> {
+/// Returns whether the answer depends on the client's Compose project, which is not known yet.
+fn must_wait(query: &Query<'_>, view: &View<'_>) -> bool {
+    let Some(client) = view.client else {
+        return false;
+    };
+    match classify(query.name, query.kind, view) {
+        Some(Zone::Inside(Some(name))) => client.must_wait(&name),
+        Some(_) | None => false,
+    }
+}
+
+/// Looks a query up; returns `None` if this resolver is not authoritative for it.
+fn find(query: &Query<'_>, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Option<Lookup> {
     let kind = query.kind;
     if matches!(kind, kind::AXFR | kind::IXFR) {
         // We do not serve zone transfers, and one from upstream would span several replies.
-        return Some(Finding::Refused(Code::Refused));
+        return Some(Lookup::Refused(Code::Refused));
     }
-    let place = place(query.name, kind, view)?;
+    let zone = classify(query.name, kind, view)?;
     if query.edns.is_some_and(|edns| edns.version > 0) {
-        return Some(Finding::Refused(Code::BadVers));
+        return Some(Lookup::Refused(Code::BadVers));
     }
     if !matches!(query.class, class::IN | class::ANY) {
-        return Some(Finding::Refused(Code::Refused));
+        return Some(Lookup::Refused(Code::Refused));
     }
     // A bare label that weft does not have may be a name of Docker's, or of the host's servers.
     let leaves_unknown_names = query.wants_own_names() && !query.name.is_within(view.domain.wire());
-    Some(match place {
-        Place::Apex if kind == kind::SOA => Finding::Authority,
-        Place::Apex if kind == kind::ANY => Finding::Any,
-        Place::Apex => Finding::NoData,
-        Place::Inside(None) if leaves_unknown_names => return None,
-        Place::Inside(None) => Finding::NoName,
-        Place::Inside(Some(name)) => {
-            let own = view.client.and_then(|c| c.lookup(&name, view.table));
-            let exists = own.is_none() && view.table.exists(&name);
-            if own.is_none() && !exists && leaves_unknown_names {
+    Some(match zone {
+        Zone::Apex if kind == kind::SOA => Lookup::Authority,
+        Zone::Apex if kind == kind::ANY => Lookup::Any,
+        Zone::Apex => Lookup::NoData,
+        Zone::Inside(None) if leaves_unknown_names => return None,
+        Zone::Inside(None) => Lookup::NoName,
+        Zone::Inside(Some(name)) => {
+            let in_project = view.client.and_then(|client| client.lookup(&name, view.table));
+            let exists = in_project.is_none() && view.table.exists(&name);
+            if in_project.is_none() && !exists && leaves_unknown_names {
                 return None;
             }
-            match own.unwrap_or_else(|| view.table.lookup(&name)) {
-                found if !found.is_empty() => of_type(kind, nearest(found, is_elsewhere)),
-                _ if exists => Finding::NoData,
-                _ => Finding::NoName,
+            let addresses = in_project.unwrap_or_else(|| view.table.lookup(&name));
+            if !addresses.is_empty() {
+                of_type(kind, prefer_reachable(addresses, is_elsewhere))
+            } else if exists {
+                Lookup::NoData
+            } else {
+                Lookup::NoName
             }
         }
-        Place::Localhost => of_type(kind, vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]),
-        Place::Reverse(names) if kind == kind::PTR => Finding::Names(names),
-        Place::Reverse(_) if kind == kind::ANY => Finding::Any,
-        Place::Reverse(_) => Finding::NoData,
+        Zone::Localhost => of_type(kind, vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]),
+        Zone::Reverse(names) if kind == kind::PTR => Lookup::Names(names),
+        Zone::Reverse(_) if kind == kind::ANY => Lookup::Any,
+        Zone::Reverse(_) => Lookup::NoData,
     })
 }
 
-fn place(asked: Labels<'_>, kind: u16, view: &View<'_>) -> Option<Place> {
+/// Returns the zone that a queried name belongs to, or `None` if it is in none of this resolver's.
+fn classify(queried: Labels<'_>, kind: u16, view: &View<'_>) -> Option<Zone> {
     let domain = view.domain.wire();
-    if asked.is(domain) {
-        return Some(Place::Apex);
+    if queried.is(domain) {
+        return Some(Zone::Apex);
     }
-    let ours = asked.is_within(domain);
-    if !ours && asked.is_within(LOCALHOST) {
-        return Some(Place::Localhost);
+    let is_in_domain = queried.is_within(domain);
+    if !is_in_domain && queried.is_within(LOCALHOST) {
+        return Some(Zone::Localhost);
     }
-    let is_address = matches!(kind, kind::A | kind::AAAA | kind::ANY);
-    if ours || asked.iter().count() == 1 && is_address {
-        return Some(Place::Inside(name_asked(asked, view.domain)));
+    let wants_address = matches!(kind, kind::A | kind::AAAA | kind::ANY);
+    if is_in_domain || (queried.iter().count() == 1 && wants_address) {
+        return Some(Zone::Inside(to_name(queried, view.domain)));
     }
-    let names = view.table.reverse(asked.reversed_address()?);
-    (!names.is_empty()).then_some(Place::Reverse(names))
+    let names = view.table.reverse(queried.reversed_address()?);
+    if names.is_empty() { None } else { Some(Zone::Reverse(names)) }
 }
 
-fn name_asked(asked: Labels<'_>, domain: &Domain) -> Option<Name> {
-    let mut labels = asked.iter().map(|label| std::str::from_utf8(label).ok().filter(|text| !text.contains('.')));
-    let text = labels.try_fold(String::new(), |text, label| Some(text + label? + "."))?;
+/// Converts a queried name into a name of the domain; returns `None` if it is not a valid one.
+fn to_name(queried: Labels<'_>, domain: &Domain) -> Option<Name> {
+    let mut text = String::new();
+    for label in queried.iter() {
+        let label = std::str::from_utf8(label).ok()?;
+        if label.contains('.') {
+            return None;
+        }
+        text.push_str(label);
+        text.push('.');
+    }
     Name::new(&text, domain).ok()
 }
 
 /// Drops the addresses that the client is known not to reach, unless there are no others.
-fn nearest(found: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Vec<IpAddr> {
-    if found.len() > MOST_COMPARED {
-        return found;
+fn prefer_reachable(addresses: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Vec<IpAddr> {
+    if addresses.len() > MAX_ADDRESSES_FILTERED_BY_NETWORK {
+        return addresses;
     }
-    let (far, near): (Vec<_>, Vec<_>) = found.into_iter().partition(|addr| is_elsewhere(*addr));
-    if near.is_empty() { far } else { near }
+    let (unreachable, reachable): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|addr| is_elsewhere(*addr));
+    if reachable.is_empty() { unreachable } else { reachable }
 }
 
-/// The records of one type for a name with these addresses.
-fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Finding {
+/// Returns the records of one type for a name with these addresses.
+fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Lookup {
     if kind == kind::ANY {
-        return Finding::Any;
+        return Lookup::Any;
     }
     found.retain(|addr| Data::Address(*addr).kind() == kind);
-    if found.is_empty() { Finding::NoData } else { Finding::Addresses(found) }
+    if found.is_empty() { Lookup::NoData } else { Lookup::Addresses(found) }
 }
 
-fn reply(query: &Query<'_>, finding: Finding, view: &View<'_>, limit: u16, rng: &mut impl Rng) -> Answer {
-    let (code, verdict) = match &finding {
-        Finding::Addresses(_) | Finding::Names(_) | Finding::Authority | Finding::Any => {
-            (Code::NoError, Verdict::Found)
-        }
-        Finding::NoData => (Code::NoError, Verdict::NoData),
-        Finding::NoName => (Code::NxDomain, Verdict::NoName),
-        Finding::Refused(code) => (*code, Verdict::Refused),
+fn reply(query: &Query<'_>, lookup: Lookup, view: &View<'_>, limit: u16, rng: &mut impl Rng) -> Answer {
+    let (code, verdict) = match &lookup {
+        Lookup::Addresses(_) | Lookup::Names(_) | Lookup::Authority | Lookup::Any => (Code::NoError, Verdict::Found),
+        Lookup::NoData => (Code::NoError, Verdict::NoData),
+        Lookup::NoName => (Code::NxDomain, Verdict::NoName),
+        Lookup::Refused(code) => (*code, Verdict::Refused),
     };
     let mut reply = Reply::new(query, code, limit);
     if verdict != Verdict::Refused {
         reply.set(flag::AUTHORITATIVE);
     }
-    let (asked, domain) = (query.name, view.domain.wire());
-    let mut add = |data: Data<'_>| reply.answer(asked, view.ttl, data);
-    match finding {
-        Finding::Addresses(mut found) => {
-            shuffle(&mut found, rng);
-            found.into_iter().all(|addr| add(Data::Address(addr)));
+    let domain = view.domain.wire();
+    match lookup {
+        Lookup::Addresses(mut addresses) => {
+            shuffle(&mut addresses, rng);
+            for addr in addresses {
+                if !reply.answer(query.name, view.ttl, Data::Address(addr)) {
+                    break;
+                }
+            }
         }
         // Keep the order stable: many clients treat the first name as the canonical one.
-        Finding::Names(found) => {
-            found.iter().all(|name| add(Data::Ptr(name.wire().labels())));
+        Lookup::Names(names) => {
+            for name in names {
+                if !reply.answer(query.name, view.ttl, Data::Ptr(name.wire().labels())) {
+                    break;
+                }
+            }
         }
-        Finding::Authority => {
-            add(Data::Soa(domain));
+        Lookup::Authority => {
+            reply.answer(query.name, view.ttl, Data::Soa(domain));
         }
-        Finding::Any => {
-            add(Data::AnyPlaceholder);
+        Lookup::Any => {
+            reply.answer(query.name, view.ttl, Data::AnyPlaceholder);
         }
         // The SOA record tells clients how long to cache a denial (RFC 2308 §3). Its zone must contain the name.
-        Finding::NoData | Finding::NoName => {
-            let zone = match asked.is_within(domain) {
-                true => domain,
-                false => asked.parent(),
-            };
+        Lookup::NoData | Lookup::NoName => {
+            let zone = if query.name.is_within(domain) { domain } else { query.name.parent() };
             reply.authority(zone, view.ttl, Data::Soa(domain));
         }
-        Finding::Refused(_) => {}
+        Lookup::Refused(_) => {}
     }
-    let bytes = reply.finish();
-    Answer::Reply { bytes, verdict }
+    Answer::Reply { bytes: reply.finish(), verdict }
 }
 
 fn rejection(header: Header, code: Code) -> Answer {
@@ -275,8 +295,9 @@ fn shuffle<T>(values: &mut [T], rng: &mut impl Rng) {
     }
 }
 
-/// Networks are checked only for names with at most this many addresses. More are rare, and queries must be cheap.
-const MOST_COMPARED: usize = 256;
+/// The maximum number of addresses of a name for which the client's networks are taken into account. Names with more
+/// are rare, and queries must be cheap.
+const MAX_ADDRESSES_FILTERED_BY_NETWORK: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -293,52 +314,52 @@ mod tests {
     use crate::Record;
 
     #[test]
-    fn a_name_in_whatever_case_gives_its_addresses_and_keeps_the_case() {
-        let reply = asked("wEb.WEFT.local.", RecordType::A);
+    fn lookup_ignores_case_and_the_reply_keeps_the_clients_spelling() {
+        let reply = resolve("wEb.WEFT.local.", RecordType::A);
         assert_eq!(reply.queries()[0].name().to_string(), "wEb.WEFT.local.");
         assert!(reply.authoritative() && reply.recursion_available() && !reply.truncated());
         assert_eq!((reply.id(), reply.message_type(), reply.recursion_desired()), (7, MessageType::Response, true));
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
         assert!(reply.answers().iter().all(|r| r.ttl() == 1 && r.name().to_string() == "wEb.WEFT.local."));
-        assert_eq!(addresses_in(&asked("web.weft.local.", RecordType::AAAA)), set(["fd00::1"]));
+        assert_eq!(addresses_in(&resolve("web.weft.local.", RecordType::AAAA)), set(["fd00::1"]));
     }
 
     #[test]
-    fn a_bare_label_is_a_name_in_the_domain_and_answered_as_asked() {
-        let reply = asked("WEB.", RecordType::A);
+    fn a_bare_label_is_looked_up_in_the_domain_and_echoed_unchanged() {
+        let reply = resolve("WEB.", RecordType::A);
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
         assert_eq!(reply.answers()[0].name().to_string(), "WEB.");
-        let unknown = asked("nobody.", RecordType::A);
+        let unknown = resolve("nobody.", RecordType::A);
         assert_eq!(unknown.response_code(), ResponseCode::NXDomain, "and is not sent upstream");
     }
 
     #[test]
-    fn only_the_addresses_of_a_bare_label_are_ours_since_it_may_be_a_top_level_domain() {
+    fn only_address_queries_for_a_bare_label_are_answered_locally() {
         for name in ["com.", "web."] {
             for kind in [RecordType::NS, RecordType::DS, RecordType::DNSKEY, RecordType::SOA, RecordType::TXT] {
                 let query = bytes(&question(name, kind));
                 assert_eq!(run(&query, Transport::Udp, 0), Answer::Forward, "{name}");
             }
             for kind in [RecordType::A, RecordType::AAAA, RecordType::ANY] {
-                asked(name, kind);
+                resolve(name, kind);
             }
         }
     }
 
     #[test]
-    fn localhost_and_all_below_it_is_the_loopback_address() {
+    fn localhost_and_its_subdomains_resolve_to_the_loopback_address() {
         for name in ["localhost.", "LocalHost.", "db.localhost."] {
-            assert_eq!(addresses_in(&asked(name, RecordType::A)), set(["127.0.0.1"]));
-            assert_eq!(addresses_in(&asked(name, RecordType::AAAA)), set(["::1"]));
-            let other = asked(name, RecordType::NS);
+            assert_eq!(addresses_in(&resolve(name, RecordType::A)), set(["127.0.0.1"]));
+            assert_eq!(addresses_in(&resolve(name, RecordType::AAAA)), set(["::1"]));
+            let other = resolve(name, RecordType::NS);
             assert_eq!((other.response_code(), other.answers().len()), (ResponseCode::NoError, 0));
         }
-        let ours = asked("localhost.weft.local.", RecordType::A);
+        let ours = resolve("localhost.weft.local.", RecordType::A);
         assert_eq!(ours.response_code(), ResponseCode::NXDomain);
     }
 
     #[test]
-    fn a_denial_carries_the_authority_of_a_zone_above_the_name() {
+    fn a_negative_reply_has_the_soa_of_a_zone_that_contains_the_name() {
         for (name, kind, zone) in [
             ("nobody.", RecordType::A, "."),
             ("db.", RecordType::AAAA, "."),
@@ -347,13 +368,13 @@ mod tests {
             ("weft.local.", RecordType::A, "weft.local."),
             ("1.0.32.10.in-addr.arpa.", RecordType::A, "0.32.10.in-addr.arpa."),
         ] {
-            let reply = asked(name, kind);
+            let reply = resolve(name, kind);
             assert_eq!(reply.name_servers()[0].name().to_string(), zone, "{name}");
         }
     }
 
     #[test]
-    fn only_the_clients_project_answers_for_a_name_that_it_has() {
+    fn a_name_in_the_clients_compose_project_resolves_only_within_that_project() {
         let mut table = NameTable::new(peer());
         for (text, last) in [("db", 1), ("db.prod", 1), ("db", 2), ("db.shop", 2)] {
             let name = name(&format!("{text}.weft.local"));
@@ -368,44 +389,47 @@ mod tests {
                 Answer::Forward | Answer::Wait | Answer::Ignore => None,
             }
         };
-        let db = || std::sync::Arc::new(BTreeSet::from([name("db")]));
-        let of = |project: &str, names| Client::Member { project: project.to_owned(), names };
+        let db = std::sync::Arc::new(BTreeSet::from([name("db")]));
         let prod = Some((Verdict::Found, set(["10.32.0.1"])));
-        assert_eq!(ask(of("prod", db()), "db."), prod);
-        assert_eq!(ask(of("prod", Default::default()), "db."), prod);
-        let stopped = ask(of("test", db()), "db.weft.local.");
+        assert_eq!(ask(member("prod", db.clone()), "db."), prod);
+        assert_eq!(ask(member("prod", Default::default()), "db."), prod);
+        let stopped = ask(member("test", db.clone()), "db.weft.local.");
         assert_eq!(stopped, Some((Verdict::NoName, set([]))));
-        assert_eq!(ask(of("test", db()), "db.prod.weft.local."), prod);
+        assert_eq!(ask(member("test", db.clone()), "db.prod.weft.local."), prod);
         let all = Some((Verdict::Found, set(["10.32.0.1", "10.32.0.2"])));
-        assert_eq!(ask(of("without", Default::default()), "db."), all);
-        assert_eq!(ask(Client::Pending(db()), "db."), None);
-        assert_eq!(ask(Client::Pending(db()), "db.prod.weft.local."), prod);
+        assert_eq!(ask(member("without", Default::default()), "db."), all);
+        assert_eq!(ask(Client::Pending(db.clone()), "db."), None);
+        assert_eq!(ask(Client::Pending(db), "db.prod.weft.local."), prod);
+    }
+
+    fn member(project: &str, names: std::sync::Arc<BTreeSet<Name>>) -> Client {
+        Client::Member { project: project.to_owned(), names }
     }
 
     #[test]
     fn addresses_in_other_networks_are_given_only_if_there_are_no_others() {
-        let near = |name: &str, kind, elsewhere: &[&str]| {
-            let elsewhere: Vec<IpAddr> = elsewhere.iter().map(|a| a.parse().unwrap()).collect();
-            let query = bytes(&question(name, kind));
-            let is_elsewhere = |addr| elsewhere.contains(&addr);
-            match run_near(&query, Transport::Udp, 1, is_elsewhere) {
-                Answer::Reply { bytes, .. } => addresses_in(&Message::from_vec(&bytes).unwrap()),
-                Answer::Forward | Answer::Wait | Answer::Ignore => panic!("no reply"),
-            }
-        };
         let web = ["10.32.0.1", "10.32.0.2", "fd00::1"];
-        assert_eq!(near("web.", RecordType::A, &web[..1]), set(["10.32.0.2"]));
-        assert_eq!(near("web.", RecordType::A, &web), set(["10.32.0.1", "10.32.0.2"]));
+        assert_eq!(addresses_for("web.", RecordType::A, &web[..1]), set(["10.32.0.2"]));
+        assert_eq!(addresses_for("web.", RecordType::A, &web), set(["10.32.0.1", "10.32.0.2"]));
         assert_eq!(
-            near("web.", RecordType::AAAA, &web[1..]),
+            addresses_for("web.", RecordType::AAAA, &web[1..]),
             set([]),
             "not that of a container elsewhere, when one here has the other family"
         );
-        assert_eq!(near("db.", RecordType::A, &web), set(["10.32.0.1"]));
+        assert_eq!(addresses_for("db.", RecordType::A, &web), set(["10.32.0.1"]));
+    }
+
+    fn addresses_for(name: &str, kind: RecordType, elsewhere: &[&str]) -> BTreeSet<String> {
+        let elsewhere: Vec<IpAddr> = elsewhere.iter().map(|a| a.parse().unwrap()).collect();
+        let query = bytes(&question(name, kind));
+        match run_with_networks(&query, Transport::Udp, 1, |addr| elsewhere.contains(&addr)) {
+            Answer::Reply { bytes, .. } => addresses_in(&Message::from_vec(&bytes).unwrap()),
+            Answer::Forward | Answer::Wait | Answer::Ignore => panic!("no reply"),
+        }
     }
 
     #[test]
-    fn a_name_without_that_type_of_record_exists_all_the_same() {
+    fn an_existing_name_without_the_requested_record_type_gets_nodata() {
         for (name, kind) in [
             ("db.weft.local.", RecordType::AAAA),
             ("db.weft.local.", RecordType::MX),
@@ -413,7 +437,7 @@ mod tests {
             ("weft.local.", RecordType::A),
             ("1.0.32.10.in-addr.arpa.", RecordType::A),
         ] {
-            let reply = asked(name, kind);
+            let reply = resolve(name, kind);
             assert_eq!((reply.response_code(), reply.answers().len()), (ResponseCode::NoError, 0), "{name}");
             assert_eq!(reply.name_servers()[0].record_type(), RecordType::SOA, "{name}");
             assert!(reply.authoritative(), "{name}");
@@ -421,9 +445,9 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_of_the_domain_is_denied_with_how_long_that_holds() {
+    fn an_unknown_name_in_the_domain_gets_nxdomain_with_a_negative_ttl() {
         for name in ["nobody.weft.local.", "x.web.weft.local.", "*.weft.local.", "example.com.weft.local."] {
-            let reply = asked(name, RecordType::A);
+            let reply = resolve(name, RecordType::A);
             assert_eq!(reply.response_code(), ResponseCode::NXDomain, "{name}");
             let RData::SOA(soa) = reply.name_servers()[0].data() else { panic!("{reply:?}") };
             assert_eq!((soa.minimum(), reply.name_servers()[0].ttl()), (1, 1));
@@ -440,15 +464,15 @@ mod tests {
 
     #[test]
     fn the_reverse_of_a_known_address_gives_its_names() {
-        let reply = asked("1.0.32.10.IN-ADDR.arpa.", RecordType::PTR);
+        let reply = resolve("1.0.32.10.IN-ADDR.arpa.", RecordType::PTR);
         let names: Vec<String> = reply.answers().iter().map(|r| r.data().to_string()).collect();
-        assert_eq!(names, ["web.weft.local.", "db.weft.local."], "the one that it got first, first");
+        assert_eq!(names, ["web.weft.local.", "db.weft.local."], "the name that was added first comes first");
         let six = format!("1.{}0.0.d.f.ip6.arpa.", "0.".repeat(27));
-        assert_eq!(asked(&six, RecordType::PTR).answers()[0].data().to_string(), "web.weft.local.");
+        assert_eq!(resolve(&six, RecordType::PTR).answers()[0].data().to_string(), "web.weft.local.");
     }
 
     #[test]
-    fn what_is_not_ours_is_for_an_upstream_server() {
+    fn names_outside_the_resolvers_zones_are_forwarded_upstream() {
         for (name, kind) in [
             ("example.com.", RecordType::A),
             ("notweft.local.", RecordType::A),
@@ -465,23 +489,23 @@ mod tests {
     }
 
     #[test]
-    fn all_types_at_once_get_the_short_answer() {
-        let reply = asked("web.weft.local.", RecordType::ANY);
+    fn an_any_query_gets_a_single_hinfo_record() {
+        let reply = resolve("web.weft.local.", RecordType::ANY);
         assert_eq!(reply.answers().len(), 1);
         assert_eq!(reply.answers()[0].record_type(), RecordType::HINFO);
-        assert_eq!(asked("nobody.weft.local.", RecordType::ANY).response_code(), ResponseCode::NXDomain);
+        assert_eq!(resolve("nobody.weft.local.", RecordType::ANY).response_code(), ResponseCode::NXDomain);
     }
 
     #[test]
-    fn the_domain_itself_has_a_record_of_authority() {
-        let reply = asked("weft.local.", RecordType::SOA);
+    fn the_domain_itself_has_an_soa_record() {
+        let reply = resolve("weft.local.", RecordType::SOA);
         assert_eq!(reply.answers()[0].record_type(), RecordType::SOA);
     }
 
     #[test]
     fn zone_transfers_and_other_classes_are_refused() {
-        assert_eq!(asked("weft.local.", RecordType::AXFR).response_code(), ResponseCode::Refused);
-        assert_eq!(asked("example.com.", RecordType::IXFR).response_code(), ResponseCode::Refused);
+        assert_eq!(resolve("weft.local.", RecordType::AXFR).response_code(), ResponseCode::Refused);
+        assert_eq!(resolve("example.com.", RecordType::IXFR).response_code(), ResponseCode::Refused);
         let mut chaos = question("web.weft.local.", RecordType::TXT);
         chaos.queries_mut()[0].set_query_class(DNSClass::CH);
         let reply = answered(&bytes(&chaos), Transport::Udp);
@@ -501,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn other_operations_are_not_implemented() {
+    fn other_opcodes_get_notimp() {
         for code in [OpCode::Status, OpCode::Notify, OpCode::Update, OpCode::Unknown(9)] {
             let mut message = question("web.weft.local.", RecordType::A);
             message.set_op_code(code);
@@ -511,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_and_what_is_shorter_than_a_header_get_no_reply() {
+    fn responses_and_messages_shorter_than_a_header_get_no_reply() {
         let query = bytes(&question("web.weft.local.", RecordType::A));
         let mut response = query.clone();
         response[2] |= 0x80;
@@ -522,8 +546,8 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_speaks_edns_is_answered_in_kind() {
-        assert!(asked("web.weft.local.", RecordType::A).extensions().is_none());
+    fn an_edns_query_gets_an_edns_reply_and_an_unknown_version_gets_badvers() {
+        assert!(resolve("web.weft.local.", RecordType::A).extensions().is_none());
         let mut query = question("web.weft.local.", RecordType::A);
         query.set_edns(edns(4096));
         let reply = answered(&bytes(&query), Transport::Udp);
@@ -552,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn fifty_addresses_are_cut_over_udp_and_whole_over_tcp() {
+    fn fifty_addresses_are_truncated_over_plain_udp_and_complete_over_tcp_or_edns() {
         let query = bytes(&question("fifty.weft.local.", RecordType::A));
         let over_udp = reply_to(&query, Transport::Udp);
         assert!(over_udp.len() <= 512 && over_udp.len() > 512 - 16, "{}", over_udp.len());
@@ -568,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_even_fit_tcp_is_cut_and_says_so() {
+    fn a_reply_too_long_even_for_tcp_is_truncated_and_flagged() {
         let mut table = NameTable::new(peer());
         for n in 0..5000_u32 {
             table.add_own(name("many"), "c", IpAddr::V4((0x0a00_0000 + n).into())).unwrap();
@@ -585,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn names_at_the_bound_of_dns_are_answered_within_512_bytes() {
+    fn names_of_the_maximum_length_are_answered_within_512_bytes() {
         let domain: Domain = format!("{0}.{0}.{0}", "d".repeat(60)).parse().unwrap();
         let mut table = NameTable::new(peer());
         let longest = Name::new(&"n".repeat(63), &domain).unwrap();
@@ -605,10 +629,10 @@ mod tests {
     }
 
     #[test]
-    fn what_came_by_a_connection_is_cut_for_udp_only_if_it_is_too_long() {
+    fn a_tcp_reply_is_truncated_for_a_udp_client_only_if_it_is_too_long() {
         let mut query = question("example.com.", RecordType::A);
-        let reply = |len| [&bytes(&query), &vec![0; len][..]].concat();
-        let (short, long) = (reply(200), reply(1000));
+        let short = [bytes(&query), vec![0; 200]].concat();
+        let long = [bytes(&query), vec![0; 1000]].concat();
         assert_eq!(over_udp(short.clone(), &bytes(&query)), short);
         let cut = Message::from_vec(&over_udp(long.clone(), &bytes(&query))).unwrap();
         assert!(cut.truncated() && cut.id() == 7 && cut.queries() == query.queries());
@@ -617,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_repeats_the_question() {
+    fn a_servfail_reply_repeats_the_question() {
         let query = bytes(&question("example.com.", RecordType::A));
         let reply = Message::from_vec(&failure(&query).unwrap()).unwrap();
         assert_eq!((reply.response_code(), reply.id()), (ResponseCode::ServFail, 7));
@@ -630,7 +654,7 @@ mod tests {
         fn any_bytes_get_a_proper_reply_or_none(
             bytes in prop::collection::vec(any::<u8>(), 0..80), over_tcp: bool, seed: u64,
         ) {
-            proper(&bytes, over_tcp, seed)?;
+            check_reply(&bytes, over_tcp, seed)?;
         }
 
         #[test]
@@ -648,11 +672,11 @@ mod tests {
                 query[at] = value;
             }
             query.truncate(len.index(query.len() * 2));
-            proper(&query, over_tcp, seed)?;
+            check_reply(&query, over_tcp, seed)?;
         }
     }
 
-    fn proper(query: &[u8], over_tcp: bool, seed: u64) -> Result<(), TestCaseError> {
+    fn check_reply(query: &[u8], over_tcp: bool, seed: u64) -> Result<(), TestCaseError> {
         let transport = if over_tcp { Transport::Tcp } else { Transport::Udp };
         let failed = failure(query);
         match run(query, transport, seed) {
@@ -672,7 +696,7 @@ mod tests {
         Ok(())
     }
 
-    fn asked(name: &str, kind: RecordType) -> Message {
+    fn resolve(name: &str, kind: RecordType) -> Message {
         answered(&bytes(&question(name, kind)), Transport::Udp)
     }
 
@@ -688,12 +712,16 @@ mod tests {
     }
 
     fn run(query: &[u8], transport: Transport, seed: u64) -> Answer {
-        run_near(query, transport, seed, |_| false)
+        run_with_networks(query, transport, seed, |_| false)
     }
 
-    fn run_near(query: &[u8], transport: Transport, seed: u64, is_elsewhere: impl Fn(IpAddr) -> bool) -> Answer {
+    fn run_with_networks(
+        query: &[u8],
+        transport: Transport,
+        seed: u64,
+        is_elsewhere: impl Fn(IpAddr) -> bool,
+    ) -> Answer {
         let mut table = NameTable::new(peer());
-        let mut add = |text: &str, addr: &str| table.add_own(name(text), "c", addr.parse().unwrap()).unwrap();
         for (text, addr) in [
             ("web", "10.32.0.1"),
             ("web", "fd00::1"),
@@ -703,10 +731,10 @@ mod tests {
             ("three", "10.32.1.2"),
             ("three", "10.32.1.3"),
         ] {
-            add(text, addr);
+            table.add_own(name(text), "c", addr.parse().unwrap()).unwrap();
         }
         for n in 1..=50 {
-            add("fifty", &format!("10.32.2.{n}"));
+            table.add_own(name("fifty"), "c", [10, 32, 2, n].into()).unwrap();
         }
         let origin = PeerName::from_bytes([9; 6]);
         let theirs = Record { name: name("web"), container: "d".into(), origin, addr: "10.32.0.2".parse().unwrap() };

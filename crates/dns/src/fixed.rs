@@ -1,41 +1,41 @@
 //! Names for network-wide addresses, such as those of services, rather than for a container.
 //!
-//! Every peer derives them locally, so they are not published. They shadow containers of the same name, except their
-//! namesakes.
+//! Every peer derives them locally, so they are not published. A fixed name shadows the containers of the same name,
+//! except those that are listed as its namesakes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::Name;
 
-/// Names and their addresses, the same on all peers.
+/// The names of network-wide addresses, such as those of services. They are the same on all peers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FixedNames {
     names: BTreeMap<Name, FixedName>,
     addresses: BTreeMap<IpAddr, Name>,
 }
 
-/// What a fixed name stands for.
+/// The addresses that a fixed name, such as that of a service, resolves to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FixedName {
-    /// Its addresses.
+    /// The network-wide addresses that the name stands for.
     pub addresses: Vec<IpAddr>,
-    /// The addresses of the containers that keep the same name.
+    /// The addresses of the containers that have the same name and are not shadowed.
     pub namesakes: Vec<IpAddr>,
 }
 
 impl FixedNames {
-    /// What a name stands for, if it is one of these.
+    /// Returns the addresses of a name, if it is a fixed name.
     pub(crate) fn lookup(&self, name: &Name) -> Option<&FixedName> {
         self.names.get(name)
     }
 
-    /// The names that have namesakes, each with one of their addresses.
+    /// Returns each fixed name that containers share, once for each address of such a container.
     pub fn namesakes(&self) -> impl Iterator<Item = (&Name, IpAddr)> {
         self.names.iter().flat_map(|(name, fixed)| fixed.namesakes.iter().map(move |addr| (name, *addr)))
     }
 
-    /// The name of an address, if it has one of these.
+    /// Returns the fixed name of an address, if it has one.
     pub(crate) fn reverse(&self, addr: IpAddr) -> Option<&Name> {
         self.addresses.get(&addr)
     }

@@ -6,26 +6,26 @@ use crate::Domain;
 use crate::query::{Query, Transport, flag, kind, step_over_name, words};
 use crate::reply::{Code, Data, Reply};
 
-/// What a query asks for.
+/// The kind of a DNS query, as far as it decides which resolver the forwarder asks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
-    /// A name in weft's domain.
+    /// A query for a name in weft's domain.
     InDomain,
-    /// The addresses of a bare label.
+    /// A query for the addresses of a bare label.
     Bare {
         /// The label, in lower case.
         label: String,
-        /// Whether those of IPv6 are asked for.
+        /// True if the query is for IPv6 addresses (AAAA).
         is_ipv6: bool,
     },
-    /// The name of this address.
+    /// A query for the reverse name of this address.
     Reverse(IpAddr),
-    /// Anything else, including what is malformed.
+    /// Any other query, including a malformed one.
     Other,
 }
 
 impl Question {
-    /// Classifies a query.
+    /// Parses and classifies a raw query.
     pub fn of(query: &[u8], domain: &Domain) -> Self {
         let Ok(query) = Query::parse(query) else {
             return Self::Other;
@@ -44,21 +44,21 @@ impl Question {
     }
 }
 
-/// What a reply says.
+/// The result that a DNS reply reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The name exists, and the reply has these addresses, possibly none, each with its time to live.
     Addresses(Vec<(IpAddr, u32)>),
     /// The name does not exist.
     NoName,
-    /// The server leaves the name to others.
+    /// The server refuses the query, and so leaves the name to other resolvers.
     Refused,
     /// The server has failed, or the reply is malformed.
     Failed,
 }
 
 impl Outcome {
-    /// Reads a reply.
+    /// Parses a raw reply.
     pub fn of(mut reply: &[u8]) -> Self {
         let Some([_, flags, questions, answers, ..]) = words::<6>(&mut reply) else {
             return Self::Failed;
@@ -74,7 +74,8 @@ impl Outcome {
     }
 }
 
-/// The same query for weft's resolver, which then refuses what it would forward, and bare labels that it does not have.
+/// Returns a copy of a query with a flag that makes weft's resolver answer only for its own names. The resolver then
+/// refuses the queries that it would forward, and bare labels that it does not have.
 pub fn for_own_names(query: &[u8]) -> Vec<u8> {
     let mut query = query.to_vec();
     for (byte, bits) in query.iter_mut().skip(2).zip(flag::OWN_NAMES.to_be_bytes()) {
@@ -83,15 +84,19 @@ pub fn for_own_names(query: &[u8]) -> Vec<u8> {
     query
 }
 
-/// A reply with these addresses, each with its time to live; `None` if the query is malformed.
+/// Builds a reply with these addresses, each with its time to live; returns `None` if the query is malformed.
 pub fn reply_with(query: &[u8], transport: Transport, addresses: &[(IpAddr, u32)]) -> Option<Vec<u8>> {
     let query = Query::parse(query).ok()?;
     let mut reply = Reply::new(&query, Code::NoError, query.limit(transport));
-    addresses.iter().all(|(address, ttl)| reply.answer(query.name, *ttl, Data::Address(*address)));
+    for (address, ttl) in addresses {
+        if !reply.answer(query.name, *ttl, Data::Address(*address)) {
+            break;
+        }
+    }
     Some(reply.finish())
 }
 
-/// The address records in the answer section of a message's body.
+/// Parses the address records in the answer section of a message's body.
 fn addresses(mut body: &[u8], questions: u16, answers: u16) -> Option<Vec<(IpAddr, u32)>> {
     for _ in 0..questions {
         step_over_name(&mut body)?;
@@ -126,7 +131,7 @@ mod tests {
     use crate::{Answer, Client, Name, NameTable, View, answer};
 
     #[test]
-    fn queries_are_told_apart() {
+    fn queries_are_classified_as_bare_in_domain_reverse_or_other() {
         let bare = Question::Bare { label: "web".to_owned(), is_ipv6: false };
         for (name, kind, expected) in [
             ("Web.", RecordType::A, bare),
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_resolver_leaves_only_names_to_the_forwarder_that_are_not_its_own() {
+    fn a_query_for_own_names_is_refused_unless_the_name_is_in_the_domain_or_project() {
         let table = NameTable::new(PeerName::from_bytes([2; 6]));
         let domain = domain();
         let names = std::sync::Arc::new([Name::new("db", &domain).unwrap()].into());

@@ -1,4 +1,4 @@
-//! A domain name as messages spell it: each label behind its length, then a zero (RFC 1035 §3.1).
+//! A domain name in wire format: each label behind its length, then a zero (RFC 1035 §3.1).
 
 use std::iter;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -12,7 +12,7 @@ pub(crate) struct Labels<'a>(&'a [u8]);
 pub(crate) struct LabelsBuf(Vec<u8>);
 
 impl<'a> Labels<'a> {
-    /// Splits the name off the front of `bytes`. None if it is cut short, too long or compressed.
+    /// Splits a name off the front of `bytes`. Returns `None` if it is cut short, too long or compressed.
     pub(crate) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let mut end = 0;
         loop {
@@ -32,32 +32,32 @@ impl<'a> Labels<'a> {
         self.0
     }
 
-    /// The labels from left to right; the root has none.
+    /// Iterates over the labels from left to right; the root has none.
     pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
         self.ancestors().filter_map(|name| Some(name.split_first()?.0))
     }
 
-    /// The name without its first label; the root is its own parent.
+    /// Returns the name without its first label; the root is its own parent.
     pub(crate) fn parent(self) -> Self {
         self.split_first().map_or(self, |(_, parent)| parent)
     }
 
-    /// This name, its parent, and so on up to the root.
+    /// Iterates over this name, its parent, and so on up to the root.
     pub(crate) fn ancestors(self) -> impl Iterator<Item = Self> {
         iter::successors(Some(self), |name| Some(name.split_first()?.1))
     }
 
-    /// Whether this is `other`, in whatever case. Lengths are too small to be taken for letters.
+    /// Returns whether two names are equal, ignoring case. Length bytes are too small to be taken for letters.
     pub(crate) fn is(self, other: Labels<'_>) -> bool {
         self.0.eq_ignore_ascii_case(other.0)
     }
 
-    /// Whether this is `zone` or a name below it.
+    /// Returns whether this name is `zone` or a name below it.
     pub(crate) fn is_within(self, zone: Labels<'_>) -> bool {
         self.ancestors().any(|name| name.is(zone))
     }
 
-    /// The address whose reverse name this is (RFC 1035 §3.5, RFC 3596 §2.5).
+    /// Returns the address whose reverse name this is (RFC 1035 §3.5, RFC 3596 §2.5).
     pub(crate) fn reversed_address(self) -> Option<IpAddr> {
         if let Some(bits) = self.number(IN_ADDR_ARPA, 4, 10, 8) {
             return Some(Ipv4Addr::from(u32::try_from(bits).ok()?).into());
@@ -70,23 +70,27 @@ impl<'a> Labels<'a> {
         if !self.ancestors().nth(count)?.is(zone) {
             return None;
         }
-        let mut labels = self.iter().take(count).enumerate();
-        labels.try_fold(0, |number, (place, label)| {
+        let mut number = 0;
+        for (index, label) in self.iter().take(count).enumerate() {
             let part = u128::from_str_radix(std::str::from_utf8(label).ok()?, radix).ok()?;
-            (part >> bits == 0).then(|| number | (part << (place * bits)))
-        })
+            if part >> bits != 0 {
+                return None;
+            }
+            number |= part << (index * bits);
+        }
+        Some(number)
     }
 
-    /// The first label and the parent; none for the root.
+    /// Splits the name into its first label and its parent; returns `None` for the root.
     fn split_first(self) -> Option<(&'a [u8], Self)> {
         let (&length, rest) = self.0.split_first()?;
         let (label, parent) = rest.split_at_checked(usize::from(length))?;
-        (length > 0).then_some((label, Self(parent)))
+        if length == 0 { None } else { Some((label, Self(parent))) }
     }
 }
 
 impl LabelsBuf {
-    /// Spells the text of a [`Name`](crate::Name) or a [`Domain`](crate::Domain), which is known to fit.
+    /// Encodes the text of a [`Name`](crate::Name) or a [`Domain`](crate::Domain), which is known to be valid.
     pub(crate) fn from_checked(text: &str) -> Self {
         let mut bytes = Vec::with_capacity(text.len() + 1);
         // The empty piece behind the last dot becomes the root.
@@ -124,20 +128,24 @@ mod tests {
 
     #[test]
     fn a_name_has_255_bytes_at_most() {
-        let name = |last| format!("{0}.{0}.{0}.{1}.", "a".repeat(63), "b".repeat(last));
-        let splits = |last| Labels::split(&LabelsBuf::from_checked(&name(last)).0).is_some();
-        assert!(splits(61) && !splits(62));
+        for (last_label_length, is_valid) in [(61, true), (62, false)] {
+            let name = format!("{0}.{0}.{0}.{1}.", "a".repeat(63), "b".repeat(last_label_length));
+            assert_eq!(Labels::split(&LabelsBuf::from_checked(&name).0).is_some(), is_valid);
+        }
     }
 
     #[test]
-    fn a_zone_begins_at_a_label() {
-        let within = |name: &[u8]| Labels::split(name).unwrap().0.is_within(LOCALHOST);
-        assert!(within(b"\x01a\x09LocalHost\0"));
-        assert!(!within(b"\x0ba\x09localhost\0"));
+    fn a_name_is_within_a_zone_only_at_a_label_boundary() {
+        assert!(is_within_localhost(b"\x01a\x09LocalHost\0"));
+        assert!(!is_within_localhost(b"\x0ba\x09localhost\0"));
+    }
+
+    fn is_within_localhost(name: &[u8]) -> bool {
+        Labels::split(name).unwrap().0.is_within(LOCALHOST)
     }
 
     #[test]
-    fn only_a_whole_address_is_reversed() {
+    fn only_a_complete_reverse_name_yields_an_address() {
         assert_eq!(reversed("1.0.32.10.IN-ADDR.arpa."), "10.32.0.1".parse().ok());
         for text in [
             "0.32.10.in-addr.arpa.",

@@ -23,6 +23,6 @@ mod table;
 pub use answer::{Answer, Verdict, View, answer, failure, over_udp};
 pub use client::Client;
 pub use fixed::{FixedName, FixedNames};
-pub use name::{Domain, Flaw, Name, NameError, ParseDomainError};
+pub use name::{Domain, Name, NameError, ParseDomainError, SyntaxError};
 pub use query::Transport;
 pub use table::{AddError, Filter, NameTable, Record, SetError};

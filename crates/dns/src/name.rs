@@ -19,12 +19,12 @@ pub struct Domain {
 }
 
 impl Domain {
-    /// As text, with the trailing dot.
+    /// Returns the domain as text, with the trailing dot.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// In DNS wire format.
+    /// Returns the domain in DNS wire format.
     pub(crate) fn wire(&self) -> Labels<'_> {
         self.wire.labels()
     }
@@ -42,12 +42,12 @@ impl fmt::Debug for Domain {
     }
 }
 
-/// An invalid domain.
+/// The error for a text that is not a valid domain.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{text:?} cannot be the domain of names ({why}); give one such as weft.local")]
 pub struct ParseDomainError {
     text: String,
-    why: Flaw,
+    why: SyntaxError,
 }
 
 impl FromStr for Domain {
@@ -55,9 +55,8 @@ impl FromStr for Domain {
 
     /// Parses one or more dot-separated labels, ignoring case and a trailing dot.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = |why| ParseDomainError { text: shown(text), why };
-        let full = format!("{}.", undotted(text));
-        check(&full).map_err(wrong)?;
+        let full = format!("{}.", normalize(text));
+        check(&full).map_err(|why| ParseDomainError { text: truncate_for_error(text), why })?;
         Ok(Self { wire: LabelsBuf::from_checked(&full), text: full.into() })
     }
 }
@@ -74,8 +73,8 @@ impl Name {
     /// Reads a bare label (`web`) or a name in the domain (`web.weft.local`, `a.b.weft.local.`); case
     /// and a dot at the end make no difference.
     pub fn new(text: &str, domain: &Domain) -> Result<Self, NameError> {
-        let lower = undotted(text);
-        let parent = undotted(domain.as_str());
+        let lower = normalize(text);
+        let parent = normalize(domain.as_str());
         if lower == parent {
             return Err(NameError::IsDomain(domain.clone()));
         }
@@ -84,25 +83,26 @@ impl Name {
         } else if lower.strip_suffix(&parent).is_some_and(|head| head.ends_with('.')) {
             format!("{lower}.")
         } else {
-            return Err(NameError::Outside { text: shown(text), domain: domain.clone() });
+            return Err(NameError::Outside { text: truncate_for_error(text), domain: domain.clone() });
         };
         check(&full)
             .and_then(|()| check_depth(&full, domain))
-            .map_err(|why| NameError::Invalid { text: shown(text), why })?;
+            .map_err(|why| NameError::Invalid { text: truncate_for_error(text), why })?;
         Ok(Self { text: full.into(), domain: domain.as_str().len() })
     }
 
-    /// As text, with the trailing dot.
+    /// Returns the name as text, with the trailing dot.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// In DNS wire format.
+    /// Returns the name in DNS wire format.
     pub(crate) fn wire(&self) -> LabelsBuf {
         LabelsBuf::from_checked(&self.text)
     }
 
-    /// This name with a label put before the domain: `db.shop.weft.local.` for `db.weft.local.` and `shop`.
+    /// Returns this name with a label inserted before the domain: `db.shop.weft.local.` for `db.weft.local.` and
+    /// `shop`.
     pub(crate) fn within(&self, label: &str) -> Option<Self> {
         let at = self.text.len().checked_sub(self.domain)?;
         let (head, domain) = self.text.split_at_checked(at)?;
@@ -111,7 +111,7 @@ impl Name {
         Some(Self { text: text.into(), domain: self.domain })
     }
 
-    /// The ancestors of this name inside the domain: for `a.b.c.weft.local.` these are `b.c.weft.local.` and
+    /// Returns the ancestors of this name inside the domain: for `a.b.c.weft.local.` these are `b.c.weft.local.` and
     /// `c.weft.local.`.
     pub(crate) fn parents(&self) -> impl Iterator<Item = Self> {
         let rests = self.text.match_indices('.').filter_map(|(dot, _)| self.text.get(dot + 1..));
@@ -132,13 +132,13 @@ impl fmt::Debug for Name {
     }
 }
 
-/// An invalid container name.
+/// The reason why a text is not a valid DNS name for a container.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
     /// A dotted name that does not end in the domain.
     #[error("{text:?} is not in the domain {domain}: give a bare name or one that ends in .{domain}")]
     Outside {
-        /// What was given.
+        /// The rejected text, shortened if it is very long.
         text: String,
         /// The domain in use.
         domain: Domain,
@@ -149,17 +149,17 @@ pub enum NameError {
     /// A label, or the whole name, breaks the rules of DNS.
     #[error("{text:?} is not a name: {why}")]
     Invalid {
-        /// What was given.
+        /// The rejected text, shortened if it is very long.
         text: String,
-        /// The rule it breaks.
-        why: Flaw,
+        /// The rule that the name breaks.
+        why: SyntaxError,
     },
 }
 
-/// The rule that a name breaks.
+/// The rule of DNS syntax that an invalid name or domain breaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum Flaw {
-    /// No text, or two dots in a row.
+pub enum SyntaxError {
+    /// A label is empty: the name has no text, starts with a dot, or has two dots in a row.
     #[error("there is nothing before a dot")]
     EmptyLabel,
     /// A label exceeds the DNS length limit.
@@ -171,49 +171,50 @@ pub enum Flaw {
     /// A character that resolvers reject in host names.
     #[error("{0:?} is not allowed; letters, digits, - and _ are")]
     Character(char),
-    /// Too many labels: each extra one costs memory on every peer.
+    /// The name has too many labels: each extra one costs memory on every peer.
     #[error("it has more than {MAX_DEPTH} parts before the domain")]
     Depth,
-    /// C libraries reject such names, which could be mistaken for command-line options.
+    /// A label starts with a hyphen. C libraries reject such names, which could be mistaken for command-line options.
     #[error("a part of it starts with -")]
     Hyphen,
 }
 
-fn check(full: &str) -> Result<(), Flaw> {
+fn check(full: &str) -> Result<(), SyntaxError> {
     for label in full.split_terminator('.') {
         if label.is_empty() {
-            return Err(Flaw::EmptyLabel);
+            return Err(SyntaxError::EmptyLabel);
         }
-        let allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-        if let Some(c) = label.chars().find(|c| !allowed(c)) {
-            return Err(Flaw::Character(c));
+        if let Some(c) = label.chars().find(|c| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_')) {
+            return Err(SyntaxError::Character(c));
         }
         if label.starts_with('-') {
-            return Err(Flaw::Hyphen);
+            return Err(SyntaxError::Hyphen);
         }
         if label.len() > MAX_LABEL {
-            return Err(Flaw::LabelTooLong);
+            return Err(SyntaxError::LabelTooLong);
         }
     }
-    if full.len() > MAX_TEXT { Err(Flaw::NameTooLong) } else { Ok(()) }
+    if full.len() > MAX_TEXT { Err(SyntaxError::NameTooLong) } else { Ok(()) }
 }
 
-fn check_depth(full: &str, domain: &Domain) -> Result<(), Flaw> {
-    let dots = |text: &str| text.matches('.').count();
-    if dots(full) > dots(domain.as_str()) + MAX_DEPTH { Err(Flaw::Depth) } else { Ok(()) }
+fn check_depth(full: &str, domain: &Domain) -> Result<(), SyntaxError> {
+    let name_labels = full.matches('.').count();
+    let domain_labels = domain.as_str().matches('.').count();
+    if name_labels > domain_labels + MAX_DEPTH { Err(SyntaxError::Depth) } else { Ok(()) }
 }
 
-fn undotted(text: &str) -> String {
+/// Converts a name to lower case and removes its trailing dot.
+fn normalize(text: &str) -> String {
     text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase()
 }
 
 /// Truncates rejected text for quoting in an error message.
-fn shown(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     text.chars().take(MAX_TEXT).collect()
 }
 
-/// Maximum length of a name with its trailing dot. On the wire each label has a length byte instead of a dot, and a zero
-/// byte ends the name.
+/// Maximum length of a name with its trailing dot. On the wire each label has a length byte instead of a dot, and a
+/// zero byte ends the name.
 const MAX_TEXT: usize = MAX_NAME - 1;
 /// Maximum number of labels before the domain; a service in a cluster's namespace has three.
 const MAX_DEPTH: usize = 8;
@@ -235,14 +236,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_domain_is_refused_with_the_reason() {
-        let why = |text: &str| text.parse::<Domain>().unwrap_err().to_string();
-        assert!(why("").contains("nothing before a dot"));
-        assert!(why(".").contains("nothing before a dot"));
-        assert!(why("a..b").contains("nothing before a dot"));
-        assert!(why("weft local").contains("' ' is not allowed"));
-        assert!(why(&"x".repeat(64)).contains("longer than 63"));
-        assert!(why(&"abc.".repeat(64)).contains("longer than 254"));
+    fn an_invalid_domain_is_refused_with_the_reason() {
+        assert!(domain_error("").contains("nothing before a dot"));
+        assert!(domain_error(".").contains("nothing before a dot"));
+        assert!(domain_error("a..b").contains("nothing before a dot"));
+        assert!(domain_error("weft local").contains("' ' is not allowed"));
+        assert!(domain_error(&"x".repeat(64)).contains("longer than 63"));
+        assert!(domain_error(&"abc.".repeat(64)).contains("longer than 254"));
+    }
+
+    fn domain_error(text: &str) -> String {
+        text.parse::<Domain>().unwrap_err().to_string()
     }
 
     #[test]
@@ -256,22 +260,25 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_what_to_do() {
-        let why = |text: &str| Name::new(text, &weft()).unwrap_err().to_string();
+    fn an_invalid_name_is_refused_with_the_reason_or_a_remedy() {
         assert_eq!(
-            why("web.example.com"),
+            name_error("web.example.com"),
             "\"web.example.com\" is not in the domain weft.local.: give a bare name or one that ends in .weft.local."
         );
-        assert!(why("notweft.local").contains("not in the domain"));
-        assert!(why("weft.local.").contains("web.weft.local."));
-        assert!(why("-x").contains("starts with -"));
-        assert!(why("a/b").contains("'/' is not allowed"));
-        assert!(why("").contains("nothing before a dot"));
-        assert!(why(".weft.local").contains("nothing before a dot"));
-        assert!(why("a..weft.local").contains("nothing before a dot"));
-        assert!(why(&format!("{}weft.local", "a.".repeat(9))).contains("more than 8 parts"));
+        assert!(name_error("notweft.local").contains("not in the domain"));
+        assert!(name_error("weft.local.").contains("web.weft.local."));
+        assert!(name_error("-x").contains("starts with -"));
+        assert!(name_error("a/b").contains("'/' is not allowed"));
+        assert!(name_error("").contains("nothing before a dot"));
+        assert!(name_error(".weft.local").contains("nothing before a dot"));
+        assert!(name_error("a..weft.local").contains("nothing before a dot"));
+        assert!(name_error(&format!("{}weft.local", "a.".repeat(9))).contains("more than 8 parts"));
         assert!(Name::new(&format!("{}weft.local", "a.".repeat(8)), &weft()).is_ok());
-        assert!(why("büro").contains("'ü' is not allowed"));
+        assert!(name_error("büro").contains("'ü' is not allowed"));
+    }
+
+    fn name_error(text: &str) -> String {
+        Name::new(text, &weft()).unwrap_err().to_string()
     }
 
     #[test]
@@ -283,12 +290,13 @@ mod tests {
     }
 
     #[test]
-    fn parents_are_the_names_above_as_far_as_the_domain() {
-        let parents = |text: &str| {
-            let name = Name::new(text, &weft()).unwrap();
-            name.parents().map(|n| n.to_string()).collect::<Vec<_>>()
-        };
+    fn the_parents_of_a_name_end_below_the_domain() {
         assert_eq!(parents("a.b.c.weft.local"), ["b.c.weft.local.", "c.weft.local."]);
         assert!(parents("web").is_empty());
+    }
+
+    fn parents(text: &str) -> Vec<String> {
+        let name = Name::new(text, &weft()).unwrap();
+        name.parents().map(|n| n.to_string()).collect::<Vec<_>>()
     }
 }

@@ -15,9 +15,9 @@ use crate::labels::Labels;
 /// The transport of a query, which limits the size of its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// One datagram: 512 bytes, or what the client's EDNS says up to 1232.
+    /// UDP, which limits a reply to 512 bytes, or to the client's EDNS size up to 1232.
     Udp,
-    /// A connection: 65,535 bytes.
+    /// TCP, which limits a reply to 65,535 bytes.
     Tcp,
 }
 
@@ -33,11 +33,11 @@ pub(crate) struct Query<'a> {
     pub(crate) edns: Option<Edns>,
 }
 
-/// What a reply echoes of the query's header.
+/// The fields of a query's header that its reply echoes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Header {
     pub(crate) id: u16,
-    /// See [`flag`].
+    /// The header's flags; [`flag`] names the bits.
     pub(crate) flags: u16,
 }
 
@@ -45,17 +45,17 @@ pub(crate) struct Header {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Edns {
     pub(crate) version: u8,
-    /// The largest UDP reply it takes, in bytes.
+    /// The size in bytes of the largest UDP reply that the client accepts.
     pub(crate) max_payload: u16,
     pub(crate) dnssec_ok: bool,
 }
 
-/// Why a message is not an answerable query.
+/// The reason why a message is not an answerable query.
 #[derive(Debug)]
 pub(crate) enum QueryError {
-    /// Shorter than a header, or a response: replying could start an endless loop.
+    /// The message is shorter than a header, or is a response: replying could start an endless loop.
     NotAQuery,
-    /// An opcode other than a standard query.
+    /// The opcode is not that of a standard query.
     Operation(Header),
     /// The header is complete, but is not followed by one question and complete records.
     Malformed(Header),
@@ -79,12 +79,12 @@ impl<'a> Query<'a> {
         Self::body(header, records, bytes).ok_or(QueryError::Malformed(header))
     }
 
-    /// Whether its sender has another resolver for the names that weft does not have.
+    /// Returns whether the sender has another resolver for the names that weft does not have.
     pub(crate) fn wants_own_names(&self) -> bool {
         self.header.flags & flag::OWN_NAMES != 0
     }
 
-    /// The size of the largest reply to send over a transport.
+    /// Returns the size of the largest reply to send over a transport.
     pub(crate) fn limit(&self, transport: Transport) -> u16 {
         match transport {
             Transport::Tcp => u16::MAX,
@@ -92,7 +92,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// The size of the largest reply to send in one datagram.
+    /// Returns the size of the largest reply to send in one datagram.
     pub(crate) fn udp_limit(&self) -> u16 {
         let offered = self.edns.map_or(PLAIN_UDP, |edns| edns.max_payload);
         offered.clamp(PLAIN_UDP, MAX_UDP)
@@ -107,11 +107,17 @@ impl<'a> Query<'a> {
             step_over_name(&mut rest)?;
             let [kind, class, ttl_high, ttl_low, length] = words(&mut rest)?;
             rest = rest.get(usize::from(length)..)?;
-            let as_opt =
-                Edns { version: ttl_high.to_be_bytes()[1], max_payload: class, dnssec_ok: ttl_low & DNSSEC_OK != 0 };
-            if kind == kind::OPT && edns.replace(as_opt).is_some() {
+            if kind != kind::OPT {
+                continue;
+            }
+            if edns.is_some() {
                 return None;
             }
+            edns = Some(Edns {
+                version: ttl_high.to_be_bytes()[1],
+                max_payload: class,
+                dnssec_ok: ttl_low & DNSSEC_OK != 0,
+            });
         }
         Some(Self { header, name, kind, class, edns })
     }
@@ -122,13 +128,14 @@ pub(crate) fn words<const N: usize>(bytes: &mut &[u8]) -> Option<[u16; N]> {
     let mut words = [0; N];
     for word in &mut words {
         let (first, rest) = bytes.split_first_chunk()?;
-        (*word, *bytes) = (u16::from_be_bytes(*first), rest);
+        *word = u16::from_be_bytes(*first);
+        *bytes = rest;
     }
     Some(words)
 }
 
-/// A name ends with an empty label or at the first pointer. Pointers are not followed: the target may be long, and a
-/// thousand records may point to it.
+/// Skips the name at the front of `bytes`, which ends with an empty label or at the first pointer. Pointers are not
+/// followed: the target may be long, and a thousand records may point to it.
 pub(crate) fn step_over_name(bytes: &mut &[u8]) -> Option<()> {
     loop {
         let (&first, rest) = bytes.split_first()?;
@@ -225,21 +232,24 @@ mod tests {
     }
 
     #[test]
-    fn other_records_are_stepped_over() {
+    fn records_other_than_opt_are_skipped() {
         let mut with = [QUERY, &[0, 0, 250, 0, 255, 0, 0, 0, 0, 0, 3, 1, 2, 3]].concat();
         with[11] = 2;
         assert_eq!(Query::parse(&with).unwrap().edns.unwrap().max_payload, 1232);
     }
 
     #[test]
-    fn responses_and_other_operations_are_told_apart() {
-        let with = |flags: u8| Query::parse(&[&[0, 1, flags], &QUERY[3..]].concat()).map(drop);
-        assert!(matches!(with(0x80), Err(QueryError::NotAQuery)));
-        assert!(matches!(with(0x28), Err(QueryError::Operation(_))), "an update");
+    fn responses_and_other_opcodes_are_distinct_errors() {
+        assert!(matches!(parse_with_flags(0x80), Err(QueryError::NotAQuery)));
+        assert!(matches!(parse_with_flags(0x28), Err(QueryError::Operation(_))), "an update");
+    }
+
+    fn parse_with_flags(flags: u8) -> Result<(), QueryError> {
+        Query::parse(&[&[0, 1, flags], &QUERY[3..]].concat()).map(drop)
     }
 
     #[test]
-    fn a_header_that_promises_much_costs_nothing() {
+    fn a_header_with_huge_record_counts_and_no_body_is_malformed() {
         let mut promise = [255_u8; 12];
         promise[2] = 0;
         assert!(matches!(Query::parse(&promise), Err(QueryError::Malformed(_))));
@@ -248,11 +258,10 @@ mod tests {
     }
 
     #[test]
-    fn pointers_are_not_followed() {
+    fn compression_pointers_are_not_followed() {
         // Data that is a chain of pointers, each to the one before, and records named by its end.
         let mut message = [&QUERY[..19], &[0, 0, 250, 0, 255, 0, 0, 0, 0]].concat();
         let chain = message.len() + 2;
-        let pointer = |to: usize| (0xc000 | to as u16).to_be_bytes();
         let links = 8000;
         message.extend((2 * links as u16).to_be_bytes());
         message.extend((0..links).flat_map(|n| pointer(chain + 2 * n.max(1) - 2)));
@@ -266,8 +275,12 @@ mod tests {
         assert!(Query::parse(&loops).is_ok(), "one to itself");
     }
 
+    fn pointer(to: usize) -> [u8; 2] {
+        (0xc000 | to as u16).to_be_bytes()
+    }
+
     #[test]
-    fn labels_of_no_known_kind_are_malformed() {
+    fn a_label_of_a_reserved_type_is_malformed() {
         let mut invalid = QUERY.to_vec();
         invalid[19] = 0x40;
         assert!(matches!(Query::parse(&invalid), Err(QueryError::Malformed(_))));

@@ -1,4 +1,5 @@
-//! Writes a reply (RFC 1035 §4.1): the header, the question as it came, as many records as fit, and our EDNS parameters.
+//! Writes a reply (RFC 1035 §4.1): the header, the question as it came, as many records as fit, and our EDNS
+//! parameters.
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -15,18 +16,18 @@ pub(crate) enum Code {
     NxDomain = 3,
     NotImp = 4,
     Refused = 5,
-    /// Its upper bits go into the OPT record (RFC 6891 §6.1.3).
+    /// The EDNS version is not supported. The code's upper bits go into the OPT record (RFC 6891 §6.1.3).
     BadVers = 16,
 }
 
 /// The contents of a record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Data<'a> {
-    /// A or AAAA.
+    /// The address of an A or AAAA record.
     Address(IpAddr),
     Ptr(Labels<'a>),
-    /// SOA, with this name as server and as contact. There are no secondary servers, so only the time for which a
-    /// denial may be cached means anything; it is the record's TTL.
+    /// An SOA record with this name as server and as contact. There are no secondary servers, so only the time for
+    /// which a denial may be cached means anything; it is the record's TTL.
     Soa(Labels<'a>),
     /// The HINFO that stands for all records of a name (RFC 8482 §4.2).
     AnyPlaceholder,
@@ -36,16 +37,16 @@ pub(crate) enum Data<'a> {
 #[derive(Debug)]
 pub(crate) struct Reply {
     bytes: Vec<u8>,
-    /// How long `bytes` may grow, so that the OPT record still fits.
-    room: usize,
-    /// Where the names stand that are spelled out in full; later names point into these.
-    spelled: Vec<Range<usize>>,
+    /// The length to which `bytes` may grow, so that the OPT record still fits.
+    capacity: usize,
+    /// The ranges of `bytes` that hold uncompressed names; later names point into these.
+    full_names: Vec<Range<usize>>,
     code: Code,
     edns: Option<Edns>,
 }
 
 impl Reply {
-    /// A reply that echoes only the header, to a query that was not understood.
+    /// Builds a reply that echoes only the header, for a query that was not understood.
     pub(crate) fn bare(header: Header, code: Code) -> Vec<u8> {
         let echoed = flag::OPCODE | flag::RECURSION_DESIRED | flag::CHECKING_DISABLED;
         let ours = flag::RESPONSE | flag::RECURSION_AVAILABLE | (code as u16 & flag::RCODE);
@@ -53,12 +54,13 @@ impl Reply {
         words.map(u16::to_be_bytes).concat()
     }
 
-    /// A reply without records, which may grow to `limit` bytes; that is 512 or more, so the question fits.
+    /// Starts a reply without records, which may grow to `limit` bytes. The limit is at least 512, so the question
+    /// fits.
     pub(crate) fn new(query: &Query<'_>, code: Code, limit: u16) -> Self {
         let mut reply = Self {
             bytes: Self::bare(query.header, code),
-            room: usize::from(limit) - query.edns.map_or(0, |_| OPT_LEN),
-            spelled: Vec::new(),
+            capacity: usize::from(limit) - query.edns.map_or(0, |_| OPT_LEN),
+            full_names: Vec::new(),
             code,
             edns: query.edns,
         };
@@ -87,12 +89,12 @@ impl Reply {
         self.record(AUTHORITIES, owner, ttl, data);
     }
 
-    /// The whole message, with an OPT record if the query had one.
+    /// Returns the whole message, with an OPT record if the query had one.
     pub(crate) fn finish(mut self) -> Vec<u8> {
-        if let Some(theirs) = self.edns {
+        if let Some(edns) = self.edns {
             let code_and_version = (self.code as u16 >> 4) << 8;
-            let flags = if theirs.dnssec_ok { DNSSEC_OK } else { 0 };
-            // Its owner is the root, and it has no data.
+            let flags = if edns.dnssec_ok { DNSSEC_OK } else { 0 };
+            // The OPT record's owner is the root, and it has no data.
             self.bytes.push(0);
             self.words(&[kind::OPT, MAX_UDP, code_and_version, flags, 0]);
             self.update(ADDITIONALS, |_| 1);
@@ -102,7 +104,8 @@ impl Reply {
 
     /// Appends a record and counts it in `section`, if it fits.
     fn record(&mut self, section: usize, owner: Labels<'_>, ttl: u32, data: Data<'_>) -> bool {
-        let (start, spelled) = (self.bytes.len(), self.spelled.len());
+        let start = self.bytes.len();
+        let name_count = self.full_names.len();
         self.name(owner);
         self.words(&[data.kind(), class::IN]);
         self.bytes.extend(ttl.to_be_bytes());
@@ -121,9 +124,9 @@ impl Reply {
             }
             Data::AnyPlaceholder => self.bytes.extend(b"\x07RFC8482\0"),
         }
-        if self.bytes.len() > self.room {
+        if self.bytes.len() > self.capacity {
             self.bytes.truncate(start);
-            self.spelled.truncate(spelled);
+            self.full_names.truncate(name_count);
             return false;
         }
         let length = (self.bytes.len() - length_at - 2) as u16;
@@ -132,13 +135,12 @@ impl Reply {
         true
     }
 
-    /// Appends a name, with a pointer for as much of its end as the message has already (RFC 1035 §4.1.4).
+    /// Appends a name, with a pointer for the longest suffix that the message has already (RFC 1035 §4.1.4).
     fn name(&mut self, name: Labels<'_>) {
         let whole = name.as_bytes();
-        let ends = name.ancestors().map(Labels::as_bytes);
         // The root alone is shorter than a pointer.
-        let mut ends = ends.filter(|end| end.len() > 1);
-        match ends.find_map(|end| Some((end.len(), self.pointer_to(end)?))) {
+        let mut suffixes = name.ancestors().map(Labels::as_bytes).filter(|suffix| suffix.len() > 1);
+        match suffixes.find_map(|suffix| Some((suffix.len(), self.pointer_to(suffix)?))) {
             Some((len, pointer)) => {
                 self.bytes.extend(&whole[..whole.len() - len]);
                 self.words(&[pointer]);
@@ -146,16 +148,17 @@ impl Reply {
             None => {
                 let start = self.bytes.len();
                 self.bytes.extend(whole);
-                self.spelled.push(start..self.bytes.len());
+                self.full_names.push(start..self.bytes.len());
             }
         }
     }
 
-    fn pointer_to(&self, end: &[u8]) -> Option<u16> {
-        let has_it = |name: &&Range<usize>| self.bytes[name.start..name.end].ends_with(end);
-        let offset = u16::try_from(self.spelled.iter().find(has_it)?.end - end.len()).ok()?;
-        let mark = u16::from(POINTER) << 8;
-        (offset & mark == 0).then_some(mark | offset)
+    /// Returns a compression pointer to an earlier occurrence of a suffix, if one is within a pointer's range.
+    fn pointer_to(&self, suffix: &[u8]) -> Option<u16> {
+        let name = self.full_names.iter().find(|name| self.bytes[name.start..name.end].ends_with(suffix))?;
+        let offset = u16::try_from(name.end - suffix.len()).ok()?;
+        let pointer_bits = u16::from(POINTER) << 8;
+        if offset & pointer_bits == 0 { Some(pointer_bits | offset) } else { None }
     }
 
     fn words(&mut self, words: &[u16]) {
@@ -172,7 +175,7 @@ impl Reply {
 }
 
 impl Data<'_> {
-    /// The record's [`kind`].
+    /// Returns the record's type, one of the constants in [`kind`].
     pub(crate) fn kind(self) -> u16 {
         match self {
             Self::Address(IpAddr::V4(_)) => kind::A,
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_domain_is_spelled_once() {
+    fn name_compression_writes_the_domain_once() {
         let query = query_for("1.0.32.10.in-addr.arpa.");
         let query = Query::parse(&query).unwrap();
         let mut reply = Reply::new(&query, Code::NoError, 512);
@@ -224,7 +227,7 @@ mod tests {
     proptest! {
         /// The names are of few letters, so that many share their ends.
         #[test]
-        fn another_implementation_reads_the_names_that_fit(
+        fn hickory_reads_back_the_compressed_names_that_fit(
             asked in "([ab]{1,2}\\.){1,4}",
             names in prop::collection::vec("([ab]{1,2}\\.){1,4}", 0..60),
             limit in 512_u16..700,
@@ -232,10 +235,13 @@ mod tests {
             let query = query_for(&asked);
             let query = Query::parse(&query).unwrap();
             let mut reply = Reply::new(&query, Code::NoError, limit);
-            let fits = |name: &&String| {
-                reply.answer(query.name, 1, Data::Ptr(LabelsBuf::from_checked(name).labels()))
-            };
-            let written: Vec<String> = names.iter().take_while(fits).cloned().collect();
+            let mut written = Vec::new();
+            for name in &names {
+                if !reply.answer(query.name, 1, Data::Ptr(LabelsBuf::from_checked(name).labels())) {
+                    break;
+                }
+                written.push(name.clone());
+            }
             let bytes = reply.finish();
             prop_assert!(bytes.len() <= usize::from(limit));
             let read = Message::from_vec(&bytes).unwrap();

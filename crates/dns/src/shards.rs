@@ -9,47 +9,48 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-/// A map from `K` to `V`.
+/// A sharded map whose clones share all shards that have not changed.
 #[derive(Debug, Clone)]
 pub(crate) struct Shards<K, V> {
-    parts: Vec<Arc<BTreeMap<K, V>>>,
+    shards: Vec<Arc<BTreeMap<K, V>>>,
 }
 
 impl<K: Ord + Hash + Clone, V: Default + Clone> Shards<K, V> {
     pub(crate) fn new() -> Self {
-        Self { parts: (0..PARTS).map(|_| Arc::default()).collect() }
+        Self { shards: (0..SHARD_COUNT).map(|_| Arc::default()).collect() }
     }
 
     pub(crate) fn find(&self, key: &K) -> Option<&V> {
-        self.parts.get(place(key))?.get(key)
+        self.shards.get(shard_index(key))?.get(key)
     }
 
     /// Updates the value of a key, creating it if missing. The entry is kept only if `change` returns true, as with
     /// `retain`.
     pub(crate) fn change(&mut self, key: &K, change: impl FnOnce(&mut V) -> bool) {
-        let Some(part) = self.parts.get_mut(place(key)).map(Arc::make_mut) else {
+        let Some(shard) = self.shards.get_mut(shard_index(key)).map(Arc::make_mut) else {
             return;
         };
-        if !change(part.entry(key.clone()).or_default()) {
-            part.remove(key);
+        if !change(shard.entry(key.clone()).or_default()) {
+            shard.remove(key);
         }
     }
 
-    /// All values, in arbitrary order.
+    /// Iterates over all values, in arbitrary order.
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
-        self.parts.iter().flat_map(|part| part.values())
+        self.shards.iter().flat_map(|shard| shard.values())
     }
 }
 
-/// The shard index of a key; always below [`PARTS`].
-fn place(key: &impl Hash) -> usize {
+/// Returns the shard index of a key, which is always below [`SHARD_COUNT`].
+fn shard_index(key: &impl Hash) -> usize {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
-    (hasher.finish() % PARTS) as usize
+    (hasher.finish() % SHARD_COUNT) as usize
 }
 
-/// With 100,000 names each part has a few hundred, and copying the list of parts takes no longer than copying one part.
-const PARTS: u64 = 256;
+/// The number of shards. With 100,000 names each has a few hundred, and copying the list of shards takes no longer than
+/// copying one shard.
+const SHARD_COUNT: u64 = 256;
 
 #[cfg(test)]
 mod tests {
@@ -59,20 +60,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map_and_copies_keep_what_they_had(
+        fn a_sharded_map_behaves_like_a_map_and_its_clones_keep_their_content(
             before in prop::collection::vec((0_u16..600, any::<bool>()), 0..300),
             after in prop::collection::vec((0_u16..600, any::<bool>()), 0..300),
         ) {
-            let (mut map, mut model) = (Shards::new(), BTreeMap::new());
-            changed(&mut map, &mut model, &before);
-            let (copy, then) = (map.clone(), model.clone());
-            changed(&mut map, &mut model, &after);
-            same(&map, &model)?;
-            same(&copy, &then)?;
+            let mut map = Shards::new();
+            let mut model = BTreeMap::new();
+            apply_steps(&mut map, &mut model, &before);
+            let map_copy = map.clone();
+            let model_copy = model.clone();
+            apply_steps(&mut map, &mut model, &after);
+            assert_same(&map, &model)?;
+            assert_same(&map_copy, &model_copy)?;
         }
     }
 
-    fn changed(map: &mut Shards<u16, u32>, model: &mut BTreeMap<u16, u32>, steps: &[(u16, bool)]) {
+    fn apply_steps(map: &mut Shards<u16, u32>, model: &mut BTreeMap<u16, u32>, steps: &[(u16, bool)]) {
         for (key, stays) in steps {
             map.change(key, |value| {
                 *value += 1;
@@ -85,12 +88,13 @@ mod tests {
         }
     }
 
-    fn same(map: &Shards<u16, u32>, model: &BTreeMap<u16, u32>) -> Result<(), TestCaseError> {
+    fn assert_same(map: &Shards<u16, u32>, model: &BTreeMap<u16, u32>) -> Result<(), TestCaseError> {
         prop_assert!((0..600).all(|key| map.find(&key) == model.get(&key)));
-        let (mut here, mut there): (Vec<_>, Vec<_>) = (map.values().collect(), model.values().collect());
-        here.sort();
-        there.sort();
-        prop_assert_eq!(here, there);
+        let mut actual: Vec<_> = map.values().collect();
+        let mut expected: Vec<_> = model.values().collect();
+        actual.sort();
+        expected.sort();
+        prop_assert_eq!(actual, expected);
         Ok(())
     }
 }

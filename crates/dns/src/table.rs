@@ -15,14 +15,14 @@ use crate::fixed::FixedNames;
 use crate::name::Name;
 use crate::shards::Shards;
 
-/// Maps one name of one container to one address.
+/// A DNS record, which maps one name of one container to one address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Record {
-    /// The name.
+    /// The DNS name of the container.
     pub name: Name,
     /// The container that owns the name; the record is removed with it.
     pub container: String,
-    /// The peer that published it.
+    /// The peer that published the record.
     pub origin: PeerName,
     /// The address that the name resolves to.
     pub addr: IpAddr,
@@ -31,11 +31,11 @@ pub struct Record {
 /// Selects this peer's records that match every given field; the default matches all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Filter {
-    /// Records of this container.
+    /// The container whose records match; `None` for any.
     pub container: Option<String>,
-    /// Records of this name.
+    /// The name whose records match; `None` for any.
     pub name: Option<Name>,
-    /// Records with this address.
+    /// The address whose records match; `None` for any.
     pub addr: Option<IpAddr>,
 }
 
@@ -47,7 +47,7 @@ impl Filter {
     }
 }
 
-/// Why a local record cannot be added.
+/// The reason why a local DNS record cannot be added.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AddError {
     /// The per-peer limit is reached, so other peers would reject the record too.
@@ -62,7 +62,7 @@ pub enum AddError {
     },
 }
 
-/// Why a published record is rejected.
+/// The reason why a DNS record that another peer has published is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SetError {
     /// The origin has reached the limit that keeps one peer from exhausting the others' memory.
@@ -70,13 +70,13 @@ pub enum SetError {
     TooMany {
         /// The name that was published.
         name: Name,
-        /// Who published it.
+        /// The peer that published the name.
         origin: PeerName,
         /// Maximum number of records per peer.
         limit: usize,
     },
     /// The record names this peer as its origin, but only this peer may name its containers.
-    #[error("{name} is ignored: it was published in our name, but not by us")]
+    #[error("{name} is ignored: it names this peer as its origin, but this peer did not publish it")]
     Ours {
         /// The name that was published.
         name: Name,
@@ -92,7 +92,7 @@ pub struct NameTable {
     us: PeerName,
     names: Shards<Name, Entry>,
     addresses: Shards<IpAddr, Records>,
-    /// Those records of `addresses` whose names come first in a reverse lookup.
+    /// The records of `addresses` whose names come first in a reverse lookup.
     primary: Shards<IpAddr, Records>,
     counts: BTreeMap<PeerName, usize>,
     fixed: Arc<FixedNames>,
@@ -102,14 +102,14 @@ pub struct NameTable {
 /// Records in ascending order, each once.
 type Records = Vec<Arc<Record>>;
 
-/// What is known of a name.
+/// The records of one name, and the number of records below it.
 ///
 /// Invariant: an entry in the table has a record or names under it, so that it exists in the sense of
 /// DNS (RFC 8020).
 #[derive(Debug, Clone, Default)]
 struct Entry {
     records: Records,
-    /// How many records there are of names under this one.
+    /// The number of records of names under this one.
     under: usize,
 }
 
@@ -117,7 +117,7 @@ impl NameTable {
     /// Maximum number of records per origin: far more than a host has containers, but only a few megabytes.
     pub const MAX_PER_ORIGIN: usize = 16_384;
 
-    /// An empty table of the peer `us`.
+    /// Creates an empty name table for the local peer `us`.
     pub fn new(us: PeerName) -> Self {
         Self {
             us,
@@ -130,7 +130,7 @@ impl NameTable {
         }
     }
 
-    /// Sets the fixed names.
+    /// Replaces the fixed names, such as those of services.
     pub fn fix(&mut self, names: Arc<FixedNames>) {
         self.fixed = names;
     }
@@ -144,43 +144,42 @@ impl NameTable {
     /// its address has a primary local record.
     pub fn add_own(&mut self, name: Name, container: &str, addr: IpAddr) -> Result<Option<Record>, AddError> {
         let record = Record { name, container: container.to_owned(), origin: self.us, addr };
-        let mut primary = self.primary.find(&addr).into_iter().flatten();
-        let is_first = !primary.any(|other| other.origin == self.us);
+        let has_primary = self.primary.find(&addr).into_iter().flatten().any(|other| other.origin == self.us);
         match self.insert(record.clone()) {
             Ok(false) => Ok(None),
             Ok(true) => {
-                self.set_primary(&record, is_first);
+                self.set_primary(&record, !has_primary);
                 Ok(Some(record))
             }
             Err(Full) => Err(AddError::TooMany { name: record.name, limit: Self::MAX_PER_ORIGIN }),
         }
     }
 
-    /// Says whether a record is the primary one of its address at its origin; returns whether that is news.
+    /// Sets whether a record is the primary one of its address at its origin. Returns whether that changed anything.
     pub fn set_primary(&mut self, record: &Record, is_primary: bool) -> bool {
-        let is_news = self.is_primary(record) != is_primary && self.contains(record);
-        if is_news {
-            self.primary.change(&record.addr, |records| {
-                if is_primary {
-                    put(records, &Arc::new(record.clone()));
-                } else {
-                    take(records, record);
-                }
-                !records.is_empty()
-            });
+        if self.is_primary(record) == is_primary || !self.contains(record) {
+            return false;
         }
-        is_news
+        self.primary.change(&record.addr, |records| {
+            if is_primary {
+                insert_sorted(records, &Arc::new(record.clone()));
+            } else {
+                remove_sorted(records, record);
+            }
+            !records.is_empty()
+        });
+        true
     }
 
-    /// Whether a record's name comes first in a reverse lookup.
+    /// Returns whether a record's name comes first in a reverse lookup.
     pub fn is_primary(&self, record: &Record) -> bool {
         let primary = self.primary.find(&record.addr);
         primary.is_some_and(|records| search(records, record).is_ok())
     }
 
-    /// Our own records, the primary ones first: added in this order, the same ones are primary again.
+    /// Returns the local records, the primary ones first. Adding them in this order makes the same ones primary again.
     pub fn own_primary_first(&self) -> impl Iterator<Item = &Record> {
-        let (primary, others): (Vec<_>, Vec<_>) = self.own().partition(|it| self.is_primary(it));
+        let (primary, others): (Vec<_>, Vec<_>) = self.own().partition(|record| self.is_primary(record));
         primary.into_iter().chain(others)
     }
 
@@ -190,22 +189,24 @@ impl NameTable {
         self.remove_all(|record| record.origin == us && filter.matches(record))
     }
 
-    /// Stores a record that another peer published; `false` if it was already known.
+    /// Stores a record that another peer published. Returns `false` if it was already known.
     pub fn set(&mut self, record: Record) -> Result<bool, SetError> {
-        let (name, origin) = (record.name.clone(), record.origin);
+        let name = record.name.clone();
+        let origin = record.origin;
         if origin == self.us {
             return Err(SetError::Ours { name });
         }
         self.insert(record).map_err(|Full| SetError::TooMany { name, origin, limit: Self::MAX_PER_ORIGIN })
     }
 
-    /// Drops what another peer withdrew; `false` if it was not known. Our own names stay.
+    /// Removes a record that another peer withdrew. Returns `false` if it was not known. Local records are never
+    /// removed.
     pub fn unset(&mut self, origin: PeerName, name: &Name, container: &str, addr: IpAddr) -> bool {
         let record = Record { name: name.clone(), container: container.to_owned(), origin, addr };
         origin != self.us && self.remove(&record)
     }
 
-    /// Drops all names of a peer that is gone and returns how many there were. Our own names stay.
+    /// Removes all records of a peer that is gone, and returns how many there were. Local records are never removed.
     pub fn drop_origin(&mut self, origin: PeerName) -> usize {
         if origin == self.us || !self.counts.contains_key(&origin) {
             return 0;
@@ -213,43 +214,43 @@ impl NameTable {
         self.remove_all(|record| record.origin == origin).len()
     }
 
-    /// The records of some peers, the primary ones first.
+    /// Returns the records that these peers have published, the primary ones first.
     pub fn of_origins(&self, origins: &BTreeSet<PeerName>) -> Vec<&Record> {
         let mut records = self.records_where(|record| origins.contains(&record.origin));
         records.sort_by_key(|record| !self.is_primary(record));
         records
     }
 
-    /// Every record that is not hidden, by name.
+    /// Returns every record that is not hidden, sorted by name.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records_where(|record| !self.hidden.contains(record)).into_iter()
     }
 
-    /// The records of one name that are not hidden.
+    /// Returns the records of one name that are not hidden.
     pub fn records_of(&self, name: &Name) -> impl Iterator<Item = &Record> + use<'_> {
         let records = self.names.find(name).into_iter().flat_map(|entry| &entry.records);
         records.map(Arc::as_ref).filter(|record| !self.hidden.contains(record))
     }
 
-    /// The records of the names under a name, in no particular order.
+    /// Returns the records of the names under a name, in no particular order.
     pub fn records_under(&self, parent: &Name) -> impl Iterator<Item = &Record> {
         let suffix = format!(".{parent}");
-        let all = self.exists(parent).then(|| self.unordered());
-        let all = all.into_iter().flatten();
-        all.filter(move |record| record.name.as_str().ends_with(&suffix))
+        // Searching the whole table is worthwhile only if the parent exists.
+        let candidates = if self.exists(parent) { Some(self.unordered()) } else { None };
+        candidates.into_iter().flatten().filter(move |record| record.name.as_str().ends_with(&suffix))
     }
 
-    /// The sum of the records' FNV-1a hashes; equal on all peers that have the same records.
+    /// Returns the sum of the records' FNV-1a hashes, which is equal on all peers that have the same records.
     pub fn checksum(&self) -> u64 {
         self.unordered().map(hash).fold(0, u64::wrapping_add)
     }
 
-    /// Our own records, by name.
+    /// Returns the local peer's records, sorted by name.
     pub fn own(&self) -> impl Iterator<Item = &Record> {
         self.records_where(|record| record.origin == self.us).into_iter()
     }
 
-    /// All addresses of a name, each once, in ascending order; none if nobody has that name.
+    /// Returns all addresses of a name, each once, in ascending order. The list is empty for an unknown name.
     pub fn lookup(&self, name: &Name) -> Vec<IpAddr> {
         let mut addresses: Vec<IpAddr> = match self.fixed.lookup(name) {
             None => self.records_of(name).map(|record| record.addr).collect(),
@@ -260,7 +261,7 @@ impl NameTable {
         addresses
     }
 
-    /// All names of an address, each once: primary ones, then the others in order; none if no container has a name for it.
+    /// Returns all names of an address, each once: its fixed name, then the primary names, then the others in order.
     pub fn reverse(&self, addr: IpAddr) -> Vec<Name> {
         let records = [&self.primary, &self.addresses].map(|by_address| by_address.find(&addr));
         let shown = records.into_iter().flatten().flatten().filter(|record| !self.hidden.contains(&***record));
@@ -269,7 +270,7 @@ impl NameTable {
         names.filter(|name| seen.insert(*name)).cloned().collect()
     }
 
-    /// Whether there are records of this name, or of names under it.
+    /// Returns whether a name is a fixed name, or has records, or has names under it.
     pub(crate) fn exists(&self, name: &Name) -> bool {
         self.fixed.lookup(name).is_some()
             || self.names.find(name).is_some_and(|entry| entry.under > 0)
@@ -282,15 +283,14 @@ impl NameTable {
         found
     }
 
-    /// Every record, hidden or not, in no particular order.
+    /// Returns every record, hidden or not, in no particular order.
     pub fn unordered(&self) -> impl Iterator<Item = &Record> {
         let records = self.names.values().flat_map(|entry| &entry.records);
         records.map(Arc::as_ref)
     }
 
     fn remove_all(&mut self, unwanted: impl Fn(&Record) -> bool) -> Vec<Record> {
-        let found = self.records_where(unwanted);
-        let found: Vec<Record> = found.into_iter().cloned().collect();
+        let found: Vec<Record> = self.records_where(unwanted).into_iter().cloned().collect();
         for record in &found {
             self.remove(record);
         }
@@ -311,9 +311,10 @@ impl NameTable {
             return Err(Full);
         }
         self.counts.insert(record.origin, count + 1);
+
         let record = Arc::new(record);
         self.names.change(&record.name, |entry| {
-            put(&mut entry.records, &record);
+            insert_sorted(&mut entry.records, &record);
             entry.is_used()
         });
         for parent in record.name.parents() {
@@ -323,7 +324,7 @@ impl NameTable {
             });
         }
         self.addresses.change(&record.addr, |records| {
-            put(records, &record);
+            insert_sorted(records, &record);
             true
         });
         Ok(true)
@@ -335,7 +336,7 @@ impl NameTable {
         }
         self.set_primary(record, false);
         self.names.change(&record.name, |entry| {
-            take(&mut entry.records, record);
+            remove_sorted(&mut entry.records, record);
             entry.is_used()
         });
         for parent in record.name.parents() {
@@ -345,9 +346,10 @@ impl NameTable {
             });
         }
         self.addresses.change(&record.addr, |records| {
-            take(records, record);
+            remove_sorted(records, record);
             !records.is_empty()
         });
+
         let count = self.counts.remove(&record.origin).unwrap_or(0);
         if count > 1 {
             self.counts.insert(record.origin, count - 1);
@@ -355,7 +357,7 @@ impl NameTable {
         true
     }
 
-    /// Checks the invariants.
+    /// Asserts the invariants of the name table.
     #[cfg(test)]
     fn check(&self) {
         let mut counts = BTreeMap::new();
@@ -392,19 +394,19 @@ fn search(records: &Records, record: &Record) -> Result<usize, usize> {
     records.binary_search_by(|other| (**other).cmp(record))
 }
 
-fn put(records: &mut Records, record: &Arc<Record>) {
+fn insert_sorted(records: &mut Records, record: &Arc<Record>) {
     if let Err(at) = search(records, record) {
         records.insert(at, record.clone());
     }
 }
 
-fn take(records: &mut Records, record: &Record) {
+fn remove_sorted(records: &mut Records, record: &Record) {
     if let Ok(at) = search(records, record) {
         records.remove(at);
     }
 }
 
-/// FNV-1a over name, address and origin, which all peers compute alike.
+/// Hashes a record's name, address and origin with FNV-1a, which all peers compute alike.
 fn hash(record: &Record) -> u64 {
     let text = format!("{} {} {}", record.name, record.addr, record.origin);
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
@@ -418,7 +420,7 @@ mod tests {
     use crate::Domain;
 
     #[test]
-    fn the_name_that_an_address_got_first_comes_first_in_reverse() {
+    fn the_first_name_of_an_address_comes_first_in_a_reverse_lookup() {
         let mut table = NameTable::new(PeerName::from_bytes([2; 6]));
         for text in ["db", "app", "store"] {
             table.add_own(name(text), "c1", addr(1)).unwrap();
@@ -435,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stands_for_all_addresses_of_all_peers() {
+    fn a_name_resolves_to_its_addresses_on_all_peers() {
         let mut table = NameTable::new(peer(1));
         assert!(table.add_own(name("web"), "c1", addr(3)).unwrap().is_some());
         assert_eq!(table.set(record("web", "c2", 2, 1)), Ok(true));
@@ -449,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn adding_twice_publishes_once() {
+    fn adding_a_record_twice_reports_it_as_new_once() {
         let mut table = NameTable::new(peer(1));
         let first = table.add_own(name("web"), "c1", addr(1)).unwrap();
         assert_eq!(first, Some(record("web", "c1", 1, 1)));
@@ -489,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_a_peer_go_together_and_ours_never_from_outside() {
+    fn dropping_a_peer_removes_its_records_and_no_peer_can_change_local_ones() {
         let mut table = NameTable::new(peer(1));
         table.add_own(name("web"), "c1", addr(1)).unwrap();
         table.set(record("web", "c2", 2, 2)).unwrap();
@@ -503,20 +505,20 @@ mod tests {
     }
 
     #[test]
-    fn one_peer_cannot_fill_the_table_nor_take_the_room_of_another() {
+    fn the_record_limit_applies_to_each_peer_separately() {
         let mut table = NameTable::new(peer(1));
         for n in 0..NameTable::MAX_PER_ORIGIN {
             table.set(record(&format!("n{n}"), "c", 2, 1)).unwrap();
         }
         let over = table.set(record("over", "c", 2, 1)).unwrap_err();
         assert!(matches!(over, SetError::TooMany { limit: 16_384, .. }), "{over}");
-        assert_eq!(table.set(record("n7", "c", 2, 1)), Ok(false), "what is known is no news");
+        assert_eq!(table.set(record("n7", "c", 2, 1)), Ok(false), "a known record is no error at the limit");
         assert_eq!(table.set(record("over", "c", 3, 1)), Ok(true));
         assert!(table.add_own(name("mine"), "c", addr(1)).unwrap().is_some());
     }
 
     #[test]
-    fn a_clone_does_not_see_what_changes_later() {
+    fn a_clone_of_the_name_table_is_unaffected_by_later_changes() {
         let mut table = NameTable::new(peer(1));
         table.set(record("web", "c", 2, 1)).unwrap();
         let copy = table.clone();
@@ -527,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_of_names_is_known_without_an_address() {
+    fn a_parent_of_names_exists_without_an_address() {
         let mut table = NameTable::new(peer(1));
         table.set(record("a.sub.weft.local", "c", 2, 1)).unwrap();
         table.set(record("b", "c", 3, 1)).unwrap();
@@ -550,7 +552,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_table_is_the_set_of_records_it_was_given(steps in prop::collection::vec(step(), 0..60)) {
+        fn the_name_table_agrees_with_a_plain_set_of_records(steps in prop::collection::vec(step(), 0..60)) {
             let mut table = NameTable::new(peer(0));
             let mut model: BTreeSet<Record> = BTreeSet::new();
             for step in steps {
@@ -582,15 +584,16 @@ mod tests {
 
     fn step() -> impl Strategy<Value = Step> {
         let text = prop::sample::select(vec!["a", "b", "x.a.weft.local"]);
-        let records = (text, "[cd]", 0_u8..3, 0_u8..3).prop_map(|(t, c, o, a)| record(t, &c, o, a));
-        (records, 0..4, any::<[bool; 3]>()).prop_map(|(r, kind, [c, n, a])| match kind {
-            0 => Step::Set(r),
-            1 => Step::Unset(r),
-            2 => Step::Drop(r.origin),
+        let records = (text, "[cd]", 0_u8..3, 0_u8..3)
+            .prop_map(|(text, container, origin, last)| record(text, &container, origin, last));
+        (records, 0..4, any::<[bool; 3]>()).prop_map(|(record, kind, [by_container, by_name, by_addr])| match kind {
+            0 => Step::Set(record),
+            1 => Step::Unset(record),
+            2 => Step::Drop(record.origin),
             _ => Step::RemoveOwn(Filter {
-                container: c.then_some(r.container),
-                name: n.then_some(r.name),
-                addr: a.then_some(r.addr),
+                container: by_container.then_some(record.container),
+                name: by_name.then_some(record.name),
+                addr: by_addr.then_some(record.addr),
             }),
         })
     }
