@@ -1,6 +1,6 @@
 //! The commit that the program is built from.
 //!
-//! This is a macro because cargo answers a build script's new output by compiling the whole package again, with its
+//! This is a macro because cargo reacts to a build script's new output by compiling the whole package again, with its
 //! library and all tests. A macro's files concern only the target that calls it, which is the program's `main.rs`.
 #![forbid(unsafe_code)]
 
@@ -25,7 +25,7 @@ pub fn commit(_: TokenStream) -> TokenStream {
     format!("{{ {includes} {commit:?} }}").parse().unwrap_or_default()
 }
 
-/// The files of which at least one changes when `HEAD` comes to mean another commit.
+/// Returns git's files of which at least one changes when `HEAD` moves to another commit.
 fn head_files(root: &Path) -> Vec<PathBuf> {
     let branch = git(root, &["symbolic-ref", "--quiet", "HEAD"]);
     ["HEAD", "logs/HEAD", "reftable/tables.list"]
@@ -37,7 +37,7 @@ fn head_files(root: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// What git prints, if it succeeds.
+/// Runs git, and returns its trimmed standard output if it succeeds.
 fn git(root: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").current_dir(root).args(arguments).output().ok()?;
     if !output.status.success() {

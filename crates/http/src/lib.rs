@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Why there is no whole response.
+/// The reason why an HTTP request did not yield a complete response.
 #[derive(Debug, Error)]
 pub enum HttpError {
     /// The connection ended early, or the server does not speak HTTP.
@@ -36,18 +36,18 @@ pub async fn exchange(
     limit: usize,
 ) -> Result<Response<Bytes>, HttpError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let ask = async {
+    let request_and_read = async {
         let (head, body) = sender.send_request(request.map(Full::new)).await?.into_parts();
         Ok(Response::from_parts(head, read_body(body, limit).await?))
     };
     // The connection is driven here rather than in its own task, so that it is dropped with this future. Its errors
-    // also reach `ask`.
+    // also reach the request.
     let drive = async {
         let _ = connection.await;
         std::future::pending().await
     };
     tokio::select! {
-        result = ask => result,
+        result = request_and_read => result,
         never = drive => never,
     }
 }
@@ -90,7 +90,7 @@ mod tests {
         }
     }
 
-    /// Asks a server that sends `answer` and closes the connection.
+    /// Sends a request to a mock server that replies with `answer` and closes the connection.
     async fn ask(answer: &str, limit: usize) -> Result<Response<Bytes>, HttpError> {
         let (client, mut server) = duplex(1024);
         let serve = async move {

@@ -8,15 +8,15 @@ use thiserror::Error;
 /// An API server and the service account files used to access it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Account {
-    /// Its name or address, IPv6 without brackets.
+    /// The API server's host name or address; an IPv6 address has no brackets.
     pub host: String,
-    /// Its TCP port.
+    /// The API server's TCP port.
     pub port: u16,
     /// The directory with `token` and `ca.crt`. Both are reread on every use, because they are rotated.
     pub files: PathBuf,
 }
 
-/// Why the API server's address is unknown.
+/// The reason why the API server's address cannot be read from the environment.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AccountError {
     /// A variable that every pod should have is not set.
@@ -24,13 +24,13 @@ pub enum AccountError {
         "{0} is not set: run weft in a pod, or set KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT to where the API server is"
     )]
     Missing(&'static str),
-    /// The port is invalid.
+    /// The variable `KUBERNETES_SERVICE_PORT` is not a port number.
     #[error("KUBERNETES_SERVICE_PORT is {0:?}, which is not a port")]
     Port(String),
 }
 
 impl Account {
-    /// Where every container has its service account.
+    /// The directory in which Kubernetes mounts the service account in every container.
     pub const FILES: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
     /// Reads the server's address from the environment, using `variable`.
@@ -52,9 +52,9 @@ impl Account {
         })
     }
 
-    /// The server's host and port in URL form.
+    /// Returns the server's host and port as they are written in a URL.
     pub(crate) fn authority(&self) -> String {
-        let (host, port) = (&self.host, self.port);
+        let Self { host, port, .. } = self;
         match host.parse() {
             Ok(IpAddr::V6(_)) => format!("[{host}]:{port}"),
             Ok(IpAddr::V4(_)) | Err(_) => format!("{host}:{port}"),
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn a_missing_variable_or_an_invalid_port_is_named_in_the_error() {
         let missing = AccountError::Missing("KUBERNETES_SERVICE_HOST");
         assert_eq!(account("", "443"), Err(missing));
         let wrong = AccountError::Port("https".to_owned());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 
-/// What went wrong with a request.
+/// The reason why a request to the Kubernetes API server failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ApiError {
     /// A service account file cannot be read, so no request can be made.
@@ -14,7 +14,7 @@ pub enum ApiError {
     File {
         /// The file of the service account.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the file cannot be used.
         why: String,
     },
     /// The server's certificate is signed in a way that cannot be checked.
@@ -22,10 +22,10 @@ pub enum ApiError {
         "the cluster's authority signs with an algorithm that weft does not have, such as P-521: it has RSA, Ed25519, P-256 and P-384"
     )]
     Algorithm,
-    /// There is no connection.
+    /// No connection to the server can be opened.
     #[error("{server} cannot be reached: {why}; is the API server up, and does kube-proxy run on this node?")]
     Unreachable {
-        /// The server, with its port.
+        /// The server's host and port.
         server: String,
         /// The system's error message.
         why: String,
@@ -56,10 +56,14 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    /// A file of the service account cannot be used.
+    /// Creates the error for a file of the service account that cannot be used.
     pub(crate) fn file(file: &Path, why: impl ToString) -> Self {
-        let (file, why) = (file.to_owned(), why.to_string());
-        Self::File { file, why }
+        Self::File { file: file.to_owned(), why: why.to_string() }
+    }
+
+    /// Creates the error for a message that does not match the API.
+    pub(crate) fn unreadable(why: impl ToString) -> Self {
+        Self::Unreadable(why.to_string())
     }
 }
 
@@ -71,7 +75,7 @@ pub(crate) struct Status {
     pub(crate) code: u16,
 }
 
-/// Advice for the operator, if the status suggests any.
+/// Returns advice for the operator on an HTTP status, or an empty text if there is none.
 const fn remedy(status: u16) -> &'static str {
     match status {
         401 => "; the service account's token is not valid: was the account deleted?",

@@ -1,4 +1,4 @@
-//! What weft reads from a Kubernetes API server: a few kinds of objects, kept up to date.
+//! A client that reads a few kinds of objects from a Kubernetes API server, and keeps them up to date.
 //!
 //! ```text
 //!   service account ──▶ Client ──▶ list, then watch ──▶ Cursor ──▶ Update, Update, …

@@ -4,24 +4,24 @@ use bytes::{Buf, BytesMut};
 
 use crate::error::ApiError;
 
-/// Buffers an incomplete line.
+/// A splitter of a byte stream into lines, which buffers the incomplete last line.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     rest: BytesMut,
-    /// Bytes already searched for a newline.
+    /// The number of bytes of `rest` that have been searched for a newline.
     searched: usize,
 }
 
 impl Lines {
     /// Maximum line length in bytes: larger than any object that a server stores.
-    const MAX: usize = 16 << 20;
+    const MAX_LINE_LENGTH: usize = 16 << 20;
 
-    /// Appends a chunk.
-    pub(crate) fn add(&mut self, piece: &[u8]) {
-        self.rest.extend_from_slice(piece);
+    /// Appends a chunk of the stream.
+    pub(crate) fn add(&mut self, chunk: &[u8]) {
+        self.rest.extend_from_slice(chunk);
     }
 
-    /// The next complete line, without its newline.
+    /// Removes and returns the next complete line, without its newline.
     pub(crate) fn next(&mut self) -> Result<Option<BytesMut>, ApiError> {
         let new = self.rest.get(self.searched..).unwrap_or_default();
         match new.iter().position(|byte| *byte == b'\n') {
@@ -31,7 +31,7 @@ impl Lines {
                 self.searched = 0;
                 Ok(Some(line))
             }
-            None if self.rest.len() > Self::MAX => Err(ApiError::TooLong(Self::MAX >> 20)),
+            None if self.rest.len() > Self::MAX_LINE_LENGTH => Err(ApiError::TooLong(Self::MAX_LINE_LENGTH >> 20)),
             None => {
                 self.searched = self.rest.len();
                 Ok(None)
@@ -45,12 +45,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_come_whole_however_they_are_cut() {
+    fn lines_are_reassembled_from_chunks_of_any_size() {
         let text = b"one\n\ntwo three\nfo";
         for size in 1..text.len() {
-            let (mut lines, mut found) = (Lines::default(), Vec::new());
-            for piece in text.chunks(size) {
-                lines.add(piece);
+            let mut lines = Lines::default();
+            let mut found = Vec::new();
+            for chunk in text.chunks(size) {
+                lines.add(chunk);
                 while let Some(line) = lines.next().unwrap() {
                     found.push(line);
                 }
@@ -60,9 +61,9 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_ends() {
+    fn a_line_longer_than_the_limit_is_an_error() {
         let mut lines = Lines::default();
-        lines.add(&vec![b'x'; Lines::MAX]);
+        lines.add(&vec![b'x'; Lines::MAX_LINE_LENGTH]);
         assert_eq!(lines.next(), Ok(None));
         lines.add(b"x");
         assert_eq!(lines.next(), Err(ApiError::TooLong(16)));

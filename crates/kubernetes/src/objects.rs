@@ -11,10 +11,10 @@ use serde_json::Value;
 pub trait Object: DeserializeOwned + Send + 'static {
     /// The API path for this kind, across all namespaces.
     const PATH: &'static str;
-    /// The path of its API group, if a cluster has that only once its definitions are installed.
+    /// The path of the kind's API group, if a cluster has that group only once its definitions are installed.
     const GROUP: Option<&'static str> = None;
 
-    /// The object's metadata.
+    /// Returns the object's metadata.
     fn metadata(&self) -> &Metadata;
 }
 
@@ -22,30 +22,30 @@ pub trait Object: DeserializeOwned + Send + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Metadata {
-    /// Its name in its namespace.
+    /// The object's name within its namespace.
     pub name: String,
-    /// Its namespace; empty for an object that is in none.
+    /// The object's namespace; empty for a cluster-wide object.
     pub namespace: String,
-    /// Its unique id, which is never reused.
+    /// The object's unique id, which is never reused.
     pub uid: String,
-    /// Its version, which is opaque to clients.
+    /// The object's version, which is opaque to clients.
     pub resource_version: String,
-    /// When it was made, such as `2026-01-31T12:00:00Z`.
+    /// The time at which the object was created, such as `2026-01-31T12:00:00Z`.
     pub creation_timestamp: Option<String>,
-    /// Set once it is being deleted.
+    /// The time of the object's deletion, which is set once it is being deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_timestamp: Option<String>,
-    /// What selectors match.
+    /// The object's labels, which selectors match.
     pub labels: BTreeMap<String, String>,
-    /// Its annotations.
+    /// The object's annotations.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// A host of the cluster.
+/// A Kubernetes Node: a host of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Node {
-    /// Its metadata.
+    /// The node's name, labels and other metadata.
     pub metadata: Metadata,
     spec: NodeSpec,
     status: NodeStatus,
@@ -88,18 +88,18 @@ struct NodeAddress {
 }
 
 impl Node {
-    /// The parts of the cluster's pod ranges that the controller manager has given this node, if it gives any.
+    /// Returns the parts of the cluster's pod ranges that the controller manager has assigned to this node, if any.
     pub fn pod_ranges(&self) -> &[String] {
         if self.spec.pod_ranges.is_empty() { self.spec.pod_range.as_slice() } else { &self.spec.pod_ranges }
     }
 
-    /// Whether it has the condition `NetworkUnavailable`, which keeps pods away.
+    /// Returns whether the node has the condition `NetworkUnavailable`, which keeps pods away.
     pub fn is_network_unavailable(&self) -> bool {
         let mut conditions = self.status.conditions.iter();
         conditions.any(|condition| condition.kind == "NetworkUnavailable" && condition.status == "True")
     }
 
-    /// Whether weft can run there: not on Windows, nor on a virtual kubelet.
+    /// Returns whether weft can run on the node, which it cannot on Windows or on a virtual kubelet.
     pub fn can_run_weft(&self) -> bool {
         let label = |key: &str| self.metadata.labels.get(key).map(String::as_str);
         label("kubernetes.io/os").is_none_or(|os| os == "linux")
@@ -108,8 +108,8 @@ impl Node {
             && self.spec.taints.iter().all(|taint| taint.key != "virtual-kubelet.io/provider")
     }
 
-    /// The address at which other nodes reach it: as for Kubernetes' own components, its first internal one, or else its
-    /// first external one.
+    /// Returns the address at which other nodes reach this one. As for Kubernetes' own components, that is its first
+    /// internal address, or else its first external one.
     pub fn address(&self) -> Option<IpAddr> {
         ["InternalIP", "ExternalIP"].into_iter().find_map(|kind| {
             let mut of_kind = self.status.addresses.iter().filter(|address| address.kind == kind);
@@ -118,11 +118,11 @@ impl Node {
     }
 }
 
-/// A pod.
+/// A Kubernetes Pod, with its ports and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Pod {
-    /// Its name, namespace, labels and such.
+    /// The pod's name, namespace, labels and other metadata.
     pub metadata: Metadata,
     spec: PodSpec,
     status: PodStatus,
@@ -145,7 +145,7 @@ struct PodAddress {
 #[serde(rename_all = "camelCase", default)]
 struct PodSpec {
     containers: Vec<Container>,
-    /// Some of these keep running as sidecars.
+    /// The init containers, some of which keep running as sidecars.
     init_containers: Vec<Container>,
     host_network: bool,
 }
@@ -160,12 +160,12 @@ struct Container {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Port {
-    /// What policies call it; empty if it has no name.
+    /// The name by which policies refer to the port; empty if it has none.
     #[serde(default)]
     pub name: String,
-    /// Its number.
+    /// The port's number in the container.
     pub container_port: u16,
-    /// `TCP`, `UDP` or `SCTP`.
+    /// The port's protocol: `TCP`, `UDP` or `SCTP`.
     #[serde(default = "tcp")]
     pub protocol: String,
 }
@@ -178,14 +178,14 @@ impl Pod {
     /// The annotation on a mirror pod that holds the kubelet's id for the static pod.
     const MIRRORED: &str = "kubernetes.io/config.hash";
 
-    /// The ports that have names.
+    /// Returns the named ports of all the pod's containers.
     pub fn named_ports(&self) -> impl Iterator<Item = &Port> {
         let containers = self.spec.containers.iter().chain(&self.spec.init_containers);
         let ports = containers.flat_map(|container| &container.ports);
         ports.filter(|port| !port.name.is_empty())
     }
 
-    /// The pod's own addresses while it runs. It has none if it is in its node's network, or is being deleted.
+    /// Returns the pod's own addresses while it runs. It has none if it is in its node's network, or is being deleted.
     pub fn running_addresses(&self) -> Vec<IpAddr> {
         if self.status.phase != "Running" || self.spec.host_network || self.metadata.deletion_timestamp.is_some() {
             return Vec::new();
@@ -193,7 +193,7 @@ impl Pod {
         self.status.addresses.iter().filter_map(|address| address.ip.parse().ok()).collect()
     }
 
-    /// Strips the pod down to its name and the fields that [`Pod::is`] compares.
+    /// Strips the pod down to its name and the fields that identify it to the kubelet.
     pub fn identity(self) -> Self {
         let mut annotations = self.metadata.annotations;
         annotations.retain(|key, _| key == Self::MIRRORED);
@@ -207,26 +207,26 @@ impl Pod {
         Self { metadata, ..Self::default() }
     }
 
-    /// Whether this is the pod that the kubelet knows by this uid.
+    /// Returns whether this is the pod that the kubelet knows by this uid.
     pub fn is(&self, uid: &str) -> bool {
         let mirrored = self.metadata.annotations.get(Self::MIRRORED);
         self.metadata.uid == uid || mirrored.is_some_and(|mirrored| mirrored == uid)
     }
 }
 
-/// A namespace.
+/// A Kubernetes Namespace, whose labels policies can select.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Namespace {
-    /// Its name, labels and such.
+    /// The namespace's name, labels and other metadata.
     pub metadata: Metadata,
 }
 
-/// Ranges that the addresses of Services come from. Clusters have these objects from Kubernetes 1.33 on.
+/// A Kubernetes ServiceCIDR: ranges that the addresses of Services come from. Clusters have these from 1.33 on.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct ServiceCidr {
-    /// Its name and such.
+    /// The object's name and other metadata.
     pub metadata: Metadata,
     spec: ServiceCidrSpec,
 }
@@ -238,23 +238,23 @@ struct ServiceCidrSpec {
 }
 
 impl ServiceCidr {
-    /// The ranges, one for each family.
+    /// Returns the address ranges of Services, one for each family.
     pub fn ranges(&self) -> &[String] {
         &self.spec.cidrs
     }
 }
 
-/// Who may talk to whom.
+/// A Kubernetes NetworkPolicy, whose specification is not parsed yet.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct NetworkPolicy {
-    /// Its name, namespace and such.
+    /// The policy's name, namespace and other metadata.
     pub metadata: Metadata,
-    /// Its spec, as raw JSON.
+    /// The policy's specification, as raw JSON.
     pub spec: Value,
 }
 
-/// A policy for the whole cluster.
+/// A Kubernetes ClusterNetworkPolicy, which applies to the whole cluster.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterNetworkPolicy(pub NetworkPolicy);
@@ -295,21 +295,25 @@ mod tests {
 
     #[test]
     fn nodes_are_reached_at_their_internal_address() {
-        let node = |addresses: Value| -> Node {
-            let node = json!({ "metadata": { "name": "n1" }, "status": { "addresses": addresses, "images": [] } });
-            serde_json::from_value(node).unwrap()
-        };
-        let at = |kind: &str, address: &str| json!({ "type": kind, "address": address });
         let both = json!([
-            at("Hostname", "n1"),
-            at("ExternalIP", "192.0.2.1"),
-            at("InternalIP", "fd00::1"),
-            at("InternalIP", "10.0.0.1"),
+            node_address("Hostname", "n1"),
+            node_address("ExternalIP", "192.0.2.1"),
+            node_address("InternalIP", "fd00::1"),
+            node_address("InternalIP", "10.0.0.1"),
         ]);
-        assert_eq!(node(both).address(), "fd00::1".parse().ok());
-        assert_eq!(node(json!([at("ExternalIP", "192.0.2.1")])).address(), "192.0.2.1".parse().ok());
-        assert_eq!(node(json!([])).address(), None);
+        assert_eq!(node_with(both).address(), "fd00::1".parse().ok());
+        assert_eq!(node_with(json!([node_address("ExternalIP", "192.0.2.1")])).address(), "192.0.2.1".parse().ok());
+        assert_eq!(node_with(json!([])).address(), None);
         assert_eq!(serde_json::from_str::<Node>("{}").unwrap().address(), None);
+    }
+
+    fn node_with(addresses: Value) -> Node {
+        let node = json!({ "metadata": { "name": "n1" }, "status": { "addresses": addresses, "images": [] } });
+        serde_json::from_value(node).unwrap()
+    }
+
+    fn node_address(kind: &str, address: &str) -> Value {
+        json!({ "type": kind, "address": address })
     }
 
     #[test]
@@ -328,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_with_names_are_those_of_all_containers() {
+    fn named_ports_are_collected_from_all_containers_of_a_pod() {
         let pod = json!({
             "metadata": { "name": "p", "uid": "1", "annotations": { "kubernetes.io/config.hash": "2" } },
             "spec": {

@@ -1,7 +1,7 @@
 //! Tracks all objects of a kind indefinitely: lists, watches, and starts over after any error.
 //!
 //! A watch that ends is restarted at once and not reported, since servers close connections when they are replaced.
-//! Only a second failure is a fault. To detect hangs, the server is asked to end each watch after [`Times::watch`], and
+//! Only a second failure is a fault. To detect hangs, the server is asked to end each watch after a time limit, and
 //! a watch that overruns is abandoned.
 
 use std::time::Duration;
@@ -11,53 +11,58 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use weft_wire::Backoff;
 
-use crate::connection::{Client, Connection, MAX_ANSWER, cause, parse, whole};
-use crate::cursor::{Cursor, Page, Question};
+use crate::connection::{Client, Connection, MAX_RESPONSE_SIZE, broken, parse, read_whole_body};
+use crate::cursor::{Cursor, NextRequest, Page};
 use crate::error::ApiError;
 use crate::lines::Lines;
 use crate::objects::Object;
 use crate::update::Update;
 
-/// The pauses after failures in a row.
-const RETRY: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(10));
+/// The pauses between retries after consecutive failures of requests to the API server.
+const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(10));
 
-/// Watch timeouts.
+/// The timeouts of a watch on the API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Times {
-    /// How long a watch lasts at most, in whole seconds; each is up to a third shorter.
+    /// The maximum duration of a watch, in whole seconds. Each watch is up to a third shorter, at random.
     pub watch: Duration,
-    /// How much later than that a server may end it.
+    /// The extra time that the server has to end a watch, before the watch is abandoned.
     pub slack: Duration,
 }
 
 impl Times {
-    /// A server that hangs is noticed within two minutes; one that is gone, by the kernel, within 20 s.
+    /// The default timeouts. A server that hangs is noticed within two minutes; the kernel notices one that is gone
+    /// within 20 s.
     pub const DEFAULT: Self = Self { watch: Duration::from_secs(100), slack: Duration::from_secs(15) };
-    /// A watch that has lasted this long has begun successfully.
-    const BEGUN: Duration = Duration::from_secs(1);
 }
+
+/// The time after which a watch without events or errors is considered established. A server that rejects the watch's
+/// version reports that at once.
+const WATCH_ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 
 /// Sends an update for every change to objects of a kind, until the receiver is dropped. `filter` is a URL query
 /// fragment that selects objects, or empty.
 pub async fn reflect<T: Object>(client: Client, filter: String, times: Times, updates: mpsc::Sender<Update<T>>) {
     let mut reflector =
         Reflector { client, cursor: Cursor::new(&filter), times, updates, connection: None, is_live: false };
-    let mut backoff = RETRY;
+    let mut backoff = RETRY_BACKOFF;
     while !reflector.updates.is_closed() {
-        let Err(error) = reflector.turn().await else {
+        let Err(error) = reflector.request().await else {
             continue;
         };
-        reflector.cursor.failed(&error);
+        reflector.cursor.handle_error(&error);
         reflector.connection = None;
-        let is_first = std::mem::take(&mut reflector.is_live);
-        if is_first {
+        let was_live = std::mem::take(&mut reflector.is_live);
+        if was_live {
             backoff.reset();
         }
-        let asked = if let ApiError::Busy(pause) = error { pause } else { Duration::ZERO };
-        // Report a timeout at once: the server has already been silent for a long time.
-        if !is_first || matches!(error, ApiError::Silent(_) | ApiError::Busy(_)) {
-            let _ = reflector.updates.send(Update::Fault(error)).await;
-            sleep(asked + jitter(backoff.next_pause(), random())).await;
+
+        // The first failure is retried silently, except that a timeout is reported at once, because the server has
+        // already been silent for a long time, and that a requested pause is kept.
+        if !was_live || matches!(error, ApiError::Silent(_) | ApiError::Busy(_)) {
+            let requested_pause = if let ApiError::Busy(pause) = error { pause } else { Duration::ZERO };
+            reflector.send(Update::Fault(error)).await;
+            sleep(requested_pause + jitter(backoff.next_pause(), random())).await;
         }
     }
 }
@@ -69,44 +74,45 @@ struct Reflector<T> {
     updates: mpsc::Sender<Update<T>>,
     /// The connection of the last response, if that was read to the end.
     connection: Option<Connection>,
-    /// Whether the receiver was notified that updates are live.
+    /// True if the receiver has been notified that updates are live.
     is_live: bool,
 }
 
 impl<T: Object> Reflector<T> {
     /// Makes one request and sends the resulting updates.
-    async fn turn(&mut self) -> Result<(), ApiError> {
+    async fn request(&mut self) -> Result<(), ApiError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.client.connect().await?,
         };
         let watch = self.times.watch;
         let time_limit = watch - (watch / 3).mul_f64(f64::from(random()) / f64::from(u32::MAX));
-        match self.cursor.question(time_limit) {
-            Question::List(_) if !is_defined::<T>(&mut connection).await? => {
-                self.tell(Update::All(Vec::new())).await;
-                self.live().await;
-                sleep(UNDEFINED_INTERVAL).await;
+        match self.cursor.next_request(time_limit) {
+            NextRequest::List(_) if !is_defined::<T>(&mut connection).await? => {
+                self.send(Update::All(Vec::new())).await;
+                self.report_live().await;
+                sleep(MISSING_KIND_POLL_INTERVAL).await;
                 return Ok(());
             }
-            Question::List(query) => self.list(&mut connection, query).await?,
-            Question::Watch(query) => self.watch(&mut connection, query, time_limit).await?,
+            NextRequest::List(query) => self.list(&mut connection, query).await?,
+            NextRequest::Watch(query) => self.watch(&mut connection, query, time_limit).await?,
         }
         self.connection = Some(connection);
         Ok(())
     }
 
     async fn list(&mut self, connection: &mut Connection, mut query: String) -> Result<(), ApiError> {
-        let (mut all, mut room) = (Vec::new(), MAX_ANSWER);
+        let mut all = Vec::new();
+        let mut remaining_size = MAX_RESPONSE_SIZE;
         loop {
-            let answer = connection.ask(&format!("{}?{query}", T::PATH)).await?;
-            let answer = whole(answer, room).await?;
-            room -= answer.len();
-            let page: Page<T> = parse(&answer)?;
+            let body = connection.get(&format!("{}?{query}", T::PATH)).await?;
+            let bytes = read_whole_body(body, remaining_size).await?;
+            remaining_size -= bytes.len();
+            let page: Page<T> = parse(&bytes)?;
             all.extend(page.items.unwrap_or_default());
             if page.metadata.next.is_empty() {
-                self.cursor.listed(&page.metadata);
-                self.tell(Update::All(all)).await;
+                self.cursor.handle_list(&page.metadata);
+                self.send(Update::All(all)).await;
                 return Ok(());
             }
             query = self.cursor.next_page(&page.metadata.next);
@@ -119,58 +125,65 @@ impl<T: Object> Reflector<T> {
         query: String,
         time_limit: Duration,
     ) -> Result<(), ApiError> {
-        let mut answer = connection.ask(&format!("{}?{query}", T::PATH)).await?;
-        let (begin, end) = (Instant::now(), time_limit + self.times.slack);
-        let (mut lines, mut has_begun) = (Lines::default(), false);
+        let mut body = connection.get(&format!("{}?{query}", T::PATH)).await?;
+        let started = Instant::now();
+        let max_duration = time_limit + self.times.slack;
+        let mut lines = Lines::default();
+        let mut is_established = false;
         loop {
-            let left = end.saturating_sub(begin.elapsed());
-            let until = if has_begun { left } else { Times::BEGUN };
-            let piece = match timeout(until, answer.frame()).await {
-                Ok(Some(Ok(piece))) => piece,
-                Ok(Some(Err(error))) => return Err(ApiError::Broken(cause(&error))),
-                Ok(None) if has_begun => return Ok(()),
+            let wait =
+                if is_established { max_duration.saturating_sub(started.elapsed()) } else { WATCH_ESTABLISHED_AFTER };
+            let frame = match timeout(wait, body.frame()).await {
+                Ok(Some(Ok(frame))) => frame,
+                Ok(Some(Err(error))) => return Err(broken(error)),
+                Ok(None) if is_established => return Ok(()),
                 Ok(None) => return Err(ApiError::Broken("the watch ended at once".to_owned())),
-                Err(_) if has_begun => return Err(ApiError::Silent(end)),
+                Err(_) if is_established => return Err(ApiError::Silent(max_duration)),
                 Err(_) => {
-                    has_begun = true;
-                    self.live().await;
+                    is_established = true;
+                    self.report_live().await;
                     continue;
                 }
             };
-            lines.add(piece.data_ref().map_or(&[], |data| data));
+
+            if let Some(data) = frame.data_ref() {
+                lines.add(data);
+            }
             while let Some(line) = lines.next()? {
-                let update = self.cursor.heard(&line)?;
+                let update = self.cursor.handle_event(&line)?;
                 if let Some(update) = update {
-                    self.tell(update).await;
+                    self.send(update).await;
                 }
-                has_begun = true;
-                self.live().await;
+                is_established = true;
+                self.report_live().await;
             }
         }
     }
 
-    async fn live(&mut self) {
+    /// Sends [`Update::Live`], unless it has been sent since the last failure.
+    async fn report_live(&mut self) {
         if !std::mem::replace(&mut self.is_live, true) {
-            self.tell(Update::Live).await;
+            self.send(Update::Live).await;
         }
     }
 
-    async fn tell(&self, update: Update<T>) {
+    async fn send(&self, update: Update<T>) {
         // The loop ends once the receiver is gone.
         let _ = self.updates.send(update).await;
     }
 }
 
-/// How often a cluster that does not know a kind is asked again.
-const UNDEFINED_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval at which a cluster is polled for a kind whose definition is not installed.
+const MISSING_KIND_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Whether the cluster knows a kind. Its group is asked for, since a list is refused for lack of rights either way.
+/// Returns whether the cluster has the definition of a kind. The request is for the kind's API group, since a list may
+/// be refused for lack of rights whether the kind exists or not.
 async fn is_defined<T: Object>(connection: &mut Connection) -> Result<bool, ApiError> {
     let Some(group) = T::GROUP else {
         return Ok(true);
     };
-    match connection.ask(group).await {
-        Ok(answer) => whole(answer, MAX_ANSWER).await.map(|_| true),
+    match connection.get(group).await {
+        Ok(body) => read_whole_body(body, MAX_RESPONSE_SIZE).await.map(|_| true),
         Err(ApiError::Refused { status: 404, .. }) => Ok(false),
         Err(error) => Err(error),
     }
@@ -181,7 +194,7 @@ fn jitter(pause: Duration, random: u32) -> Duration {
     pause - (pause / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
 }
 
-/// A random number; zero if the kernel provides none.
+/// Returns a random number, or zero if the kernel provides none.
 fn random() -> u32 {
     getrandom::u32().unwrap_or_default()
 }
@@ -191,8 +204,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jitter_takes_up_to_half_of_a_pause() {
-        let longest = RETRY.pause_after(u32::MAX);
+    fn jitter_shortens_a_pause_by_up_to_half() {
+        let longest = RETRY_BACKOFF.pause_after(u32::MAX);
         assert_eq!(jitter(longest, 0), Duration::from_secs(10));
         assert_eq!(jitter(longest, u32::MAX), Duration::from_secs(5));
     }

@@ -11,8 +11,9 @@ pub enum Update<T> {
     Set(T),
     /// An object was deleted; this is its last state.
     Gone(T),
-    /// From here on changes are reported as they happen.
+    /// The watch is established: from now on changes are reported as they happen.
     Live,
-    /// No changes are received at the moment, and why. The last known state holds until the next [`Update::Live`].
+    /// No changes are received at the moment, because of this error. The last known state holds until the next
+    /// [`Update::Live`].
     Fault(ApiError),
 }

@@ -1,4 +1,4 @@
-//! Objects are followed through whatever happens to the server and the way to it.
+//! Tests that the reflector keeps track of objects through failures of the API server and of the connection to it.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs;
@@ -12,17 +12,17 @@ use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::timeout;
 use weft_kubernetes::{Account, ApiError, Client, Object, Pod, Times, Update, reflect};
 
-/// Far more than any step takes.
-const SOON: Duration = Duration::from_secs(30);
+/// The timeout for each step of a test, far more than any step takes.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Bed {
+struct Fixture {
     folder: tempfile::TempDir,
     updates: Receiver<Update<Pod>>,
     client: Client,
 }
 
-/// Follows the pods of `n1` of a server at this address.
-fn begin(address: &str) -> Bed {
+/// Starts a mock API server at this address, and a reflector for the pods of the node `n1`.
+fn start(address: &str) -> Fixture {
     let folder = tempfile::tempdir().unwrap();
     api_objects::prepare(folder.path(), &[address]);
     pod(folder.path(), "shop.a", "n1");
@@ -36,7 +36,7 @@ fn begin(address: &str) -> Bed {
     let filter = "fieldSelector=spec.nodeName%3Dn1".to_owned();
     let times = Times { watch: Duration::from_secs(3), slack: Duration::from_secs(1) };
     tokio::spawn(reflect(client.clone(), filter, times, sender));
-    Bed { folder, updates, client }
+    Fixture { folder, updates, client }
 }
 
 fn pod(folder: &Path, name: &str, node: &str) {
@@ -44,20 +44,21 @@ fn pod(folder: &Path, name: &str, node: &str) {
     api_objects::put(folder, "pods", name, &pod);
 }
 
-impl Bed {
+impl Fixture {
     async fn next(&mut self) -> String {
-        let name = |pod: &Pod| pod.metadata().name.clone();
-        match timeout(SOON, self.updates.recv()).await.unwrap().unwrap() {
-            Update::All(pods) => format!("all {}", pods.iter().map(name).collect::<Vec<_>>().join(" ")),
-            Update::Set(pod) => format!("set {}", name(&pod)),
-            Update::Gone(pod) => format!("gone {}", name(&pod)),
+        match timeout(STEP_TIMEOUT, self.updates.recv()).await.unwrap().unwrap() {
+            Update::All(pods) => {
+                format!("all {}", pods.iter().map(|pod| pod.metadata().name.as_str()).collect::<Vec<_>>().join(" "))
+            }
+            Update::Set(pod) => format!("set {}", pod.metadata().name),
+            Update::Gone(pod) => format!("gone {}", pod.metadata().name),
             Update::Live => "live".to_owned(),
             Update::Fault(error) => format!("fault {error}"),
         }
     }
 
-    /// The next news but for those of the connection.
-    async fn news(&mut self) -> String {
+    /// Returns the next update about objects, and skips those about the state of the watch.
+    async fn next_change(&mut self) -> String {
         loop {
             let next = self.next().await;
             if next != "live" && !next.starts_with("fault ") {
@@ -66,10 +67,10 @@ impl Bed {
         }
     }
 
-    async fn until(&mut self, beginning: &str) -> String {
+    async fn until(&mut self, prefix: &str) -> String {
         loop {
             let next = self.next().await;
-            if next.starts_with(beginning) {
+            if next.starts_with(prefix) {
                 return next;
             }
         }
@@ -81,76 +82,81 @@ impl Bed {
 }
 
 #[tokio::test]
-async fn news_come_over_either_family_and_a_pod_can_be_asked_for() {
+async fn pods_are_watched_and_fetched_over_ipv4_and_ipv6() {
     for address in ["127.0.0.1", "::1"] {
-        let mut bed = begin(address);
-        assert_eq!(bed.next().await, "all a");
-        assert_eq!(bed.next().await, "live");
-        let folder = bed.folder.path().to_owned();
+        let mut fixture = start(address);
+        assert_eq!(fixture.next().await, "all a");
+        assert_eq!(fixture.next().await, "live");
+        let folder = fixture.folder.path().to_owned();
         pod(&folder, "shop.elsewhere", "n2");
         pod(&folder, "shop.b", "n1");
-        assert_eq!(bed.news().await, "set b");
+        assert_eq!(fixture.next_change().await, "set b");
         api_objects::remove(&folder, "pods", "shop.a");
-        assert_eq!(bed.news().await, "gone a");
-        let found: Value = bed.client.get("/api/v1/namespaces/shop/pods/b").await.unwrap();
+        assert_eq!(fixture.next_change().await, "gone a");
+        let found: Value = fixture.client.get("/api/v1/namespaces/shop/pods/b").await.unwrap();
         assert_eq!(found["metadata"]["uid"], "uid-b");
-        let none = bed.client.get::<Value>("/api/v1/namespaces/shop/pods/a").await;
+        let none = fixture.client.get::<Value>("/api/v1/namespaces/shop/pods/a").await;
         assert!(matches!(none, Err(ApiError::Refused { status: 404, .. })), "{none:?}");
     }
 }
 
 #[tokio::test]
 async fn an_object_that_takes_many_reads_arrives_whole() {
-    let bed = begin("127.0.0.1");
+    let fixture = start("127.0.0.1");
     let annotations = json!({ "long": "x".repeat(200_000) });
-    api_objects::put(bed.folder.path(), "pods", "shop.large", &json!({ "metadata": { "annotations": annotations } }));
-    let asking = async {
+    api_objects::put(
+        fixture.folder.path(),
+        "pods",
+        "shop.large",
+        &json!({ "metadata": { "annotations": annotations } }),
+    );
+    let fetching = async {
         loop {
-            match bed.client.get::<Value>("/api/v1/namespaces/shop/pods/large").await {
+            match fixture.client.get::<Value>("/api/v1/namespaces/shop/pods/large").await {
                 Err(ApiError::Refused { status: 404, .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
                 found => return found,
             }
         }
     };
-    assert_eq!(timeout(SOON, asking).await.unwrap().unwrap()["metadata"]["annotations"], annotations);
+    assert_eq!(timeout(STEP_TIMEOUT, fetching).await.unwrap().unwrap()["metadata"]["annotations"], annotations);
 }
 
 #[tokio::test]
-async fn what_is_refused_is_a_fault_until_it_is_not_and_nothing_is_missed() {
-    let mut bed = begin("127.0.0.1");
-    bed.until("live").await;
-    bed.write("fault", "403");
-    let fault = bed.until("fault").await;
+async fn a_refusal_is_reported_as_a_fault_and_no_change_is_missed_after_it() {
+    let mut fixture = start("127.0.0.1");
+    fixture.until("live").await;
+    fixture.write("fault", "403");
+    let fault = fixture.until("fault").await;
     assert!(fault.contains("you may not; give the service account"), "{fault}");
-    pod(bed.folder.path(), "shop.b", "n1");
-    bed.write("fault", "");
-    // The watch was cut, so all is listed.
-    assert_eq!(bed.news().await, "all a b");
+    pod(fixture.folder.path(), "shop.b", "n1");
+    fixture.write("fault", "");
+    // The watch was interrupted, so all pods are listed again.
+    assert_eq!(fixture.next_change().await, "all a b");
 
-    // A new token is used from the next question on.
-    bed.write("token", "second");
-    pod(bed.folder.path(), "shop.c", "n1");
-    assert_eq!(bed.news().await, "set c");
+    // A new token is used from the next request on.
+    fixture.write("token", "second");
+    pod(fixture.folder.path(), "shop.c", "n1");
+    assert_eq!(fixture.next_change().await, "set c");
 }
 
 #[tokio::test]
-async fn versions_that_the_server_forgot_are_no_fault() {
-    let mut bed = begin("127.0.0.1");
-    bed.until("live").await;
-    bed.write("fault", "forget");
-    assert_eq!(bed.next().await, "all a");
-    pod(bed.folder.path(), "shop.b", "n1");
-    let next = [bed.next().await, bed.next().await];
+async fn an_expired_version_causes_a_new_list_without_a_fault() {
+    let mut fixture = start("127.0.0.1");
+    fixture.until("live").await;
+    fixture.write("fault", "forget");
+    assert_eq!(fixture.next().await, "all a");
+    pod(fixture.folder.path(), "shop.b", "n1");
+    let next = [fixture.next().await, fixture.next().await];
     assert!(next.contains(&"set b".to_owned()), "{next:?}");
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_is_a_fault() {
-    let mut bed = begin("127.0.0.1");
-    bed.until("live").await;
-    bed.write("fault", "silent");
-    let fault = bed.until("fault").await;
+async fn a_server_that_hangs_is_reported_as_a_fault() {
+    let mut fixture = start("127.0.0.1");
+    fixture.until("live").await;
+    fixture.write("fault", "silent");
+    let fault = fixture.until("fault").await;
     assert!(fault.contains("no answer within"), "{fault}");
-    bed.write("fault", "");
-    bed.until("live").await;
+    fixture.write("fault", "");
+    fixture.until("live").await;
 }
