@@ -1,4 +1,4 @@
-//! The checker is checked: a cluster with one rule switched off must be found out.
+//! Tests the checks themselves: a cluster in which one safety rule is switched off must fail them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,31 +19,31 @@ use crate::stolen::stolen;
 use crate::world::World;
 use crate::year::year;
 
-/// The rule that is switched off.
+/// The safety rule that is switched off in a run, named for the resulting misbehaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Broken {
     Nothing,
     /// Frames flow before rings are compared.
     NoBarrier,
-    /// Floods are not remembered.
+    /// Duplicates of a flood are not filtered.
     NoDuplicateFilter,
-    /// What the allocator wants kept is not.
+    /// A restart loses the allocator's saved state.
     ForgetfulDisk,
-    /// Containers that lost their address go on speaking from it.
+    /// Containers that lost their address go on sending from it.
     LoudConflicts,
-    /// Names that are withdrawn stay.
+    /// Withdrawn names stay in the name table.
     StickyNames,
-    /// Packets that came before are taken again.
+    /// Replayed packets are accepted.
     NoReplayWindow,
-    /// Peers go on giving out addresses without word of the electors.
+    /// Peers go on allocating addresses without a lease from the electors.
     NoLease,
-    /// Electors take over whoever is out of reach.
+    /// Electors take over an unreachable peer without waiting.
     EarlyTakeover,
-    /// One elector is enough.
+    /// One elector's vote is enough for a decision.
     MinorityRules,
-    /// Electors that start do not count from there.
+    /// A restarted elector does not count a peer's silence from its own start.
     NoRecount,
-    /// What was acknowledged counts for what was granted since.
+    /// An acknowledgement also covers ranges that were granted after it.
     BlindAcknowledgement,
     /// An elector acknowledges a peer that it voted to take over.
     NoRefusal,
@@ -53,51 +53,51 @@ pub(crate) enum Broken {
     NoEpoch,
     /// An elector forgets its votes when it restarts.
     ForgetfulElector,
-    /// Removals are not saved.
+    /// The removal of an object is not saved.
     NoTombstones,
     /// A revocation ends no connection.
     NoDisconnect,
-    /// Every host that can carry a gateway does.
+    /// Every host that can be active for a gateway becomes active.
     NoRanks,
-    /// Rules are not made anew when a remote container changes.
+    /// Policy rules are not rebuilt when a remote container changes.
     StaleLabels,
-    /// Rules are not made anew when a local container changes.
+    /// Policy rules are not rebuilt when a local container changes.
     UncountedContainers,
     /// Replies and address messages do not wait for the disk.
     EarlyReplies,
-    /// Any revision of an object counts.
+    /// Any revision of an object is accepted, signed or not.
     UnsignedObjects,
     /// A signature does not cover the time of a revision.
     UnsignedTimes,
-    /// Whoever has the key of handshakes becomes a neighbour.
+    /// Any peer that has the handshake key becomes a neighbour.
     NoCertificates,
-    /// Gossip is taken from whoever passes it on.
+    /// Gossip is accepted without the seal of the host that it belongs to.
     NoSeals,
-    /// A revocation changes nothing.
+    /// The certificate of a revoked host stays valid.
     NoRevocations,
-    /// An attach that is cut short keeps what it has got.
+    /// An attach that is cut short keeps its address and record.
     NoUndo,
-    /// Only a detach ends a record.
+    /// An endpoint's record ends only by a detach, not when its container is gone.
     NoEndings,
-    /// Only a certificate admits a host.
+    /// The roster admits no host; only a valid certificate does.
     NoRoster,
-    /// No host follows a rotation.
+    /// No host applies a rotation of the network key.
     NoSuccessions,
-    /// Nobody compares the network keys of hosts.
+    /// The network keys of hosts are not compared.
     HiddenKeys,
-    /// What an admin has changed while the key was replaced without it lapses.
+    /// An admin that missed a key rotation does not sign its changes again, so they lapse.
     NoResigning,
     /// Ephemeral hosts vote like others.
     EphemeralElectors,
-    /// Ephemeral hosts stay listed.
+    /// Ephemeral hosts stay on the roster after they have vanished.
     NoVanishing,
     /// The present clock alone says whether an invitation has expired.
     NoExpiry,
-    /// A container counts in whatever namespace it names.
+    /// A container is accepted in any namespace that it names.
     NoScopes,
     /// A scoped host gets any name.
     NoScopedNames,
-    /// A scoped host takes any nickname, and carries any gateway.
+    /// A scoped host can take any nickname, and become active for any gateway.
     NoScopedHosts,
     /// A declared service has whatever address is published for it.
     NoServiceAddresses,
@@ -107,7 +107,7 @@ pub(crate) enum Broken {
     PartialTakeover,
     /// The electors take over a listed node that is off.
     NodesOutvoted,
-    /// A Node object that was made again counts as the old one.
+    /// A recreated Node object is taken for the old one.
     NoNodeUid,
 }
 
@@ -158,7 +158,7 @@ impl Broken {
         Self::NoNodeUid,
     ];
 
-    /// What the rule is called on the command line.
+    /// Returns the rule's name on the command line.
     pub(crate) fn rule(self) -> &'static str {
         match self {
             Self::Nothing => "none",
@@ -208,65 +208,65 @@ impl Broken {
         }
     }
 
-    /// What the rule says.
+    /// Returns the rule's description for the usage text.
     pub(crate) fn meaning(self) -> &'static str {
         match self {
-            Self::Nothing => "every rule stands",
+            Self::Nothing => "all rules are kept",
             Self::NoBarrier => "a connection carries frames only when both ends have the same ring",
             Self::NoDuplicateFilter => "a flood that was seen is not delivered and passed on again",
-            Self::ForgetfulDisk => "an allocation is on the disk before anybody hears of it",
+            Self::ForgetfulDisk => "an allocation is on the disk before it is announced",
             Self::LoudConflicts => "a container that lost its address is silenced",
             Self::StickyNames => "a name that is withdrawn is forgotten",
-            Self::NoReplayWindow => "a packet is taken once",
-            Self::NoLease => "who lacks word of enough electors gives out no address",
-            Self::EarlyTakeover => "a peer is taken over only after its silence",
-            Self::MinorityRules => "a majority of the electors rules",
-            Self::NoRecount => "silence is counted anew from an elector's start",
-            Self::BlindAcknowledgement => "what is acknowledged is only what was owned then",
-            Self::NoRefusal => "an elector that voted to take a peer over acknowledges it no more",
-            Self::NoOutcome => "an elector acknowledges nobody before it knows who the electors are",
-            Self::NoEpoch => "what a peer granted unseen is void once it is taken over",
+            Self::NoReplayWindow => "a packet is accepted only once",
+            Self::NoLease => "a peer without a lease from enough electors allocates no address",
+            Self::EarlyTakeover => "a peer is taken over only after it has been silent for long enough",
+            Self::MinorityRules => "a decision needs a majority of the electors",
+            Self::NoRecount => "a restarted elector counts a peer's silence from its own start",
+            Self::BlindAcknowledgement => "an acknowledgement covers only the ranges that were owned at the time",
+            Self::NoRefusal => "an elector that voted to take a peer over no longer acknowledges it",
+            Self::NoOutcome => "an elector acknowledges no peer before it knows who the electors are",
+            Self::NoEpoch => "a takeover voids the grants of the peer that the electors have not seen",
             Self::ForgetfulElector => "an elector knows its votes after a restart",
             Self::NoTombstones => "a removal is saved like an object",
             Self::NoDisconnect => "a revocation ends connections before it sends the password",
-            Self::NoRanks => "a host leaves a gateway to the one before it",
-            Self::StaleLabels => "rules follow the labels of other hosts' containers",
-            Self::UncountedContainers => "a step of the derivation follows the counts of all its inputs",
+            Self::NoRanks => "a host leaves a gateway to a higher-ranked host",
+            Self::StaleLabels => "policy rules are updated when labels change on other hosts",
+            Self::UncountedContainers => "a step of the derivation runs again when any of its inputs changes",
             Self::EarlyReplies => "replies and address messages wait for the disk",
             Self::UnsignedObjects => "only a revision that an admin has signed changes an object",
             Self::UnsignedTimes => "the signature of a revision covers its time",
             Self::NoCertificates => "a neighbour needs a certificate that an admin has signed",
-            Self::NoSeals => "a host's entries count only under its seal",
-            Self::NoRevocations => "a revoked host's certificate does not count",
-            Self::NoUndo => "an attach that fails or gets no interface is taken back",
+            Self::NoSeals => "a host's gossip entries are valid only under its seal",
+            Self::NoRevocations => "a revoked host's certificate is not valid",
+            Self::NoUndo => "an attach that fails or gets no interface is undone",
             Self::NoEndings => "a record ends when its owner no longer has it",
             Self::NoRoster => "the roster admits its hosts, whoever has signed their certificates",
-            Self::NoSuccessions => "a host follows a rotation of the network key",
-            Self::HiddenKeys => "hosts with different network keys name each other",
-            Self::NoResigning => "an admin signs anew what it has changed under a replaced key",
+            Self::NoSuccessions => "a host applies a rotation of the network key",
+            Self::HiddenKeys => "hosts with different network keys warn of each other",
+            Self::NoResigning => "an admin signs its changes again after the key was replaced",
             Self::EphemeralElectors => "an ephemeral host is no elector",
             Self::NoVanishing => "an ephemeral host that has vanished is removed",
             Self::NoExpiry => "no clock makes an invitation valid again",
             Self::NoScopes => "a container outside its host's scope matches no selector",
             Self::NoScopedNames => "a scoped host gets no name that a container outside its scope has",
-            Self::NoScopedHosts => "a scoped host keeps its nickname, and carries only what names it",
+            Self::NoScopedHosts => "a scoped host keeps its nickname, and is active only for gateways that name it",
             Self::NoServiceAddresses => "a declared service takes no address that is in use",
             Self::NoSources => "no host registers or sends from what another has published",
-            Self::PartialTakeover => "a deleted node is taken over only while all listed nodes are in reach",
-            Self::NodesOutvoted => "a node votes for a takeover only while all listed nodes are in reach",
-            Self::NoNodeUid => "a Node object that was made again is no lease on what its peer owned",
+            Self::PartialTakeover => "a deleted node is taken over only while all listed nodes are reachable",
+            Self::NodesOutvoted => "a node votes for a takeover only while all listed nodes are reachable",
+            Self::NoNodeUid => "a recreated Node object is no lease on what its peer owned",
         }
     }
 
-    /// How a run says that the rule is missing.
+    /// Returns the message fragments by which a failed run shows that this rule is missing.
     #[cfg(test)]
     fn symptoms(self) -> &'static [&'static str] {
         match self {
             Self::Nothing => &[],
-            Self::NoBarrier => &["is used by", "speak from"],
+            Self::NoBarrier => &["is used by", "from its own address"],
             Self::NoDuplicateFilter | Self::NoReplayWindow => &["delivered a frame twice"],
             Self::ForgetfulDisk => &["has lost", "is used by", "may both use"],
-            Self::LoudConflicts => &["speak from"],
+            Self::LoudConflicts => &["from its own address"],
             Self::StickyNames => &["has names"],
             Self::NoLease
             | Self::EarlyTakeover
@@ -276,18 +276,18 @@ impl Broken {
             | Self::NoRefusal
             | Self::NoOutcome
             | Self::ForgetfulElector => &["may both use"],
-            // What was granted unseen may also bring the dead peer's own word back.
+            // An unseen grant may also restore the dead peer's own ring entries.
             Self::NoEpoch => &["may both use", "still owns"],
             Self::NoTombstones => &["has returned"],
             Self::NoDisconnect => &["has received the new password"],
-            Self::NoRanks => &["carries the gateways"],
+            Self::NoRanks => &["is active for the gateways"],
             Self::StaleLabels => &["wrong verdict"],
             Self::UncountedContainers => &["differs from a full derivation"],
             Self::EarlyReplies => &["before its change is on the disk"],
             // A forged record of the roster admits its host.
-            Self::UnsignedObjects => &["has taken a forged object", "has admitted a stranger"],
+            Self::UnsignedObjects => &["has taken a forged object", "has admitted an unknown peer"],
             Self::UnsignedTimes => &["has brought back an old object"],
-            Self::NoCertificates => &["has admitted a stranger"],
+            Self::NoCertificates => &["has admitted an unknown peer"],
             Self::NoSeals => &["has a name that its host never gave"],
             Self::NoRevocations => &["still talks to the revoked host", "admits a host that has ended"],
             Self::NoUndo => &["was cut short and has left"],
@@ -301,14 +301,14 @@ impl Broken {
             Self::NoExpiry => &["by an expired invitation"],
             Self::NoScopes => &["reaches", "leads to the thief"],
             Self::NoScopedNames => &["leads to the thief"],
-            Self::NoScopedHosts => &["the thief carries"],
+            Self::NoScopedHosts => &["the thief is active for"],
             Self::NoServiceAddresses => &["takes the address"],
             Self::NoSources => &["reaches", "draws", "takes the address"],
             Self::PartialTakeover | Self::NodesOutvoted | Self::NoNodeUid => &["may both use", "is used by"],
         }
     }
 
-    /// The last digit of the seeds whose [`story`] most likely shows that the rule is missing.
+    /// Returns the last digit of the seeds whose [`story`] is most likely to show that the rule is missing.
     #[cfg(test)]
     fn likely_story(self) -> u64 {
         match self {
@@ -328,7 +328,7 @@ impl Broken {
         }
     }
 
-    /// The story that shows that it is missing.
+    /// Returns the story that shows that this rule is missing.
     pub(crate) fn story(self) -> Story {
         match self {
             Self::UnsignedObjects
@@ -352,7 +352,7 @@ impl Broken {
         }
     }
 
-    /// The rule that peers do not keep.
+    /// Returns the rule to switch off in each peer, if the rule is one of the crate `peer`.
     pub(crate) fn of_peer(self) -> Option<weft_peer::Rule> {
         match self {
             Self::NoBarrier => Some(weft_peer::Rule::Barrier),
@@ -388,7 +388,7 @@ impl Broken {
         }
     }
 
-    /// The rules that allocators keep.
+    /// Returns the rules that allocators keep in this run.
     pub(crate) fn rules(self) -> Rules {
         match self {
             Self::NoLease => Rules::breaking(Rule::Lease),
@@ -405,15 +405,15 @@ impl Broken {
     }
 }
 
-/// Of ten seeds so many tell a narrow story.
+/// The number of last digits of a seed, from 0, that choose a short story about one topic.
 #[cfg(test)]
-const NARROW: u64 = 4;
+const SHORT_STORIES: u64 = 4;
 
-/// Tells the run of a seed, with a rule switched off or not.
+/// A function that runs a random scenario from a seed, with at most one rule switched off.
 pub(crate) type Story = fn(u64, Broken) -> World;
 
-/// The stories that are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 8] = [
+/// The stories that `--story` selects by name.
+pub(crate) const NAMED_STORIES: [(&str, Story); 8] = [
     ("endpoints", endpoints),
     ("rogue", rogue),
     ("conversion", conversion),
@@ -424,7 +424,8 @@ pub(crate) const NAMED: [(&str, Story); 8] = [
     ("ephemeral", ephemeral),
 ];
 
-/// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
+/// Runs the story that the last digit of the seed chooses: a short one, faults of all kinds, or an operator's changes
+/// among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {
     match seed % 10 {
         0 => meeting(seed, broken),
@@ -438,7 +439,8 @@ pub(crate) fn story(seed: u64, broken: Broken) -> World {
     }
 }
 
-/// Two who made a ring alone meet; their containers have the same addresses.
+/// Runs the story in which two peers with independently created rings connect while their containers have the same
+/// addresses.
 fn meeting(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
     world.is_story = true;
@@ -448,19 +450,20 @@ fn meeting(seed: u64, broken: Broken) -> World {
         settings.pools = vec!["10.32.0.0/28".parse().unwrap()];
         world.add(settings);
     }
-    world.net.weather.delay_ms = 200;
+    world.net.impairments.delay_ms = 200;
     world.model.strict = true;
     if world.chance(500) {
-        world.net.weather.message_loss = 400;
+        world.net.impairments.message_loss = 400;
     }
-    // Half of the pool each, so that some have the same address wherever each peer begins.
+    // Each peer fills half of the pool, so that some addresses collide wherever each peer begins.
     let containers: Vec<_> = (0..14).map(|c| world.launch(c % 2)).collect();
     world.run_secs(1);
     world.connect(1, 0);
-    // They talk from before the connection carries frames until a second after it does.
-    let (deadline, mut rounds) = (world.now + Duration::from_secs(120), 0);
+    // The containers send from before the connection carries frames until a second after it does.
+    let deadline = world.now + Duration::from_secs(120);
+    let mut rounds = 0;
     while rounds < 100 {
-        assert!(world.now < deadline, "no frames pass between two rings {}", world.replay());
+        assert!(world.now < deadline, "no frames pass between two rings {}", world.replay_hint());
         world.run_ms(10);
         rounds += u32::from(world.frames_pass(0, 1));
         for c in &containers {
@@ -470,12 +473,12 @@ fn meeting(seed: u64, broken: Broken) -> World {
     world
 }
 
-/// Connections come and go while everybody floods, so that views of the topology differ.
+/// Runs the story in which links flap while all containers flood, so that the peers' views of the topology differ.
 fn flapping(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
     world.is_story = true;
     world.broken = broken;
-    world.net.weather.delay_ms = 60;
+    world.net.impairments.delay_ms = 60;
     for n in 0..7 {
         let mut settings = Settings::new(n);
         settings.discovery = false;
@@ -490,8 +493,8 @@ fn flapping(seed: u64, broken: Broken) -> World {
         broken_links.extend(world.break_a_link());
         // A link that has lost its TCP ends after a good second without datagrams.
         if broken_links.len() > 7 {
-            for way in broken_links.pop_front().into_iter().flatten() {
-                world.net.udp_cut.remove(&way);
+            for direction in broken_links.pop_front().into_iter().flatten() {
+                world.net.udp_cut.remove(&direction);
             }
         }
         for _ in 0..10 {
@@ -504,38 +507,38 @@ fn flapping(seed: u64, broken: Broken) -> World {
     world
 }
 
-/// The first run that fails in the way the missing rule makes it fail; told as an error if none does.
+/// Returns the first seed that fails with a rule switched off, and its message. It is an error if no seed fails, or if
+/// the first failure is not a symptom of that rule.
 #[cfg(test)]
-fn find_out(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
+fn find_failing_seed(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
     let rule = broken.rule();
-    // After the likely story come the narrow ones, which are the shortest.
+    // The likely story comes first, and then the short ones.
     let mut order: Vec<u64> = (0..seeds).collect();
-    order.sort_by_key(|seed| (seed % 10 != broken.likely_story(), seed % 10 >= NARROW));
+    order.sort_by_key(|seed| (seed % 10 != broken.likely_story(), seed % 10 >= SHORT_STORIES));
     for seed in order {
-        if let Err(why) = crate::seeds::outcome(|| broken.story()(seed, broken)) {
-            let expected = broken.symptoms().iter().any(|words| why.contains(words));
-            return match expected {
-                true => Ok((seed, why)),
-                false => Err(format!("{rule}: seed {seed} fails in another way: {why}")),
-            };
+        if let Err(why) = crate::seeds::catch_failure(|| broken.story()(seed, broken)) {
+            if !broken.symptoms().iter().any(|symptom| why.contains(symptom)) {
+                return Err(format!("{rule}: seed {seed} fails in another way: {why}"));
+            }
+            return Ok((seed, why));
         }
     }
     Err(format!("{rule}: {seeds} seeds did not notice that it is off"))
 }
 
 #[test]
-fn every_rule_that_is_switched_off_is_found_out() {
+fn switching_off_any_rule_fails_a_check() {
     std::thread::scope(|scope| {
         for broken in Broken::ALL {
-            scope.spawn(move || find_out(broken, 60).unwrap());
+            scope.spawn(move || find_failing_seed(broken, 60).unwrap());
         }
     });
 }
 
 #[test]
-fn with_nothing_wrong_nothing_is_found() {
+fn meeting_rings_and_flapping_links_pass_all_checks_with_all_rules_kept() {
     let mut duplicates = 0;
-    // `cargo xtask sim` tells both stories with many more seeds.
+    // `cargo xtask sim` runs both stories with many more seeds.
     for seed in 0..4 {
         meeting(seed, Broken::Nothing);
         let drops = flapping(seed, Broken::Nothing).model.drops;

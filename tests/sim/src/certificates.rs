@@ -14,15 +14,23 @@ use weft_wire::hex::hex;
 
 use crate::commands::Request;
 use crate::peer::{Peer, Settings};
-use crate::scale::until;
-use crate::wires::{Card, address};
+use crate::wires::{Nic, address};
 use crate::world::World;
 
-/// Checks each good signature once for all peers of a thread.
+/// Verifies a signature. Valid ones are cached for all peers of a thread, to save processor time.
 pub(crate) fn verify_once(key: &PublicKey, digest: &Digest, signature: &Signature) -> bool {
-    thread_local!(static GOOD: RefCell<HashSet<(PublicKey, Digest, Signature)>> = RefCell::default());
-    let all = (*key, *digest, *signature);
-    GOOD.with_borrow_mut(|good| good.contains(&all) || weft_trust::verify(key, digest, signature) && good.insert(all))
+    thread_local!(static VALID: RefCell<HashSet<(PublicKey, Digest, Signature)>> = RefCell::default());
+    let entry = (*key, *digest, *signature);
+    VALID.with_borrow_mut(|valid| {
+        if valid.contains(&entry) {
+            return true;
+        }
+        let is_valid = weft_trust::verify(key, digest, signature);
+        if is_valid {
+            valid.insert(entry);
+        }
+        is_valid
+    })
 }
 
 impl Peer {
@@ -34,7 +42,7 @@ impl Peer {
         Subject { name: self.name, static_key: *self.identity.public(), signing_key: self.signing_key().public() }
     }
 
-    /// Its place in the network, as its disk has it.
+    /// Returns the host's certificate and trusted keys, as saved on its disk.
     pub(crate) fn trust(&self) -> &TrustState {
         self.disk.sections.trust.as_ref().unwrap()
     }
@@ -45,17 +53,18 @@ impl Peer {
 }
 
 impl World {
-    /// `weft admin init`.
+    /// Runs `weft admin init` on a host.
     pub(crate) fn convert(&mut self, n: usize) {
         let secrets = [self.seed_bytes(), self.seed_bytes()];
         self.command(n, Request::Other, |peer, now| peer.convert(false, &secrets, now));
     }
 
-    /// Waits until all hosts require certificates. It begins again if a crash or a disk has lost the beginning.
+    /// Waits until all hosts require certificates. Starts the conversion again if a crash or a full disk has lost its
+    /// start.
     pub(crate) fn finish_conversion(&mut self) {
         let deadline = self.now + Duration::from_secs(300);
         while !self.peers.iter().all(|peer| peer.up.as_ref().is_some_and(|up| up.requires_certificates())) {
-            assert!(self.now < deadline, "the conversion does not end {}", self.replay());
+            assert!(self.now < deadline, "the conversion does not end {}", self.replay_hint());
             if self.peers.iter().all(|peer| peer.disk.sections.trust.is_none()) {
                 self.convert(0);
             }
@@ -63,60 +72,61 @@ impl World {
         }
     }
 
-    /// The host with the network key makes admins of most others.
+    /// Makes admins of all hosts but host 0, by commands on the host with the network key.
     pub(crate) fn make_admins(&mut self) {
         let holders: Vec<_> = (0..self.peers.len()).filter(|n| self.peers[*n].trust().network_key.is_some()).collect();
         let [holder] = holders[..] else {
-            panic!("{holders:?} hold network keys {}", self.replay());
+            panic!("{holders:?} hold network keys {}", self.replay_hint());
         };
         for n in 1..self.peers.len() {
             self.command(holder, Request::Other, |peer, now| peer.add_admin(&format!("n{n}"), now));
         }
     }
 
-    /// The first host of a network with certificates.
-    pub(crate) fn found(&mut self, settings: Settings) {
+    /// Adds the first host of a network with certificates.
+    pub(crate) fn found_network(&mut self, settings: Settings) {
         let n = self.add(settings);
         self.convert(n);
         self.finish_conversion();
     }
 
-    /// `weft invite`, for an hour.
+    /// Runs `weft invite` on a host; returns a token that is valid for an hour.
     pub(crate) fn invite(&mut self, n: usize, reusable: bool) -> Token {
         self.invite_for(n, 3600, reusable, false)
     }
 
-    /// `weft invite` with `--ttl`, `--reusable` and `--ephemeral`.
+    /// Runs `weft invite` with `--ttl`, `--reusable` and `--ephemeral`; returns the token.
     pub(crate) fn invite_for(&mut self, n: usize, seconds: u64, reusable: bool, is_ephemeral: bool) -> Token {
         let mut request = InviteHosts::from(api::Invite { seconds, reusable, addresses: Vec::new() });
         request.ephemeral = is_ephemeral;
         self.invite_hosts(n, request)
     }
 
-    /// `weft invite` with any flags.
+    /// Runs `weft invite` with any flags; returns the token.
     pub(crate) fn invite_hosts(&mut self, n: usize, mut request: InviteHosts) -> Token {
         request.invite.addresses.push(format!("n{n}"));
         let secret = self.seed_bytes();
-        self.operate_on(n, |peer, now| peer.invite(&request, secret, now)).token.parse().unwrap()
+        self.run_command(n, |peer, now| peer.invite(&request, secret, now)).token.parse().unwrap()
     }
 
-    /// Gives a command that must not be refused, and waits for its reply.
-    pub(crate) fn operate_on<T>(
+    /// Sends a command that must not be refused, and waits for its reply.
+    pub(crate) fn run_command<T>(
         &mut self,
         n: usize,
         call: impl FnOnce(&mut weft_peer::Peer, Now) -> Result<Pending<T>, Failure>,
     ) -> T {
-        let replay = self.replay();
-        let value = self.command(n, Request::Other, |peer, now| {
-            Ok(call(peer, now).unwrap_or_else(|failure| panic!("n{n} refuses a command: {} {replay}", failure.error)))
+        let replay_hint = self.replay_hint();
+        let value = self.command(n, Request::Other, |peer, now| match call(peer, now) {
+            Ok(pending) => Ok(pending),
+            Err(failure) => panic!("n{n} refuses a command: {} {replay_hint}", failure.error),
         });
-        until(self, "a command is answered", |world| world.is_idle(n));
+        self.run_until("a command is answered", |world| world.is_idle(n));
         value.unwrap()
     }
 
-    /// `weft join` on a host that does not run, which asks the host `at`; starts it if it is admitted.
+    /// Runs `weft join` on a stopped host, which applies at the host `at`, and starts it if it is admitted.
     pub(crate) fn join(&mut self, n: usize, at: usize, token: &Token) -> Result<(), String> {
-        let Verdict::Admitted(joined) = self.apply_at(n, at, token, None)? else {
+        let Verdict::Admitted(joined) = self.request_admission(n, at, token, None)? else {
             panic!("an application is answered like an inquiry");
         };
         self.peers[n].save_trust(joined.trust);
@@ -124,22 +134,23 @@ impl World {
         Ok(())
     }
 
-    /// What the host `at` says to the application of another, or to its inquiry about a certificate.
-    pub(crate) fn apply_at(
+    /// Sends the join request of host `n`, or its inquiry about a certificate, to the host `at`; returns the verdict.
+    pub(crate) fn request_admission(
         &mut self,
         n: usize,
         at: usize,
         token: &Token,
         certificate: Option<&Certificate>,
     ) -> Result<Verdict, String> {
-        let (seed, now) = (self.seed_bytes(), self.now_at(at));
+        let seed = self.seed_bytes();
+        let now = self.now_at(at);
         let mut joining = Joining::new(&self.peers[n].identity, token, certificate, seed);
-        let conn = self.up(at).accept(address(n, Card::Uplink), now).unwrap();
+        let conn = self.up(at).accept(address(n, Nic::Uplink), now).unwrap();
         let end = self.end(at, conn);
         self.net.to_applicants.insert(end, Vec::new());
         loop {
-            self.tell_end(end, Input::Bytes(conn, joining.take_output()));
-            until(self, "an applicant is answered", |world| !world.net.to_applicants[&end].is_empty());
+            self.dispatch_to_end(end, Input::Bytes(conn, joining.take_output()));
+            self.run_until("an applicant is answered", |world| !world.net.to_applicants[&end].is_empty());
             let bytes = self.net.to_applicants.insert(end, Vec::new()).unwrap();
             if let Some(verdict) = joining.handle_bytes(&bytes).map_err(|refusal| refusal.to_string())? {
                 return Ok(verdict);
@@ -147,13 +158,13 @@ impl World {
         }
     }
 
-    /// Gives a host that does not run the certificate of a member, by an admin host that is not there.
+    /// Gives a stopped host a member's certificate, signed by an admin that is not part of the simulation.
     pub(crate) fn certify(&mut self, n: usize) {
         let [root, admin] = [0, 1].map(|n| SigningKey::derive(&[n; 32]));
-        let of_admin = Subject { signing_key: admin.public(), ..self.peers[0].subject() };
-        let of_admin = Admin::network_key(root.clone()).certify(of_admin, Role::Admin);
+        let admin_subject = Subject { signing_key: admin.public(), ..self.peers[0].subject() };
+        let admin_certificate = Admin::network_key(root.clone()).certify(admin_subject, Role::Admin);
         let peer = &mut self.peers[n];
-        let certificate = Admin::host(admin, of_admin).certify(peer.subject(), Role::Member);
+        let certificate = Admin::host(admin, admin_certificate).certify(peer.subject(), Role::Member);
         peer.save_trust(TrustState::new([root.public()].into(), certificate, vec![hex(&[2; 32])]));
     }
 }
@@ -163,12 +174,12 @@ mod tests {
     use weft_peer::Cancellation;
 
     use super::*;
-    use crate::reclaim::cut_off;
+    use crate::chaos::cut_off;
 
-    /// Hosts 0 and 1 are admins, and 2 is a member.
-    fn three() -> World {
-        let mut world = World::of(1, 0);
-        world.found(Settings::new(0));
+    /// Creates a network in which hosts 0 and 1 are admins, and host 2 is a member.
+    fn two_admins_and_a_member() -> World {
+        let mut world = World::with_peers(1, 0);
+        world.found_network(Settings::new(0));
         for n in [1, 2] {
             let token = world.invite(0, false);
             assert_eq!(try_new_host(&mut world, 0, &token), Ok(n));
@@ -181,7 +192,11 @@ mod tests {
 
     fn try_new_host(world: &mut World, at: usize, token: &Token) -> Result<usize, String> {
         let n = world.install(Settings::new(world.peers.len()).to(at));
-        world.join(n, at, token).map(|()| n).inspect_err(|_| drop(world.peers.pop()))
+        if let Err(refusal) = world.join(n, at, token) {
+            world.peers.pop();
+            return Err(refusal);
+        }
+        Ok(n)
     }
 
     #[track_caller]
@@ -191,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_that_does_not_serve_is_refused_with_its_reason_on_both_sides_of_a_partition() {
-        let mut world = three();
+    fn an_invalid_invitation_is_refused_with_its_reason_on_both_sides_of_a_partition() {
+        let mut world = two_admins_and_a_member();
         let [once, late, cancelled] = [(); 3].map(|()| world.invite(0, false));
         let id = cancelled.id().to_string();
         world.command(0, Request::Other, |peer, now| peer.cancel_invitation(&id, Cancellation::KeepHosts, now));
@@ -203,11 +218,11 @@ mod tests {
         world.restart(0);
         assert_refused(&mut world, 0, &once, "was used already");
         assert_refused(&mut world, 1, &once, "only n0 redeems");
-        // Its answer may have been lost.
+        // The same host may use the token again, since the first answer may have been lost.
         world.kill(newcomer, false);
         assert_eq!(world.join(newcomer, 0, &once), Ok(()));
-        let mut elsewhere = World::of(2, 0);
-        elsewhere.found(Settings::new(0));
+        let mut elsewhere = World::with_peers(2, 0);
+        elsewhere.found_network(Settings::new(0));
         let foreign = elsewhere.invite(0, false);
         let guessed = Token { secret: [7; 32].into(), ..late.clone() };
         let prolonged = Token { expires: u64::MAX, ..late };
@@ -222,18 +237,18 @@ mod tests {
 
     #[test]
     fn a_command_that_is_repeated_while_it_is_being_saved_is_answered() {
-        let mut world = three();
+        let mut world = two_admins_and_a_member();
         for _ in 0..2 {
             world.command(0, Request::Other, |peer, now| peer.add_admin("n2", now)).unwrap();
         }
         world.run_secs(1);
         assert!(world.is_idle(0));
-        assert_eq!(world.sights.get("commands refused for the disk"), None);
+        assert_eq!(world.events.get("commands refused for the disk"), None);
     }
 
     #[test]
-    fn any_admin_redeems_a_reusable_invitation_and_no_member() {
-        let mut world = three();
+    fn a_reusable_invitation_is_redeemed_by_any_admin_but_not_by_a_member() {
+        let mut world = two_admins_and_a_member();
         let token = world.invite(0, true);
         world.run_secs(1);
         assert_refused(&mut world, 2, &token, "no admin");
@@ -246,40 +261,49 @@ mod tests {
     }
 
     #[test]
-    fn what_a_revoked_admin_has_signed_stays_as_far_as_it_was_known() {
-        let mut world = three();
+    fn a_revoked_admins_objects_and_hosts_stay_valid_only_if_the_revoking_host_knew_them() {
+        let mut world = two_admins_and_a_member();
         world.has_objects = true;
         let token = world.invite(1, true);
         let known = try_new_host(&mut world, 1, &token).unwrap();
-        (0..5).for_each(|_| world.change_object(1));
+        for _ in 0..5 {
+            world.change_object(1);
+        }
         world.settle();
-        let before: Vec<_> = world.peers[0].up().operated().map(|(.., it)| it.manifest.clone()).collect();
+        let before: Vec<_> =
+            world.peers[0].up().object_revisions().map(|(.., revision)| revision.manifest.clone()).collect();
+
         world.net.cut.extend([(0, 1), (1, 0), (0, 2), (2, 0), (0, known), (known, 0)]);
         let kept = world.command(0, Request::Other, |peer, now| peer.revoke_hosts(&["n1".to_owned()], now));
         assert_eq!(kept.unwrap().hosts.len(), 1);
         world.run_secs(1);
-        let (secret, made) = (try_new_host(&mut world, 1, &token).unwrap(), world.model.changes.len());
-        (0..9).for_each(|_| world.change_object(1));
+        let secret = try_new_host(&mut world, 1, &token).unwrap();
+        let made = world.model.changes.len();
+        for _ in 0..9 {
+            world.change_object(1);
+        }
         world.run_secs(5);
-        assert!(world.peers[2].up().operated().count() > before.len(), "{made}");
+        assert!(world.peers[2].up().object_revisions().count() > before.len(), "{made}");
+
         world.net.heal();
         world.run_secs(150);
         for n in [0, 2, known] {
             let up = world.peers[n].up();
             let routes = &up.router().routes().unicast;
             assert!(routes.len() == 2 && !routes.contains_key(&world.peers[secret].name), "n{n}: {routes:?}");
-            let existing = up.operated().filter_map(|(.., it)| it.manifest.clone());
+            let existing = up.object_revisions().filter_map(|(.., revision)| revision.manifest.clone());
             assert!(existing.eq(before.iter().flatten().cloned()), "n{n}");
         }
     }
 
     #[test]
     fn a_lost_network_key_stops_no_traffic_and_is_replaced() {
-        let mut world = three();
+        let mut world = two_admins_and_a_member();
         world.command(0, Request::Other, |peer, now| peer.lock(api::Lock { saved: true }, now));
         world.settle();
         assert!(world.command(0, Request::Other, |peer, now| peer.add_admin("n2", now)).is_none());
-        let (secret, mut request) = (world.seed_bytes(), api::Recover::default());
+        let secret = world.seed_bytes();
+        let mut request = api::Recover::default();
         for n in [2, 0, 1] {
             request = world.command(n, Request::Other, |peer, now| peer.recover(&request, &secret, now)).unwrap();
             world.run_secs(1);

@@ -1,8 +1,9 @@
 //! A peer's own clock: it need not run at the rate of the world's, nor show the same time of day.
 //!
-//! Machines are told elapsed time by it, so a timer of ten seconds takes sixteen where the clock is
-//! slow. Invariant: a deadline that was carried over to the world's time has come by the peer's clock
-//! when the world gets there.
+//! A peer measures elapsed time by its own clock, so a timer of ten seconds takes sixteen where the clock is slow.
+//!
+//! Invariant: when the world reaches a deadline that was converted to the world's time, the deadline has also passed
+//! by the peer's clock.
 
 use std::time::{Duration, Instant};
 
@@ -10,74 +11,76 @@ use weft_peer::Now;
 
 use crate::world::World;
 
+/// The clock of one host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
-    /// Seconds it counts in a thousand of the world's.
+    /// The seconds that the clock counts in a thousand seconds of the world.
     pub(crate) rate: u32,
-    /// What it has shown more than the world's when that began.
+    /// The lead of the monotonic clock over the world's at the start of the simulation.
     pub(crate) ahead: Duration,
-    /// How much its time of day is late, in seconds.
+    /// The seconds by which the time of day is behind.
     pub(crate) late: u64,
 }
 
 impl Clock {
-    pub(crate) const RIGHT: Self = Self { rate: RIGHT, ahead: Duration::ZERO, late: 0 };
+    pub(crate) const EXACT: Self = Self { rate: EXACT_RATE, ahead: Duration::ZERO, late: 0 };
 
-    /// What it shows this long after the world began.
+    /// Returns the clock's reading when `passed` has elapsed in the world.
     fn shows(self, passed: Duration) -> Duration {
         match self.rate {
-            RIGHT => passed + self.ahead,
-            rate => passed * rate / RIGHT + self.ahead,
+            EXACT_RATE => passed + self.ahead,
+            rate => passed * rate / EXACT_RATE + self.ahead,
         }
     }
 
-    /// When, after the world began, it will show this.
+    /// Returns the world's elapsed time at which the clock reads `shown`, rounded up.
     fn will_show(self, shown: Duration) -> Duration {
         let shown = shown.saturating_sub(self.ahead);
         match self.rate {
-            RIGHT => shown,
-            rate => (shown * RIGHT + Duration::from_nanos(u64::from(rate) - 1)) / rate,
+            EXACT_RATE => shown,
+            rate => (shown * EXACT_RATE + Duration::from_nanos(u64::from(rate) - 1)) / rate,
         }
     }
 }
 
 impl World {
-    /// A clock as bad as peers must bear.
+    /// Returns a random clock within the errors that peers must tolerate.
     pub(crate) fn wrong_clock(&mut self) -> Clock {
-        let rates = self.rates.clone();
+        let clock_rates = self.clock_rates.clone();
         Clock {
-            rate: rates.start + u32::try_from(self.random(rates.len() as u64)).unwrap(),
+            rate: clock_rates.start + u32::try_from(self.random(clock_rates.len() as u64)).unwrap(),
             ahead: Duration::from_millis(self.random(86_400_000)),
             late: self.random(86_400),
         }
     }
 
-    /// The time by a peer's clock.
+    /// Returns the current instant by a peer's monotonic clock.
     pub(crate) fn clock(&self, n: usize) -> Instant {
         let clock = self.peers[n].clock;
         self.start + clock.shows(self.now - self.start)
     }
 
-    /// The same by all clocks of its host.
+    /// Returns the current time by all clocks of a host: monotonic, wall and uptime.
     pub(crate) fn now_at(&self, n: usize) -> Now {
-        let (clock, instant) = (self.peers[n].clock, self.clock(n));
+        let clock = self.peers[n].clock;
+        let instant = self.clock(n);
         let uptime = instant - self.start;
-        Now { instant, unix: Duration::from_secs(STARTED - clock.late) + uptime - clock.ahead, uptime }
+        Now { instant, unix: Duration::from_secs(START_UNIX_SECS - clock.late) + uptime - clock.ahead, uptime }
     }
 
-    /// When it is this late by a peer's clock.
-    pub(crate) fn by_our_clock(&self, n: usize, theirs: Instant) -> Instant {
+    /// Converts an instant of a peer's clock to the world's time.
+    pub(crate) fn to_world_time(&self, n: usize, theirs: Instant) -> Instant {
         let clock = self.peers[n].clock;
         self.start + clock.will_show(theirs - self.start)
     }
 }
 
-const RIGHT: u32 = 1000;
-/// When every simulation begins, in Unix seconds.
-const STARTED: u64 = 1_800_000_000;
+const EXACT_RATE: u32 = 1000;
+/// The start of every simulation, in Unix seconds.
+const START_UNIX_SECS: u64 = 1_800_000_000;
 
 #[test]
-fn a_deadline_has_come_when_the_world_gets_there() {
+fn a_deadline_converted_to_world_time_is_never_early_by_the_peers_clock() {
     let ahead = Duration::from_secs(86_400);
     for (rate, ahead) in [(600, ahead), (999, Duration::ZERO), (1000, ahead), (1600, ahead)] {
         let clock = Clock { rate, ahead, late: 0 };

@@ -25,44 +25,46 @@ use weft_wire::{Frame, MacAddr, Network, PeerName};
 
 use crate::broken::Broken;
 use crate::peer::DNS;
-use crate::underlay::End;
+use crate::underlay::PipeEnd;
 use crate::world::World;
 
+/// The receiving side of a link, for one key.
 pub(crate) struct Receiver {
     pub(crate) conn: ConnId,
     pub(crate) peer: PeerName,
     pub(crate) session: RecvSession,
     pub(crate) fragments: Option<Reassembly>,
-    /// What the session was made from.
+    /// The cipher suite and key of the session, from which a fresh copy can be created.
     pub(crate) suite: Suite,
     pub(crate) key: [u8; 32],
 }
 
 impl Receiver {
-    /// The session as if nothing had been received.
+    /// Returns a copy of the session with an empty replay window.
     fn forgetful(&self) -> RecvSession {
         RecvSession::new(self.suite, &self.key)
     }
 }
 
+/// The session and path by which frames are sent to one neighbour.
 #[derive(Clone)]
 pub(crate) struct Egress {
     pub(crate) peer: PeerName,
     session: Arc<SendSession>,
     via: Via,
-    /// The longest datagram on that way.
+    /// The longest datagram that the path carries.
     limit: usize,
 }
 
-/// A data stream if there is one, and else UDP.
+/// Returns the transport to a neighbour: the data stream if there is one, and otherwise UDP.
 fn via(stream: Option<ConnId>, remote: SocketAddr) -> Via {
     stream.map_or(Via::Udp(remote), Via::Stream)
 }
 
-/// What frames are forwarded by; replaced as a whole.
+/// A peer's forwarding tables, which are replaced as a whole.
 pub(crate) struct Forwarding {
     conflicts: Vec<IpAddr>,
-    /// Addresses of ours that are being claimed anew.
+    /// The local addresses that are being claimed again.
     pub(crate) unsettled: Vec<Addr>,
     macs: MacView,
     owners: Owners,
@@ -92,54 +94,58 @@ impl Forwarding {
 }
 
 impl World {
+    /// Rebuilds a peer's forwarding tables from its links, routes and MACs.
     pub(crate) fn replace_forwarding(&mut self, n: usize) {
         let silenced = self.broken != Broken::LoudConflicts;
         let up = self.peers[n].up.as_mut().unwrap();
         up.stale = false;
         let links = up.router().own_links();
-        let established = |peer| links.get(peer).is_some_and(|link| link.established);
-        let sessions = up.sessions.values().filter(|s| established(&s.peer));
-        let neighbours: BTreeMap<_, _> = sessions
-            .map(|s| {
-                let limit = if s.stream.is_some() { usize::MAX } else { s.limit.into() };
-                let egress = Egress { peer: s.peer, session: s.send.clone(), via: via(s.stream, s.remote), limit };
-                (s.peer, egress)
-            })
-            .collect();
+        let mut neighbours = BTreeMap::new();
+        for session in up.sessions.values() {
+            if links.get(&session.peer).is_some_and(|link| link.established) {
+                let egress = Egress {
+                    peer: session.peer,
+                    session: session.send.clone(),
+                    via: via(session.stream, session.remote),
+                    limit: if session.stream.is_some() { usize::MAX } else { session.limit.into() },
+                };
+                neighbours.insert(session.peer, egress);
+            }
+        }
+
         let routes = up.router().routes();
-        let to = |peer: &PeerName| neighbours.get(peer).cloned();
-        let next_hops = routes.unicast.iter();
-        let next_hops = next_hops.filter_map(|(peer, via)| Some((*peer, to(via)?)));
-        let flood = routes.flood().iter();
-        let flood = flood.map(|(origin, via)| (*origin, via.iter().filter_map(to).collect()));
-        let unsettled = up.ipam().iter().flat_map(Allocator::unsettled_list);
-        let unsettled = unsettled.map(|u| u.addr);
-        let conflicts = if silenced { up.status().conflicts() } else { Vec::new() };
+        let next_hops =
+            routes.unicast.iter().filter_map(|(peer, hop)| Some((*peer, neighbours.get(hop)?.clone()))).collect();
+        let flood = routes
+            .flood()
+            .iter()
+            .map(|(origin, hops)| (*origin, hops.iter().filter_map(|hop| neighbours.get(hop).cloned()).collect()))
+            .collect();
         up.forwarding = Forwarding {
-            conflicts,
-            unsettled: unsettled.collect(),
+            conflicts: if silenced { up.status().conflicts() } else { Vec::new() },
+            unsettled: up.ipam().iter().flat_map(Allocator::unsettled_list).map(|claim| claim.addr).collect(),
             macs: up.mesh().macs().table().view(),
             owners: up.mesh().macs().owners().clone(),
-            next_hops: next_hops.collect(),
+            next_hops,
             tunnels: up.router().tunnels().clone(),
-            flood: flood.collect(),
+            flood,
             neighbours,
         };
         self.model.recheck = true;
     }
 
-    /// A container of this host sends a frame.
+    /// Forwards or floods a frame that a container of this host has sent.
     pub(crate) fn capture(&mut self, n: usize, bytes: &[u8]) -> Result<(), DropReason> {
         let us = self.peers[n].name;
         let frame = Frame::new_checked(bytes).unwrap();
-        self.see(n, frame.src(), us);
+        self.learn_mac(n, frame.src(), us);
         let network = Network::DEFAULT;
         let up = self.peers[n].up.as_ref().unwrap();
         match switch::decide_captured(&frame, network, &up.forwarding.view(us)) {
             Captured::Drop(reason) => Err(reason),
             Captured::Forward(destination) => {
                 let header = UnicastHeader { hops: HOP_LIMIT, unfinished: false, network, source: us, destination };
-                self.input(n, Input::Demand(destination));
+                self.handle_input(n, Input::Demand(destination));
                 self.originate(n, header, bytes)
             }
             Captured::Flood => {
@@ -149,17 +155,17 @@ impl World {
         }
     }
 
-    /// A datagram came over a data stream.
-    pub(crate) fn receive_record(&mut self, (n, run, stream): End, from: SocketAddr, bytes: Vec<u8>) {
+    /// Handles a datagram that has arrived over a data stream.
+    pub(crate) fn receive_record(&mut self, (n, run, stream): PipeEnd, from: SocketAddr, bytes: Vec<u8>) {
         if let Some(up) = self.peers[n].running(run) {
             assert!(up.streams.contains_key(&stream), "n{n} reads a record as control");
-            self.sight("datagrams over TCP");
+            self.count_event("datagrams over TCP");
             self.receive(n, from, Some(stream), bytes);
-            self.work(n);
+            self.run_effects(n);
         }
     }
 
-    /// A datagram came in, by UDP or over this stream.
+    /// Handles a datagram that has arrived by UDP or over `stream`, and counts it if it is dropped.
     pub(crate) fn receive(&mut self, n: usize, from: SocketAddr, stream: Option<ConnId>, mut bytes: Vec<u8>) {
         if self.peers[n].up.is_none() {
             return;
@@ -170,22 +176,24 @@ impl World {
     }
 
     fn open(&mut self, n: usize, from: SocketAddr, stream: Option<ConnId>, bytes: &mut [u8]) -> Result<(), DropReason> {
-        let (now, broken) = (self.clock(n), self.broken);
+        let now = self.clock(n);
+        let broken = self.broken;
         let up = self.peers[n].up.as_mut().unwrap();
         let header = Header::parse(bytes).map_err(|_| DropReason::MalformedPacket)?;
-        let receiver = up.receivers.get_mut(&header.receiver);
-        let receiver = receiver.ok_or(DropReason::UnknownReceiver)?;
+        let receiver = up.receivers.get_mut(&header.receiver).ok_or(DropReason::UnknownReceiver)?;
         let mut forgetful = None;
         let session = match broken {
             Broken::NoReplayWindow => forgetful.insert(receiver.forgetful()),
             _ => &mut receiver.session,
         };
         let message = session.open(bytes)?;
-        let (conn, peer) = (receiver.conn, receiver.peer);
+        let conn = receiver.conn;
+        let peer = receiver.peer;
         let message = Message::parse(message).map_err(|_| DropReason::MalformedPacket)?;
+
         match message {
             Message::Heartbeat(heartbeat) => {
-                self.input(n, Input::Heartbeat(stream.unwrap_or(conn), from, heartbeat));
+                self.handle_input(n, Input::Heartbeat(stream.unwrap_or(conn), from, heartbeat));
                 if let Some(answer) = heartbeat.answer() {
                     self.send_short(n, conn, via(stream, from), &answer.emit());
                 }
@@ -194,13 +202,13 @@ impl World {
             Message::Probe(probe) => {
                 match probe.answer() {
                     Some(answer) => self.send_short(n, conn, via(stream, from), &answer.emit()),
-                    None => self.input(n, Input::Probed(conn, probe)),
+                    None => self.handle_input(n, Input::Probed(conn, probe)),
                 }
                 Ok(())
             }
             Message::Segment(header, payload) => {
-                self.sight("control in segments");
-                self.input(n, Input::Segment(conn, header, payload.to_vec()));
+                self.count_event("control in segments");
+                self.handle_input(n, Input::Segment(conn, header, payload.to_vec()));
                 Ok(())
             }
             Message::Fragment(header, piece) => {
@@ -209,7 +217,7 @@ impl World {
                 let Some(whole) = whole.map(|whole| whole.to_vec()) else {
                     return Ok(());
                 };
-                self.sight("frames in pieces");
+                self.count_event("frames in pieces");
                 self.take_frame(n, peer, Message::parse(&whole).unwrap())
             }
             Message::Unicast(..) | Message::Tunnelled(..) | Message::Flood(..) => self.take_frame(n, peer, message),
@@ -218,9 +226,10 @@ impl World {
         }
     }
 
-    /// A message with a frame came from a neighbour.
+    /// Handles a neighbour's message that contains a frame.
     fn take_frame(&mut self, n: usize, peer: PeerName, message: Message<'_>) -> Result<(), DropReason> {
-        let (now, broken) = (self.clock(n), self.broken);
+        let now = self.clock(n);
+        let broken = self.broken;
         let us = self.peers[n].name;
         let up = self.peers[n].up.as_mut().unwrap();
         if !up.forwarding.neighbours.contains_key(&peer) {
@@ -254,7 +263,7 @@ impl World {
                     Flooded::DeliverAndPassOn => {
                         let hops = header.hops.saturating_sub(1);
                         let onward = FloodHeader { hops, ..header };
-                        // Nobody waits for it.
+                        // The local delivery does not depend on whether the flood can be passed on.
                         let _ = self.pass_on(n, onward, bytes, Some(peer));
                     }
                 }
@@ -283,21 +292,23 @@ impl World {
             Received::Deliver => {
                 let mut sealed = sealed.to_vec();
                 let frame = self.peers[n].up().forwarding.tunnels.open(&header, &mut sealed)?;
-                self.sight("frames through tunnels");
+                self.count_event("frames through tunnels");
                 self.unicast(n, header, frame)
             }
         }
     }
 
+    /// Sends a frame towards its destination, sealed end to end if it is relayed and a tunnel exists.
     pub(crate) fn originate(&mut self, n: usize, header: UnicastHeader, frame: &[u8]) -> Result<(), DropReason> {
-        let (forwarding, to) = (&self.peers[n].up().forwarding, header.destination);
+        let forwarding = &self.peers[n].up().forwarding;
+        let to = header.destination;
         let is_relayed = forwarding.next_hops.get(&to).is_some_and(|next| next.peer != to);
         let sealer = if is_relayed { forwarding.tunnels.sealer(to)? } else { None };
         let Some(sealer) = sealer else {
             return self.forward(n, to, &header.emit(), frame);
         };
         let mut sealed = vec![0; frame.len() + TUNNEL_OVERHEAD];
-        sealer.seal(&header, &mut sealed, |room| room.copy_from_slice(frame));
+        sealer.seal(&header, &mut sealed, |buffer| buffer.copy_from_slice(frame));
         self.forward(n, to, &header.emit_tunnelled(), &sealed)
     }
 
@@ -314,8 +325,7 @@ impl World {
     }
 
     pub(crate) fn forward(&mut self, n: usize, to: PeerName, header: &[u8], rest: &[u8]) -> Result<(), DropReason> {
-        let egress = self.peers[n].up().forwarding.next_hops.get(&to).cloned();
-        let egress = egress.ok_or(DropReason::NoRoute)?;
+        let egress = self.peers[n].up().forwarding.next_hops.get(&to).cloned().ok_or(DropReason::NoRoute)?;
         self.send_message(n, &egress, header, rest);
         Ok(())
     }
@@ -327,19 +337,18 @@ impl World {
         frame: &[u8],
         from: Option<PeerName>,
     ) -> Result<(), DropReason> {
-        let flood = &self.peers[n].up().forwarding.flood;
-        let along = flood.get(&header.origin).cloned();
-        let along = along.ok_or(DropReason::NoRoute)?;
-        for egress in along.iter().filter(|egress| Some(egress.peer) != from) {
+        let branches = self.peers[n].up().forwarding.flood.get(&header.origin).cloned().ok_or(DropReason::NoRoute)?;
+        for egress in branches.iter().filter(|egress| Some(egress.peer) != from) {
             self.send_message(n, egress, &header.emit(), frame);
         }
         Ok(())
     }
 
-    /// Sends a message with a frame, in pieces if it is too long for the path.
+    /// Sends a message with a frame, in fragments if it is too long for the path.
     fn send_message(&mut self, n: usize, egress: &Egress, header: &[u8], frame: &[u8]) {
         if header.len() + frame.len() + OVERHEAD <= egress.limit {
-            return self.seal(n, &egress.session, egress.via, header, frame);
+            self.seal(n, &egress.session, egress.via, header, frame);
+            return;
         }
         let message = [header, frame].concat();
         let split = Split::new(message.len(), egress.limit - OVERHEAD - FRAGMENT_LEN).unwrap();
@@ -386,19 +395,19 @@ impl World {
 
     fn inject(&mut self, n: usize, bytes: &[u8], source: PeerName) {
         let mac = Frame::new_checked(bytes).unwrap().src();
-        self.see(n, mac, source);
+        self.learn_mac(n, mac, source);
         if self.model.theft.is_some() {
             self.check_delivery(n, bytes);
         } else {
-            self.note_delivery(n, bytes);
+            self.record_delivery(n, bytes);
         }
     }
 
-    /// A frame came from there: learned if the table does not have it so.
-    fn see(&mut self, n: usize, mac: MacAddr, at: PeerName) {
+    /// Reports to a peer that a MAC was seen at the peer `at`, unless its table already says so.
+    fn learn_mac(&mut self, n: usize, mac: MacAddr, at: PeerName) {
         let location = if at == self.peers[n].name { Location::Local } else { Location::Peer(at) };
         if self.peers[n].up().forwarding.macs.is_news(Network::DEFAULT, mac, location) {
-            self.input(n, Input::Sighting((Network::DEFAULT, mac), location));
+            self.handle_input(n, Input::Sighting((Network::DEFAULT, mac), location));
         }
     }
 }

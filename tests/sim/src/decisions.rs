@@ -1,19 +1,19 @@
 //! One story for each rule of the electors: cuts and restarts at the worst moments, so that without the rule
-//! two peers may give out the same address. With all rules kept every story ends well.
+//! two peers may give out the same address. With all rules kept, every story passes.
 //!
-//! The electors are called 0, 1, ... in the order of their names, in which they propose; the last of the cast is an observer that owns
-//! a range.
+//! Peers are identified by their *roles*. The electors have the roles 0, 1, ... in the order of their names, in which
+//! they propose; the last role is an observer that owns a range.
 
 use std::time::Duration;
 
-use weft_ipam::{Addr, Allocator, Init, Saved, Times};
+use weft_ipam::{Addr, Allocator, Init, Times};
 
 use crate::broken::Broken;
 use crate::disk::Disk;
 use crate::peer::Settings;
 use crate::world::World;
 
-/// Shorter than the real ones in the same proportion.
+/// The electors' timers, shorter than the real ones but in the same proportion.
 const TIMES: Times = Times {
     ack: Duration::from_secs(1),
     lease: Duration::from_secs(60),
@@ -22,15 +22,17 @@ const TIMES: Times = Times {
     probation: Duration::from_secs(3600),
 };
 
-/// How many stories there are.
+/// The number of stories in this module.
 const STORIES: u64 = 5;
 
-/// The world, and whom it is about: electors by name, then the observer.
+/// A running story about the electors.
 struct Story {
     world: World,
+    /// The host of each role: the electors in the order of their names, then the observer.
     cast: Vec<usize>,
 }
 
+/// Runs the story about the electors that the tens of the seed choose.
 pub(crate) fn decisions(seed: u64, broken: Broken) -> World {
     let story = match seed / 10 % STORIES {
         0 => voted(seed, broken, false),
@@ -42,37 +44,37 @@ pub(crate) fn decisions(seed: u64, broken: Broken) -> World {
     story.meet()
 }
 
-/// One of the two that took a peer over does not hear that they did, and meets the peer.
+/// Runs the story in which an elector votes for a takeover, misses its outcome, and then meets the peer that was taken
+/// over.
 fn voted(seed: u64, broken: Broken, restarted: bool) -> Story {
     let mut story = Story::new(seed, broken, &[1000; 4]);
-    story.part(&[&[0, 1, 2], &[3]]);
+    story.partition(&[&[0, 1, 2], &[3]]);
     story.watch(100);
-    story.part(&[&[0, 1], &[2], &[3]]);
+    story.partition(&[&[0, 1], &[2], &[3]]);
     story.until_decision(0, 1, 60);
-    // The third meets the peer first, or it would vote as well.
-    story.part(&[&[0], &[1], &[2, 3]]);
+    // The third elector meets the peer first, or it would vote as well.
+    story.partition(&[&[0], &[1], &[2, 3]]);
     assert_eq!(story.decisions(1), 0, "it voted and knows no more");
     if restarted {
-        let one = story.cast[1];
-        story.world.restart(one);
+        story.world.restart(story.cast[1]);
     }
     story.watch(5);
-    story.part(&[&[0], &[1, 2, 3]]);
+    story.partition(&[&[0], &[1, 2, 3]]);
     story.until_leased(3, 15);
-    story.part(&[&[0, 1, 2], &[3]]);
+    story.partition(&[&[0, 1, 2], &[3]]);
     story.watch(15);
     story
 }
 
-/// A peer that is about to be taken over grants something to one that was just acknowledged, and whose
-/// clock is slow.
+/// Runs the story in which a peer that is about to be taken over grants a range to a peer with a fresh lease and a slow
+/// clock.
 fn granted_at_the_last_moment(seed: u64, broken: Broken) -> Story {
     let mut story = Story::new(seed, broken, &[1500, 1500, 800, 800]);
-    story.part(&[&[0, 1], &[2], &[3]]);
+    story.partition(&[&[0, 1], &[2], &[3]]);
     story.watch(50);
-    story.part(&[&[0, 1, 3], &[2]]);
+    story.partition(&[&[0, 1, 3], &[2]]);
     story.watch(10);
-    story.part(&[&[0, 1], &[2, 3]]);
+    story.partition(&[&[0, 1], &[2, 3]]);
     let addr = story.free_address_of(2);
     story.claim(3, 2, addr);
     story.until_decision(0, 1, 60);
@@ -80,33 +82,33 @@ fn granted_at_the_last_moment(seed: u64, broken: Broken) -> Story {
     story
 }
 
-/// A peer grants something, unseen, before it is taken over; later the other shows its grant to one
-/// of the electors.
+/// Runs the story in which a peer grants a range, unseen by the electors, before it is taken over. Later the recipient
+/// shows the grant to one elector.
 fn granted_unseen(seed: u64, broken: Broken) -> Story {
     let mut story = Story::new(seed, broken, &[1000; 4]);
-    story.part(&[&[0, 1, 3], &[2]]);
+    story.partition(&[&[0, 1, 3], &[2]]);
     story.watch(5);
-    story.part(&[&[0, 1], &[2, 3]]);
+    story.partition(&[&[0, 1], &[2, 3]]);
     let addr = story.free_address_of(2);
     story.claim(3, 2, addr);
     story.watch(10);
-    story.part(&[&[0, 1], &[2], &[3]]);
+    story.partition(&[&[0, 1], &[2], &[3]]);
     story.until_decision(0, 1, 180);
     story.watch(1);
-    story.part(&[&[0], &[1, 3], &[2]]);
+    story.partition(&[&[0], &[1, 3], &[2]]);
     story.watch(15);
     story
 }
 
-/// Three electors of five take the other two over; one of them does not hear of it, and with the two
-/// is what a peer needs, while the other two are a majority now.
+/// Runs the story in which three of five electors take the other two over, and one of the three misses the outcome.
+/// That elector and the removed two would be enough for a lease, while the other two are the new majority.
 fn electors_changed_unseen(seed: u64, broken: Broken) -> Story {
     let mut story = Story::new(seed, broken, &[1000; 6]);
-    story.part(&[&[0, 1, 2, 5], &[3, 4]]);
+    story.partition(&[&[0, 1, 2, 5], &[3, 4]]);
     story.watch(50);
-    story.part(&[&[0, 1, 2], &[3, 4, 5]]);
+    story.partition(&[&[0, 1, 2], &[3, 4, 5]]);
     story.until_decision(0, 1, 120);
-    story.part(&[&[0, 1], &[2, 3, 4, 5]]);
+    story.partition(&[&[0, 1], &[2, 3, 4, 5]]);
     assert_eq!(story.decisions(2), 0, "it voted and knows no more");
     story.until_decision(0, 2, 240);
     story.watch(10);
@@ -114,25 +116,23 @@ fn electors_changed_unseen(seed: u64, broken: Broken) -> Story {
 }
 
 impl Story {
-    /// Electors and one observer with clocks of these rates, all connected, everybody with a range.
+    /// Creates connected electors and one observer, with clocks of these rates. Each of them owns a range.
     fn new(seed: u64, broken: Broken, rates: &[u32]) -> Self {
         let mut world = World::new(seed);
         world.is_story = true;
         world.broken = broken;
         world.model.takeovers = true;
-        world.net.weather.delay_ms = 5 + world.random(30);
+        world.net.impairments.delay_ms = 5 + world.random(30);
         let electors = rates.len() - 1;
         for n in 0..=electors {
             let mut settings = Settings::new(n);
             settings.pools = vec!["10.32.0.0/26".parse().unwrap()];
-            settings.init = match n < electors {
-                true => Init::Consensus(Some(electors)),
-                false => Init::Observer,
-            };
+            settings.init = if n < electors { Init::Consensus(Some(electors)) } else { Init::Observer };
             settings.times = TIMES;
             settings.rules = broken.rules();
             world.add(if n == 0 { settings } else { settings.to(0) });
         }
+
         let mut cast: Vec<_> = (0..electors).collect();
         cast.sort_by_key(|n| world.peers[*n].name);
         cast.push(electors);
@@ -156,15 +156,15 @@ impl Story {
         up.ipam().iter().next().unwrap()
     }
 
-    /// Joins all within each of these groups, and nobody else.
-    fn part(&mut self, groups: &[&[usize]]) {
-        self.world.fault("cut at a bad moment");
+    /// Partitions the roles into these groups, and connects all within each group.
+    fn partition(&mut self, groups: &[&[usize]]) {
+        self.world.count_fault("cut at a bad moment");
         self.world.net.heal();
-        let group_of = |role| groups.iter().position(|group| group.contains(&role));
         for a in 0..self.cast.len() {
             for b in (0..self.cast.len()).filter(|b| *b != a) {
-                let (from, to) = (self.cast[a], self.cast[b]);
-                if group_of(a) != group_of(b) {
+                let from = self.cast[a];
+                let to = self.cast[b];
+                if !groups.iter().any(|group| group.contains(&a) && group.contains(&b)) {
                     self.world.net.cut.insert((from, to));
                 } else {
                     self.world.connect(from, to);
@@ -173,21 +173,20 @@ impl Story {
         }
     }
 
+    /// Runs for some seconds, and checks four times a second that no two peers may allocate the same address.
     fn watch(&mut self, seconds: u64) {
         for _ in 0..seconds * 4 {
-            self.world.run_ms(250);
-            self.world.check_ranges();
+            self.watch_quarter_second();
         }
     }
 
+    /// Returns the number of the electors' decisions that a peer has saved.
     fn decisions(&self, role: usize) -> u32 {
         let disk = &self.world.peers[self.cast[role]].disk;
-        let saved = disk.pools.values().map(|pool| Saved::parse(pool).unwrap());
-        let rings = saved.filter_map(|saved| saved.ring);
-        rings.map(|ring| ring.decisions).max().unwrap_or(0)
+        disk.saved_pools().filter_map(|pool| pool.ring).map(|ring| ring.decisions).max().unwrap_or(0)
     }
 
-    /// Runs until a peer knows of so many decisions, and hardly longer.
+    /// Runs until a peer has saved `number` decisions, and stops within a millisecond. Panics after `seconds`.
     fn until_decision(&mut self, role: usize, number: u32, seconds: u64) {
         let end = self.world.now + Duration::from_secs(seconds);
         let mut disk = Disk::default();
@@ -202,27 +201,27 @@ impl Story {
             }
         }
         let status = self.allocator(role).status();
-        let replay = self.world.replay();
-        panic!("no decision {number} after {seconds} s: {:?} {:?} {replay}", status.electors, status.takeovers);
+        let replay_hint = self.world.replay_hint();
+        panic!("no decision {number} after {seconds} s: {:?} {:?} {replay_hint}", status.electors, status.takeovers);
     }
 
-    /// Runs until a peer may use some of what it owns, or the time is over.
+    /// Runs until a peer may allocate from one of its ranges, or for at most `seconds`.
     fn until_leased(&mut self, role: usize, seconds: u64) {
         for _ in 0..seconds * 4 {
             let now = self.world.clock(self.cast[role]);
             if !self.allocator(role).usable_ranges(now).is_empty() {
                 return;
             }
-            self.watch_a_moment();
+            self.watch_quarter_second();
         }
     }
 
-    fn watch_a_moment(&mut self) {
+    fn watch_quarter_second(&mut self) {
         self.world.run_ms(250);
         self.world.check_ranges();
     }
 
-    /// An address that a peer may give out.
+    /// Returns an address that a peer may allocate.
     fn free_address_of(&self, role: usize) -> Addr {
         let now = self.world.clock(self.cast[role]);
         let ranges = self.allocator(role).usable_ranges(now);
@@ -230,18 +229,17 @@ impl Story {
         Addr::from_bits(last.to_bits() - 1)
     }
 
-    /// A container wants just this address, and gets it granted soon.
+    /// Claims an address for a container of `role`, and runs until its owner, the role `of`, has granted it.
     fn claim(&mut self, role: usize, of: usize, addr: Addr) {
-        let (n, to) = (self.cast[role], self.world.peers[self.cast[role]].name);
+        let n = self.cast[role];
+        let to = self.world.peers[n].name;
         self.world.claim(n, addr);
         for _ in 0..40 {
             // A dial that was under way when they were joined has failed by now.
             self.world.connect(n, self.cast[of]);
-            self.watch_a_moment();
+            self.watch_quarter_second();
             let disk = &self.world.peers[n].disk;
-            let saved = disk.pools.values().map(|pool| Saved::parse(pool).unwrap());
-            let mut rings = saved.filter_map(|saved| saved.ring);
-            let owner = rings.find_map(|ring| {
+            let owner = disk.saved_pools().filter_map(|pool| pool.ring).find_map(|ring| {
                 let before = ring.entries.iter().rfind(|(token, _)| *token <= addr);
                 before.map(|(_, entry)| entry.owner)
             });
@@ -249,13 +247,13 @@ impl Story {
                 return;
             }
         }
-        panic!("{addr} was not granted {}", self.world.replay());
+        panic!("{addr} was not granted {}", self.world.replay_hint());
     }
 
-    /// All meet, and all comes right.
+    /// Reconnects all peers, and checks that the cluster converges.
     fn meet(mut self) -> World {
         let all: Vec<_> = (0..self.cast.len()).collect();
-        self.part(&[&all]);
+        self.partition(&[&all]);
         self.world.settle();
         self.watch(5);
         self.world
@@ -263,7 +261,7 @@ impl Story {
 }
 
 #[test]
-fn every_story_ends_well_while_the_rules_are_kept() {
+fn every_elector_story_passes_while_the_rules_are_kept() {
     let ends: std::collections::BTreeSet<_> =
         (0..STORIES).map(|story| decisions(story * 10, Broken::Nothing).now).collect();
     assert_eq!(ends.len() as u64, STORIES, "they are different stories");

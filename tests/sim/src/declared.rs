@@ -12,10 +12,10 @@ use weft_gossip::{Entry, Kind};
 use weft_peer::Goal;
 
 use crate::commands::Request;
-use crate::handover::Outcome;
+use crate::handover::HandoverOutcome;
 use crate::world::World;
 
-/// Starts a container that declares the service `web`; returns its number.
+/// Starts a container that declares the service `web`; returns its index.
 fn declare(world: &mut World, n: usize) -> usize {
     let c = world.launch(n);
     world.run_secs(2);
@@ -30,7 +30,7 @@ fn declare(world: &mut World, n: usize) -> usize {
     c
 }
 
-/// The service's address, as the peers that run have it.
+/// Returns the distinct addresses that the running peers have for the service `web`; `None` for a peer without it.
 fn addresses(world: &World) -> BTreeSet<Option<String>> {
     let running = world.peers.iter().filter_map(|peer| peer.up.as_ref());
     running.map(|up| Some(up.status().service("web")?.spec().addresses[0].to_string())).collect()
@@ -39,7 +39,7 @@ fn addresses(world: &World) -> BTreeSet<Option<String>> {
 #[test]
 fn a_declared_service_has_one_address_after_a_partition_and_keeps_it_while_it_has_containers() {
     for seed in 0..5 {
-        let mut world = World::of(seed, 3);
+        let mut world = World::with_peers(seed, 3);
         world.has_objects = true;
         world.connect(1, 0);
         world.connect(2, 0);
@@ -57,7 +57,7 @@ fn a_declared_service_has_one_address_after_a_partition_and_keeps_it_while_it_ha
 
         world.kill(2, true);
         world.run_secs(120);
-        assert!(world.hand_over(1, Outcome::Done));
+        assert!(world.hand_over(1, HandoverOutcome::Done));
         assert_eq!(addresses(&world), agreed);
         world.restart(1);
         world.run_secs(5);
@@ -68,14 +68,18 @@ fn a_declared_service_has_one_address_after_a_partition_and_keeps_it_while_it_ha
     }
 }
 
-/// Whether the peers that run warn that the service is down.
+/// Returns the distinct answers of the running peers to whether they warn that the service `web` is down.
 fn are_warning(world: &World) -> BTreeSet<bool> {
-    let running = world.peers.iter().filter_map(|peer| peer.up.as_ref());
-    let troubles = running.map(|up| up.status().service_view().describe("web").map(|web| web.service.info.trouble));
-    troubles.map(|trouble| trouble.is_some_and(|all| all.iter().any(|why| why.contains("it is down")))).collect()
+    world
+        .peers
+        .iter()
+        .filter_map(|peer| peer.up.as_ref())
+        .map(|up| up.status().service_view().describe("web").map(|web| web.service.info.trouble))
+        .map(|warnings| warnings.is_some_and(|warnings| warnings.iter().any(|why| why.contains("it is down"))))
+        .collect()
 }
 
-/// Tells a peer which services Docker's containers declare there, running or not.
+/// Reports to a peer the services that Docker's containers declare on its host, running or not.
 fn report_docker(world: &mut World, n: usize, declared: &[&str]) {
     let mut report = Sync::new([Owner::Docker]);
     report.declared = declared.iter().map(|name| (*name).to_owned()).collect();
@@ -86,7 +90,7 @@ fn report_docker(world: &mut World, n: usize, declared: &[&str]) {
 #[test]
 fn a_declared_service_is_down_while_it_has_stopped_containers_and_keeps_its_address_after_them() {
     for seed in 0..3 {
-        let mut world = World::of(seed, 3);
+        let mut world = World::with_peers(seed, 3);
         world.has_objects = true;
         world.connect(1, 0);
         world.connect(2, 0);
@@ -119,7 +123,7 @@ fn a_declared_service_is_down_while_it_has_stopped_containers_and_keeps_its_addr
 
 #[test]
 fn a_host_that_joins_after_the_last_backends_host_has_died_gives_the_service_its_address() {
-    let mut world = World::of(0, 4);
+    let mut world = World::with_peers(0, 4);
     world.has_objects = true;
     world.connect(1, 0);
     world.connect(2, 0);
@@ -139,7 +143,7 @@ fn a_host_that_joins_after_the_last_backends_host_has_died_gives_the_service_its
 
 #[test]
 fn a_removed_service_stays_removed_when_the_host_of_its_stopped_containers_returns() {
-    let mut world = World::of(0, 3);
+    let mut world = World::with_peers(0, 3);
     world.has_objects = true;
     world.connect(1, 0);
     world.connect(2, 0);
@@ -167,8 +171,8 @@ fn a_removed_service_stays_removed_when_the_host_of_its_stopped_containers_retur
 }
 
 #[test]
-fn at_the_limit_the_oldest_idle_service_makes_room() {
-    let mut world = World::of(0, 2);
+fn the_oldest_idle_service_is_evicted_at_the_limit_of_declared_services() {
+    let mut world = World::with_peers(0, 2);
     world.has_objects = true;
     world.connect(1, 0);
     world.launch(0);
@@ -179,18 +183,18 @@ fn at_the_limit_the_oldest_idle_service_makes_room() {
         let now = world.clock(1);
         world.up(1).mesh_mut().publish(Entry::Declared(format!("idle{n}"), record), now);
     }
-    world.work(1);
+    world.run_effects(1);
     world.run_secs(5);
     declare(&mut world, 0);
     assert!(!addresses(&world).contains(&None));
     let now = world.now_at(0);
-    assert!(world.up(0).remove(Kind::Service, "idle0", now).is_err(), "it has made room");
+    assert!(world.up(0).remove(Kind::Service, "idle0", now).is_err(), "it has been evicted");
     world.command(0, Request::Other, |peer, now| peer.remove(Kind::Service, "idle1", now)).unwrap();
 }
 
 #[test]
-fn a_drain_is_answered_once_all_hosts_have_followed() {
-    let mut world = World::of(0, 3);
+fn a_drain_is_answered_once_all_hosts_have_applied_it() {
+    let mut world = World::with_peers(0, 3);
     world.has_objects = true;
     world.connect(1, 0);
     world.connect(2, 1);
@@ -200,7 +204,7 @@ fn a_drain_is_answered_once_all_hosts_have_followed() {
     world.run_secs(5);
     let addr = IpAddr::from(world.model.address(backend).unwrap());
 
-    world.net.weather.delay_ms = 200;
+    world.net.impairments.delay_ms = 200;
     let drain = SetHealth { container: vec![addr.to_string()], health: Some("draining".to_owned()) };
     world.command(0, Request::Other, |peer, now| peer.endpoints(now).set_health(&drain)).unwrap();
     world.command(0, Request::Other, |peer, now| peer.wait_for(Goal::Drain(vec![addr]), now)).unwrap();
@@ -210,13 +214,13 @@ fn a_drain_is_answered_once_all_hosts_have_followed() {
         world.run_ms(1);
     }
     for n in 0..3 {
-        assert!(world.up(n).status().followed().out_of_service.contains(&addr), "n{n} has not followed");
+        assert!(world.up(n).status().followed().out_of_service.contains(&addr), "n{n} has not applied the drain");
     }
 }
 
 #[test]
-fn a_declared_service_hides_its_backends_at_every_moment_and_no_container_of_another_host() {
-    let mut world = World::of(0, 3);
+fn a_declared_services_name_hides_its_backends_but_not_an_unrelated_container_of_that_name() {
+    let mut world = World::with_peers(0, 3);
     world.has_objects = true;
     world.connect(1, 0);
     world.connect(2, 0);
@@ -224,13 +228,14 @@ fn a_declared_service_hides_its_backends_at_every_moment_and_no_container_of_ano
     world.settle();
     let backends = [1, 2].map(|n| declare(&mut world, n));
     for c in [namesake, backends[0], backends[1]] {
-        let (n, container) = (world.model.containers[c].host, format!("{c:064x}").parse().unwrap());
+        let n = world.model.containers[c].host;
+        let container = format!("{c:064x}").parse().unwrap();
         let addr = world.model.address(c).unwrap().into();
         let name = AddName { name: "web".to_owned(), container, addr };
         world.command(n, Request::Other, |peer, now| peer.endpoints(now).add_name(&name)).unwrap();
     }
     // The last backend of a host loses its interface, and its engine has yet to report its end.
-    let (_, ended) = world.model.who(backends[1]);
+    let (_, ended) = world.model.container_key(backends[1]);
     world.command(2, Request::Other, |peer, now| peer.endpoints(now).unbind(&ended)).unwrap();
     world.run_secs(1);
     for n in 0..3 {

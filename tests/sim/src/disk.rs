@@ -15,9 +15,9 @@ use weft_peer::state::{Changes, History, NameState, Neighbours, Sections, State}
 
 use crate::world::{Delivery, World};
 
-const FULL: &str = "no space left on device";
+const DISK_FULL_ERROR: &str = "no space left on device";
 
-/// What survives: only what was written.
+/// The state that has been written to a host's disk, and so survives a crash.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     /// The state of each pool.
@@ -28,22 +28,23 @@ pub(crate) struct Disk {
     pub(crate) neighbours: Neighbours,
 }
 
-/// What is wrong with the device.
+/// The current faults of a host's disk device.
 #[derive(Debug, Default)]
 pub(crate) struct Drive {
     pub(crate) full_until: Option<Instant>,
     pub(crate) stalled_until: Option<Instant>,
 }
 
-/// The writer of one run.
+/// The state writer of one run of a peer.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    /// What the disk holds after the next write that succeeds.
+    /// The contents of the disk after the next successful write.
     pub(crate) state: Disk,
     pub(crate) is_writing: bool,
-    /// Whether a pool has a change that is not on the disk.
+    /// True if a pool has a change that is not on the disk.
     has_unsaved_pool: bool,
-    /// Whether that was so before the peer's present round, so that every message of this round may reveal the change.
+    /// True if a pool's change was unsaved before the peer's current round, so that any message of this round may
+    /// reveal it.
     must_hold_messages: bool,
 }
 
@@ -58,11 +59,11 @@ impl Disk {
         }
     }
 
-    fn saved_pools(&self) -> impl Iterator<Item = Saved> {
+    pub(crate) fn saved_pools(&self) -> impl Iterator<Item = Saved> {
         self.pools.values().map(|bytes| Saved::parse(bytes).unwrap())
     }
 
-    /// Whether it has an address of this container.
+    /// Returns whether the disk holds an address of this container.
     pub(crate) fn has_address(&self, container: &ContainerId) -> bool {
         self.saved_pools().flat_map(|pool| pool.allocations).any(|held| held.container == *container)
     }
@@ -70,7 +71,8 @@ impl Disk {
 
 impl Drive {
     pub(crate) fn failure(&self, now: Instant) -> Option<String> {
-        self.full_until.filter(|until| now < *until).map(|_| FULL.to_owned())
+        let is_full = self.full_until.is_some_and(|until| now < until);
+        is_full.then(|| DISK_FULL_ERROR.to_owned())
     }
 }
 
@@ -79,14 +81,14 @@ impl Writer {
         Self { state, is_writing: false, has_unsaved_pool: false, must_hold_messages: false }
     }
 
-    /// The peer has no effects left.
+    /// Ends a round, which lasts until the peer has no effects left.
     pub(crate) fn end_round(&mut self) {
         self.must_hold_messages = self.has_unsaved_pool;
     }
 }
 
 impl World {
-    pub(crate) fn begin_write(&mut self, n: usize, changes: Changes) {
+    pub(crate) fn start_write(&mut self, n: usize, changes: Changes) {
         let writer = &mut self.up(n).writer;
         assert!(!writer.is_writing, "two writes at a time");
         writer.is_writing = true;
@@ -107,31 +109,36 @@ impl World {
         if let Some(history) = changes.history {
             state.history = history;
         }
-        let done = self.now + self.latency(self.hosts.disk_ms);
-        let done = done.max(self.peers[n].drive.stalled_until.unwrap_or(done));
-        self.at(done, Delivery::Written(n, self.peers[n].run));
+        let mut done = self.now + self.latency(self.host_faults.disk_ms);
+        if let Some(stalled_until) = self.peers[n].drive.stalled_until {
+            done = done.max(stalled_until);
+        }
+        self.schedule_at(done, Delivery::Written(n, self.peers[n].run));
     }
 
     pub(crate) fn end_write(&mut self, n: usize) {
         self.up(n).writer.is_writing = false;
-        let failure = self.peers[n].drive.failure(self.now);
-        let failure = failure.or_else(|| self.chance(self.hosts.write_failures).then(|| FULL.to_owned()));
-        if let Some(why) = failure {
-            self.fault("write failed");
+        let is_full = self.peers[n].drive.failure(self.now).is_some();
+        if is_full || self.chance(self.host_faults.write_failures) {
+            self.count_fault("write failed");
             // The history is a file of its own, and is written first.
             if self.chance(500) {
                 self.peers[n].disk.history = self.peers[n].up().writer.state.history.clone();
             }
-            return self.tell(n, Input::Saved(Err(why)));
+            self.dispatch(n, Input::Saved(Err(DISK_FULL_ERROR.to_owned())));
+            return;
         }
+
         let writer = &mut self.up(n).writer;
-        (writer.has_unsaved_pool, writer.must_hold_messages) = (false, false);
+        writer.has_unsaved_pool = false;
+        writer.must_hold_messages = false;
         self.peers[n].disk = writer.state.clone();
-        self.note_written(n);
+        self.record_written(n);
         if self.is_crashing(20) {
-            return self.crash(n, "killed after a write");
+            self.crash(n, "killed after a write");
+            return;
         }
-        self.tell(n, Input::Saved(Ok(())));
+        self.dispatch(n, Input::Saved(Ok(())));
     }
 
     pub(crate) fn save_neighbours(&mut self, n: usize, neighbours: Neighbours) {
@@ -139,25 +146,27 @@ impl World {
         self.peers[n].disk.neighbours = neighbours;
     }
 
-    /// An address message leaves. What it says is not looked at, so one that is made in the same round as a change
-    /// passes: it may be the older of the two. If it is not, the crashes between them give an address to two peers.
+    /// Checks that a peer sends no address message while an earlier change of a pool is unsaved.
+    ///
+    /// The message is not inspected, so one from the same round as a change passes: it may be the older of the two. If
+    /// it is not, a crash between them gives an address to two peers, which other checks find.
     pub(crate) fn check_release(&self, n: usize) {
-        self.model.checked(1);
+        self.model.count_checks(1);
         assert!(
             !self.peers[n].up().writer.must_hold_messages,
             "n{n} sends an address message before its change is on the disk {}",
-            self.replay()
+            self.replay_hint()
         );
     }
 
-    /// For a while a host's disk is full, or does not answer.
-    pub(crate) fn trouble_disk(&mut self, n: usize) {
+    /// Makes a host's disk full or unresponsive for up to 20 seconds.
+    pub(crate) fn impair_disk(&mut self, n: usize) {
         let until = Some(self.now + Duration::from_millis(self.random(20_000)));
         if self.chance(500) {
-            self.fault("disk full");
+            self.count_fault("disk full");
             self.peers[n].drive.full_until = until;
         } else {
-            self.fault("disk stalled");
+            self.count_fault("disk stalled");
             self.peers[n].drive.stalled_until = until;
         }
     }

@@ -1,4 +1,4 @@
-//! Carries out what a peer wants, on simulated streams, disks and kernels, as `src/daemon/` does on a host.
+//! Carries out a peer's effects on simulated streams, disks and kernels, as `src/daemon/` does on a host.
 //!
 //! Invariant: effects are carried out in the order the peer gave them, and a crash may come between any two.
 
@@ -11,21 +11,21 @@ use weft_router::frames::session::{RecvSession, SendSession};
 
 use crate::broken::Broken;
 use crate::dataplane::Receiver;
-use crate::peer::{Session, Up};
+use crate::peer::{RunningPeer, Session};
 use crate::world::{Delivery, World};
 
-/// One in so many rounds of a peer ends with a full derivation.
+/// The number of a peer's rounds from one sampled full derivation to the next.
 const ROUNDS_PER_CHECK: u64 = 32;
 
 impl World {
-    /// Gives a peer an input if it is up, and carries out what follows.
-    pub(crate) fn tell(&mut self, n: usize, input: Input) {
-        self.input(n, input);
-        self.work(n);
+    /// Gives a peer an input if it is up, and carries out the resulting effects.
+    pub(crate) fn dispatch(&mut self, n: usize, input: Input) {
+        self.handle_input(n, input);
+        self.run_effects(n);
     }
 
-    /// The same, for a caller that carries out the effects itself.
-    pub(crate) fn input(&mut self, n: usize, input: Input) {
+    /// Gives a peer an input if it is up, and leaves the resulting effects to the caller.
+    pub(crate) fn handle_input(&mut self, n: usize, input: Input) {
         let now = self.now_at(n);
         if let Some(up) = &mut self.peers[n].up {
             up.handle(input, now);
@@ -33,38 +33,42 @@ impl World {
     }
 
     /// Carries out effects until this peer has none left.
-    pub(crate) fn work(&mut self, n: usize) {
+    pub(crate) fn run_effects(&mut self, n: usize) {
         let now = self.now_at(n);
         let mut has_reconciled = false;
         while let Some(effect) = self.peers[n].up.as_mut().and_then(|up| up.poll_effect(now)) {
-            // What rests on the disk is rarer than what the router wants, and matters more.
+            // Effects that depend on the disk are rarer than the router's, and crashes before them matter more.
             let weight = match effect {
                 Effect::Save(_) | Effect::Release(_) | Effect::Reply(..) => 20,
                 _ => 1,
             };
             if self.is_crashing(weight) {
                 self.up(n).writer.is_writing |= matches!(effect, Effect::Save(_));
-                return self.crash(n, "killed before an effect");
+                self.crash(n, "killed before an effect");
+                return;
             }
             has_reconciled |= matches!(effect, Effect::Reconcile);
             self.on_effect(n, effect);
         }
+
         let Some(up) = &mut self.peers[n].up else {
             return;
         };
         up.writer.end_round();
         assert!(
             up.status().troubles() == 0 || self.model.rogue.is_some(),
-            "n{n} has logged trouble with what peers send"
+            "n{n} has logged an error about what peers send"
         );
         let sent = up.mesh().gossip_counters().bytes;
-        self.net.carried.gossip += sent.saturating_sub(std::mem::replace(&mut up.gossip_sent, sent));
-        let (due, is_stale) = (up.poll_timeout(now).0, up.stale);
-        self.set_due(n, Some(self.by_our_clock(n, due)));
-        // Where only costs are of interest no frames are sent.
-        if !self.unchecked {
+        self.net.traffic.gossip += sent.saturating_sub(std::mem::replace(&mut up.gossip_sent, sent));
+        let due = up.poll_timeout(now).0;
+        let is_stale = up.stale;
+        self.set_due(n, Some(self.to_world_time(n, due)));
+
+        // A run that only measures costs sends no frames, and needs no forwarding tables.
+        if !self.skips_checks {
             self.check_derivation(n, has_reconciled);
-            self.note_conflicts(n);
+            self.record_conflicts(n);
             self.check_revoked(n);
             if is_stale {
                 self.replace_forwarding(n);
@@ -72,10 +76,10 @@ impl World {
         }
     }
 
-    /// Compares what a peer has derived step by step with a full derivation. What is out of date stays so until its
+    /// Compares a peer's incrementally derived state with a full derivation. An outdated result stays so until its
     /// step runs again, so a sample of the rounds in which the desired state did not change is enough.
     fn check_derivation(&mut self, n: usize, has_reconciled: bool) {
-        // That rule is for the model of the policies to find.
+        // The policy model is meant to detect this broken rule.
         if self.broken == Broken::StaleLabels {
             return;
         }
@@ -84,34 +88,39 @@ impl World {
         driver.rounds += 1;
         if has_reconciled || driver.rounds % ROUNDS_PER_CHECK == 0 {
             let differences = self.up(n).derive_in_full(now);
-            assert!(differences.is_empty(), "n{n} differs from a full derivation in {differences:?} {}", self.replay());
+            assert!(
+                differences.is_empty(),
+                "n{n} differs from a full derivation in {differences:?} {}",
+                self.replay_hint()
+            );
         }
     }
 
-    /// Whether a peer crashes at a point that is `weight` times as likely as others.
+    /// Draws whether a peer crashes at a point where a crash is `weight` times as likely as elsewhere.
     pub(crate) fn is_crashing(&mut self, weight: u64) -> bool {
-        self.crashes > 0 && self.random(100_000) < weight * self.crashes
+        self.crash_rate > 0 && self.random(100_000) < weight * self.crash_rate
     }
 
+    /// Kills a peer, half of the time by a loss of power, and starts it again within five seconds.
     pub(crate) fn crash(&mut self, n: usize, fault: &'static str) {
-        self.fault(fault);
-        let silently = self.chance(500);
-        self.kill(n, silently);
+        self.count_fault(fault);
+        let loses_power = self.chance(500);
+        self.kill(n, loses_power);
         let down = Duration::from_millis(self.random(5_000));
-        self.later(down, Delivery::Start(n));
+        self.schedule_in(down, Delivery::Start(n));
     }
 
     fn on_effect(&mut self, n: usize, effect: Effect) {
         match effect {
             Effect::Router(event) => self.on_router(n, event),
-            Effect::Save(changes) => self.begin_write(n, *changes),
+            Effect::Save(changes) => self.start_write(n, *changes),
             Effect::SaveNeighbours(neighbours) => self.save_neighbours(n, neighbours),
             Effect::Release(message) => {
                 self.check_release(n);
-                if self.chance(self.net.weather.message_loss) {
-                    self.fault("message lost");
+                if self.chance(self.net.impairments.message_loss) {
+                    self.count_fault("message lost");
                 } else {
-                    self.input(n, Input::Send(message));
+                    self.handle_input(n, Input::Send(message));
                 }
             }
             Effect::Reply(ticket, result) => self.on_reply(n, ticket, result),
@@ -123,7 +132,7 @@ impl World {
             // All containers of a host are at one bridge, and that has no other port.
             Effect::FindPorts(macs) => {
                 for (network, mac) in macs {
-                    self.input(n, Input::Kernel(Report::Learned(network, mac, Some(1))));
+                    self.handle_input(n, Input::Kernel(Report::Learned(network, mac, Some(1))));
                 }
             }
             Effect::Forwarding => self.up(n).stale = true,
@@ -131,10 +140,10 @@ impl World {
                 let broken = self.broken;
                 self.up(n).copy_names(broken);
             }
-            // Nobody trusts anybody here: routers carry all frames.
+            // No subnet is trusted here, so the routers forward all frames.
             Effect::ProbeVxlan(..) => panic!("a probe of the fast datapath without trust"),
-            Effect::FindEnded(asked) => self.input(n, Input::Ended(self.model.engines.ended(&asked))),
-            // There is no bridge to be told, and no container is of a Compose project.
+            Effect::FindEnded(ids) => self.handle_input(n, Input::Ended(self.model.engines.ended(&ids))),
+            // There is no bridge to notify, and no container belongs to a Compose project.
             Effect::Deliver(..) | Effect::Place(..) | Effect::Inspect(..) | Effect::Clients(_) => {}
         }
     }
@@ -198,13 +207,13 @@ impl World {
             }
             // Frames are neither TCP nor UDP here, so all take the main lane.
             Event::Lanes { .. } => {}
-            event => panic!("{event:?} is the peer's own business"),
+            event => panic!("the peer should have handled {event:?} itself"),
         }
     }
 }
 
-impl Up {
-    /// Has the resolver answer from the names as they are.
+impl RunningPeer {
+    /// Updates the resolver's copy of the name table.
     fn copy_names(&mut self, broken: Broken) {
         let mut names = self.mesh().names().clone();
         if broken == Broken::StickyNames {

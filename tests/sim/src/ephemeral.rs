@@ -4,29 +4,33 @@ use weft_peer::EPHEMERAL_TIMEOUT;
 
 use crate::broken::Broken;
 use crate::peer::Settings;
-use crate::scale::until;
 use crate::world::World;
 
+/// The number of permanent hosts.
 const PERMANENT: usize = 3;
-/// How many hosts of the group run at a time.
+/// The number of ephemeral hosts that run at a time.
 const WAVE: usize = 10;
 
-/// Tells the story of a thousand hosts, which takes minutes.
+/// Runs the story `ephemeral` with a thousand hosts, which takes minutes.
 pub(crate) fn ephemeral(seed: u64, broken: Broken) -> World {
     come_and_go(1000, seed, broken)
 }
 
-/// After so many hosts, state and gossip are within twice their size before.
+/// Lets `hosts` ephemeral hosts join and go, and checks that state and gossip at most double in size.
 fn come_and_go(hosts: usize, seed: u64, broken: Broken) -> World {
-    let mut world = World::of(seed, 0);
-    (world.unchecked, world.story, world.broken) = (true, Some("ephemeral"), broken);
-    world.found(settings(0));
+    let mut world = World::with_peers(seed, 0);
+    world.skips_checks = true;
+    world.story = Some("ephemeral");
+    world.broken = broken;
+    world.found_network(settings(0));
     for n in 1..PERMANENT {
         let token = world.invite(0, false);
         world.install(settings(n).to(0));
         world.join(n, 0, &token).unwrap();
     }
-    (0..PERMANENT).for_each(|n| attach(&mut world, n));
+    for n in 0..PERMANENT {
+        attach(&mut world, n);
+    }
     let token = world.invite_for(0, 30 * 86_400, true, true);
     let machines: Vec<usize> = (PERMANENT..PERMANENT + WAVE).map(|n| world.install(settings(n).to(0))).collect();
     world.run_secs(600);
@@ -41,17 +45,17 @@ fn come_and_go(hosts: usize, seed: u64, broken: Broken) -> World {
         // Every other wave has a shutdown hook.
         for &n in &machines {
             if wave % 2 == 1 {
-                world.operate_on(n, |peer, now| peer.prepare_reset(now));
-                world.operate_on(n, |peer, now| peer.depart(now));
+                world.run_command(n, |peer, now| peer.prepare_reset(now));
+                world.run_command(n, |peer, now| peer.depart(now));
                 world.leave(n);
             }
-            world.fault("killed");
+            world.count_fault("killed");
             world.kill(n, false);
             world.model.forget_peer(n);
         }
         for _ in 0..9 {
             world.run(EPHEMERAL_TIMEOUT / 18);
-            assert_eq!(warnings(&world), Vec::<String>::new(), "wave {wave} {}", world.replay());
+            assert_eq!(warnings(&world), Vec::<String>::new(), "wave {wave} {}", world.replay_hint());
         }
     }
 
@@ -75,10 +79,10 @@ fn settings(n: usize) -> Settings {
 
 fn attach(world: &mut World, n: usize) {
     let c = world.launch(n);
-    until(world, "a container gets an address", |world| world.model.address(c).is_some());
+    world.run_until("a container gets an address", |world| world.model.address(c).is_some());
 }
 
-/// The largest state of a permanent host, as its files would have it, and the most gossip that one holds.
+/// Returns the largest size of the saved state and the largest size of the gossip among the permanent hosts, in bytes.
 fn sizes(world: &World) -> [usize; 2] {
     let mut largest = [0, 0];
     for (n, peer) in world.peers.iter().enumerate().take(PERMANENT) {

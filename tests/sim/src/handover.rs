@@ -1,13 +1,13 @@
-//! A router is replaced by a successor, as in `src/daemon/succession.rs`, or fails to be.
+//! Handovers from a router to its successor, as in `src/daemon/succession.rs`, including failed ones.
 
 use weft_peer::Handover;
 use weft_router::frames::session::{RecvSession, SendSession};
 
 use crate::world::World;
 
-/// How a handover ends.
+/// The way in which a handover ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum HandoverOutcome {
     Done,
     /// The successor dies before it is ready.
     Abandoned,
@@ -15,17 +15,18 @@ pub(crate) enum Outcome {
 
 impl World {
     /// Tries a handover; returns whether the router came to rest and could offer one.
-    pub(crate) fn hand_over(&mut self, n: usize, outcome: Outcome) -> bool {
+    pub(crate) fn hand_over(&mut self, n: usize, outcome: HandoverOutcome) -> bool {
         let Some(handover) = self.offer(n) else {
             return false;
         };
         let streams: Vec<_> = handover.streams().collect();
         let mut successor = self.assemble(n, Some(handover));
-        if outcome == Outcome::Abandoned {
-            self.fault("handover abandoned");
+        if outcome == HandoverOutcome::Abandoned {
+            self.count_fault("handover abandoned");
             return true;
         }
-        self.fault("handed over");
+
+        self.count_fault("handed over");
         let old = self.peers[n].up.take().unwrap();
         for (conn, mut session) in old.sessions {
             let (receiver, handed) = session.send.hand_over();
@@ -41,16 +42,16 @@ impl World {
         successor.splits = old.splits;
         self.close_pipes_of(n, |conn| !streams.contains(&conn));
         self.forget_requests(n);
-        self.begin(n, successor);
+        self.start_run(n, successor);
         true
     }
 
-    /// Waits until the router is at rest; the offer passes through its real format.
+    /// Waits until the router is at rest, and returns its handover after a round trip through the real format.
     fn offer(&mut self, n: usize) -> Option<Handover> {
         for _ in 0..500 {
             let now = self.now_at(n);
             self.peers[n].up.as_mut()?.flush_gossip(now);
-            self.work(n);
+            self.run_effects(n);
             let up = self.peers[n].up.as_ref()?;
             if up.is_at_rest() {
                 let text = serde_json::to_vec(&up.handover(now).ok()?).unwrap();
@@ -64,25 +65,27 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome;
+    use super::HandoverOutcome;
     use crate::world::World;
 
-    /// All that other hosts use of each other.
+    /// Returns each peer's names, routes, readiness and count of lost connections, as text.
     fn views(world: &World) -> Vec<String> {
-        let view = |n: usize| {
-            let up = world.peers[n].up();
+        let mut views = Vec::new();
+        for (n, peer) in world.peers.iter().enumerate() {
+            let up = peer.up();
             let names: Vec<_> = up.names.records().collect();
-            let (routes, lost) = (&up.router().routes().unicast, up.status().counters().terminations);
-            format!("{names:?} {routes:?} {:?} {lost}", up.status().not_ready(world.now_at(n)))
-        };
-        (0..world.peers.len()).map(view).collect()
+            let routes = &up.router().routes().unicast;
+            let lost = up.status().counters().terminations;
+            views.push(format!("{names:?} {routes:?} {:?} {lost}", up.status().not_ready(world.now_at(n))));
+        }
+        views
     }
 
-    /// The ends of the line cannot dial each other, or exchange no datagrams either.
+    /// Peers 0 and 3 cannot dial each other; in the second case they cannot exchange datagrams either.
     #[test]
-    fn nobody_notices_a_handover() {
+    fn a_handover_changes_no_name_or_route_and_loses_no_frame() {
         for (seed, has_datagrams) in [(1, true), (2, false)] {
-            let mut world = World::of(seed, 4);
+            let mut world = World::with_peers(seed, 4);
             world.net.dial_cut.extend([(0, 3), (3, 0)]);
             if !has_datagrams {
                 world.net.udp_cut.extend([(0, 3), (3, 0)]);
@@ -95,9 +98,10 @@ mod tests {
             world.exchange_frames();
             let before = views(&world);
             for round in 0..40 {
-                let (from, to) = (round % 4, (round + 1 + round / 4 % 3) % 4);
+                let from = round % 4;
+                let to = (round + 1 + round / 4 % 3) % 4;
                 let frame = world.send_frame(containers[from], Some(containers[to])).unwrap();
-                let outcome = if round % 5 == 4 { Outcome::Abandoned } else { Outcome::Done };
+                let outcome = if round % 5 == 4 { HandoverOutcome::Abandoned } else { HandoverOutcome::Done };
                 let n = world.pick(4);
                 assert!(world.hand_over(n, outcome));
                 for _ in 0..world.random(8).pow(3) + 15 {
@@ -111,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_successor_gives_out_addresses_while_no_elector_answers() {
-        let mut world = World::of(3, 3);
+        let mut world = World::with_peers(3, 3);
         world.connect(1, 0);
         world.connect(2, 0);
         world.launch(0);
@@ -120,7 +124,7 @@ mod tests {
         world.kill(2, false);
         world.run_secs(2);
         let names = world.peers[0].up().names.records().count();
-        assert!(world.hand_over(0, Outcome::Done));
+        assert!(world.hand_over(0, HandoverOutcome::Done));
         assert_eq!(world.peers[0].up().names.records().count(), names, "their grace goes on");
         let c = world.launch(0);
         world.run_secs(1);

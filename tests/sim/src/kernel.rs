@@ -1,5 +1,5 @@
-//! A host's kernel and its driver: each part of the desired state comes into force on its own, late, and not always at the
-//! first attempt, as in `crates/linux/src/reconcile/`.
+//! A host's kernel and its driver: each part of the desired state comes into force on its own, late, and not always at
+//! the first attempt, as in `crates/linux/src/reconcile/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use weft_peer::Input;
 
 use crate::world::{Delivery, World};
 
-/// How long the driver waits after a refusal.
-const RETRY: Duration = Duration::from_secs(5);
-/// Longer than a host waits before it carries a gateway, and than a reply waits.
-const STALL_MS: u64 = 10_000;
+/// The time that the driver waits after the kernel has refused a table.
+const KERNEL_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The longest stall of the kernel. It exceeds a host's wait before it activates a gateway, and the timeout of a reply.
+const MAX_KERNEL_STALL_MS: u64 = 10_000;
 
-/// What outlives the router, but not a loss of power.
+/// The kernel state of a host, which outlives the router but not a loss of power.
 #[derive(Debug, Default)]
 pub(crate) struct Kernel {
     pub(crate) policies: Arc<PolicyRules>,
@@ -25,54 +25,54 @@ pub(crate) struct Kernel {
     pub(crate) is_uplink_down: bool,
 }
 
-/// The driver of one run.
+/// The kernel driver of one run of a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Driver {
     desired: Desired,
-    /// The last version of each part that it has dealt with.
+    /// The last version of each part that the driver has finished.
     done: BTreeMap<Part, u64>,
-    /// The parts that it works on, each with the state that it began from.
+    /// The parts in progress, each with the desired state at its start.
     busy: BTreeMap<Part, Desired>,
-    /// The parts that it has tried to write.
+    /// The parts that the driver has tried to write.
     adopted: BTreeSet<Part>,
-    /// How many rounds the peer has ended.
+    /// The number of rounds of effects that the peer has finished.
     pub(crate) rounds: u64,
 }
 
 impl World {
-    /// The peer desires something new.
+    /// Gives the peer's new desired state to its driver, which starts on the parts that have changed.
     pub(crate) fn reconcile(&mut self, n: usize) {
         let up = self.up(n);
         up.driver.desired = up.desired().clone();
         assert!(up.driver.desired.fast_datapath.admitted.is_empty(), "a host is admitted without trust");
         for part in Part::ALL {
-            self.begin_part(n, part, Duration::ZERO);
+            self.start_part(n, part, Duration::ZERO);
         }
     }
 
-    /// The link by which a host carries gateways goes down, or comes up again.
+    /// Takes the uplink that a host's gateways use down, or brings it up again.
     pub(crate) fn toggle_uplink(&mut self, n: usize) {
-        self.fault("uplink changed");
+        self.count_fault("uplink changed");
         let peer = &mut self.peers[n];
         peer.kernel.is_uplink_down ^= true;
         if let Some(up) = &mut peer.up {
             up.driver.done.remove(&Part::Gateways);
-            self.begin_part(n, Part::Gateways, Duration::ZERO);
+            self.start_part(n, Part::Gateways, Duration::ZERO);
         }
     }
 
-    fn begin_part(&mut self, n: usize, part: Part, pause: Duration) {
+    fn start_part(&mut self, n: usize, part: Part, pause: Duration) {
         let driver = &mut self.up(n).driver;
         let done = driver.done.get(&part).copied().unwrap_or(0);
         if driver.desired.version(part) > done && !driver.busy.contains_key(&part) {
             driver.busy.insert(part, driver.desired.clone());
-            let mut delay = pause + self.latency(self.hosts.kernel_ms);
+            let mut delay = pause + self.latency(self.host_faults.kernel_ms);
             let is_table = matches!(part, Part::Policies | Part::GatewayRules);
-            if is_table && self.chance(self.hosts.stalls) {
-                self.fault("kernel stalled");
-                delay += self.latency(STALL_MS);
+            if is_table && self.chance(self.host_faults.stalls) {
+                self.count_fault("kernel stalled");
+                delay += self.latency(MAX_KERNEL_STALL_MS);
             }
-            self.later(delay, Delivery::Reconciled(n, self.peers[n].run, part));
+            self.schedule_in(delay, Delivery::Reconciled(n, self.peers[n].run, part));
         }
     }
 
@@ -93,51 +93,56 @@ impl World {
             ),
             _ => (false, true, false),
         };
+
         let driver = &mut self.up(n).driver;
         // The table of an earlier run stays until the peer has caught up.
         if has_table && !is_complete && !driver.adopted.contains(&part) {
             driver.done.insert(part, version);
-            return self.begin_part(n, part, Duration::ZERO);
+            self.start_part(n, part, Duration::ZERO);
+            return;
         }
+
         let is_first = driver.adopted.insert(part);
-        let mut trouble = Vec::new();
+        let mut errors = Vec::new();
         let mut observed = None;
-        if wants_table && self.chance(self.hosts.refusals) {
-            self.fault("kernel refused");
-            trouble.push(Trouble { subject: Subject::Host, why: "out of memory".to_owned() });
-            self.begin_part(n, part, RETRY);
+        if wants_table && self.chance(self.host_faults.refusals) {
+            self.count_fault("kernel refused");
+            errors.push(Trouble { subject: Subject::Host, why: "out of memory".to_owned() });
+            self.start_part(n, part, KERNEL_RETRY_DELAY);
         } else {
             observed = self.write_part(n, part, &desired, is_first);
             self.check_gateway_rules(n);
             self.up(n).driver.done.insert(part, version);
-            self.begin_part(n, part, Duration::ZERO);
+            self.start_part(n, part, Duration::ZERO);
         }
-        let applied = Report::Applied(Applied { part, version, trouble });
-        for report in observed.into_iter().chain([applied]) {
-            self.tell(n, Input::Kernel(report));
+
+        if let Some(report) = observed {
+            self.dispatch(n, Input::Kernel(report));
         }
+        self.dispatch(n, Input::Kernel(Report::Applied(Applied { part, version, trouble: errors })));
     }
 
-    /// Changes the kernel; returns what the driver observes as it does.
+    /// Writes a part to the kernel; returns the driver's report of what it has observed there, if any.
     fn write_part(&mut self, n: usize, part: Part, desired: &Desired, is_first: bool) -> Option<Report> {
         let kernel = &mut self.peers[n].kernel;
         match part {
             Part::Policies => kernel.policies = desired.policies.value().clone(),
             Part::GatewayRules => kernel.gateway_rules = desired.gateway_rules.value().clone(),
             Part::Gateways => {
-                let name = |gateway: &weft_desired::GatewayInstance| gateway.gateway.spec().name.clone();
                 // The driver of a new run finds the addresses that the last one left.
-                let found = if is_first { kernel.gateways.clone() } else { BTreeSet::new() };
-                kernel.gateways = desired.gateways.iter().filter(|one| one.is_active).map(name).collect();
-                let status = |name: String| {
+                let inherited = if is_first { kernel.gateways.clone() } else { BTreeSet::new() };
+                let active = desired.gateways.iter().filter(|instance| instance.is_active);
+                kernel.gateways = active.map(|instance| instance.gateway.spec().name.clone()).collect();
+                let statuses = desired.gateways.iter().map(|instance| {
+                    let name = instance.gateway.spec().name.clone();
                     let status = GatewayStatus {
                         is_contested: false,
                         trouble: kernel.is_uplink_down.then(|| "the uplink is down".to_owned().into()),
-                        has_address: kernel.gateways.contains(&name) || found.contains(&name),
+                        has_address: kernel.gateways.contains(&name) || inherited.contains(&name),
                     };
                     (name, status)
-                };
-                return Some(Report::Gateways(desired.gateways.iter().map(name).map(status).collect()));
+                });
+                return Some(Report::Gateways(statuses.collect()));
             }
             Part::Containers => return Some(Report::Ports(self.model.port_list(n, desired.containers.version()))),
             Part::Links

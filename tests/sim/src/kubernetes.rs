@@ -1,6 +1,6 @@
-//! A Kubernetes cluster whose nodes are deleted and made again, among partitions and power cuts.
+//! A Kubernetes cluster whose nodes are deleted and recreated, among partitions and power cuts.
 //!
-//! Each router hears of a change of the nodes a moment later, unless it is cut off from the API server. The pods of a
+//! Each router learns of a change of the nodes a moment later, unless it is cut off from the API server. The pods of a
 //! deleted node end with it.
 //!
 //! Invariant, checked twice a second: no two listed nodes may give out the same address, whatever each of them knows,
@@ -15,11 +15,10 @@ use weft_peer::{ClusterView, Input};
 use crate::broken::Broken;
 use crate::chaos::partition;
 use crate::peer::Settings;
-use crate::scale::until;
-use crate::wires::{Card, address};
+use crate::wires::{Nic, address};
 use crate::world::World;
 
-/// Short enough for the electors to take over a node that is off, if they did.
+/// The electors' timers, short enough that a wrongful takeover of a powered-off node would happen within a run.
 const TIMES: Times = Times {
     ack: Duration::from_secs(2),
     lease: Duration::from_secs(30),
@@ -36,13 +35,13 @@ struct Cluster {
     /// The UID of each Node object, by the number of its host.
     nodes: BTreeMap<usize, usize>,
     next_uid: usize,
-    /// The objects that each router knows, and in which of its runs it has listed them.
+    /// The Node objects that each router knows, with the run in which it has listed them.
     views: BTreeMap<usize, (u64, BTreeMap<usize, usize>)>,
     /// The host whose router does not reach the API server.
     cut_off: Option<usize>,
 }
 
-/// Tells the story of a seed.
+/// Runs the story `kubernetes`.
 pub(crate) fn kubernetes(seed: u64, broken: Broken) -> World {
     let mut cluster = Cluster::new(seed, broken);
     for _ in 0..EVENTS {
@@ -64,7 +63,7 @@ impl Cluster {
         world.broken = broken;
         // The world's own check of ranges does not know that a deleted node starts no pods.
         world.model.has_removals = true;
-        world.net.weather.delay_ms = 1 + world.random(60);
+        world.net.impairments.delay_ms = 1 + world.random(60);
         let count = 3 + world.pick(3);
         for n in 0..count {
             let pools = vec!["10.32.0.0/20".parse().unwrap()];
@@ -86,14 +85,18 @@ impl Cluster {
             0 | 1 => partition(&mut self.world),
             2 => self.world.net.heal(),
             3..6 if self.nodes.len() > 1 => self.delete_node(n),
-            3..8 => self.hosts().for_each(|n| self.register(n)),
+            3..8 => {
+                for n in self.hosts() {
+                    self.register(n);
+                }
+            }
             8 if self.world.peers[n].up.is_some() => {
-                self.world.fault("power lost");
+                self.world.count_fault("power lost");
                 self.world.kill(n, true);
             }
             8 => self.world.start(n),
             _ => {
-                self.world.fault("API server cut off");
+                self.world.count_fault("API server cut off");
                 self.cut_off = self.cut_off.xor(Some(n));
                 if let Some(n) = self.cut_off {
                     self.send_view(n);
@@ -103,23 +106,25 @@ impl Cluster {
     }
 
     fn delete_node(&mut self, n: usize) {
-        self.world.fault("node deleted");
+        self.world.count_fault("node deleted");
         self.nodes.remove(&n);
     }
 
-    /// A host's kubelet makes its Node object, unless that exists.
+    /// Creates a host's Node object unless it exists, as its kubelet does.
     fn register(&mut self, n: usize) {
         if !self.nodes.contains_key(&n) {
-            self.world.fault("node made again");
+            self.world.count_fault("node recreated");
             self.nodes.insert(n, self.next_uid);
             self.next_uid += 1;
             self.world.start(n);
             // The kubelet ends the pods of the earlier object.
-            self.world.model.on(n).into_iter().for_each(|pod| self.world.remove(pod));
+            for pod in self.world.model.containers_on(n) {
+                self.world.remove(pod);
+            }
         }
     }
 
-    /// Runs so many seconds, while pods come and go.
+    /// Runs for some seconds while pods come and go, and checks the addresses twice a second.
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds * 2 {
             for n in self.hosts() {
@@ -132,7 +137,7 @@ impl Cluster {
             self.check_pods();
             let n = self.world.pick(self.world.peers.len());
             if self.starts_pods(n) && self.world.chance(250) {
-                match self.world.model.on(n).as_slice() {
+                match self.world.model.containers_on(n).as_slice() {
                     pods @ [oldest, ..] if pods.len() >= MAX_PODS => self.world.remove(*oldest),
                     _ => _ = self.world.launch(n),
                 }
@@ -140,12 +145,13 @@ impl Cluster {
         }
     }
 
-    /// Whether the present run of a host's router has the present list.
+    /// Returns whether the current run of a host's router has the current list of nodes.
     fn is_informed(&self, n: usize) -> bool {
         self.views.get(&n).is_some_and(|(run, nodes)| *run == self.world.peers[n].run && *nodes == self.nodes)
     }
 
-    /// A pod gets its address only after the router has heard of it from the API server, and so of its node.
+    /// Returns whether a host can start pods. A pod gets its address only after the router has learned of it from the
+    /// API server, and so of its node.
     fn starts_pods(&self, n: usize) -> bool {
         let Some((run, known)) = self.views.get(&n) else {
             return false;
@@ -169,11 +175,11 @@ impl Cluster {
             node: format!("n{n}"),
             id: Some("cluster".to_owned()),
             uid: known.get(&n).map(ToString::to_string),
-            nodes: known.keys().map(|n| (format!("n{n}"), Some(address(*n, Card::Uplink).ip()))).collect(),
+            nodes: known.keys().map(|n| (format!("n{n}"), Some(address(*n, Nic::Uplink).ip()))).collect(),
             are_nodes_current,
             ..ClusterView::default()
         };
-        self.world.tell(n, Input::Cluster(Box::new(view)));
+        self.world.dispatch(n, Input::Cluster(Box::new(view)));
     }
 
     fn usable_ranges(&self, n: usize) -> Vec<(Addr, Addr)> {
@@ -185,10 +191,10 @@ impl Cluster {
         let mut seen: Vec<(usize, (Addr, Addr))> = Vec::new();
         for n in self.hosts().filter(|n| self.starts_pods(*n)) {
             for ours in self.usable_ranges(n) {
-                self.world.model.checked(1);
+                self.world.model.count_checks(1);
                 if let Some((other, theirs)) = seen.iter().find(|(_, theirs)| ours.0 <= theirs.1 && theirs.0 <= ours.1)
                 {
-                    panic!("n{n} and n{other} may both use {ours:?} {theirs:?} {}", self.world.replay());
+                    panic!("n{n} and n{other} may both use {ours:?} {theirs:?} {}", self.world.replay_hint());
                 }
                 seen.push((n, ours));
             }
@@ -197,15 +203,15 @@ impl Cluster {
 
     fn check_pods(&self) {
         let mut users = BTreeMap::new();
-        for (pod, address) in self.world.model.holding.iter().filter(|((n, _), _)| self.nodes.contains_key(n)) {
-            self.world.model.checked(1);
+        for (pod, address) in self.world.model.held_addresses.iter().filter(|((n, _), _)| self.nodes.contains_key(n)) {
+            self.world.model.count_checks(1);
             if let Some(other) = users.insert(address, pod) {
-                panic!("{address} is used by {pod:?} and {other:?} {}", self.world.replay());
+                panic!("{address} is used by {pod:?} and {other:?} {}", self.world.replay_hint());
             }
         }
     }
 
-    /// All faults end, and every node starts a pod.
+    /// Ends all faults, and checks that every node can start a pod.
     fn recover(&mut self) {
         self.world.net.heal();
         self.cut_off = None;
@@ -214,28 +220,34 @@ impl Cluster {
             self.register(n);
         }
         self.run(180);
-        self.hosts().for_each(|n| self.start_pod(n));
+        for n in self.hosts() {
+            self.start_pod(n);
+        }
     }
 
-    /// All other nodes go off for longer than any lease, and the last one restarts.
+    /// Powers all nodes off and restarts one, and checks that it can start a pod after longer than any lease.
     fn last_node_starts_pods(&mut self) {
-        self.hosts().for_each(|n| self.world.kill(n, true));
+        for n in self.hosts() {
+            self.world.kill(n, true);
+        }
         self.world.start(0);
         self.run(2 * TIMES.takeover.as_secs());
         self.start_pod(0);
     }
 
-    /// The other nodes are deleted, and the last one gets all addresses.
+    /// Deletes all nodes but one, and checks that the remaining one takes over all addresses.
     fn deleted_nodes_are_taken_over(&mut self) {
-        self.hosts().skip(1).for_each(|n| self.delete_node(n));
+        for n in self.hosts().skip(1) {
+            self.delete_node(n);
+        }
         self.run(60);
         let status = self.world.peers[0].up().ipam().iter().next().unwrap().status();
         let owners = status.owners.iter().filter(|owner| owner.addresses > 0);
-        assert_eq!(owners.count(), 1, "deleted nodes still own addresses {}", self.world.replay());
+        assert_eq!(owners.count(), 1, "deleted nodes still own addresses {}", self.world.replay_hint());
     }
 
     fn start_pod(&mut self, n: usize) {
         let pod = self.world.launch(n);
-        until(&mut self.world, &format!("a pod of n{n} gets an address"), |world| world.model.address(pod).is_some());
+        self.world.run_until(&format!("a pod of n{n} gets an address"), |world| world.model.address(pod).is_some());
     }
 }

@@ -1,17 +1,21 @@
 //! Whole peers on a simulated network: the main test of weft.
 //!
-//! Each peer is the one that the product runs (the crate `peer`), with the real switch decision and real sealed packets.
-//! What is around it is simulated: clocks that jump from event to event, TCP and UDP that are late, lossy, cut or one-way,
-//! disks that are slow or full, kernels that take their time, and crashes. Everything random comes from one seed, so a run
-//! can be repeated exactly.
+//! Each peer is the one that the product runs (the crate `peer`), with the real switch decision and real sealed
+//! packets. What is around it is simulated: clocks that jump from event to event, TCP and UDP that are late, lossy, cut
+//! or one-way, disks that are slow or full, kernels that take their time, and crashes. Everything random comes from one
+//! seed, so a run can be repeated exactly.
 //!
-//! * The hosts: `world` has the time and all that is on its way, `peer` one host, and `effects` what its peer wants of it.
-//!   `underlay`, `dataplane`, `disk`, `kernel` and `clock` carry that out, and `commands` is the operator.
-//! * The checks: `model` has what must be true at any moment, and `settled` what must be true once all is quiet.
-//!   `objects`, `policies`, `passwords` and `certificates` each have what an operator does to these, and what must come of it.
-//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations`, `endpoints`, `rogue`, `stolen`, `paths`,
-//!   `kubernetes` and `year`. `broken` tells them with a rule switched off, and `seeds` counts what came of many.
-//! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones`, `ephemeral` and `pools`.
+//! * The hosts: `world` has the clock and the event queue, `peer` one host, and `effects` carries out a peer's effects
+//!   on `underlay`, `dataplane`, `disk`, `kernel` and `clock`. `commands` plays the operator.
+//! * The checks: `model` has the invariants that hold at any moment, and `settled` those that hold once faults have
+//!   stopped. `objects`, `policies`, `passwords` and `certificates` each have an operator's actions and the checks of
+//!   their results.
+//! * The *stories*, which are random scenarios generated from a seed: `chaos`, `reclaim`, `decisions`, `operations`,
+//!   `endpoints`, `rogue`, `stolen`, `paths`, `kubernetes`, `ephemeral` and `year`. `broken` runs them with a rule
+//!   switched off, and `seeds` runs many seeds and counts the results.
+//! * Fixed scenarios, as tests: `scenarios`, `sparse`, `liveness`, `clones`, `declared` and `pools`.
+//!
+//! Hosts and containers are identified by their indices, which are called `n` and `c` throughout.
 //!
 //! `cargo xtask sim` runs many more seeds than the tests do, or one of them alone.
 #![forbid(unsafe_code)]

@@ -1,4 +1,5 @@
-//! What a peer said goes with it and comes back with it: soon, not too soon, and never by hearsay.
+//! A peer's gossip entries expire when it is gone and return with it: promptly, not during a restart, and never from
+//! another peer's outdated copy.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use crate::peer::Settings;
 use crate::world::World;
 
 #[test]
-fn a_restart_of_a_few_seconds_is_not_noticed_by_those_who_look_names_up() {
-    for (seed, silently) in [(41, false), (42, true)] {
-        let mut world = full(seed, 4);
-        world.kill(1, silently);
+fn names_stay_resolvable_during_a_restart_of_a_few_seconds() {
+    for (seed, loses_power) in [(41, false), (42, true)] {
+        let mut world = full_mesh(seed, 4);
+        world.kill(1, loses_power);
         for _ in 0..100 {
             world.run_ms(50);
             assert_eq!(names_of(&world, 0, 1), 1, "while it is away");
@@ -26,9 +27,9 @@ fn a_restart_of_a_few_seconds_is_not_noticed_by_those_who_look_names_up() {
 }
 
 #[test]
-fn a_peer_out_of_reach_and_silent_loses_its_names_everywhere_and_nobody_brings_them_back() {
-    let mut world = full(43, 5);
-    // One is cut off and goes on knowing the dead peer, as it was.
+fn the_names_of_an_unreachable_peer_expire_everywhere_and_outdated_copies_do_not_restore_them() {
+    let mut world = full_mesh(43, 5);
+    // Peer 4 is cut off, and keeps its outdated entries of the dead peer.
     for n in [0, 1, 2, 3] {
         world.net.cut.extend([(n, 4), (4, n)]);
     }
@@ -56,7 +57,7 @@ fn a_peer_out_of_reach_and_silent_loses_its_names_everywhere_and_nobody_brings_t
 
 #[test]
 fn a_stop_keeps_the_names_for_as_long_as_a_crash() {
-    let mut world = full(44, 5);
+    let mut world = full_mesh(44, 5);
     world.stop(1);
     world.run_secs(14);
     assert_eq!(names_of(&world, 0, 1), 1);
@@ -65,8 +66,8 @@ fn a_stop_keeps_the_names_for_as_long_as_a_crash() {
 }
 
 #[test]
-fn a_reset_withdraws_all_at_once() {
-    let mut world = full(44, 5);
+fn a_reset_withdraws_a_peers_names_at_once() {
+    let mut world = full_mesh(44, 5);
     world.leave(1);
     world.run_ms(500);
     for n in [0, 2, 3, 4] {
@@ -76,28 +77,28 @@ fn a_reset_withdraws_all_at_once() {
 
 #[test]
 fn containers_and_routers_that_restart_are_known_everywhere_within_two_seconds() {
-    let mut world = line(45, 5);
+    let mut world = chain(45, 5);
     let c = world.launch(4);
     world.run_secs(5);
-    let (_, container) = world.model.who(c);
+    let (_, container) = world.model.container_key(c);
     assert_eq!(names_of(&world, 0, 4), 2);
     world.remove(c);
     world.run_secs(2);
     assert_eq!(names_of(&world, 0, 4), 1);
     let again = world.launch(4);
     world.run_secs(2);
-    assert_ne!(world.model.who(again).1, container);
+    assert_ne!(world.model.container_key(again).1, container);
     assert_eq!(names_of(&world, 0, 4), 2);
 
-    let mut world = full(46, 5);
+    let mut world = full_mesh(46, 5);
     let c = world.launch(1);
     world.run_secs(5);
-    let (_, container) = world.model.who(c);
+    let (_, container) = world.model.container_key(c);
     world.kill(1, false);
     world.run_secs(1);
-    // What it holds by the time it is back is what the others know two seconds later.
+    // The others must learn within two seconds which names the peer has after its restart.
     world.peers[1].disk.names.retain(|record| record.container != container.as_str());
-    world.model.holding.remove(&(1, container));
+    world.model.held_addresses.remove(&(1, container));
     world.start(1);
     world.run_secs(2);
     for n in [0, 2, 3, 4] {
@@ -108,11 +109,11 @@ fn containers_and_routers_that_restart_are_known_everywhere_within_two_seconds()
 }
 
 #[test]
-fn right_after_the_bootstrap_all_have_their_first_addresses_before_docker_times_out() {
+fn the_first_addresses_after_the_bootstrap_arrive_before_docker_times_out() {
     let sizes = [(47, 3), (48, 5), (49, 12)];
-    let all = sizes.map(|size| [(size, false), (size, true)]);
-    for ((seed, count), claims) in all.into_iter().flatten() {
-        let mut world = World::of(seed, count);
+    let cases = sizes.map(|size| [(size, false), (size, true)]);
+    for ((seed, count), claims) in cases.into_iter().flatten() {
+        let mut world = World::with_peers(seed, count);
         for n in 1..count {
             world.connect(n, 0);
         }
@@ -122,25 +123,25 @@ fn right_after_the_bootstrap_all_have_their_first_addresses_before_docker_times_
                 world.launch(n);
                 continue;
             }
-            // Of whomever that will be.
+            // The claimed address may belong to any peer.
             let host = 1 + (n as u128 * 97 + 60) % 250;
             let first = world.peers[n].settings.pools[0].first();
             world.claim(n, Addr::from_bits(first.to_bits() + host));
         }
         let began = world.now;
-        while !world.model.asked.is_empty() {
+        while !world.model.awaiting_address.is_empty() {
             world.run_ms(10);
             let took = world.now - began;
-            assert!(took < Duration::from_millis(1500), "{:?}", world.model.asked);
+            assert!(took < Duration::from_millis(1500), "{:?}", world.model.awaiting_address);
         }
         assert_eq!(world.model.errors, []);
         world.settle();
     }
 }
 
-/// Peers that are all connected, with a named container each.
-fn full(seed: u64, count: usize) -> World {
-    let mut world = World::of(seed, count);
+/// Creates a settled full mesh with one named container on each peer.
+fn full_mesh(seed: u64, count: usize) -> World {
+    let mut world = World::with_peers(seed, count);
     for n in 1..count {
         world.connect(n, 0);
     }
@@ -151,9 +152,10 @@ fn full(seed: u64, count: usize) -> World {
     world
 }
 
-fn line(seed: u64, count: usize) -> World {
+/// Creates a settled chain of peers with one named container on each.
+fn chain(seed: u64, count: usize) -> World {
     let mut world = World::new(seed);
-    world.net.weather.delay_ms = 20;
+    world.net.impairments.delay_ms = 20;
     for n in 0..count {
         let mut settings = Settings::new(n);
         settings.discovery = false;
@@ -166,7 +168,7 @@ fn line(seed: u64, count: usize) -> World {
     world
 }
 
-/// How many names of `origin` are known at `n`.
+/// Returns the number of names of the peer `origin` that the peer `n` knows.
 fn names_of(world: &World, n: usize, origin: usize) -> usize {
     let origin = world.peers[origin].name;
     let records = world.peers[n].up().names.records();

@@ -1,10 +1,10 @@
-//! What must be true at any moment, as a model that knows only what containers were told.
+//! The invariants that hold at any moment, checked by a model that knows only the replies that containers got.
 //!
 //! * An address is used by one container among those that frames can pass between, and by one
 //!   within a ring, unless a peer was taken over while it was cut off; no two peers of a ring may give
 //!   it out (`reclaim.rs`); a container keeps its address over restarts of its peer.
-//! * A frame is delivered once by each peer at the most, and unchanged; no container hears another
-//!   one speak from its own address.
+//! * A frame is delivered at most once by each peer, and unchanged; no container receives a frame that another
+//!   container sent from the receiver's own address.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,9 +24,10 @@ use crate::rogue::Rogue;
 use crate::stolen::Theft;
 use crate::world::World;
 
+/// The expected state of the cluster, with which the peers are compared.
 #[derive(Default)]
 pub(crate) struct Model {
-    /// How many comparisons with what should be were made.
+    /// The number of comparisons with the model so far.
     pub(crate) checks: Cell<u64>,
     pub(crate) containers: Vec<Container>,
     /// The commands that apply or remove objects, in order.
@@ -36,49 +37,52 @@ pub(crate) struct Model {
     pub(crate) keyring: Keyring,
     pub(crate) rogue: Option<Rogue>,
     pub(crate) theft: Option<Theft>,
-    /// Containers that ended.
-    pub(crate) gone: BTreeSet<usize>,
-    /// Addresses in use: answered, not freed, not lost to another peer.
-    pub(crate) holding: BTreeMap<(usize, ContainerId), Addr>,
-    /// Containers that lost their address, and still try to speak from it.
+    /// The containers that have been removed.
+    pub(crate) removed: BTreeSet<usize>,
+    /// The addresses in use, by host and container: assigned, not freed, and not lost to another peer.
+    pub(crate) held_addresses: BTreeMap<(usize, ContainerId), Addr>,
+    /// The containers that lost their address and still try to send from it.
     pub(crate) silenced: BTreeMap<(usize, ContainerId), Addr>,
-    /// Containers that wait for an address.
-    pub(crate) asked: BTreeSet<usize>,
+    /// The containers that wait for an address.
+    pub(crate) awaiting_address: BTreeSet<usize>,
     pub(crate) errors: Vec<(usize, Failure)>,
+    /// The number of dropped datagrams, by the index of their `DropReason`.
     pub(crate) drops: BTreeMap<usize, u64>,
     pub(crate) relayed: u64,
-    /// The last counter that each peer has sealed with, by session.
+    /// The last nonce counter that each peer has used to seal a datagram, by session.
     pub(crate) counters: BTreeMap<(usize, weft_wire::packet::ReceiverIndex), u64>,
     pub(crate) conflicts: u64,
     pub(crate) taken_over: u64,
-    /// Addresses that electors took from a dead peer.
+    /// The number of addresses that electors took from a dead peer.
     pub(crate) reclaimed: u64,
-    /// A peer that is cut off may be taken over: what it gave out shortly before is given out again.
+    /// True if a peer that is cut off may be taken over, so that its latest addresses may be allocated again.
     pub(crate) takeovers: bool,
-    /// Hosts are removed while they run, or get old disks back, so that only the barrier keeps addresses apart.
+    /// True if hosts are removed while they run, or get old disks back, so that only the barrier keeps addresses apart.
     pub(crate) has_removals: bool,
-    /// Frames sent, and how often each run of a peer delivered each.
+    /// All frames that containers have sent.
     frames: Vec<Vec<u8>>,
+    /// The number of deliveries, by frame, host and run.
     delivered: BTreeMap<(usize, usize, u64), u64>,
-    /// Addresses that are being claimed anew count like others.
+    /// True if addresses that are being claimed again must be unique like all others.
     pub(crate) strict: bool,
-    /// Who frames pass between, or who uses what, may have changed.
+    /// True if links or address holders may have changed since the last check of uniqueness.
     pub(crate) recheck: bool,
     recheck_rings: bool,
 }
 
+/// A container as the model knows it.
 #[derive(Debug, Clone)]
 pub(crate) struct Container {
     pub(crate) host: usize,
     pub(crate) id: ContainerId,
     pub(crate) mac: MacAddr,
-    /// Where its address is to come from, if not from the default pool.
+    /// The subnet of the container's address; `None` for the default pool.
     pub(crate) subnet: Option<Subnet>,
-    /// From when it is attached, in runs with objects.
+    /// The container's interface, once it is attached in a run with objects.
     pub(crate) interface: Option<Interface>,
 }
 
-/// The host's end of a container's interface.
+/// Returns the name of the host's end of a container's interface.
 pub(crate) fn port(c: usize) -> String {
     format!("veth{c}")
 }
@@ -88,7 +92,7 @@ pub(crate) fn domain() -> Domain {
 }
 
 impl Model {
-    pub(crate) fn checked(&self, times: usize) {
+    pub(crate) fn count_checks(&self, times: usize) {
         self.checks.set(self.checks.get() + times as u64);
     }
 
@@ -105,37 +109,38 @@ impl Model {
         c
     }
 
-    pub(crate) fn who(&self, c: usize) -> (usize, ContainerId) {
+    /// Returns a container's host and id, which are its key in the maps of addresses.
+    pub(crate) fn container_key(&self, c: usize) -> (usize, ContainerId) {
         let container = &self.containers[c];
         (container.host, container.id.clone())
     }
 
     pub(crate) fn address(&self, c: usize) -> Option<Addr> {
-        self.holding.get(&self.who(c)).copied()
+        self.held_addresses.get(&self.container_key(c)).copied()
     }
 
-    /// Containers that run on a host.
-    pub(crate) fn on(&self, host: usize) -> Vec<usize> {
-        let all = 0..self.containers.len();
-        all.filter(|c| self.containers[*c].host == host && !self.gone.contains(c)).collect()
+    /// Returns the containers that run on a host.
+    pub(crate) fn containers_on(&self, host: usize) -> Vec<usize> {
+        (0..self.containers.len()).filter(|c| self.containers[*c].host == host && !self.removed.contains(c)).collect()
     }
 
     pub(crate) fn forget_peer(&mut self, n: usize) {
-        self.gone.extend(self.on(n));
-        self.holding.retain(|(at, _), _| *at != n);
+        self.removed.extend(self.containers_on(n));
+        self.held_addresses.retain(|(at, _), _| *at != n);
         self.silenced.retain(|(at, _), _| *at != n);
     }
 
-    /// A container's request for an address has ended.
-    pub(crate) fn note_answer(&mut self, c: usize) {
-        self.asked.remove(&c);
-        (self.recheck, self.recheck_rings) = (true, true);
+    /// Records that a container's request for an address was answered or refused.
+    pub(crate) fn record_answer(&mut self, c: usize) {
+        self.awaiting_address.remove(&c);
+        self.recheck = true;
+        self.recheck_rings = true;
     }
 
-    /// The host's ends of the interfaces of its containers, as its driver lists them after this version.
+    /// Returns the host's ends of its containers' interfaces, as the driver lists them after applying `version`.
     pub(crate) fn port_list(&self, host: usize, version: u64) -> Ports {
         let (mut present, containers): (BTreeSet<_>, _) = self.engines.ports(host).into_iter().unzip();
-        present.extend(self.on(host).into_iter().map(port));
+        present.extend(self.containers_on(host).into_iter().map(port));
         Ports { version, present, containers, ..Ports::default() }
     }
 
@@ -145,51 +150,52 @@ impl Model {
 }
 
 impl World {
-    /// A container is told its address.
-    pub(crate) fn note_address(&mut self, c: usize, addr: Addr) {
-        self.model.note_answer(c);
-        let (n, container) = self.model.who(c);
+    /// Records the address that a reply has assigned to a container.
+    pub(crate) fn record_address(&mut self, c: usize, addr: Addr) {
+        self.model.record_answer(c);
+        let (n, container) = self.model.container_key(c);
         let held = self.peers[n].up().ipam().lookup(&container);
-        // It may have been lost again already.
-        if held.iter().any(|(a, _)| *a == addr) && !self.model.gone.contains(&c) {
-            self.model.holding.insert((n, container), addr);
+        // The container may already have lost the address again.
+        if held.iter().any(|(a, _)| *a == addr) && !self.model.removed.contains(&c) {
+            self.model.held_addresses.insert((n, container), addr);
         }
     }
 
-    /// Notes the containers of which a peer says that they have lost their addresses.
-    pub(crate) fn note_conflicts(&mut self, n: usize) {
+    /// Records the containers that a peer reports as having lost their addresses.
+    pub(crate) fn record_conflicts(&mut self, n: usize) {
         for conflict in self.peers[n].up().ipam().iter().flat_map(Allocator::conflicts) {
-            let who = (n, conflict.container.clone());
-            if self.model.holding.get(&who) == Some(&conflict.addr) {
-                self.model.holding.remove(&who);
-                self.model.silenced.insert(who, conflict.addr);
+            let container_key = (n, conflict.container.clone());
+            if self.model.held_addresses.get(&container_key) == Some(&conflict.addr) {
+                self.model.held_addresses.remove(&container_key);
+                self.model.silenced.insert(container_key, conflict.addr);
                 self.model.conflicts += 1;
                 self.model.recheck = true;
             }
         }
     }
 
-    /// What a peer's status says of its connections, failed ones included.
+    /// Returns the reasons that a peer's status gives for its connections, failed ones included.
     #[cfg(test)]
-    pub(crate) fn complaints(&self, n: usize) -> Vec<String> {
+    pub(crate) fn connection_errors(&self, n: usize) -> Vec<String> {
         let connections = self.peers[n].up().router().connections();
         connections.into_iter().filter_map(|connection| Some(connection.reason?.to_string())).collect()
     }
 
-    /// A peer came back: its containers, which went on without it, still have their addresses.
-    pub(crate) fn check_kept(&self, n: usize) {
+    /// Checks that a restarted peer still holds the addresses of its containers, which kept running.
+    pub(crate) fn check_addresses_kept(&self, n: usize) {
         let ipam = self.peers[n].up().ipam();
         let held: BTreeSet<_> = ipam.holders().map(|(c, addr, _)| (c.clone(), addr)).collect();
-        self.model.checked(self.model.holding.len());
-        for ((at, container), addr) in &self.model.holding {
+        self.model.count_checks(self.model.held_addresses.len());
+        for ((at, container), addr) in &self.model.held_addresses {
             assert!(
                 *at != n || held.contains(&(container.clone(), *addr)),
                 "{container} of n{n} has lost {addr} in a restart {}",
-                self.replay()
+                self.replay_hint()
             );
         }
     }
 
+    /// Checks that no address is used twice, if anything has changed that could cause that.
     pub(crate) fn check_addresses(&mut self) {
         if std::mem::take(&mut self.model.recheck) {
             for group in self.groups(|world, a, b| world.frames_pass(a, b)) {
@@ -206,26 +212,19 @@ impl World {
         }
     }
 
-    /// Whether a container's address is being claimed anew, since its owner could not be reached when
-    /// the ring was changed. When the owner comes within reach, over other peers, there is a moment in
-    /// which both speak.
+    /// Returns whether an address is being claimed again because its owner was unreachable when the ring changed. When
+    /// the owner becomes reachable through other peers, both holders send from it for a moment.
     fn is_unsettled(&self, n: usize, addr: Addr) -> bool {
-        let up = self.peers[n].up.as_ref().filter(|_| !self.model.strict);
-        up.is_some_and(|up| up.forwarding.unsettled.contains(&addr))
+        !self.model.strict && self.peers[n].up.as_ref().is_some_and(|up| up.forwarding.unsettled.contains(&addr))
     }
 
     fn check_rings(&self) {
-        let up = |n: &usize| self.peers[*n].up.is_some();
-        let peers: Vec<_> = (0..self.peers.len()).filter(up).collect();
-        let statuses: BTreeMap<_, Vec<_>> = peers
-            .iter()
-            .map(|n| {
-                let pools = self.peers[*n].up().ipam().iter();
-                (*n, pools.map(Allocator::status).collect())
-            })
+        let statuses: BTreeMap<_, Vec<_>> = (0..self.peers.len())
+            .filter(|n| self.peers[*n].up.is_some())
+            .map(|n| (n, self.peers[n].up().ipam().iter().map(Allocator::status).collect()))
             .collect();
-        let all = statuses.values().flatten();
-        let rings: BTreeSet<_> = all.filter_map(|s| Some((s.pool, s.ring?))).collect();
+        let rings: BTreeSet<_> =
+            statuses.values().flatten().filter_map(|status| Some((status.pool, status.ring?))).collect();
         for (pool, ring) in rings {
             self.check_unique("within a ring", |n, addr| {
                 let mut pools = statuses.get(&n).into_iter().flatten();
@@ -238,29 +237,29 @@ impl World {
         }
     }
 
-    fn check_unique(&self, where_: &str, counts: impl Fn(usize, Addr) -> bool) {
+    fn check_unique(&self, scope: &str, is_in_scope: impl Fn(usize, Addr) -> bool) {
         let mut users = BTreeMap::new();
-        self.model.checked(self.model.holding.len());
-        for (who, addr) in &self.model.holding {
-            if !counts(who.0, *addr) {
+        self.model.count_checks(self.model.held_addresses.len());
+        for (container_key, addr) in &self.model.held_addresses {
+            if !is_in_scope(container_key.0, *addr) {
                 continue;
             }
-            if let Some(other) = users.insert(*addr, who) {
-                panic!("{addr} is used by {who:?} and {other:?} {where_} {}", self.replay());
+            if let Some(other) = users.insert(*addr, container_key) {
+                panic!("{addr} is used by {container_key:?} and {other:?} {scope} {}", self.replay_hint());
             }
         }
     }
 
-    /// Whether two peers take frames from each other, as far as they are concerned.
+    /// Returns whether each of two peers has the other as a neighbour in its forwarding tables.
     pub(crate) fn frames_pass(&self, a: usize, b: usize) -> bool {
-        let one_way = |a: usize, b: usize| {
-            let up = self.peers[a].up.as_ref();
-            up.is_some_and(|up| up.forwarding.neighbours.contains_key(&self.peers[b].name))
-        };
-        one_way(a, b) && one_way(b, a)
+        self.forwards_to(a, b) && self.forwards_to(b, a)
     }
 
-    /// Who is joined to whom, directly or over others.
+    fn forwards_to(&self, from: usize, to: usize) -> bool {
+        self.peers[from].up.as_ref().is_some_and(|up| up.forwarding.neighbours.contains_key(&self.peers[to].name))
+    }
+
+    /// Returns the connected components of the hosts under the relation `joined`, ordered by their first hosts.
     pub(crate) fn groups(&self, joined: impl Fn(&Self, usize, usize) -> bool) -> Vec<BTreeSet<usize>> {
         let mut groups = Vec::new();
         let mut left: BTreeSet<usize> = (0..self.peers.len()).collect();
@@ -280,20 +279,22 @@ impl World {
         groups
     }
 
-    /// A container sends a frame, to one other's MAC or to all; the frame's number.
+    /// Sends a frame from a container to another one's MAC, or to all. Returns the frame's index, or `None` if the
+    /// container has no address or its peer is down.
     ///
-    /// It is an ARP message from the address the container has, or had before it lost it; of IPv6 an
-    /// advertisement of it.
+    /// The frame is an ARP request, or for IPv6 a neighbour advertisement, from the address that the container has or
+    /// has lost.
     pub(crate) fn send_frame(&mut self, c: usize, to: Option<usize>) -> Option<usize> {
         self.send_padded_frame(c, to, 0)
     }
 
-    /// The same with a frame of at least this length.
+    /// Sends a frame like [`Self::send_frame`], padded to at least `len` bytes.
     pub(crate) fn send_padded_frame(&mut self, c: usize, to: Option<usize>, len: usize) -> Option<usize> {
-        let who = self.model.who(c);
-        let addr = self.model.holding.get(&who);
-        let addr = *addr.or_else(|| self.model.silenced.get(&who))?;
-        self.peers[who.0].up.as_ref()?;
+        let container_key = self.model.container_key(c);
+        let addr =
+            *self.model.held_addresses.get(&container_key).or_else(|| self.model.silenced.get(&container_key))?;
+        self.peers[container_key.0].up.as_ref()?;
+
         let id = self.model.frames.len();
         let dst = to.map_or(MacAddr::BROADCAST, |to| self.model.containers[to].mac);
         let src = self.model.containers[c].mac;
@@ -316,32 +317,33 @@ impl World {
         }
         frame.resize(frame.len().max(len.saturating_sub(8)), 0);
         frame.extend((id as u64).to_be_bytes());
+
         self.model.frames.push(frame.clone());
-        // A frame that goes nowhere is for the checks to notice.
-        let _ = self.capture(who.0, &frame);
-        self.work(who.0);
+        // The checks of deliveries notice a dropped frame.
+        let _ = self.capture(container_key.0, &frame);
+        self.run_effects(container_key.0);
         Some(id)
     }
 
-    pub(crate) fn note_delivery(&mut self, n: usize, bytes: &[u8]) {
-        let id = u64::from_be_bytes(*bytes.last_chunk().unwrap());
-        let id = usize::try_from(id).unwrap();
-        self.model.checked(3);
+    /// Records a delivered frame. Checks that it is unchanged, no duplicate, and not from a local container's address.
+    pub(crate) fn record_delivery(&mut self, n: usize, bytes: &[u8]) {
+        let id = usize::try_from(u64::from_be_bytes(*bytes.last_chunk().unwrap())).unwrap();
+        self.model.count_checks(3);
         assert_eq!(self.model.frames.get(id).map(Vec::as_slice), Some(bytes), "a frame was changed");
         let run = self.peers[n].run;
         let times = self.model.delivered.entry((id, n, run)).or_default();
         *times += 1;
-        assert!(*times == 1, "n{n} delivered a frame twice {}", self.replay());
+        assert!(*times == 1, "n{n} delivered a frame twice {}", self.replay_hint());
+
         let frame = Frame::new_checked(bytes).unwrap();
-        let (src, from) = (frame.src(), frame.sender().unwrap());
-        let mut at = self.model.holding.iter().filter(|((at, _), _)| *at == n);
-        let from = from.into();
-        let mut speakers = self.model.containers.iter().filter(|c| c.mac == src);
-        let speaker = speakers.next().unwrap().host;
-        let unsettled = [n, speaker].iter().any(|n| self.is_unsettled(*n, from));
-        let twin = at.find(|(_, addr)| **addr == from && !unsettled);
+        let source: Addr = frame.sender().unwrap().into();
+        let source_host = self.model.containers.iter().find(|container| container.mac == frame.src()).unwrap().host;
+        if self.is_unsettled(n, source) || self.is_unsettled(source_host, source) {
+            return;
+        }
+        let twin = self.model.held_addresses.iter().find(|((host, _), addr)| *host == n && **addr == source);
         if let Some(((_, container), addr)) = twin {
-            panic!("{container} of n{n} hears another one speak from {addr} {}", self.replay());
+            panic!("{container} of n{n} receives a frame from its own address {addr} {}", self.replay_hint());
         }
     }
 }

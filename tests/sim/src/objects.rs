@@ -1,9 +1,9 @@
-//! Operators apply and remove policies, services and gateways, and a ledger records what each of them was told.
+//! Operators apply and remove policies, services and gateways, and the model records the reply to each command.
 //!
 //! * Once all is quiet, connected peers hold the same revisions, in memory and on their disks.
 //! * A change that was confirmed is not lost while its host is among them, and so no removed object returns.
 //! * A command that has said that nothing was changed leaves no trace, and neither does applying what is in force.
-//! * Each gateway is active on the first of its hosts that can carry it, and never without its rules.
+//! * Each gateway is active on the first of its hosts that is able to forward, and never without its rules.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,12 @@ use weft_wire::PeerName;
 use crate::broken::Broken;
 use crate::commands::Request;
 use crate::disk::Disk;
-use crate::peer::Up;
+use crate::peer::RunningPeer;
 use crate::policies::PolicyModel;
 use crate::world::World;
 
-/// Each manifest has one number of five digits: this one plus that of the change that made it.
+/// The base of the five-digit mark in each manifest. The mark is this number plus the index of the change that created
+/// it.
 const FIRST_MARK: usize = 20_000;
 
 /// A command that applies or removes an object.
@@ -29,20 +30,20 @@ const FIRST_MARK: usize = 20_000;
 pub(crate) struct Change {
     kind: Kind,
     id: String,
-    /// None for a removal.
+    /// The applied manifest; `None` for a removal.
     manifest: Option<Manifest>,
     pub(crate) author: PeerName,
-    /// The time of the revision that was in force on its host; 0 if there was none.
+    /// The time of the object's revision on the command's host before the command; 0 if there was none.
     replaces: u64,
-    outcome: Outcome,
-    /// Its host had been revoked.
+    outcome: CommandOutcome,
+    /// True if the command's host was revoked or dishonest at the time.
     pub(crate) is_foreign: bool,
 }
 
-/// What the operator knows of a command.
+/// The result of a command, as far as the operator knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// There was no reply, or one that leaves it open.
+pub(crate) enum CommandOutcome {
+    /// The command got no reply, or one that does not say whether anything changed.
     Unknown,
     Done,
     NothingChanged,
@@ -51,14 +52,14 @@ pub(crate) enum Outcome {
 #[derive(Debug, Clone)]
 enum Manifest {
     Policy(PolicyModel),
-    /// The hosts that may carry it, in order; all if there are none.
+    /// A gateway, with the hosts that may be active for it in order of rank; empty for all hosts.
     Gateway(Vec<usize>),
     Service,
 }
 
 impl Change {
-    /// Whether a disk has it, or a later change of the object. A state that loses tombstones is to show by the objects
-    /// that return, so with that rule `broken` the history counts instead.
+    /// Returns whether a disk has this change or a later one of the same object. With [`Broken::NoTombstones`] the
+    /// history is consulted instead, so that the run fails by an object that returns and not here.
     pub(crate) fn is_on(&self, disk: &Disk, broken: Broken) -> bool {
         let saved = match broken {
             Broken::NoTombstones => disk.history.changes.get(self.kind.label()),
@@ -72,8 +73,10 @@ impl Change {
     }
 
     fn call(&self, number: usize) -> impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + use<> {
-        let (kind, id, manifest) = (self.kind, self.id.clone(), self.manifest.clone());
-        // Outside all pools, where no container gets them.
+        let kind = self.kind;
+        let id = self.id.clone();
+        let manifest = self.manifest.clone();
+        // The last byte of the object's addresses, which are outside all pools so that no container gets them.
         let host = id.bytes().last().unwrap();
         let mark = FIRST_MARK + number;
         move |peer, now| match manifest {
@@ -104,7 +107,8 @@ impl Change {
     }
 }
 
-/// The number of the change that made a revision's manifest; none for a tombstone. Hosts differ in how they spell one.
+/// Returns the index of the change that created a revision's manifest; `None` for a tombstone. The mark is used because
+/// hosts serialize the same manifest differently.
 fn change_of(revision: &Revision) -> Option<usize> {
     revision.manifest.as_deref().map(change_in)
 }
@@ -115,20 +119,20 @@ fn change_in(manifest: &str) -> usize {
     mark.parse::<usize>().unwrap() - FIRST_MARK
 }
 
-fn is_operated(kind: Kind) -> bool {
+fn is_operator_kind(kind: Kind) -> bool {
     matches!(kind, Kind::Policy | Kind::Gateway | Kind::Service)
 }
 
-impl Up {
-    /// The revisions of policies, gateways and services.
-    pub(crate) fn operated(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
-        self.status().revisions().filter(|(kind, ..)| is_operated(*kind))
+impl RunningPeer {
+    /// Returns the peer's revisions of policies, gateways and services.
+    pub(crate) fn object_revisions(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
+        self.status().revisions().filter(|(kind, ..)| is_operator_kind(*kind))
     }
 }
 
-/// What the operator does.
+/// The operator's commands for objects.
 impl World {
-    /// Applies or removes some object on a host.
+    /// Applies or removes a random object on a host.
     pub(crate) fn change_object(&mut self, n: usize) {
         let (kind, id) = match self.random(7) {
             number @ 0..3 => (Kind::Policy, format!("default/p{number}")),
@@ -139,11 +143,12 @@ impl World {
             _ if self.chance(300) => None,
             Kind::Policy => {
                 let port = u16::try_from(FIRST_MARK + self.model.changes.len()).unwrap();
-                Some(Manifest::Policy(self.some_policy(port)))
+                Some(Manifest::Policy(self.random_policy(port)))
             }
             Kind::Gateway => {
-                let (count, first) = (self.peers.len(), self.pick(self.peers.len()));
-                Some(Manifest::Gateway((0..self.pick(4)).map(|place| (first + place) % count).collect()))
+                let count = self.peers.len();
+                let first = self.pick(count);
+                Some(Manifest::Gateway((0..self.pick(4)).map(|rank| (first + rank) % count).collect()))
             }
             _ => Some(Manifest::Service),
         };
@@ -152,7 +157,7 @@ impl World {
 
     /// Removes one of the objects that a host has.
     pub(crate) fn remove_object(&mut self, n: usize) {
-        if let Some(number) = self.some_object(n) {
+        if let Some(number) = self.random_object(n) {
             let change = &self.model.changes[number];
             self.submit(n, change.kind, change.id.clone(), None);
         }
@@ -168,8 +173,8 @@ impl World {
             id,
             manifest,
             author: self.peers[n].name,
-            outcome: Outcome::Unknown,
-            is_foreign: self.model.keyring.is_shut_out(n) || self.is_dishonest(n),
+            outcome: CommandOutcome::Unknown,
+            is_foreign: self.model.keyring.is_revoked(n) || self.is_dishonest(n),
         };
         let number = self.model.changes.len();
         let call = change.call(number);
@@ -177,57 +182,67 @@ impl World {
         self.command(n, Request::Change(number), call);
     }
 
-    /// Applies an object again as it is. What else a busy host writes could not be told from a revision of this one, and a
-    /// provisional object is adopted by applying it.
+    /// Applies an object again unchanged, and checks that this creates no revision.
+    ///
+    /// Skips a busy host, whose other writes would look like a new revision, and a provisional object, which is adopted
+    /// by applying it.
     pub(crate) fn apply_unchanged(&mut self, n: usize) {
-        let Some(number) = self.some_object(n).filter(|_| self.is_idle(n)) else {
+        let Some(number) = self.random_object(n) else {
             return;
         };
-        let (change, run) = (&self.model.changes[number], self.peers[n].run);
+        if !self.is_idle(n) {
+            return;
+        }
+        let change = &self.model.changes[number];
+        let run = self.peers[n].run;
         if self.revision(n, change.kind, &change.id).is_some_and(|revision| revision.since == 0) {
             return;
         }
+
         let before = self.peers[n].up().writer.state.history.clone();
         self.command(n, Request::Other, change.call(number));
-        self.sight("objects applied unchanged");
-        self.model.checked(1);
+        self.count_event("objects applied unchanged");
+        self.model.count_checks(1);
         let is_same = self.peers[n].running(run).is_none_or(|up| up.writer.state.history.changes == before.changes);
-        assert!(is_same, "n{n} makes a revision of an unchanged object {}", self.replay());
+        assert!(is_same, "n{n} makes a revision of an unchanged object {}", self.replay_hint());
     }
 
-    fn some_object(&mut self, n: usize) -> Option<usize> {
-        let revisions = self.peers[n].up.as_ref()?.operated();
-        let all: Vec<_> = revisions.filter_map(|(.., revision)| change_of(revision)).collect();
-        (!all.is_empty()).then(|| all[self.pick(all.len())])
+    fn random_object(&mut self, n: usize) -> Option<usize> {
+        let revisions = self.peers[n].up.as_ref()?.object_revisions();
+        let changes: Vec<_> = revisions.filter_map(|(.., revision)| change_of(revision)).collect();
+        self.one_of(&changes)
     }
 
-    pub(crate) fn note_change(&mut self, number: usize, outcome: Outcome) {
+    pub(crate) fn record_change(&mut self, number: usize, outcome: CommandOutcome) {
         let change = &mut self.model.changes[number];
         change.outcome = outcome;
         let sight = match (outcome, &change.manifest) {
-            (Outcome::Unknown, _) => return,
-            (Outcome::NothingChanged, _) => {
-                return (0..self.peers.len()).for_each(|n| self.check_objects(n));
+            (CommandOutcome::Unknown, _) => return,
+            (CommandOutcome::NothingChanged, _) => {
+                for n in 0..self.peers.len() {
+                    self.check_objects(n);
+                }
+                return;
             }
-            (Outcome::Done, None) => "objects removed",
-            (Outcome::Done, Some(Manifest::Policy(_))) => "policies applied",
-            (Outcome::Done, Some(Manifest::Gateway(_))) => "gateways applied",
-            (Outcome::Done, Some(Manifest::Service)) => "services applied",
+            (CommandOutcome::Done, None) => "objects removed",
+            (CommandOutcome::Done, Some(Manifest::Policy(_))) => "policies applied",
+            (CommandOutcome::Done, Some(Manifest::Gateway(_))) => "gateways applied",
+            (CommandOutcome::Done, Some(Manifest::Service)) => "services applied",
         };
-        self.sight(sight);
+        self.count_event(sight);
     }
 }
 
-/// The checks.
+/// The checks of objects.
 impl World {
     fn revision(&self, n: usize, kind: Kind, id: &str) -> Option<&Revision> {
-        let mut all = self.peers[n].up().operated();
+        let mut all = self.peers[n].up().object_revisions();
         all.find(|(of, name, _)| *of == kind && *name == id).map(|(.., revision)| revision)
     }
 
-    /// The manifests in force on a peer, each with its object's id.
+    /// Returns the manifests in force on a peer, each with its object's id.
     fn manifests(&self, n: usize) -> impl Iterator<Item = (&String, &Manifest)> {
-        let revisions = self.peers[n].up().operated();
+        let revisions = self.peers[n].up().object_revisions();
         revisions
             .filter_map(|(_, id, revision)| Some((id, self.model.changes[change_of(revision)?].manifest.as_ref()?)))
     }
@@ -240,7 +255,7 @@ impl World {
         policies.collect()
     }
 
-    /// What must be true of a peer's objects at any moment.
+    /// Checks that no revision of a peer comes from a command that was reported to have changed nothing.
     pub(crate) fn check_objects(&self, n: usize) {
         let Some(up) = &self.peers[n].up else {
             return;
@@ -249,17 +264,17 @@ impl World {
             return;
         }
         self.check_honest(n);
-        for (kind, id, revision) in up.operated() {
-            self.model.checked(1);
+        for (kind, id, revision) in up.object_revisions() {
+            self.model.count_checks(1);
             assert!(
-                self.origins(kind, id, revision).any(|change| change.outcome != Outcome::NothingChanged),
+                self.origins(kind, id, revision).any(|change| change.outcome != CommandOutcome::NothingChanged),
                 "n{n} has a trace of a command that changed nothing: {kind} {id} {revision:?} {}",
-                self.replay()
+                self.replay_hint()
             );
         }
     }
 
-    /// The changes that a revision may come from.
+    /// Returns the changes that a revision may come from.
     fn origins(&self, kind: Kind, id: &str, revision: &Revision) -> impl Iterator<Item = &Change> {
         let made_by = change_of(revision);
         let all = self.model.changes.iter().enumerate();
@@ -269,31 +284,34 @@ impl World {
         .map(|(_, change)| change)
     }
 
-    /// A peer asks for a gateway's addresses only while its kernel has the rules.
+    /// Checks that a peer desires a gateway's addresses only while its kernel has the gateway's rules.
     pub(crate) fn check_gateway_rules(&self, n: usize) {
         let peer = &self.peers[n];
-        for active in peer.up().desired().gateways.iter().filter(|one| one.is_active) {
+        for active in peer.up().desired().gateways.iter().filter(|instance| instance.is_active) {
             let name = &active.gateway.spec().name;
-            self.model.checked(1);
+            self.model.count_checks(1);
             assert!(
                 peer.kernel.gateway_rules.gateways.iter().any(|ruled| ruled.spec().name == *name),
-                "n{n} carries the gateway {name} without its rules {}",
-                self.replay()
+                "n{n} is active for the gateway {name} without its rules {}",
+                self.replay_hint()
             );
         }
     }
 
-    pub(crate) fn lacks_revisions(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
+    /// Compares a peer's revisions with those of its group, its disk and the confirmed commands.
+    pub(crate) fn revision_problem(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
         let held = |n: usize| -> Vec<_> {
-            let revisions = self.peers[n].up().operated();
+            let revisions = self.peers[n].up().object_revisions();
             revisions.map(|(kind, id, revision)| (kind, id, revision.since, change_of(revision))).collect()
         };
-        let (first, ours) = (*group.first()?, held(a));
+        let first = *group.first()?;
+        let ours = held(a);
         if ours != held(first) {
             return Some(format!("has the revisions {ours:?}, and n{first} {:?}", held(first)));
         }
+
         let sections = &self.peers[a].disk.sections;
-        let saved = Kind::ALL.into_iter().filter(|kind| is_operated(*kind)).flat_map(|kind| {
+        let saved = Kind::ALL.into_iter().filter(|kind| is_operator_kind(*kind)).flat_map(|kind| {
             let objects = sections.objects(kind).iter().filter(|(_, saved)| saved.manifest.is_some());
             objects.map(move |(id, saved)| (kind, id, saved.since))
         });
@@ -301,57 +319,73 @@ impl World {
         if !saved.eq(objects.map(|(kind, id, since, _)| (*kind, *id, *since))) {
             return Some(format!("has other objects on its disk than {ours:?}"));
         }
+
         // A host that rejoins puts the changes of its history into force.
         let history = self.peers[a]
             .disk
             .history
             .changes
             .iter()
-            .filter(|(label, _)| Kind::ALL.into_iter().any(|kind| kind.label() == *label && is_operated(kind)))
+            .filter(|(label, _)| Kind::ALL.into_iter().any(|kind| kind.label() == *label && is_operator_kind(kind)))
             .flat_map(|(_, all)| all.values());
         let mut own =
             history.filter_map(|saved| Some(&self.model.changes[change_in(&saved.manifest.as_ref()?.to_string())]));
-        if let Some(refused) = own.find(|change| change.outcome == Outcome::NothingChanged) {
+        if let Some(refused) = own.find(|change| change.outcome == CommandOutcome::NothingChanged) {
             return Some(format!("has a trace of a command that changed nothing in its history: {refused:?}"));
         }
-        let mut revisions = self.peers[a].up().operated().filter(|_| !self.model.keyring.is_shut_out(a));
-        if let Some(foreign) =
-            revisions.find(|(kind, id, revision)| self.origins(*kind, id, revision).all(|change| change.is_foreign))
-        {
-            return Some(format!("has a change that a revoked host made: {foreign:?}"));
+
+        if !self.model.keyring.is_revoked(a) {
+            let foreign = self.peers[a]
+                .up()
+                .object_revisions()
+                .find(|(kind, id, revision)| self.origins(*kind, id, revision).all(|change| change.is_foreign));
+            if let Some(foreign) = foreign {
+                return Some(format!("has a change that a revoked host made: {foreign:?}"));
+            }
         }
-        // A change may be gone with its host, if no other had heard of it.
-        let is_here = |change: &&Change| group.iter().any(|n| self.peers[*n].name == change.author);
-        let confirmed = self.model.changes.iter().filter(|change| change.outcome == Outcome::Done);
-        confirmed.filter(is_here).find_map(|change| self.lacks_change(a, change))
+
+        // A change may be lost with its host, if no other host had received it.
+        self.model
+            .changes
+            .iter()
+            .filter(|change| change.outcome == CommandOutcome::Done)
+            .filter(|change| group.iter().any(|n| self.peers[*n].name == change.author))
+            .find_map(|change| self.change_problem(a, change))
     }
 
-    fn lacks_change(&self, n: usize, change: &Change) -> Option<String> {
+    fn change_problem(&self, n: usize, change: &Change) -> Option<String> {
         let Change { kind, id, .. } = change;
-        let is_removal = |other: &Change| other.is_of(*kind, id) && other.manifest.is_none();
-        self.model.checked(1);
+        self.model.count_checks(1);
         match self.revision(n, *kind, id) {
             Some(revision) if revision.since > change.replaces => None,
             Some(revision) if revision.manifest.is_some() => {
                 Some(format!("an old {kind} {id} has returned: {revision:?} after {change:?}"))
             }
-            None if self.model.changes.iter().any(is_removal) => None,
+            None if self.model.changes.iter().any(|other| other.is_of(*kind, id) && other.manifest.is_none()) => None,
             revision => Some(format!("has lost {change:?}: it has {revision:?}")),
         }
     }
 
-    pub(crate) fn lacks_gateways(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
-        let can = |n: &usize| group.contains(n) && !self.peers[*n].kernel.is_uplink_down;
-        let should = self.manifests(a).filter(|(_, manifest)| match manifest {
-            Manifest::Gateway(hosts) if hosts.is_empty() => {
-                group.iter().copied().filter(can).min_by_key(|n| self.peers[*n].name) == Some(a)
+    /// Checks that a host is active for exactly the gateways for which it ranks first among the able hosts of its
+    /// group.
+    pub(crate) fn gateway_problem(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
+        let able: BTreeSet<usize> = group.iter().copied().filter(|n| !self.peers[*n].kernel.is_uplink_down).collect();
+        let mut expected = BTreeSet::new();
+        for (id, manifest) in self.manifests(a) {
+            let Manifest::Gateway(hosts) = manifest else {
+                continue;
+            };
+            let active_host = if hosts.is_empty() {
+                able.iter().min_by_key(|n| self.peers[**n].name)
+            } else {
+                hosts.iter().find(|n| able.contains(n))
+            };
+            if active_host == Some(&a) {
+                expected.insert(id.clone());
             }
-            Manifest::Gateway(hosts) => hosts.iter().copied().find(can) == Some(a),
-            Manifest::Policy(_) | Manifest::Service => false,
-        });
-        let should: BTreeSet<String> = should.map(|(id, _)| id.clone()).collect();
-        let has = &self.peers[a].kernel.gateways;
-        (*has != should).then(|| format!("carries the gateways {has:?} instead of {should:?}"))
+        }
+        let actual = &self.peers[a].kernel.gateways;
+        (*actual != expected).then(|| format!("is active for the gateways {actual:?} instead of {expected:?}"))
     }
 }
 
@@ -361,15 +395,15 @@ fn a_change_that_reached_only_the_history_is_forgotten_at_the_next_start() {
 
     let mut half_written = 0;
     for seed in 0..10 {
-        let mut world = World::of(seed, 1);
+        let mut world = World::with_peers(seed, 1);
         world.has_objects = true;
         world.wait_for_quiet();
         world.peers[0].drive.full_until = Some(world.now + Duration::from_secs(1));
         world.submit(0, Kind::Service, "s1".to_owned(), Some(Manifest::Service));
-        while world.model.changes[0].outcome == Outcome::Unknown {
+        while world.model.changes[0].outcome == CommandOutcome::Unknown {
             world.run(Duration::from_micros(1));
         }
-        assert_eq!(world.model.changes[0].outcome, Outcome::NothingChanged);
+        assert_eq!(world.model.changes[0].outcome, CommandOutcome::NothingChanged);
         half_written += world.peers[0].disk.history.changes.len();
         world.restart(0);
         world.wait_for_quiet();

@@ -1,4 +1,4 @@
-//! One peer: what it is told, what it has on its disk, and while it runs, its machines.
+//! One simulated host: its settings, its disk and, while it runs, its peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -14,7 +14,7 @@ use weft_peer::{Config, DnsConfig, Handover, IpamConfig, MeshConfig, Rule, Start
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::session::SendSession;
 use weft_router::{ConnId, Identity, Psk, Router};
-use weft_wire::control::Suite;
+use weft_wire::control::{PathOptions, Suite};
 use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
@@ -28,16 +28,15 @@ use crate::kernel::{Driver, Kernel};
 use crate::model::domain;
 use crate::wires::PORT;
 use crate::world::World;
-use weft_wire::control::PathOptions;
 
-/// What an operator would give on the command line.
+/// The settings that an operator would give on the command line.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) nickname: String,
     pub(crate) psk: Option<Psk>,
-    /// Peers with the same number have a password in common, and others must not connect.
+    /// The number of the peer's network. Peers with the same number share a password, and others must not connect.
     pub(crate) network: usize,
-    /// The default one first.
+    /// The address pools, the default one first.
     pub(crate) pools: Vec<Subnet>,
     pub(crate) init: Init,
     pub(crate) conn_limit: usize,
@@ -45,12 +44,13 @@ pub(crate) struct Settings {
     pub(crate) path_options: PathOptions,
     pub(crate) relays: bool,
     pub(crate) targets: Vec<usize>,
-    /// How long the electors' business takes.
+    /// The timers of leases and takeovers.
     pub(crate) times: Times,
-    /// All kept, or one broken.
+    /// The safety rules that the allocator keeps: all, or all but one.
     pub(crate) rules: Rules,
 }
 
+/// A simulated host, whether its peer runs or not.
 pub(crate) struct Peer {
     pub(crate) settings: Settings,
     pub(crate) identity: Identity,
@@ -59,17 +59,17 @@ pub(crate) struct Peer {
     pub(crate) disk: Disk,
     pub(crate) drive: Drive,
     pub(crate) kernel: Kernel,
-    /// Counts the runs, so that nothing meant for one reaches another.
+    /// The number of the current run, which keeps deliveries for one run from reaching another.
     pub(crate) run: u64,
-    /// Its host has no power.
-    pub(crate) is_dark: bool,
-    pub(crate) up: Option<Up>,
-    /// When its machines want to be called.
+    /// True if the host has no power.
+    pub(crate) is_powered_off: bool,
+    pub(crate) up: Option<RunningPeer>,
+    /// The peer's next timeout, in the world's time.
     pub(crate) due: Option<Instant>,
 }
 
-/// A run of a peer, and what its host has for it.
-pub(crate) struct Up {
+/// One run of a peer, with the host's state that ends with it.
+pub(crate) struct RunningPeer {
     pub(crate) peer: weft_peer::Peer,
     pub(crate) writer: Writer,
     pub(crate) driver: Driver,
@@ -77,21 +77,22 @@ pub(crate) struct Up {
     pub(crate) requests: BTreeMap<Ticket, (Request, bool)>,
     /// The copy of the names that a resolver answers from.
     pub(crate) names: NameTable,
-    /// Bytes of gossip so far.
+    /// The bytes of gossip that have been added to the underlay's counters.
     pub(crate) gossip_sent: u64,
     pub(crate) sessions: BTreeMap<ConnId, Session>,
-    /// Data streams, each with its connection.
+    /// The data streams, each with its control connection.
     pub(crate) streams: BTreeMap<ConnId, ConnId>,
+    /// True if `forwarding` has to be rebuilt.
     pub(crate) stale: bool,
     pub(crate) forwarding: Forwarding,
     pub(crate) receivers: BTreeMap<ReceiverIndex, Receiver>,
     pub(crate) duplicates: DuplicateFilter,
     pub(crate) numbers: FloodNumber,
-    /// How many messages were split.
+    /// The number of messages that were split into fragments.
     pub(crate) splits: u32,
 }
 
-impl Up {
+impl RunningPeer {
     pub(crate) fn router(&self) -> &Router {
         self.mesh().router()
     }
@@ -101,7 +102,7 @@ impl Up {
     }
 }
 
-impl Deref for Up {
+impl Deref for RunningPeer {
     type Target = weft_peer::Peer;
 
     fn deref(&self) -> &Self::Target {
@@ -109,12 +110,13 @@ impl Deref for Up {
     }
 }
 
-impl DerefMut for Up {
+impl DerefMut for RunningPeer {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.peer
     }
 }
 
+/// The sending side of a link.
 pub(crate) struct Session {
     pub(crate) peer: PeerName,
     pub(crate) send: Arc<SendSession>,
@@ -143,6 +145,7 @@ impl Settings {
         }
     }
 
+    /// Adds a host as a target.
     pub(crate) fn to(mut self, target: usize) -> Self {
         self.targets.push(target);
         self
@@ -156,18 +159,18 @@ impl Peer {
             settings,
             name: identity.peer_name(),
             identity,
-            clock: Clock::RIGHT,
+            clock: Clock::EXACT,
             disk: Disk::default(),
             drive: Drive::default(),
             kernel: Kernel::default(),
             run: 0,
-            is_dark: false,
+            is_powered_off: false,
             up: None,
             due: None,
         }
     }
 
-    /// Another host with a copy of this one's disk.
+    /// Returns another host with this host's identity and a copy of its disk.
     pub(crate) fn copy(&self, settings: Settings) -> Self {
         Self {
             settings,
@@ -177,24 +180,25 @@ impl Peer {
             drive: Drive::default(),
             kernel: Kernel::default(),
             run: 0,
-            clock: Clock::RIGHT,
-            is_dark: false,
+            clock: Clock::EXACT,
+            is_powered_off: false,
             up: None,
             due: None,
         }
     }
 
-    /// Another one on the same host.
+    /// Reinstalls the host with a new identity and an empty disk. Its clock, power state and run count stay.
     pub(crate) fn replace(&mut self, settings: Settings, rng: &mut ChaCha20Rng) {
-        let (run, is_dark, clock) = (self.run, self.is_dark, self.clock);
-        *self = Self { run, clock, is_dark, ..Self::new(settings, rng) };
+        *self =
+            Self { run: self.run, clock: self.clock, is_powered_off: self.is_powered_off, ..Self::new(settings, rng) };
     }
 
-    pub(crate) fn running(&mut self, run: u64) -> Option<&mut Up> {
-        self.up.as_mut().filter(|_| self.run == run)
+    /// Returns the running peer, if `run` is its current run.
+    pub(crate) fn running(&mut self, run: u64) -> Option<&mut RunningPeer> {
+        if self.run == run { self.up.as_mut() } else { None }
     }
 
-    pub(crate) fn up(&self) -> &Up {
+    pub(crate) fn up(&self) -> &RunningPeer {
         self.up.as_ref().unwrap()
     }
 
@@ -251,19 +255,21 @@ impl World {
     /// Starts a peer from its disk, as `src/startup` does.
     pub(crate) fn boot(&mut self, n: usize) {
         let up = self.assemble(n, None);
-        self.begin(n, up);
+        self.start_run(n, up);
     }
 
-    /// A run that has done nothing yet.
-    pub(crate) fn assemble(&mut self, n: usize, handover: Option<Handover>) -> Up {
+    /// Builds a new run of a peer from its disk or a handover, without starting it.
+    pub(crate) fn assemble(&mut self, n: usize, handover: Option<Handover>) -> RunningPeer {
         let now = self.now_at(n);
         let uid = PeerUid(self.rng.next_u64());
         let seeds = [self.seed_bytes(), self.seed_bytes()];
-        let (random, flood_start) = (self.rng.next_u64(), self.rng.next_u32());
+        let random = self.rng.next_u64();
+        let flood_start = self.rng.next_u32();
         let ports = self.model.port_list(n, 0).present;
-        let broken = self.unkept_rule(n);
+        let broken = self.disabled_rule(n);
+
         let peer = &mut self.peers[n];
-        peer.is_dark = false;
+        peer.is_powered_off = false;
         if self.broken == Broken::ForgetfulDisk {
             peer.disk.pools.clear();
         }
@@ -274,13 +280,17 @@ impl World {
         let config = peer.config(uid, generation, broken);
         let mut disk_failure = None;
         if handover.is_none() {
-            (sections.generation, sections.stopped_cleanly) = (generation, false);
-            // A new peer does not start without its disk, so its operator makes room.
-            disk_failure = peer.drive.failure(self.now).filter(|_| !is_new);
+            sections.generation = generation;
+            sections.stopped_cleanly = false;
+            // A new peer does not start on a full disk, so its operator is assumed to free some space.
+            if !is_new {
+                disk_failure = peer.drive.failure(self.now);
+            }
             if disk_failure.is_none() {
                 peer.disk = disk.clone();
             }
         }
+
         let start = Start {
             identity: peer.identity.clone(),
             password: peer.settings.psk.clone(),
@@ -293,7 +303,7 @@ impl World {
             seeds,
         };
         let run = weft_peer::Peer::new(config, start, now).unwrap();
-        Up {
+        RunningPeer {
             names: run.mesh().names().clone(),
             forwarding: Forwarding::empty(run.mesh().macs().table().view()),
             peer: run,
@@ -311,22 +321,23 @@ impl World {
         }
     }
 
-    /// Lets a run begin.
-    pub(crate) fn begin(&mut self, n: usize, up: Up) {
+    /// Starts a run that [`Self::assemble`] has built.
+    pub(crate) fn start_run(&mut self, n: usize, up: RunningPeer) {
         self.peers[n].up = Some(up);
-        self.model.engines.note_start(n);
-        self.check_kept(n);
-        self.work(n);
-        // Callers that got no answer, because the peer went, ask again.
-        for c in self.model.on(n) {
+        self.model.engines.record_start(n);
+        self.check_addresses_kept(n);
+        self.run_effects(n);
+        // Callers that got no answer from the last run send their requests again.
+        for c in self.model.containers_on(n) {
             self.resend_labels(c);
         }
     }
 
-    /// The run of a peer that is known to be up.
-    pub(crate) fn up(&mut self, n: usize) -> &mut Up {
+    /// Returns the run of a peer that is known to be up.
+    pub(crate) fn up(&mut self, n: usize) -> &mut RunningPeer {
         self.peers[n].up.as_mut().unwrap()
     }
 }
 
+/// The address of each host's DNS server.
 pub(crate) const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);

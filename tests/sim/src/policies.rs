@@ -26,29 +26,29 @@ pub(crate) struct PolicyModel {
     port: u16,
 }
 
-/// A container's interface.
+/// A container's interface, with its address and its `role` label.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Interface {
     addr: IpAddr,
     pub(crate) role: &'static str,
-    /// Whether the peer has said that it knows both.
+    /// True if the peer has confirmed the current role.
     is_confirmed: bool,
 }
 
 impl PolicyModel {
     pub(crate) fn to_policy(self, id: &str) -> Policy {
         let (namespace, name) = id.split_once('/').unwrap();
-        let selector = |role: Option<&str>| role.map_or(json!({}), |role| json!({ "matchLabels": { "role": role } }));
         let (kind, rules, peers) =
             if self.is_egress { ("Egress", "egress", "to") } else { ("Ingress", "ingress", "from") };
+        let partner = role_selector(Some(self.partner));
         let manifest = json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "NetworkPolicy",
             "metadata": { "namespace": namespace, "name": name },
             "spec": {
-                "podSelector": selector(self.isolated),
+                "podSelector": role_selector(self.isolated),
                 "policyTypes": [kind],
-                rules: [{ peers: [{ "podSelector": selector(Some(self.partner)) }], "ports": [{ "port": self.port }] }],
+                rules: [{ peers: [{ "podSelector": partner }], "ports": [{ "port": self.port }] }],
             },
         });
         Policy::stored(&manifest).unwrap()
@@ -59,12 +59,20 @@ impl PolicyModel {
     }
 }
 
+/// Returns the label selector for the containers of one role, or for all.
+fn role_selector(role: Option<&str>) -> serde_json::Value {
+    match role {
+        Some(role) => json!({ "matchLabels": { "role": role } }),
+        None => json!({}),
+    }
+}
+
 fn labels(role: &str) -> BTreeMap<String, String> {
     [("role".to_owned(), role.to_owned())].into()
 }
 
 impl World {
-    pub(crate) fn some_policy(&mut self, port: u16) -> PolicyModel {
+    pub(crate) fn random_policy(&mut self, port: u16) -> PolicyModel {
         PolicyModel {
             isolated: ROLES.get(self.pick(ROLES.len() + 1)).copied(),
             is_egress: self.chance(300),
@@ -86,8 +94,8 @@ impl World {
         self.policies(n).into_iter().filter(|policy| policy.isolates(role)).collect()
     }
 
-    /// A container has been attached.
-    pub(crate) fn note_interface(&mut self, c: usize, addr: IpAddr, role: &'static str) {
+    /// Records the interface of a container that has been attached.
+    pub(crate) fn record_interface(&mut self, c: usize, addr: IpAddr, role: &'static str) {
         self.model.containers[c].interface = Some(Interface { addr, role, is_confirmed: false });
     }
 
@@ -103,24 +111,28 @@ impl World {
         let Some(up) = &self.peers[n].up else {
             return;
         };
-        let is_waiting =
-            |c: usize| up.requests.values().any(|(request, _)| matches!(request, Request::Labels(of, _) if *of == c));
-        let mut all = self.model.on(n);
-        all.retain(|c| self.model.containers[*c].interface.is_some() && !is_waiting(*c));
-        if all.is_empty() {
+        let mut candidates = self.model.containers_on(n);
+        candidates.retain(|c| {
+            let is_waiting =
+                up.requests.values().any(|(request, _)| matches!(request, Request::Labels(of, _) if of == c));
+            self.model.containers[*c].interface.is_some() && !is_waiting
+        });
+        let Some(c) = self.one_of(&candidates) else {
             return;
-        }
-        let (c, step) = (all[self.pick(all.len())], 1 + self.pick(ROLES.len() - 1));
+        };
+
+        let step = 1 + self.pick(ROLES.len() - 1);
         let interface = self.model.containers[c].interface.as_mut().unwrap();
-        let place = ROLES.iter().position(|role| *role == interface.role).unwrap();
-        let role = ROLES[(place + step) % ROLES.len()];
-        (interface.role, interface.is_confirmed) = (role, false);
-        self.sight("containers relabelled");
+        let index = ROLES.iter().position(|role| *role == interface.role).unwrap();
+        let role = ROLES[(index + step) % ROLES.len()];
+        interface.role = role;
+        interface.is_confirmed = false;
+        self.count_event("containers relabelled");
         self.send_labels(c, role);
     }
 
     fn send_labels(&mut self, c: usize, role: &str) {
-        let (n, id) = (self.model.containers[c].host, self.model.containers[c].id.clone());
+        let (n, id) = self.model.container_key(c);
         if self.peers[n].up.is_none() {
             return;
         }
@@ -129,65 +141,82 @@ impl World {
         self.command(n, Request::Labels(c, isolating), |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
     }
 
-    /// Whether the disk of a container's host has its interface and labels.
+    /// Returns whether the disk of a container's host has its interface and labels.
     pub(crate) fn are_labels_saved(&self, c: usize, role: &str) -> bool {
         let container = &self.model.containers[c];
-        let (id, saved) = (container.id.as_str(), &self.peers[container.host].disk.sections);
+        let id = container.id.as_str();
+        let saved = &self.peers[container.host].disk.sections;
         saved.bindings.iter().any(|binding| binding.container == id)
             && saved.operator_labels.get(id) == Some(&labels(role))
     }
 
-    /// A peer confirms the labels of a container that these policies isolated when they were sent.
-    pub(crate) fn note_labels(&mut self, c: usize, isolating: &[PolicyModel]) {
+    /// Records that a peer has confirmed a container's labels. If one of the `isolating` policies is still in force,
+    /// checks that the kernel already has the table with those labels.
+    pub(crate) fn record_labels(&mut self, c: usize, isolating: &[PolicyModel]) {
         let container = &mut self.model.containers[c];
-        let (n, interface) = (container.host, container.interface.as_mut().unwrap());
+        let n = container.host;
+        let interface = container.interface.as_mut().unwrap();
         interface.is_confirmed = true;
-        let (port, labels) = (Some(port(c)), Some(labels(interface.role)));
-        if self.model.gone.contains(&c) || !self.policies(n).iter().any(|policy| isolating.contains(policy)) {
+        let port = Some(port(c));
+        let labels = Some(labels(interface.role));
+        if self.model.removed.contains(&c) || !self.policies(n).iter().any(|policy| isolating.contains(policy)) {
             return;
         }
-        self.sight("labels confirmed under a policy");
-        self.model.checked(1);
+        self.count_event("labels confirmed under a policy");
+        self.model.count_checks(1);
         let table = &self.peers[n].kernel.policies;
         assert!(
             table.containers.iter().any(|known| known.port == port && known.labels == labels),
             "n{n} confirms the labels of c{c} before the kernel has the table {}",
-            self.replay()
+            self.replay_hint()
         );
     }
 
-    pub(crate) fn lacks_verdicts(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
+    /// Returns the interfaces of the containers that run on a host.
+    fn interfaces(&self, n: usize) -> Vec<Interface> {
+        self.model.containers_on(n).into_iter().filter_map(|c| self.model.containers[c].interface).collect()
+    }
+
+    /// Checks that a host's kernel has its policies, and that they give the model's verdict for every pair of
+    /// containers.
+    pub(crate) fn policy_problem(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
         let rules = &self.peers[a].up().desired().policies;
         if *rules.value() != self.peers[a].kernel.policies {
             return Some("the kernel does not have the policies".to_owned());
         }
-        let containers: Vec<_> = rules.containers.iter().map(|one| Container::clone(one)).collect();
+        let containers: Vec<_> = rules.containers.iter().map(|container| Container::clone(container)).collect();
         let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
 
-        let interfaces = |n: &usize| self.model.on(*n).into_iter().filter_map(|c| self.model.containers[c].interface);
-        let (local, all): (Vec<_>, Vec<_>) = (interfaces(&a).collect(), group.iter().flat_map(interfaces).collect());
+        let local = self.interfaces(a);
+        let all: Vec<_> = group.iter().flat_map(|n| self.interfaces(*n)).collect();
         let policies = self.policies(a);
         // A host filters at its own containers, and knows the other end by its address alone.
         let lets_pass = |own: IpAddr, other: IpAddr, port: u16, is_egress: bool| {
-            let role = local.iter().find(|one| one.addr == own).map(|one| one.role);
+            let role = local.iter().find(|interface| interface.addr == own).map(|interface| interface.role);
             let mut isolating = policies
                 .iter()
                 .filter(|policy| policy.is_egress == is_egress && role.is_some_and(|role| policy.isolates(role)))
                 .peekable();
             isolating.peek().is_none()
                 || isolating.any(|policy| {
-                    policy.port == port && all.iter().any(|one| one.addr == other && one.role == policy.partner)
+                    policy.port == port
+                        && all.iter().any(|partner| partner.addr == other && partner.role == policy.partner)
                 })
         };
-        // A container that lost its address keeps its interface. A packet does not say which of two local ones it is for.
-        let is_clear = |addr: &IpAddr| local.iter().filter(|one| one.addr == *addr).count() < 2;
-        let addresses: Vec<_> = all.iter().map(|one| one.addr).filter(is_clear).collect();
+
+        // A container that lost its address keeps its interface. A packet does not say which of two local ones it is
+        // for.
+        let addresses: Vec<_> = all
+            .iter()
+            .map(|interface| interface.addr)
+            .filter(|addr| local.iter().filter(|interface| interface.addr == *addr).count() < 2)
+            .collect();
         for port in policies.iter().map(|policy| policy.port).chain([80]) {
             for (from, to) in addresses.iter().flat_map(|from| addresses.iter().map(|to| (*from, *to))) {
-                let should = lets_pass(from, to, port, true) && lets_pass(to, from, port, false);
+                let is_allowed = lets_pass(from, to, port, true) && lets_pass(to, from, port, false);
                 let verdict = verdicts.judge(&Packet { from, to, port: Some((PolicyProtocol::Tcp, port)) });
-                self.model.checked(1);
-                if (verdict == Verdict::Allowed) != should {
+                self.model.count_checks(1);
+                if (verdict == Verdict::Allowed) != is_allowed {
                     return Some(format!(
                         "has a wrong verdict from {from} to {to}:{port}: {verdict:?} under {policies:?}"
                     ));

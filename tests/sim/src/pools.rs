@@ -1,5 +1,5 @@
-//! Stories of several pools: made while peers run, made apart, made one inside the other, and passed
-//! on by peers that give out no addresses.
+//! Scenarios with several pools: created while peers run, created independently, nested in each other, and passed on by
+//! peers that allocate no addresses.
 
 use weft_ipam::{Addr, Allocator, Subnet};
 
@@ -11,25 +11,23 @@ fn pool(text: &str) -> Subnet {
 }
 
 fn pools_of(world: &World, n: usize) -> Vec<String> {
-    let pools = world.peers[n].up().ipam().iter();
-    pools.map(|a| a.pool().to_string()).collect()
+    world.peers[n].up().ipam().iter().map(|allocator| allocator.pool().to_string()).collect()
 }
 
 fn address(world: &World, c: usize) -> Addr {
-    let addr = world.model.address(c);
-    addr.unwrap_or_else(|| panic!("container {c} has no address"))
+    world.model.address(c).unwrap_or_else(|| panic!("container {c} has no address"))
 }
 
-/// Whom a peer without pools of its own joins between.
-fn giving_out_nothing(n: usize) -> Settings {
+/// Returns the settings of a peer without pools of its own.
+fn without_pools(n: usize) -> Settings {
     let mut settings = Settings::new(n);
     settings.pools.clear();
     settings
 }
 
-/// A line: neighbours in it connect, nobody else can.
-fn line(seed: u64, peers: Vec<Settings>) -> World {
-    let mut world = World::of(seed, 0);
+/// Creates a chain of peers, in which only adjacent ones can connect.
+fn chain(seed: u64, peers: Vec<Settings>) -> World {
+    let mut world = World::with_peers(seed, 0);
     let count = peers.len();
     for settings in peers {
         world.add(settings);
@@ -46,9 +44,9 @@ fn line(seed: u64, peers: Vec<Settings>) -> World {
 }
 
 #[test]
-fn a_peer_that_gives_out_nothing_stands_between_two_that_do() {
-    let peers = vec![Settings::new(0), giving_out_nothing(1), Settings::new(2)];
-    let mut world = line(21, peers);
+fn two_peers_share_a_pool_through_a_peer_without_pools() {
+    let peers = vec![Settings::new(0), without_pools(1), Settings::new(2)];
+    let mut world = chain(21, peers);
     let all: Vec<_> = [0, 2, 0, 2].map(|n| world.launch(n)).to_vec();
     world.settle();
     assert!(all.iter().all(|c| world.model.address(*c).is_some()));
@@ -58,23 +56,19 @@ fn a_peer_that_gives_out_nothing_stands_between_two_that_do() {
 }
 
 #[test]
-fn a_pool_made_at_one_peer_is_one_at_all_peers_and_after_a_restart() {
-    let mut world = World::of(22, 3);
+fn a_pool_created_on_one_peer_reaches_all_peers_and_survives_restarts() {
+    let mut world = World::with_peers(22, 3);
     world.connect(1, 0);
     world.connect(2, 0);
     world.settle();
     let first = world.launch_in(1, pool("172.30.0.0/24"));
     world.settle();
     let second = world.launch_in(2, pool("172.30.0.0/24"));
-    // Inside a pool that is there, so of it.
+    // A subnet inside an existing pool belongs to that pool.
     let third = world.launch_in(0, pool("172.30.0.128/25"));
     world.settle();
-    for (c, subnet) in [(first, "/24"), (second, "/24"), (third, ".128/25")] {
-        let from = match subnet {
-            "/24" => pool("172.30.0.0/24"),
-            _ => pool("172.30.0.128/25"),
-        };
-        assert!(from.contains(address(&world, c)));
+    for (c, subnet) in [(first, "172.30.0.0/24"), (second, "172.30.0.0/24"), (third, "172.30.0.128/25")] {
+        assert!(pool(subnet).contains(address(&world, c)));
     }
     for n in 0..3 {
         world.restart(n);
@@ -87,10 +81,10 @@ fn a_pool_made_at_one_peer_is_one_at_all_peers_and_after_a_restart() {
 }
 
 #[test]
-fn pools_of_which_each_peer_was_told_another_are_joined_by_both() {
+fn peers_launched_with_different_pools_connect_and_each_allocates_from_its_own() {
     let mut other = Settings::new(1).to(0);
     other.pools = vec![pool("172.30.0.0/24")];
-    let mut world = World::of(23, 1);
+    let mut world = World::with_peers(23, 1);
     world.add(other);
     let pair = [world.launch(0), world.launch(1)];
     world.settle();
@@ -99,14 +93,14 @@ fn pools_of_which_each_peer_was_told_another_are_joined_by_both() {
 }
 
 #[test]
-fn a_pool_made_on_both_sides_of_a_cut_is_one_when_they_meet() {
+fn a_pool_created_on_both_sides_of_a_partition_is_merged_when_they_connect() {
     let mut conflicts = 0;
     for seed in 0..10 {
-        let mut world = World::of(seed, 4);
+        let mut world = World::with_peers(seed, 4);
         world.connect(1, 0);
         world.connect(3, 2);
         world.run_secs(3);
-        // Of 13 addresses for containers.
+        // The pool has 13 addresses for containers, so some collide.
         for n in [0, 1, 2, 3, 0, 2] {
             world.launch_in(n, pool("172.30.0.0/28"));
         }
@@ -119,11 +113,12 @@ fn a_pool_made_on_both_sides_of_a_cut_is_one_when_they_meet() {
 }
 
 #[test]
-fn a_pool_inside_one_made_elsewhere_is_dissolved_in_it() {
-    let (small, large) = (pool("172.30.0.0/28"), pool("172.30.0.0/24"));
+fn a_pool_is_merged_into_an_enclosing_pool_that_was_created_elsewhere() {
+    let small = pool("172.30.0.0/28");
+    let large = pool("172.30.0.0/24");
     let mut kept = 0;
     for seed in 0..10 {
-        let mut world = World::of(seed, 3);
+        let mut world = World::with_peers(seed, 3);
         let inside = [world.launch_in(0, small), world.launch_in(0, small)];
         let around = world.launch_in(1, large);
         world.run_secs(2);
@@ -149,23 +144,24 @@ fn a_pool_inside_one_made_elsewhere_is_dissolved_in_it() {
 }
 
 #[test]
-fn two_that_were_told_of_overlapping_ranges_say_so_over_a_third() {
+fn peers_launched_with_overlapping_pools_report_the_conflict_through_a_third_peer() {
     let mut other = Settings::new(2);
     other.pools = vec![pool("10.32.0.0/16")];
-    let mut world = line(25, vec![Settings::new(0), giving_out_nothing(1), other]);
+    let mut world = chain(25, vec![Settings::new(0), without_pools(1), other]);
     world.run_secs(20);
-    let conflicting = |n: usize| world.peers[n].up().ipam().conflicting().count();
-    assert_eq!((conflicting(0), conflicting(2)), (1, 1));
+    for n in [0, 2] {
+        assert_eq!(world.peers[n].up().ipam().conflicting().count(), 1, "n{n}");
+    }
 }
 
 #[test]
-fn an_address_of_no_pool_is_claimed_once_there_is_one() {
-    let mut world = World::of(26, 2);
+fn an_address_outside_all_pools_is_claimed_once_a_pool_contains_it() {
+    let mut world = World::with_peers(26, 2);
     world.connect(1, 0);
     world.settle();
     let addr: Addr = "172.30.0.5".parse().unwrap();
     let by_hand = world.claim(0, addr);
-    let (_, container) = world.model.who(by_hand);
+    let (_, container) = world.model.container_key(by_hand);
     let other = world.launch_in(1, pool("172.30.0.0/29"));
     world.settle();
     assert_ne!(address(&world, other), addr);

@@ -1,38 +1,38 @@
 //! The command line of `cargo xtask sim`.
 //!
 //! Invariants: the last line counts what was done; success means that every check held and that no
-//! count is zero. With `--break` a run that fails is still a failure: it is what one wants to see.
+//! count is zero. With `--break`, a failing run is the expected result, but still exits as a failure.
 
 use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::broken::{Broken, NAMED, Story};
+use crate::broken::{Broken, NAMED_STORIES, Story};
 use crate::scale;
-use crate::seeds::{Tally, run_seeds};
+use crate::seeds::{SEEDS_FOR_ALL_KINDS, Tally, run_seeds};
 
 const USAGE: &str = "\
 cargo xtask sim [--seeds N] [--from S] [--seed S] [--story NAME] [--break RULE]
 
-  --seeds N      run the seeds 0 to N-1 (1000 unless told otherwise)
+  --seeds N      run the seeds 0 to N-1 (default 1000)
   --from S       begin with this seed instead of 0
-  --seed S       run this seed alone, as a failing one says
+  --seed S       run only this seed, to replay a failure
   --story NAME   another story: rogue or conversion (certificates), paths (bad links),
                  endpoints (attaches that are cut short), year (hosts and keys come and go),
                  stolen (a scoped host publishes and sends anything),
-                 kubernetes (nodes are deleted and made again during partitions),
+                 kubernetes (nodes are deleted and recreated during partitions),
                  ephemeral (a thousand hosts come and go; one seed takes a minute)
   --break RULE   switch a rule off: the runs must fail. RULE is one of
 ";
 
-/// What is to be run.
+/// The parsed command line.
 struct Options {
     seeds: Range<u64>,
     story: Option<Story>,
     broken: Broken,
 }
 
-/// Runs what the arguments of this process ask for.
+/// Runs the simulations that this process's arguments select, and returns the exit code.
 pub fn run() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let [first, counts @ ..] = args.as_slice() {
@@ -50,23 +50,24 @@ pub fn run() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // What a failing run says is told with its seed.
+    // The report prints each panic's message with its seed.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
     let story = options.story.unwrap_or(options.broken.story());
     let tally = run_seeds(story, options.seeds.clone(), options.broken);
-    let few = options.seeds.end - options.seeds.start < ALL_KINDS || options.story.is_some();
-    match report(&tally, began.elapsed(), few) {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    let expects_all_kinds = options.seeds.end - options.seeds.start >= SEEDS_FOR_ALL_KINDS && options.story.is_none();
+    exit_code(report(&tally, began.elapsed(), expects_all_kinds))
 }
 
-/// The part of `cargo xtask scale` that is simulated: a row of the table for each number of peers, each in
-/// a process of its own, so that its memory is its own, too.
+fn exit_code(is_success: bool) -> ExitCode {
+    if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Runs the simulated part of `cargo xtask scale`, and prints a row for each number of peers. Each row is measured
+/// in a process of its own, so that its memory figure is independent of the others.
 fn measure_all(counts: &[String]) -> ExitCode {
-    if let [one, count] = counts {
-        if one == "alone" {
+    if let [mode, count] = counts {
+        if mode == "alone" {
             if let Ok(count) = count.parse() {
                 return measure(count);
             }
@@ -77,14 +78,16 @@ fn measure_all(counts: &[String]) -> ExitCode {
         eprintln!("scale: give numbers of peers from 10 to 2000");
         return ExitCode::from(2);
     };
-    println!("{}", scale::HEAD);
-    let this = std::env::current_exe().unwrap();
-    let row = |peers: &usize| {
-        let mut row = std::process::Command::new(&this);
-        row.args(["scale", "alone", &peers.to_string()]);
-        row.status().unwrap().success()
-    };
-    let good = counts.iter().filter(|peers| row(peers)).count();
+
+    println!("{}", scale::TABLE_HEADER);
+    let program = std::env::current_exe().unwrap();
+    let mut good = 0;
+    for peers in &counts {
+        let status = std::process::Command::new(&program).args(["scale", "alone", &peers.to_string()]).status();
+        if status.unwrap().success() {
+            good += 1;
+        }
+    }
     println!(
         "scale, simulated: {} sizes, {} peers, {} checks, {} sizes out of bounds",
         counts.len(),
@@ -92,23 +95,17 @@ fn measure_all(counts: &[String]) -> ExitCode {
         counts.len() * scale::CHECKS,
         counts.len() - good
     );
-    match good == counts.len() && good > 0 {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    exit_code(good == counts.len() && good > 0)
 }
 
 fn measure(peers: usize) -> ExitCode {
     let row = scale::measure(peers);
     row.print();
-    let broken = row.broken();
-    for bound in &broken {
-        println!("broken: {bound}");
+    let violations = row.violations();
+    for violation in &violations {
+        println!("broken: {violation}");
     }
-    match broken.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    exit_code(violations.is_empty())
 }
 
 fn parse(args: &[String]) -> Result<Options, String> {
@@ -116,21 +113,24 @@ fn parse(args: &[String]) -> Result<Options, String> {
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let value = args.next().ok_or(format!("{arg} needs a value"))?;
-        let number = || value.parse::<u64>().map_err(|_| format!("{arg}: {value} is not a number"));
+        let number = value.parse::<u64>().map_err(|_| format!("{arg}: {value} is not a number"));
         match arg.as_str() {
-            "--seeds" => options.seeds.end = options.seeds.start + number()?,
+            "--seeds" => options.seeds.end = options.seeds.start + number?,
             "--from" => {
+                let first = number?;
                 let count = options.seeds.end - options.seeds.start;
-                options.seeds = number()?..number()? + count;
+                options.seeds = first..first + count;
             }
-            "--seed" => options.seeds = number()?..number()? + 1,
+            "--seed" => {
+                let seed = number?;
+                options.seeds = seed..seed + 1;
+            }
             "--story" => {
-                let named = NAMED.into_iter().find(|(name, _)| name == value);
+                let named = NAMED_STORIES.into_iter().find(|(name, _)| name == value);
                 options.story = Some(named.ok_or(format!("there is no story {value}"))?.1);
             }
             "--break" => {
-                let mut rules = Broken::ALL.into_iter();
-                let rule = rules.find(|rule| rule.rule() == value);
+                let rule = Broken::ALL.into_iter().find(|rule| rule.rule() == value);
                 options.broken = rule.ok_or(format!("there is no rule {value}"))?;
             }
             _ => return Err(format!("{arg} is not known")),
@@ -139,27 +139,25 @@ fn parse(args: &[String]) -> Result<Options, String> {
     Ok(options)
 }
 
-/// Prints what came of it; whether all is well.
-fn report(tally: &Tally, took: Duration, few: bool) -> bool {
+/// Prints the failures and counts of a tally; returns whether the runs have passed.
+fn report(tally: &Tally, took: Duration, expects_all_kinds: bool) -> bool {
     for (seed, why) in &tally.failures {
         println!("seed {seed}: {why}");
     }
-    for (kind, times) in tally.faults.iter().chain(&tally.sights) {
+    for (kind, times) in tally.faults.iter().chain(&tally.events) {
         println!("{times:>12}  {kind}");
     }
-    let lack = tally.lack().filter(|_| !few);
-    if let Some(kind) = lack {
+    let missing = if expects_all_kinds { tally.missing_kind() } else { None };
+    if let Some(kind) = missing {
         println!("not once: {kind}");
     }
-    let (seeds, checks, faults) = (tally.seeds, tally.checks, tally.fault_count());
+    let Tally { seeds, checks, .. } = *tally;
+    let faults = tally.fault_count();
     println!(
         "sim: {seeds} seeds, {checks} checks, {faults} faults, {} virtual seconds in {:.0} s, {} failed",
         tally.virtual_time.as_secs(),
         took.as_secs_f64(),
         tally.failures.len(),
     );
-    tally.failures.is_empty() && lack.is_none() && seeds > 0 && checks > 0 && faults > 0
+    tally.failures.is_empty() && missing.is_none() && seeds > 0 && checks > 0 && faults > 0
 }
-
-/// So many seeds have every kind of fault among them.
-const ALL_KINDS: u64 = 100;

@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
-use weft_ipam::{Addr, Init, RingId, Saved, Subnet, Times};
+use weft_ipam::{Addr, Init, RingId, Subnet, Times};
 
 use crate::broken::Broken;
-use crate::chaos::partition;
+use crate::chaos::{cut_off, partition};
 use crate::disk::Disk;
 use crate::peer::Settings;
 use crate::world::{Delivery, World};
 
-/// Shorter than the real ones in the same proportion.
+/// The electors' timers, shorter than the real ones but in the same proportion.
 const TIMES: Times = Times {
     ack: Duration::from_secs(1),
     lease: Duration::from_secs(30),
@@ -23,10 +23,12 @@ const TIMES: Times = Times {
     quarantine: Duration::from_secs(600),
     probation: Duration::from_secs(10),
 };
-/// For a connection to be given up, gossip to settle, and the electors' attempts.
-const MARGIN: Duration = Duration::from_secs(60);
+/// The time allowed beyond the takeover timer, for a connection to time out, gossip to settle and the electors to
+/// agree.
+const TAKEOVER_MARGIN: Duration = Duration::from_secs(60);
 const EVENTS: usize = 6;
 
+/// Runs the story in which peers die, or only seem to.
 pub(crate) fn reclaim(seed: u64, broken: Broken) -> World {
     let mut world = cluster(seed, broken);
     let count = world.peers.len();
@@ -36,16 +38,16 @@ pub(crate) fn reclaim(seed: u64, broken: Broken) -> World {
         match event {
             1 => cut_off_for_long(&mut world, n),
             3 => restart_the_others(&mut world, n),
-            0 | 2 | 4.. => something_happens(&mut world, n, &mut old),
+            0 | 2 | 4.. => random_event(&mut world, n, &mut old),
         }
     }
     world.net.heal();
-    world.net.weather.message_loss = 0;
+    world.net.impairments.message_loss = 0;
     for n in 0..count {
         world.start(n);
     }
     world.settle();
-    one_dies(&mut world);
+    check_takeover_of_dead_peer(&mut world);
     world
 }
 
@@ -54,16 +56,16 @@ fn cluster(seed: u64, broken: Broken) -> World {
     world.is_story = true;
     world.broken = broken;
     world.model.takeovers = true;
-    world.net.weather.delay_ms = 1 + world.random(60);
-    world.net.weather.message_loss = world.random(50);
-    // The fastest runs less than twice as fast as the slowest.
+    world.net.impairments.delay_ms = 1 + world.random(60);
+    world.net.impairments.message_loss = world.random(50);
+    // The fastest clock runs less than twice as fast as the slowest.
     let slowest = 600 + u32::try_from(world.random(201)).unwrap();
-    world.rates = slowest..slowest * 199 / 100;
+    world.clock_rates = slowest..slowest * 199 / 100;
     world.wrong_clocks = true;
     let founders = 3 + world.pick(3);
     for n in 0..founders + 1 {
         let mut settings = Settings::new(n);
-        // Enough for what is in quarantine, and for what containers had by an old disk.
+        // The pool is large enough for addresses in quarantine, and for those that an old disk brings back.
         settings.pools = vec!["10.32.0.0/25".parse().unwrap()];
         settings.init = Init::Consensus(Some(founders));
         settings.times = TIMES;
@@ -78,36 +80,36 @@ fn cluster(seed: u64, broken: Broken) -> World {
     world
 }
 
-/// Runs so many seconds, while containers come and go.
+/// Runs for some seconds while containers come and go, and checks the ranges four times a second.
 fn watch(world: &mut World, seconds: u64) {
     for quarter in 0..seconds * 4 {
         world.run_ms(250);
         world.check_ranges();
         if quarter % 8 == 0 {
             let n = world.pick(world.peers.len());
-            let on = world.model.on(n);
-            if on.len() < 6 {
+            let containers = world.model.containers_on(n);
+            if containers.len() < 6 {
                 world.launch(n);
             } else {
-                world.remove(on[0]);
+                world.remove(containers[0]);
             }
         }
     }
 }
 
-fn something_happens(world: &mut World, n: usize, old: &mut [Option<Disk>]) {
+fn random_event(world: &mut World, n: usize, old: &mut [Option<Disk>]) {
     match world.random(5) {
         0 => partition(world),
         1 => world.net.heal(),
         2 => {
-            world.fault("power lost");
+            world.count_fault("power lost");
             world.kill(n, true);
             let down = Duration::from_secs(world.random(90));
-            world.later(down, Delivery::Start(n));
+            world.schedule_in(down, Delivery::Start(n));
         }
         3 => old[n] = Some(world.peers[n].disk.clone()),
         _ => {
-            world.fault("restarted");
+            world.count_fault("restarted");
             world.restart(n);
         }
     }
@@ -116,26 +118,23 @@ fn something_happens(world: &mut World, n: usize, old: &mut [Option<Disk>]) {
     for (n, old) in old.iter_mut().enumerate() {
         if let Some(disk) = old.take_if(|disk| may_be_put_back(disk, &world.peers[n].disk)) {
             put_back(world, n, disk);
-        } else if old.is_none() {
-            *old = Some(world.peers[n].disk.clone()).filter(|_| world.chance(200));
+        } else if old.is_none() && world.chance(200) {
+            *old = Some(world.peers[n].disk.clone());
         }
     }
 }
 
-/// With two electors only the barrier protects, and a vote that is forgotten makes a takeover unsafe: see
-/// `docs/internals/ipam-protocol.md`.
+/// Returns whether restoring the `old` disk is safe. With two electors only the barrier protects, and a forgotten vote
+/// makes a takeover unsafe: see `docs/internals/ipam-protocol.md`.
 fn may_be_put_back(old: &Disk, new: &Disk) -> bool {
-    let rings = old.pools.values().filter_map(|pool| Saved::parse(pool).unwrap().ring);
-    let electors = rings.map(|ring| ring.electors.len() - ring.removed.len()).min();
-    let votes = |disk: &Disk| -> Vec<_> {
-        let pools = disk.pools.values();
-        pools.map(|pool| Saved::parse(pool).unwrap().votes).collect()
-    };
-    votes(old) == votes(new) && electors >= Some(3)
+    let electors =
+        old.saved_pools().filter_map(|pool| pool.ring).map(|ring| ring.electors.len() - ring.removed.len()).min();
+    let has_same_votes = old.saved_pools().map(|pool| pool.votes).eq(new.saved_pools().map(|pool| pool.votes));
+    has_same_votes && electors >= Some(3)
 }
 
 fn put_back(world: &mut World, n: usize, disk: Disk) {
-    // Those who know what it granted since must be within reach.
+    // The peers that know what this one has granted since the backup must be reachable.
     world.net.heal();
     for other in 0..world.peers.len() {
         world.start(other);
@@ -144,7 +143,7 @@ fn put_back(world: &mut World, n: usize, disk: Disk) {
     if !may_be_put_back(&disk, &world.peers[n].disk) {
         return;
     }
-    world.fault("old disk put back");
+    world.count_fault("old disk put back");
     world.kill(n, true);
     world.model.forget_peer(n);
     world.peers[n].disk = disk;
@@ -152,28 +151,22 @@ fn put_back(world: &mut World, n: usize, disk: Disk) {
     watch(world, 20);
 }
 
-pub(crate) fn cut_off(world: &mut World, n: usize) {
-    for other in (0..world.peers.len()).filter(|other| *other != n) {
-        world.net.cut.extend([(n, other), (other, n)]);
-    }
-}
-
-/// Long enough to be taken over by the slowest clock.
+/// Cuts a peer off for long enough to be taken over, even by the slowest clock.
 fn cut_off_for_long(world: &mut World, n: usize) {
     world.net.heal();
     watch(world, 10);
-    world.fault("cut off for long");
+    world.count_fault("cut off for long");
     cut_off(world, n);
     watch(world, 150);
     world.net.heal();
     watch(world, 20);
 }
 
-/// One is cut off, and all that could know how long it has been are restarted.
+/// Cuts a peer off, and restarts all others, which could know for how long it has been silent.
 fn restart_the_others(world: &mut World, n: usize) {
     world.net.heal();
     watch(world, 60);
-    world.fault("electors restarted");
+    world.count_fault("electors restarted");
     cut_off(world, n);
     for other in (0..world.peers.len()).filter(|other| *other != n) {
         world.restart(other);
@@ -182,25 +175,25 @@ fn restart_the_others(world: &mut World, n: usize) {
     world.net.heal();
 }
 
-/// Its addresses come back in time; and when it is back all the same, it has what it had.
-fn one_dies(world: &mut World) {
+/// Kills a random peer, and checks that its addresses are taken over in time and that it can rejoin afterwards.
+fn check_takeover_of_dead_peer(world: &mut World) {
     watch(world, 60);
     let dead = 1 + world.pick(world.peers.len() - 1);
     let name = world.peers[dead].name;
     let owned = world.share(0, dead);
-    world.fault("died");
+    world.count_fault("died");
     world.kill(dead, true);
     let mut began = world.now;
-    let bound = TIMES.takeover * 1000 / world.rates.start + MARGIN;
-    let living = |world: &World| -> Vec<usize> {
-        let all = 0..world.peers.len();
-        all.filter(|n| world.peers[*n].up.is_some()).collect()
-    };
-    while living(world).iter().any(|n| world.share(*n, dead) > 0) {
-        assert!(world.now - began < bound, "{name} died and still owns addresses after {bound:?} {}", world.replay());
+    let bound = TIMES.takeover * 1000 / world.clock_rates.start + TAKEOVER_MARGIN;
+    while (0..world.peers.len()).any(|n| world.peers[n].up.is_some() && world.share(n, dead) > 0) {
+        assert!(
+            world.now - began < bound,
+            "{name} died and still owns addresses after {bound:?} {}",
+            world.replay_hint()
+        );
         watch(world, 1);
         if world.peers[dead].up.is_some() {
-            // An earlier loss of power has ended only now, and started it.
+            // The restart after an earlier loss of power has only now started the peer.
             world.kill(dead, true);
             began = world.now;
         }
@@ -211,7 +204,7 @@ fn one_dies(world: &mut World) {
 }
 
 impl World {
-    /// How many addresses a peer owns by another one's ring.
+    /// Returns the number of addresses that the peer `of` owns according to the rings of the peer `at`.
     fn share(&self, at: usize, of: usize) -> u128 {
         let pools = self.peers[at].up().ipam().iter();
         let owners = pools.flat_map(|pool| pool.status().owners);
@@ -219,7 +212,7 @@ impl World {
         shares.map(|owner| owner.addresses).sum()
     }
 
-    /// No address may be given out by two peers of a ring, whatever each of them knows.
+    /// Checks that no two peers of a ring may allocate the same address, whatever each of them knows.
     pub(crate) fn check_ranges(&self) {
         let mut seen: Vec<(usize, Subnet, RingId, (Addr, Addr))> = Vec::new();
         let live = (0..self.peers.len()).filter(|n| self.peers[*n].up.is_some());
@@ -231,12 +224,12 @@ impl World {
                 };
                 for range in pool.usable_ranges(now) {
                     let alike = seen.iter().filter(|s| (s.1, s.2) == (pool.pool(), ring));
-                    self.model.checked(1);
+                    self.model.count_checks(1);
                     for (other, _, _, theirs) in alike {
                         assert!(
                             range.1 < theirs.0 || theirs.1 < range.0,
                             "n{n} and n{other} may both use {range:?} {theirs:?} {}",
-                            self.replay()
+                            self.replay_hint()
                         );
                     }
                     seen.push((n, pool.pool(), ring, range));
@@ -245,8 +238,8 @@ impl World {
         }
     }
 
-    /// Whether its disk was copied from a host that is still there. It keeps off the mesh, so that it does no harm to
-    /// go by what the other one owned then.
+    /// Returns whether a host is a clone of an earlier one. A clone stays out of the mesh, so its outdated view of the
+    /// original's ranges does no harm.
     fn is_copy(&self, n: usize) -> bool {
         let name = self.peers[n].name;
         self.peers[..n].iter().any(|other| other.name == name)

@@ -1,4 +1,4 @@
-//! Single stories, each of which must end well.
+//! Fixed scenarios of connections, addresses and names, after each of which the cluster must converge.
 
 use weft_ipam::Init;
 use weft_router::Psk;
@@ -8,7 +8,7 @@ use crate::world::{Delivery, World};
 
 #[test]
 fn three_peers_that_connect_through_one_all_see_each_other() {
-    let mut world = World::of(1, 3);
+    let mut world = World::with_peers(1, 3);
     world.connect(1, 0);
     world.connect(2, 0);
     let took = world.settle();
@@ -16,9 +16,9 @@ fn three_peers_that_connect_through_one_all_see_each_other() {
 }
 
 #[test]
-fn two_that_dial_each_other_keep_one_connection() {
+fn two_peers_that_dial_each_other_keep_one_connection() {
     for seed in 0..30 {
-        let mut world = World::of(seed, 2);
+        let mut world = World::with_peers(seed, 2);
         world.connect(0, 1);
         let pause = world.random(60);
         world.run_ms(pause);
@@ -30,8 +30,8 @@ fn two_that_dial_each_other_keep_one_connection() {
 }
 
 #[test]
-fn the_ends_of_a_line_speak_through_the_middle_until_they_can_directly() {
-    let mut world = World::of(3, 5);
+fn frames_between_the_ends_of_a_chain_are_relayed_until_a_direct_link_is_possible() {
+    let mut world = World::with_peers(3, 5);
     for a in 0..5 {
         for b in (0..5).filter(|b| a + 1 < *b) {
             world.net.cut.extend([(a, b), (b, a)]);
@@ -49,12 +49,12 @@ fn the_ends_of_a_line_speak_through_the_middle_until_they_can_directly() {
     assert!(world.frames_pass(0, 4));
     let relayed = world.model.relayed;
     world.exchange_frames();
-    assert_eq!(world.model.relayed, relayed, "the direct way is taken");
+    assert_eq!(world.model.relayed, relayed, "the direct path is taken");
 }
 
 #[test]
 fn a_peer_without_discovery_is_reached_over_the_one_it_knows() {
-    let mut world = World::of(4, 2);
+    let mut world = World::with_peers(4, 2);
     let mut settings = Settings::new(2).to(0);
     settings.discovery = false;
     world.add(settings);
@@ -66,32 +66,33 @@ fn a_peer_without_discovery_is_reached_over_the_one_it_knows() {
 }
 
 #[test]
-fn two_that_cannot_dial_each_other_open_a_way_over_a_third() {
+fn two_peers_that_cannot_dial_each_other_open_a_link_through_a_third() {
     for seed in 0..10 {
-        let mut world = World::of(100 + seed, 3);
+        let mut world = World::with_peers(100 + seed, 3);
         world.net.dial_cut.extend([(1, 2), (2, 1)]);
         world.connect(1, 0);
         world.connect(2, 0);
         world.settle();
-        world.net.weather.loss = 150;
-        wait(&mut world, "a way is opened", |world| world.frames_pass(1, 2));
+        world.net.impairments.loss = 150;
+        wait(&mut world, "a link is opened", |world| world.frames_pass(1, 2));
         world.net.udp_cut.extend([(1, 2), (2, 1)]);
         wait(&mut world, "frames go over the third", |world| !world.frames_pass(1, 2));
-        world.net.weather.loss = 0;
+        world.net.impairments.loss = 0;
         world.settle();
         let relayed = world.model.relayed;
         world.exchange_frames();
         assert!(world.model.relayed > relayed);
         world.net.udp_cut.clear();
-        wait(&mut world, "a way is opened again", |world| world.frames_pass(1, 2));
+        wait(&mut world, "a link is opened again", |world| world.frames_pass(1, 2));
         world.settle();
     }
 }
 
-/// A dial that fails, an attempt, the waits between, and datagrams that are lost.
-fn wait(world: &mut World, what: &str, is: impl Fn(&World) -> bool) {
+/// Runs until `condition` holds. Five minutes cover a failed dial, an attempt at a relayed link, their back-offs and
+/// lost datagrams.
+fn wait(world: &mut World, what: &str, condition: impl Fn(&World) -> bool) {
     for _ in 0..600 {
-        if is(world) {
+        if condition(world) {
             return;
         }
         world.run_ms(500);
@@ -100,8 +101,8 @@ fn wait(world: &mut World, what: &str, is: impl Fn(&World) -> bool) {
 }
 
 #[test]
-fn datagrams_that_pass_one_way_only_make_frames_go_around() {
-    let mut world = World::of(5, 3);
+fn frames_are_relayed_when_datagrams_pass_in_one_direction_only() {
+    let mut world = World::with_peers(5, 3);
     world.connect(1, 0);
     world.connect(2, 0);
     world.settle();
@@ -113,15 +114,15 @@ fn datagrams_that_pass_one_way_only_make_frames_go_around() {
 
 #[test]
 fn a_killed_peer_is_back_within_seconds_with_its_addresses_and_names() {
-    for (seed, silently) in [(6, false), (7, true)] {
-        let mut world = World::of(seed, 3);
+    for (seed, loses_power) in [(6, false), (7, true)] {
+        let mut world = World::with_peers(seed, 3);
         world.connect(1, 0);
         world.connect(2, 0);
         let c = world.launch(1);
         world.settle();
         let address = world.model.address(c).unwrap();
 
-        world.kill(1, silently);
+        world.kill(1, loses_power);
         world.run_secs(3);
         world.start(1);
         let took = world.settle();
@@ -133,8 +134,8 @@ fn a_killed_peer_is_back_within_seconds_with_its_addresses_and_names() {
 }
 
 #[test]
-fn the_names_of_a_peer_that_is_gone_go_with_it() {
-    let mut world = World::of(8, 3);
+fn the_names_of_a_peer_that_leaves_or_dies_are_withdrawn() {
+    let mut world = World::with_peers(8, 3);
     world.connect(1, 0);
     world.connect(2, 0);
     world.launch(1);
@@ -151,29 +152,29 @@ fn the_names_of_a_peer_that_is_gone_go_with_it() {
 }
 
 #[test]
-fn a_crash_before_the_address_is_written_promises_nothing() {
+fn every_container_gets_an_address_despite_crashes_during_allocation() {
     for seed in 0..20 {
-        let mut world = World::of(seed, 2);
+        let mut world = World::with_peers(seed, 2);
         world.connect(1, 0);
         world.run_secs(5);
-        world.crashes = 1_000;
+        world.crash_rate = 1_000;
         let containers: Vec<_> = (0..4).map(|n| world.launch(n % 2)).collect();
         world.run_secs(5);
-        world.crashes = 0;
+        world.crash_rate = 0;
         world.run_secs(6);
         for c in containers {
             if world.model.address(c).is_none() {
-                world.ask(c);
+                world.attach_container(c);
             }
         }
         world.settle();
-        assert_eq!(world.model.holding.len(), 4, "seed {seed}");
+        assert_eq!(world.model.held_addresses.len(), 4, "seed {seed}");
     }
 }
 
 #[test]
 fn both_sides_of_a_partition_give_out_addresses_and_stay_one_ring() {
-    let mut world = World::of(9, 3);
+    let mut world = World::with_peers(9, 3);
     world.connect(1, 0);
     world.connect(2, 0);
     world.launch(0);
@@ -184,8 +185,7 @@ fn both_sides_of_a_partition_give_out_addresses_and_stay_one_ring() {
     world.run_secs(45);
     let containers: Vec<_> = (0..9).map(|n| world.launch(n % 3)).collect();
     world.run_secs(5);
-    let answered = |c: &usize| world.model.address(*c).is_some();
-    assert!(containers.iter().all(answered), "nobody needs the other side");
+    assert!(containers.iter().all(|c| world.model.address(*c).is_some()), "nobody needs the other side");
     world.net.heal();
     world.settle();
     assert_eq!(world.model.conflicts, 0);
@@ -195,7 +195,7 @@ fn both_sides_of_a_partition_give_out_addresses_and_stay_one_ring() {
 fn of_two_rings_that_meet_one_stays_and_no_address_is_used_twice() {
     let mut conflicts = 0;
     for seed in 0..20 {
-        let mut world = World::of(seed, 4);
+        let mut world = World::with_peers(seed, 4);
         world.connect(1, 0);
         world.connect(3, 2);
         world.run_secs(3);
@@ -215,7 +215,7 @@ fn rings_that_meet_over_a_third_peer_settle_before_frames_pass() {
     let mut conflicts = 0;
     for seed in 0..20 {
         let mut world = World::new(seed);
-        world.net.weather.delay_ms = 20;
+        world.net.impairments.delay_ms = 20;
         for n in 0..3 {
             let mut settings = Settings::new(n);
             settings.pools = vec!["10.32.0.0/28".parse().unwrap()];
@@ -238,8 +238,8 @@ fn rings_that_meet_over_a_third_peer_settle_before_frames_pass() {
 
 #[test]
 fn a_peer_with_a_wrong_password_stays_out_and_both_sides_say_why() {
-    let psk = |password| Psk::derive(password, "weft").unwrap();
-    let (right, wrong) = (psk("right"), psk("wrong"));
+    let right = Psk::derive("right", "weft").unwrap();
+    let wrong = Psk::derive("wrong", "weft").unwrap();
     let mut world = World::new(11);
     for n in 0..4 {
         let mut settings = Settings::new(n);
@@ -253,7 +253,7 @@ fn a_peer_with_a_wrong_password_stays_out_and_both_sides_say_why() {
     world.settle();
     assert!(world.peers[3].up().router().connected().is_empty());
     for n in [0, 3] {
-        let refusals = world.complaints(n);
+        let refusals = world.connection_errors(n);
         assert!(refusals.iter().any(|text| text.contains("password")), "{refusals:?}");
     }
 }
@@ -261,7 +261,7 @@ fn a_peer_with_a_wrong_password_stays_out_and_both_sides_say_why() {
 #[test]
 fn thirty_peers_discover_each_other() {
     let mut world = World::new(12);
-    world.net.weather.delay_ms = 20;
+    world.net.impairments.delay_ms = 20;
     for n in 0..30 {
         let settings = Settings::new(n);
         world.add(if n == 0 { settings } else { settings.to(n / 2) });
@@ -273,21 +273,21 @@ fn thirty_peers_discover_each_other() {
 #[test]
 fn thirty_peers_with_few_connections_each_are_all_reached() {
     let mut world = World::new(13);
-    world.net.weather.delay_ms = 20;
+    world.net.impairments.delay_ms = 20;
     for n in 0..30 {
         let mut settings = Settings::new(n);
         settings.conn_limit = 6;
         world.add(if n == 0 { settings } else { settings.to((n - 1) / 3) });
     }
     world.settle();
-    let most = world.peers.iter().map(|peer| peer.up().router().connected().len());
-    assert!(most.max() <= Some(6));
+    let connections = world.peers.iter().map(|peer| peer.up().router().connected().len());
+    assert!(connections.max() <= Some(6));
     assert!(world.model.relayed > 0);
 }
 
 #[test]
 fn an_observer_gets_its_addresses_from_the_others_ring() {
-    let mut world = World::of(14, 2);
+    let mut world = World::with_peers(14, 2);
     let mut settings = Settings::new(2).to(0);
     settings.init = Init::Observer;
     world.add(settings);
@@ -300,8 +300,8 @@ fn an_observer_gets_its_addresses_from_the_others_ring() {
 }
 
 #[test]
-fn a_peer_whose_disk_is_lost_comes_back_as_another_and_its_space_can_be_had() {
-    let mut world = World::of(15, 3);
+fn a_peer_that_lost_its_disk_rejoins_with_a_new_name_and_its_old_range_can_be_taken_over() {
+    let mut world = World::with_peers(15, 3);
     world.connect(1, 0);
     world.connect(2, 0);
     for n in 0..3 {
@@ -309,7 +309,7 @@ fn a_peer_whose_disk_is_lost_comes_back_as_another_and_its_space_can_be_had() {
     }
     world.settle();
     world.lose_disk(2);
-    world.later(std::time::Duration::from_secs(1), Delivery::Start(2));
+    world.schedule_in(std::time::Duration::from_secs(1), Delivery::Start(2));
     world.run_secs(30);
     world.remove_lost(0);
     assert!(world.model.taken_over > 0);
@@ -320,7 +320,7 @@ fn a_peer_whose_disk_is_lost_comes_back_as_another_and_its_space_can_be_had() {
 #[test]
 fn a_hundred_peers_with_three_targets_each_are_all_reached() {
     let mut world = World::new(16);
-    world.net.weather.delay_ms = 20;
+    world.net.impairments.delay_ms = 20;
     for n in 0..100 {
         let mut settings = Settings::new(n);
         settings.discovery = false;

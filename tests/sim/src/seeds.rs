@@ -1,6 +1,6 @@
-//! Many seeds at once, and what came of them, counted.
+//! Runs many seeds in parallel, and counts their checks, faults and failures.
 //!
-//! `cargo xtask sim` and the test here run the same; a run that fails says how to have it again.
+//! `cargo xtask sim` and the tests here share this code. The message of a failed run says how to replay it.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,20 +12,23 @@ use weft_router::frames::drop_reason::DropReason;
 
 use crate::broken::{Broken, Story};
 #[cfg(test)]
-use crate::broken::{NAMED, story};
+use crate::broken::{NAMED_STORIES, story};
 use crate::world::World;
 
-/// What many runs came to.
+/// The number of seeds from which every kind of fault and event must occur at least once.
+pub(crate) const SEEDS_FOR_ALL_KINDS: u64 = 100;
+
+/// The summed results of many runs.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) seeds: u64,
     pub(crate) checks: u64,
     pub(crate) virtual_time: Duration,
-    /// Faults, and how often each kind was made.
+    /// The number of injected faults, by kind.
     pub(crate) faults: BTreeMap<&'static str, u64>,
-    /// What is not a fault but what the runs are about too.
-    pub(crate) sights: BTreeMap<&'static str, u64>,
-    /// Seeds that failed, and why.
+    /// The number of notable events other than faults, by kind.
+    pub(crate) events: BTreeMap<&'static str, u64>,
+    /// The seeds that failed, each with its panic message.
     pub(crate) failures: Vec<(u64, String)>,
 }
 
@@ -41,7 +44,7 @@ pub(crate) fn run_seeds(story: Story, seeds: std::ops::Range<u64>, broken: Broke
                     if seed >= seeds.end {
                         return;
                     }
-                    let result = outcome(|| story(seed, broken));
+                    let result = catch_failure(|| story(seed, broken));
                     let mut tally = tally.lock().unwrap();
                     tally.seeds += 1;
                     match result {
@@ -57,12 +60,14 @@ pub(crate) fn run_seeds(story: Story, seeds: std::ops::Range<u64>, broken: Broke
     tally
 }
 
-/// What a run found wrong, in words.
-pub(crate) fn outcome<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+/// Runs a closure, and returns its panic message as an error if it panics.
+pub(crate) fn catch_failure<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-        text.unwrap_or_else(|| "a panic without words".to_owned())
+        panic
+            .downcast_ref::<String>()
+            .cloned()
+            .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string))
+            .unwrap_or_else(|| "a panic without a message".to_owned())
     })
 }
 
@@ -73,8 +78,8 @@ impl Tally {
         for (kind, times) in &world.faults {
             *self.faults.entry(kind).or_default() += times;
         }
-        for (kind, times) in &world.sights {
-            *self.sights.entry(kind).or_default() += times;
+        for (kind, times) in &world.events {
+            *self.events.entry(kind).or_default() += times;
         }
         let replayed = world.model.drops.get(&DropReason::Replayed.index());
         for (kind, times) in [
@@ -84,7 +89,7 @@ impl Tally {
             ("frames relayed", world.model.relayed),
             ("packets refused as replayed", replayed.copied().unwrap_or(0)),
         ] {
-            *self.sights.entry(kind).or_default() += times;
+            *self.events.entry(kind).or_default() += times;
         }
     }
 
@@ -92,15 +97,16 @@ impl Tally {
         self.faults.values().sum()
     }
 
-    /// A kind of fault, or a thing to see, that there was none of. A few seeds may lack some.
-    pub(crate) fn lack(&self) -> Option<&'static str> {
-        let all = FAULTS.iter().chain(SIGHTS).chain(self.sights.keys());
-        let times = |kind| self.faults.get(kind).or_else(|| self.sights.get(kind));
-        all.copied().find(|kind| times(*kind).is_none_or(|times| *times == 0))
+    /// Returns a kind of fault or event that never occurred, if there is one. That is normal for a few seeds.
+    pub(crate) fn missing_kind(&self) -> Option<&'static str> {
+        FAULTS.iter().chain(EVENTS).chain(self.events.keys()).copied().find(|kind| {
+            let times = self.faults.get(kind).or_else(|| self.events.get(kind));
+            times.is_none_or(|times| *times == 0)
+        })
     }
 }
 
-/// Every kind of fault that [`World::fault`] is told of.
+/// The kinds that the stories which a seed chooses pass to [`World::count_fault`].
 pub(crate) const FAULTS: &[&str] = &[
     "cloned",
     "connection broken",
@@ -140,12 +146,12 @@ pub(crate) const FAULTS: &[&str] = &[
     "wrong clock",
 ];
 
-/// Everything that [`World::sight`] is told of.
-const SIGHTS: &[&str] = &[
+/// The kinds of [`World::count_event`] that must occur in the stories which a seed chooses.
+const EVENTS: &[&str] = &[
     "commands refused for the disk",
     "containers relabelled",
     "gateways applied",
-    "gateways carried in a partition",
+    "gateways active in a partition",
     "hosts launched with a revocation's password",
     "hosts revoked",
     "labels confirmed under a policy",
@@ -159,19 +165,21 @@ const SIGHTS: &[&str] = &[
 ];
 
 #[test]
-fn whatever_happens_all_comes_right_in_the_end() {
-    let seeds = number("WEFT_SEEDS").unwrap_or(10);
+fn the_default_stories_pass_all_checks() {
+    let seeds: u64 = std::env::var("WEFT_SEEDS").map_or(10, |text| text.parse().expect("a number"));
     let tally = run_seeds(story, 0..seeds, Broken::Nothing);
     let lines: Vec<_> = tally.failures.iter().map(|(seed, why)| format!("seed {seed}: {why}")).collect();
     assert!(lines.is_empty(), "{} of {seeds} seeds fail:\n{}", lines.len(), lines.join("\n"));
     assert!(tally.checks > 0 && tally.fault_count() > 0);
-    assert_eq!(tally.lack().filter(|_| seeds >= 100), None);
+    if seeds >= SEEDS_FOR_ALL_KINDS {
+        assert_eq!(tally.missing_kind(), None);
+    }
 }
 
 #[test]
-fn networks_with_certificates_come_right_too() {
+fn the_named_stories_pass_all_checks() {
     // The story of ephemeral hosts has a shorter test of its own.
-    for (_, story) in NAMED.into_iter().filter(|(name, _)| *name != "ephemeral") {
+    for (_, story) in NAMED_STORIES.into_iter().filter(|(name, _)| *name != "ephemeral") {
         assert_eq!(run_seeds(story, 0..6, Broken::Nothing).failures, []);
     }
 }
@@ -180,14 +188,8 @@ fn networks_with_certificates_come_right_too() {
 fn a_seed_replays_the_same_run() {
     use std::hash::Hasher;
 
-    let once = || story(3, Broken::Nothing);
-    let (first, second) = (once(), once());
-    assert_eq!(first.events, second.events, "nothing but the seed decides");
+    let first = story(3, Broken::Nothing);
+    let second = story(3, Broken::Nothing);
+    assert_eq!(first.delivery_count, second.delivery_count, "nothing but the seed decides");
     assert_eq!(first.trace.finish(), second.trace.finish());
-}
-
-#[cfg(test)]
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().expect("a number"))
 }

@@ -1,5 +1,5 @@
-//! Meshes of more peers than connections: everybody is reached, nobody has too many, and those who talk
-//! come to have a connection of their own.
+//! Meshes with more peers than the connection limit: every peer is reachable, none exceeds the limit, and peers whose
+//! containers exchange frames get a direct connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::peer::Settings;
 use crate::world::World;
 
 #[test]
-fn many_peers_that_know_only_one_form_a_graph_that_no_single_loss_cuts() {
+fn a_sparse_mesh_started_from_one_target_stays_connected_without_any_one_peer() {
     let (world, took) = mesh(21, 24, 8);
     assert!(took.as_secs() < 120, "{took:?}");
     let graph = graph(&world);
@@ -25,41 +25,34 @@ fn many_peers_that_know_only_one_form_a_graph_that_no_single_loss_cuts() {
 #[test]
 fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
     let mut world = World::new(22);
-    world.net.weather.delay_ms = 20;
-    let add = |world: &mut World, from, to| {
-        for n in from..to {
-            world.add(limited(n, 12));
-        }
-    };
-    add(&mut world, 0, 13);
+    world.net.impairments.delay_ms = 20;
+    for n in 0..13 {
+        world.add(limited(n, 12));
+    }
     world.settle();
     assert!(graph(&world).values().all(|neighbours| neighbours.len() == 12));
 
-    add(&mut world, 13, 26);
+    for n in 13..26 {
+        world.add(limited(n, 12));
+    }
     // Five rings would be enough, but four leave slots for other connections; those to targets stay. It takes
     // half a minute with most seeds, up to four with one in ten.
-    let most = |world: &World| {
-        let graph = graph(world).into_iter();
-        let found = graph.filter(|(name, _)| *name != world.peers[0].name);
-        found.map(|(_, neighbours)| neighbours.len()).max().unwrap()
-    };
     let began = world.now;
-    while most(&world) > 2 * 4 + 1 {
+    while max_degree_except_target(&world) > 2 * 4 + 1 {
         world.run_secs(1);
         let took = world.now - began;
-        assert!(took.as_secs() < 300, "{} connections", most(&world));
+        assert!(took.as_secs() < 300, "{} connections", max_degree_except_target(&world));
     }
-    let told = graph(&world)[&world.peers[0].name].len();
-    assert!(told <= 12, "{told}");
+    let target_degree = graph(&world)[&world.peers[0].name].len();
+    assert!(target_degree <= 12, "{target_degree}");
     world.settle();
 
     for n in 6..26 {
         world.leave(n);
     }
-    // Who was refused by a peer that was full asks again after minutes.
-    let is_full = |world: &World| graph(world).values().all(|neighbours| neighbours.len() == 5);
+    // A peer that a full peer has refused dials again only after minutes.
     let began = world.now;
-    while !is_full(&world) {
+    while graph(&world).values().any(|neighbours| neighbours.len() != 5) {
         world.run_secs(1);
         let took = world.now - began;
         assert!(took.as_secs() < 500, "not full after {took:?}");
@@ -69,8 +62,9 @@ fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
 #[test]
 fn peers_whose_containers_talk_get_a_connection_until_they_fall_silent() {
     let (mut world, _) = mesh(23, 20, 8);
-    let (a, b) = strangers(&world);
-    let (from, to) = (world.launch(a), world.launch(b));
+    let (a, b) = unconnected_pair(&world);
+    let from = world.launch(a);
+    let to = world.launch(b);
     world.run_secs(10);
     world.send_frame(to, None).unwrap();
     let relayed = world.model.relayed;
@@ -99,7 +93,7 @@ fn peers_whose_containers_talk_get_a_connection_until_they_fall_silent() {
 #[test]
 fn peers_that_cannot_connect_to_their_ring_neighbours_are_connected_with_others() {
     let mut world = World::new(24);
-    world.net.weather.delay_ms = 20;
+    world.net.impairments.delay_ms = 20;
     for n in 0..20 {
         world.add(limited(n, 9));
     }
@@ -120,12 +114,12 @@ fn peers_that_cannot_connect_to_their_ring_neighbours_are_connected_with_others(
 
 fn mesh(seed: u64, count: usize, limit: usize) -> (World, std::time::Duration) {
     let mut world = World::new(seed);
-    world.net.weather.delay_ms = 20;
+    world.net.impairments.delay_ms = 20;
     for n in 0..count {
         world.add(limited(n, limit));
     }
     let took = world.settle();
-    // Connections of the first minute that are not needed go.
+    // Surplus connections from the first minute are closed meanwhile.
     world.run_secs(120);
     (world, took)
 }
@@ -136,16 +130,24 @@ fn limited(n: usize, limit: usize) -> Settings {
     if n > 0 { settings.to(0) } else { settings }
 }
 
-/// Who calls whom an established neighbour.
-fn graph(world: &World) -> BTreeMap<PeerName, BTreeSet<PeerName>> {
-    let up = world.peers.iter().filter(|peer| peer.up.is_some());
-    up.map(|peer| {
-        let neighbours = peer.up().router().neighbours().into_iter();
-        (peer.name, neighbours.collect())
-    })
-    .collect()
+/// Returns the largest number of neighbours of any peer but peer 0, which is the target of all.
+fn max_degree_except_target(world: &World) -> usize {
+    let mut graph = graph(world);
+    graph.remove(&world.peers[0].name);
+    graph.values().map(BTreeSet::len).max().unwrap()
 }
 
+/// Returns the established neighbours of each running peer.
+fn graph(world: &World) -> BTreeMap<PeerName, BTreeSet<PeerName>> {
+    world
+        .peers
+        .iter()
+        .filter(|peer| peer.up.is_some())
+        .map(|peer| (peer.name, peer.up().router().neighbours().into_iter().collect()))
+        .collect()
+}
+
+/// Returns the peers that are reachable from the first peer of a graph.
 fn reached(graph: &BTreeMap<&PeerName, &BTreeSet<PeerName>>) -> BTreeSet<PeerName> {
     let mut open: Vec<PeerName> = graph.keys().take(1).map(|peer| **peer).collect();
     let mut reached: BTreeSet<_> = open.iter().copied().collect();
@@ -159,8 +161,8 @@ fn reached(graph: &BTreeMap<&PeerName, &BTreeSet<PeerName>>) -> BTreeSet<PeerNam
     reached
 }
 
-/// Two peers that have no connection, and that nobody asked for one.
-fn strangers(world: &World) -> (usize, usize) {
+/// Returns two peers that have no connection, neither of which is a target.
+fn unconnected_pair(world: &World) -> (usize, usize) {
     let mut pairs = (1..world.peers.len()).map(|b| (1, b));
     pairs.find(|(a, b)| a != b && !joined(world, *a, *b)).unwrap()
 }

@@ -1,6 +1,7 @@
-//! The wires between hosts: their addresses, the NATs in front of some, and what is wrong with each wire.
+//! The wires between hosts: their addresses, the NATs in front of some, and the flaws of each wire.
 //!
-//! Every host has an uplink. Some also have a card in a LAN, which reaches the other hosts of that LAN alone.
+//! Every host has an uplink. Some also have a network interface in a LAN, which reaches only the other hosts of that
+//! LAN.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,22 +10,22 @@ use std::time::{Duration, Instant};
 pub(crate) const PORT: u16 = 6783;
 /// The port that a NAT gives the datagrams of the router behind it, whatever their destination.
 const MAPPED_PORT: u16 = 7783;
-/// How long a NAT lets datagrams in from where some have gone.
+/// The time for which a NAT admits datagrams from a destination after it has sent one there.
 const MAPPING_LIFETIME: Duration = Duration::from_secs(30);
 
-/// Which cards of two hosts a wire joins.
+/// The kind of network interface at both ends of a wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Card {
+pub(crate) enum Nic {
     Uplink,
     Lan,
 }
 
-/// One direction between two hosts.
+/// One direction of the connection between the network interfaces of two hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Wire {
     pub(crate) from: usize,
     pub(crate) to: usize,
-    pub(crate) card: Card,
+    pub(crate) nic: Nic,
 }
 
 impl Wire {
@@ -32,18 +33,19 @@ impl Wire {
         Self { from: self.to, to: self.from, ..self }
     }
 
-    /// Whether it lies between these two hosts, in either direction.
+    /// Returns whether the wire lies between these two hosts, in either direction.
     pub(crate) fn joins(self, a: usize, b: usize) -> bool {
         [(a, b), (b, a)].contains(&(self.from, self.to))
     }
 }
 
-/// What is wrong with a wire, beside the weather.
+/// The faults of one wire, in addition to the impairments of the whole underlay.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Flaw {
     pub(crate) delay: Duration,
-    /// Datagrams that are lost, and writes to TCP that have to be retransmitted, per mille.
+    /// The share of datagrams that are lost, per mille.
     pub(crate) udp_loss: u64,
+    /// The share of writes to TCP that have to be retransmitted, per mille.
     pub(crate) tcp_loss: u64,
     /// The longest datagram that passes, if there is a limit.
     pub(crate) limit: Option<usize>,
@@ -51,7 +53,7 @@ pub(crate) struct Flaw {
     pub(crate) is_dead: bool,
 }
 
-/// All wires.
+/// The LANs, NATs and wire flaws of the underlay.
 #[derive(Debug, Default)]
 pub(crate) struct Wires {
     /// The LAN of each host that is in one.
@@ -59,7 +61,7 @@ pub(crate) struct Wires {
     /// The hosts whose uplinks are behind a NAT. Those of one LAN share it, and it has no hairpin.
     pub(crate) behind_nat: BTreeSet<usize>,
     pub(crate) flaws: BTreeMap<Wire, Flaw>,
-    /// When a datagram last left through a NAT.
+    /// The time at which a datagram last left through a NAT, by wire.
     mappings: BTreeMap<Wire, Instant>,
 }
 
@@ -68,22 +70,22 @@ impl Wires {
         self.flaws.get(&wire).copied().unwrap_or_default()
     }
 
-    /// Whether anything can pass.
+    /// Returns whether the wire exists and is not dead.
     pub(crate) fn is_up(&self, wire: Wire) -> bool {
         let share_lan = self.lans.get(&wire.from).is_some_and(|lan| self.lans.get(&wire.to) == Some(lan));
-        let exists = match wire.card {
-            Card::Uplink => !(share_lan && self.ends_at_nat(wire) && self.ends_at_nat(wire.back())),
-            Card::Lan => share_lan,
+        let exists = match wire.nic {
+            Nic::Uplink => !(share_lan && self.ends_at_nat(wire) && self.ends_at_nat(wire.back())),
+            Nic::Lan => share_lan,
         };
         exists && !self.flaw(wire).is_dead
     }
 
-    /// Whether a TCP connection can be opened in this direction.
+    /// Returns whether a TCP connection can be opened in this direction.
     pub(crate) fn can_dial(&self, wire: Wire) -> bool {
         self.is_up(wire) && self.is_up(wire.back()) && !self.ends_at_nat(wire)
     }
 
-    /// A datagram of this length leaves for a port. Returns whether it arrives, unless it is lost by chance.
+    /// Records that a datagram of this length leaves for a port. Returns whether it arrives, apart from random loss.
     pub(crate) fn send(&mut self, wire: Wire, port: u16, len: usize, now: Instant) -> bool {
         if self.ends_at_nat(wire.back()) {
             self.mappings.insert(wire, now);
@@ -97,31 +99,31 @@ impl Wires {
         is_let_in && self.is_up(wire) && !flaw.blocks_udp && flaw.limit.is_none_or(|limit| len <= limit)
     }
 
-    /// Where the datagrams on a wire seem to come from.
+    /// Returns the source address that the receiver sees on datagrams of this wire.
     pub(crate) fn source(&self, wire: Wire) -> SocketAddr {
         let port = if self.ends_at_nat(wire.back()) { MAPPED_PORT } else { PORT };
-        SocketAddr::new(address(wire.from, wire.card).ip(), port)
+        SocketAddr::new(address(wire.from, wire.nic).ip(), port)
     }
 
     fn ends_at_nat(&self, wire: Wire) -> bool {
-        wire.card == Card::Uplink && self.behind_nat.contains(&wire.to)
+        wire.nic == Nic::Uplink && self.behind_nat.contains(&wire.to)
     }
 }
 
-/// The address at which a host's router listens on one of its cards.
-pub(crate) fn address(n: usize, card: Card) -> SocketAddr {
+/// Returns the address at which a host's router listens on one of its network interfaces.
+pub(crate) fn address(n: usize, nic: Nic) -> SocketAddr {
     let [high, low] = u16::try_from(n + 1).unwrap().to_be_bytes();
-    SocketAddr::from(([10, u8::from(card == Card::Lan), high, low], PORT))
+    SocketAddr::from(([10, u8::from(nic == Nic::Lan), high, low], PORT))
 }
 
-/// The wire that leads from a host to an address.
+/// Returns the wire that leads from a host to an address.
 pub(crate) fn wire_to(from: usize, address: SocketAddr) -> Option<Wire> {
     let SocketAddr::V4(v4) = address else {
         return None;
     };
-    let [10, card @ 0..=1, high, low] = v4.ip().octets() else {
+    let [10, nic @ 0..=1, high, low] = v4.ip().octets() else {
         return None;
     };
     let to = usize::from(u16::from_be_bytes([high, low])).checked_sub(1)?;
-    Some(Wire { from, to, card: if card == 1 { Card::Lan } else { Card::Uplink } })
+    Some(Wire { from, to, nic: if nic == 1 { Nic::Lan } else { Nic::Uplink } })
 }

@@ -1,8 +1,7 @@
-//! The world the peers live in: the clock, all that is on its way, and the hand that starts, stops
-//! and uses peers.
+//! The simulated world: its clock, its event queue, and the methods that start and stop peers.
 //!
-//! Invariant: everything happens in the order of its time, ties in the order of its making, and
-//! nothing but the seed decides.
+//! Invariant: events happen in the order of their times, ties in the order in which they were scheduled, and only the
+//! seed decides the course of a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash};
@@ -20,77 +19,85 @@ use crate::broken::Broken;
 use crate::kernel::Kernel;
 use crate::model::Model;
 use crate::peer::{Peer, Settings};
-use crate::underlay::{End, Underlay};
+use crate::underlay::{PipeEnd, Underlay};
 use crate::wires::Wire;
 
+/// The longest virtual time that [`World::run_until`] waits. It covers several waits between dials (90 s each).
+const RUN_UNTIL_TIMEOUT: Duration = Duration::from_secs(300);
+/// The number of steps without progress of the clock at which a run counts as a busy loop.
+const MAX_STEPS_PER_INSTANT: u32 = 50_000;
+
+/// The whole state of one simulation: hosts, network, model and virtual time.
 pub(crate) struct World {
     seed: u64,
-    /// Whether it is one of the stories that a seed alone tells.
+    /// True if `cargo xtask sim` can replay this run from its seed.
     pub(crate) is_story: bool,
-    /// Its name, if the seed does not choose it.
+    /// The story's name for `--story`; `None` if the seed chooses the story.
     pub(crate) story: Option<&'static str>,
     pub(crate) now: Instant,
     pub(crate) start: Instant,
     pub(crate) rng: ChaCha20Rng,
     pub(crate) peers: Vec<Peer>,
     pub(crate) net: Underlay,
-    pub(crate) hosts: Hosts,
+    pub(crate) host_faults: HostFaults,
     pub(crate) model: Model,
     pub(crate) broken: Broken,
-    /// Nothing is compared with the model: it is about what things cost.
-    pub(crate) unchecked: bool,
-    /// How often each kind of fault was made.
+    /// True if the run only measures costs, and skips the comparisons with the model.
+    pub(crate) skips_checks: bool,
+    /// The number of injected faults, by kind.
     pub(crate) faults: BTreeMap<&'static str, u64>,
-    /// How often each thing that is no fault has happened.
-    pub(crate) sights: BTreeMap<&'static str, u64>,
-    /// Whether there are policies, services and gateways, and containers have interfaces and labels for them.
+    /// The number of notable events other than faults, by kind.
+    pub(crate) events: BTreeMap<&'static str, u64>,
+    /// True if the run has policies, services and gateways, and its containers have interfaces and labels for them.
     pub(crate) has_objects: bool,
-    /// Whether clocks run at rates and show times of their own.
+    /// True if each new host gets a clock with a random rate and time of day.
     pub(crate) wrong_clocks: bool,
-    /// Between which rates.
-    pub(crate) rates: std::ops::Range<u32>,
-    /// The pool that all peers are told of, if it is not the usual one.
+    /// The range of the rates of wrong clocks, per mille of the true rate.
+    pub(crate) clock_rates: std::ops::Range<u32>,
+    /// The pool that all peers are launched with, if it is not the default one.
     pub(crate) first_pool: Option<Subnet>,
-    /// A pool that peers make while they run, in some runs.
+    /// A pool that peers create while they run, in some runs.
     pub(crate) second_pool: Option<Subnet>,
-    /// Peers that are gone for good.
+    /// The peers that are gone for good.
     pub(crate) lost: Vec<PeerName>,
-    /// How likely a peer crashes before it carries out an effect, in a hundred thousand.
-    pub(crate) crashes: u64,
-    /// A fold over all that happened, to compare two runs.
+    /// The probability that a peer crashes before it carries out an effect, in parts per hundred thousand.
+    pub(crate) crash_rate: u64,
+    /// A hash of all deliveries so far, by which two runs are compared.
     pub(crate) trace: DefaultHasher,
-    pub(crate) events: u64,
+    pub(crate) delivery_count: u64,
     queue: BTreeMap<(Instant, u64), Delivery>,
-    /// When peers' machines want to be called.
+    /// The next timeout of each running peer, with the peer's index.
     due: BTreeSet<(Instant, usize)>,
-    made: u64,
+    /// The number of deliveries scheduled so far, which orders those of the same instant.
+    sequence: u64,
 }
 
-/// What is wrong with all hosts. Shares are per mille.
+/// The delays and failure rates of the disks and kernels of all hosts. Rates are per mille.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Hosts {
-    /// A write, and a change of the kernel, take up to a millisecond more than this.
+pub(crate) struct HostFaults {
+    /// The longest duration of a disk write, not counting up to one more millisecond.
     pub(crate) disk_ms: u64,
+    /// The longest duration of a change of the kernel, not counting up to one more millisecond.
     pub(crate) kernel_ms: u64,
     pub(crate) write_failures: u64,
-    /// Tables that the kernel refuses.
+    /// The share of nftables tables that the kernel refuses.
     pub(crate) refusals: u64,
-    /// Tables that take seconds.
+    /// The share of nftables tables that take seconds to load.
     pub(crate) stalls: u64,
 }
 
-/// Something that will happen.
+/// A scheduled event in the world's queue.
 #[derive(Debug)]
 pub(crate) enum Delivery {
-    Knock(End, Wire),
-    DialFailed(End, Reason),
-    Pipe(End),
+    DialArrived(PipeEnd, Wire),
+    DialFailed(PipeEnd, Reason),
+    Pipe(PipeEnd),
     Datagram(Wire, Vec<u8>),
-    /// A write of this run of a peer ends.
+    /// The end of a disk write, for a host and a run of its peer.
     Written(usize, u64),
-    /// The driver of this run of a peer is done with a part.
+    /// The end of the kernel driver's work on a part of the desired state, for a host and a run of its peer.
     Reconciled(usize, u64, Part),
-    /// A container's engine tries again to attach it.
+    /// An engine's retry of a container's attach.
     Attach(usize),
     Start(usize),
 }
@@ -107,57 +114,58 @@ impl World {
             rng: ChaCha20Rng::seed_from_u64(seed),
             peers: Vec::new(),
             net: Underlay::default(),
-            hosts: Hosts::default(),
+            host_faults: HostFaults::default(),
             model: Model::default(),
             broken: Broken::Nothing,
-            unchecked: false,
+            skips_checks: false,
             faults: BTreeMap::new(),
-            sights: BTreeMap::new(),
+            events: BTreeMap::new(),
             has_objects: false,
             wrong_clocks: false,
-            rates: 600..1601,
+            clock_rates: 600..1601,
             first_pool: None,
             second_pool: None,
             lost: Vec::new(),
-            crashes: 0,
+            crash_rate: 0,
             trace: DefaultHasher::new(),
-            events: 0,
+            delivery_count: 0,
             queue: BTreeMap::new(),
             due: BTreeSet::new(),
-            made: 0,
+            sequence: 0,
         }
     }
 
-    /// So many peers on a good network, started, not connected.
-    pub(crate) fn of(seed: u64, count: usize) -> Self {
+    /// Creates a world with `count` running, unconnected peers on a network without faults.
+    pub(crate) fn with_peers(seed: u64, count: usize) -> Self {
         let mut world = Self::new(seed);
-        world.net.weather.delay_ms = 20;
+        world.net.impairments.delay_ms = 20;
         for n in 0..count {
             world.add(Settings::new(n));
         }
         world
     }
 
+    /// Adds a host and starts its peer; returns the host's index.
     pub(crate) fn add(&mut self, settings: Settings) -> usize {
         let n = self.install(settings);
         self.boot(n);
         n
     }
 
-    /// A host that does not run yet.
+    /// Adds a host without starting its peer; returns the host's index.
     pub(crate) fn install(&mut self, settings: Settings) -> usize {
         let n = self.peers.len();
         self.peers.push(Peer::new(settings, &mut self.rng));
         if self.wrong_clocks {
-            self.fault("wrong clock");
+            self.count_fault("wrong clock");
             self.peers[n].clock = self.wrong_clock();
         }
         n
     }
 
     /// Makes disks and kernels slow and unreliable, in most runs.
-    pub(crate) fn wear_hosts(&mut self) {
-        self.hosts = Hosts {
+    pub(crate) fn degrade_hosts(&mut self) {
+        self.host_faults = HostFaults {
             disk_ms: [0, 20, 300][self.pick(3)],
             kernel_ms: [0, 50, 500][self.pick(3)],
             write_failures: self.random(2) * 50,
@@ -166,16 +174,18 @@ impl World {
         };
     }
 
-    /// Disks and kernels fail no more, though they stay slow.
-    pub(crate) fn mend_hosts(&mut self) {
-        self.crashes = 0;
-        (self.hosts.write_failures, self.hosts.refusals, self.hosts.stalls) = (0, 0, 0);
+    /// Stops crashes and the failures of disks and kernels, which stay slow.
+    pub(crate) fn repair_hosts(&mut self) {
+        self.crash_rate = 0;
+        self.host_faults.write_failures = 0;
+        self.host_faults.refusals = 0;
+        self.host_faults.stalls = 0;
     }
 
-    /// A host whose disk is a copy of that one's.
-    pub(crate) fn add_clone(&mut self, of: usize, settings: Settings) -> usize {
+    /// Adds and starts a host whose disk is a copy of that of the host `original`; returns its index.
+    pub(crate) fn add_clone(&mut self, original: usize, settings: Settings) -> usize {
         let n = self.peers.len();
-        self.peers.push(self.peers[of].copy(settings));
+        self.peers.push(self.peers[original].copy(settings));
         self.boot(n);
         n
     }
@@ -184,17 +194,27 @@ impl World {
         self.rng.next_u64() % below
     }
 
+    /// Returns a random index below `len`.
     pub(crate) fn pick(&mut self, len: usize) -> usize {
         usize::try_from(self.random(len as u64)).unwrap()
     }
 
+    /// Returns a random item of a slice, or `None` without a random draw if the slice is empty.
+    pub(crate) fn one_of<T: Clone>(&mut self, items: &[T]) -> Option<T> {
+        if items.is_empty() {
+            return None;
+        }
+        Some(items[self.pick(items.len())].clone())
+    }
+
+    /// Returns true with the given probability. A probability of zero makes no random draw.
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         per_mille > 0 && self.random(1000) < per_mille
     }
 
-    /// How long something takes that takes about so many milliseconds at the most.
-    pub(crate) fn latency(&mut self, most_ms: u64) -> Duration {
-        Duration::from_micros(1 + self.random((most_ms + 1) * 1000))
+    /// Returns a random duration between one microsecond and `max_ms + 1` milliseconds.
+    pub(crate) fn latency(&mut self, max_ms: u64) -> Duration {
+        Duration::from_micros(1 + self.random((max_ms + 1) * 1000))
     }
 
     pub(crate) fn seed_bytes(&mut self) -> [u8; 32] {
@@ -203,38 +223,53 @@ impl World {
         seed
     }
 
-    pub(crate) fn later(&mut self, delay: Duration, delivery: Delivery) {
-        self.at(self.now + delay, delivery);
+    pub(crate) fn schedule_in(&mut self, delay: Duration, delivery: Delivery) {
+        self.schedule_at(self.now + delay, delivery);
     }
 
-    pub(crate) fn at(&mut self, at: Instant, delivery: Delivery) {
-        self.made += 1;
-        self.queue.insert((at, self.made), delivery);
+    pub(crate) fn schedule_at(&mut self, at: Instant, delivery: Delivery) {
+        self.sequence += 1;
+        self.queue.insert((at, self.sequence), delivery);
     }
 
-    pub(crate) fn fault(&mut self, kind: &'static str) {
+    pub(crate) fn count_fault(&mut self, kind: &'static str) {
         *self.faults.entry(kind).or_default() += 1;
     }
 
-    pub(crate) fn sight(&mut self, kind: &'static str) {
-        *self.sights.entry(kind).or_default() += 1;
+    pub(crate) fn count_event(&mut self, kind: &'static str) {
+        *self.events.entry(kind).or_default() += 1;
     }
 
+    /// Advances virtual time by `duration`, and handles all timeouts and deliveries on the way.
     pub(crate) fn run(&mut self, duration: Duration) {
         let end = self.now + duration;
-        let (mut at, mut times) = (self.now, 0);
+        let mut steps_at_instant = 0;
         while let Some(next) = self.next_time().filter(|next| *next <= end) {
-            times = if next <= at { times + 1 } else { 0 };
-            let reasons = || {
-                let reason = |n: usize| Some(self.peers[n].up.as_ref()?.poll_timeout(self.now_at(n)).1);
-                (0..self.peers.len()).map(reason).collect::<Vec<_>>()
-            };
-            assert!(times < 50_000, "busy at {:?}: {:?}", next - self.start, reasons());
-            at = next.max(at);
-            self.now = at;
+            steps_at_instant = if next <= self.now { steps_at_instant + 1 } else { 0 };
+            assert!(
+                steps_at_instant < MAX_STEPS_PER_INSTANT,
+                "busy at {:?}: {:?}",
+                next - self.start,
+                self.timeout_reasons()
+            );
+            self.now = next.max(self.now);
             self.step();
         }
         self.now = end;
+    }
+
+    /// Returns the reason for each peer's next timeout; `None` for a peer that is down.
+    fn timeout_reasons(&self) -> Vec<Option<impl std::fmt::Debug>> {
+        (0..self.peers.len()).map(|n| Some(self.peers[n].up.as_ref()?.poll_timeout(self.now_at(n)).1)).collect()
+    }
+
+    /// Runs until `condition` holds, checking it every ten milliseconds. Panics with `what` after five minutes.
+    pub(crate) fn run_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
+        let deadline = self.now + RUN_UNTIL_TIMEOUT;
+        while !condition(self) {
+            assert!(self.now < deadline, "not in five minutes: {what} {}", self.replay_hint());
+            self.run_ms(10);
+        }
     }
 
     pub(crate) fn run_ms(&mut self, ms: u64) {
@@ -255,22 +290,22 @@ impl World {
         let now = self.now;
         let due = self.due.iter().take_while(|(due, _)| *due <= now);
         for n in due.map(|(_, n)| *n).collect::<BTreeSet<_>>() {
-            self.tell(n, Input::Timeout);
+            self.dispatch(n, Input::Timeout);
         }
         while let Some(entry) = self.queue.first_entry().filter(|e| e.key().0 <= now) {
             let delivery = entry.remove();
-            self.events += 1;
+            self.delivery_count += 1;
             (std::mem::discriminant(&delivery), now - self.start).hash(&mut self.trace);
-            self.happen(delivery);
+            self.deliver(delivery);
         }
-        if !self.unchecked {
+        if !self.skips_checks {
             self.check_addresses();
         }
     }
 
-    fn happen(&mut self, delivery: Delivery) {
+    fn deliver(&mut self, delivery: Delivery) {
         match delivery {
-            Delivery::Knock(end, wire) => self.knock(end, wire),
+            Delivery::DialArrived(end, wire) => self.accept_dial(end, wire),
             Delivery::DialFailed(end, why) => self.dial_failed(end, why),
             Delivery::Pipe(end) => self.drain(end),
             Delivery::Datagram(wire, bytes) => {
@@ -285,7 +320,7 @@ impl World {
         }
     }
 
-    /// When a peer's machines want to be called.
+    /// Sets or clears the time of a peer's next timeout.
     pub(crate) fn set_due(&mut self, n: usize, due: Option<Instant>) {
         let before = std::mem::replace(&mut self.peers[n].due, due);
         if before != due {
@@ -296,33 +331,34 @@ impl World {
         }
     }
 
-    /// Gives an input to the peer that has this end, if it still runs.
-    pub(crate) fn tell_end(&mut self, (n, run, _): End, input: Input) {
+    /// Gives an input to the peer at a pipe's end, unless that run of the peer has ended.
+    pub(crate) fn dispatch_to_end(&mut self, (n, run, _): PipeEnd, input: Input) {
         if self.peers[n].running(run).is_some() {
-            self.tell(n, input);
+            self.dispatch(n, input);
         }
     }
 
-    /// The process ends at once; without power its connections do not even end.
-    pub(crate) fn kill(&mut self, n: usize, silently: bool) {
-        self.drop_pipes_of(n, silently);
+    /// Ends a peer's process at once. If the host loses power, its kernel state is lost and its connections are not
+    /// closed.
+    pub(crate) fn kill(&mut self, n: usize, loses_power: bool) {
+        self.drop_pipes_of(n, loses_power);
         self.set_due(n, None);
         let peer = &mut self.peers[n];
-        peer.is_dark = silently;
+        peer.is_powered_off = loses_power;
         peer.run += 1;
-        if silently {
+        if loses_power {
             peer.kernel = Kernel::default();
         }
         if peer.up.take().is_some_and(|up| up.writer.is_writing) {
-            self.fault("write lost");
+            self.count_fault("write lost");
         }
         self.forget_requests(n);
     }
 
-    /// What callers and the peer itself have asked of a run is not answered any more.
+    /// Drops the pending attaches and kernel changes of a peer's run, which will not be answered.
     pub(crate) fn forget_requests(&mut self, n: usize) {
         let containers = &self.model.containers;
-        self.model.asked.retain(|c| containers[*c].host != n);
+        self.model.awaiting_address.retain(|c| containers[*c].host != n);
         self.queue.retain(|_, delivery| !matches!(delivery, Delivery::Reconciled(host, ..) if *host == n));
     }
 
@@ -337,7 +373,7 @@ impl World {
         self.start(n);
     }
 
-    /// Host and disk are lost; what comes back in its place is somebody else.
+    /// Powers a host off and wipes its disk, so that it starts again with a new identity.
     pub(crate) fn lose_disk(&mut self, n: usize) {
         self.kill(n, true);
         self.lost.push(self.peers[n].name);
@@ -345,7 +381,7 @@ impl World {
         self.model.forget_peer(n);
     }
 
-    /// `weft reset --identity` of a clone: it is a host like any other when it starts again.
+    /// Simulates `weft reset --identity` on a clone, which is an ordinary new host when it starts again.
     pub(crate) fn reset_identity(&mut self, n: usize) {
         self.kill(n, false);
         self.reinstall(n);
@@ -357,33 +393,26 @@ impl World {
         self.peers[n].replace(settings, &mut self.rng);
     }
 
-    /// Ends in order, as `weft stop` does.
+    /// Stops a peer gracefully, as `weft stop` does.
     pub(crate) fn stop(&mut self, n: usize) {
-        self.end_in_order(n, false);
+        self.stop_gracefully(n, false);
     }
 
-    /// Ends with a farewell, as before `weft reset`.
+    /// Stops a peer after it has announced its departure, as before `weft reset`.
     pub(crate) fn leave(&mut self, n: usize) {
-        self.end_in_order(n, true);
+        self.stop_gracefully(n, true);
     }
 
-    fn end_in_order(&mut self, n: usize, is_leaving: bool) {
+    fn stop_gracefully(&mut self, n: usize, is_leaving: bool) {
         let run = self.peers[n].run;
-        let step = |world: &mut Self, call: fn(&mut weft_peer::Peer, Now)| {
-            let now = world.now_at(n);
-            if let Some(up) = world.peers[n].running(run) {
-                call(up, now);
-                world.work(n);
-            }
-        };
-        step(self, |peer, _| peer.begin_stop());
+        self.call_if_running(n, run, |peer, _| peer.begin_stop());
         while self.peers[n].running(run).is_some_and(|up| !up.is_saved()) {
             self.run_ms(10);
         }
         if is_leaving {
-            step(self, weft_peer::Peer::say_farewell);
+            self.call_if_running(n, run, weft_peer::Peer::say_farewell);
             self.run_ms(100);
-            step(self, weft_peer::Peer::shut_down);
+            self.call_if_running(n, run, weft_peer::Peer::shut_down);
         }
         self.run_ms(50);
         if self.peers[n].running(run).is_some() {
@@ -391,19 +420,34 @@ impl World {
         }
     }
 
-    pub(crate) fn end(&self, n: usize, conn: ConnId) -> End {
+    /// Calls a peer and carries out its effects, unless the given run has ended.
+    fn call_if_running(&mut self, n: usize, run: u64, call: fn(&mut weft_peer::Peer, Now)) {
+        let now = self.now_at(n);
+        if let Some(up) = self.peers[n].running(run) {
+            call(up, now);
+            self.run_effects(n);
+        }
+    }
+
+    /// Returns the pipe end of a connection of a peer's current run.
+    pub(crate) fn end(&self, n: usize, conn: ConnId) -> PipeEnd {
         (n, self.peers[n].run, conn)
     }
 
-    /// How to have this again.
-    pub(crate) fn replay(&self) -> String {
+    /// Returns the virtual time and the seed or command that reproduces this run, for the message of a failed check.
+    pub(crate) fn replay_hint(&self) -> String {
         let after = self.now - self.start;
         let seed = self.seed;
         if !self.is_story {
             return format!("after {after:?}, seed {seed}");
         }
-        let story = self.story.map(|name| format!(" --story {name}")).unwrap_or_default();
-        let rule = (self.broken != Broken::Nothing).then(|| format!(" --break {}", self.broken.rule()));
-        format!("after {after:?}; cargo xtask sim --seed {seed}{story}{}", rule.unwrap_or_default())
+        let mut hint = format!("after {after:?}; cargo xtask sim --seed {seed}");
+        if let Some(name) = self.story {
+            hint += &format!(" --story {name}");
+        }
+        if self.broken != Broken::Nothing {
+            hint += &format!(" --break {}", self.broken.rule());
+        }
+        hint
     }
 }

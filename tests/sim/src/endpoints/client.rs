@@ -11,9 +11,10 @@ use super::{name, port};
 use crate::commands::Request;
 use crate::world::World;
 
-/// How long dockerd waits for its plugin.
+/// The time that dockerd waits for its plugin.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// An attach in progress, as its client process sees it.
 #[derive(Debug)]
 pub(super) struct Client {
     step: Step,
@@ -36,7 +37,7 @@ enum Step {
 
 impl World {
     /// Starts the process that attaches a container.
-    pub(super) fn begin_client(&mut self, c: usize) {
+    pub(super) fn start_client(&mut self, c: usize) {
         let holder = self.model.engines.holder(c);
         let container = &mut self.model.engines.containers[c];
         let router = self.peers[container.host].up.as_ref();
@@ -54,22 +55,25 @@ impl World {
         self.model.engines.containers[c].client.as_mut().unwrap()
     }
 
-    pub(crate) fn note_client_reply(&mut self, c: usize, reply: Result<Registered, Failure>) {
+    pub(crate) fn record_client_reply(&mut self, c: usize, reply: Result<Registered, Failure>) {
         self.client(c).reply = Some(reply);
     }
 
-    /// Lets a container's client, if it has one, do its next thing. One whose router has gone sends its request again.
+    /// Advances a container's client, if it has one, by one step. A client whose router has restarted repeats its
+    /// request.
     pub(super) fn step_client(&mut self, c: usize) {
         let container = &mut self.model.engines.containers[c];
-        let (n, owner) = (container.host, container.owner);
+        let n = container.host;
+        let owner = container.owner;
         let Some(client) = &mut container.client else {
             return;
         };
         if owner == Owner::DockerEndpoint && client.began + PLUGIN_TIMEOUT < self.now {
-            return self.kill_client(c);
+            self.kill_client(c);
+            return;
         }
         match (client.step, client.reply.take()) {
-            (Step::MakeInterface, _) => self.make_interface(c),
+            (Step::MakeInterface, _) => self.create_interface(c),
             (_, None) => {
                 let router = self.peers[n].up.as_ref();
                 if router.is_some_and(|up| !up.requests.values().any(|(request, _)| request.is_of_client(c))) {
@@ -84,7 +88,7 @@ impl World {
             }
             (Step::Confirm, Some(Ok(_))) => {
                 let address = client.address;
-                self.note_attached(c, address);
+                self.record_attached(c, address);
             }
         }
     }
@@ -111,16 +115,17 @@ impl World {
             }
         }
         if client.step == Step::Confirm {
-            let addresses = Vec::from_iter(client.address.filter(|_| !request.addresses.is_empty()));
+            let addresses = if request.addresses.is_empty() { Vec::new() } else { Vec::from_iter(client.address) };
             request = request.made(&addresses);
         }
         self.command(container.host, Request::Client(c), |peer, now| peer.endpoints(now).attach(id, request));
     }
 
-    fn make_interface(&mut self, c: usize) {
+    fn create_interface(&mut self, c: usize) {
         if self.chance(100) {
-            self.fault("interface refused");
-            return self.undo(c);
+            self.count_fault("interface refused");
+            self.undo(c);
+            return;
         }
         self.client(c).step = Step::Confirm;
         let address = self.client(c).address;
@@ -129,15 +134,15 @@ impl World {
         container.may_have_record = true;
     }
 
-    fn note_attached(&mut self, c: usize, address: Option<Cidr>) {
-        self.sight("containers attached");
+    fn record_attached(&mut self, c: usize, address: Option<Cidr>) {
+        self.count_event("containers attached");
         let container = &mut self.model.engines.containers[c];
         let before = std::mem::replace(&mut container.address, address);
         container.is_attached = true;
         container.client = None;
         if matches!(container.owner, Owner::Docker | Owner::Namespace) && before.is_some() {
-            self.model.checked(1);
-            assert_eq!(before, address, "w{c} has lost its address while it was stopped {}", self.replay());
+            self.model.count_checks(1);
+            assert_eq!(before, address, "w{c} has lost its address while it was stopped {}", self.replay_hint());
         }
     }
 
@@ -148,10 +153,10 @@ impl World {
         self.give_up(c);
     }
 
-    /// Ends a container's client wherever it is, if there is one.
+    /// Kills a container's client at its current step, if there is one.
     pub(super) fn kill_client(&mut self, c: usize) {
         if self.end_client(c) {
-            self.fault("client killed");
+            self.count_fault("client killed");
             self.give_up(c);
         }
     }
@@ -165,12 +170,12 @@ impl World {
         let waiting = router.and_then(|up| up.requests.iter().find(|(_, (request, _))| request.is_of_client(c)));
         if let Some(ticket) = waiting.map(|(ticket, _)| *ticket) {
             self.up(n).requests.remove(&ticket);
-            self.tell(n, Input::Cancel(ticket));
+            self.dispatch(n, Input::Cancel(ticket));
         }
         had_client
     }
 
-    /// An engine does not start a container whose attach has failed. A process or a namespace goes on without.
+    /// Ends a failed attach. An engine then stops the container; a process or a namespace goes on without a network.
     fn give_up(&mut self, c: usize) {
         let container = &mut self.model.engines.containers[c];
         container.client = None;

@@ -1,4 +1,4 @@
-//! What starts and stops containers, and tells the router or fails to.
+//! The simulated container engines, which start and stop containers and may fail to report that to the router.
 
 use std::time::Duration;
 
@@ -8,19 +8,21 @@ use weft_api::types::AddName;
 use weft_desired::Report;
 use weft_peer::Input;
 
-use super::{Container, HOSTS, Life, name};
+use super::{Container, ContainerState, HOSTS, name};
 use crate::commands::Request;
 use crate::world::World;
 
-/// Longer than any owner's grace, and the periods in which the rule is applied.
+/// The time without clients after which leftovers must be gone. It exceeds any owner's grace period plus the interval
+/// at which the router ends records.
 const QUIET_SECONDS: u64 = 100;
 
 impl World {
+    /// Creates a container on a host, and starts it.
     pub(super) fn create(&mut self, host: usize, owner: Owner) {
         self.model.engines.containers.push(Container {
             host,
             owner,
-            life: Life::Stopped,
+            state: ContainerState::Stopped,
             run: 0,
             interface: None,
             address: None,
@@ -36,28 +38,30 @@ impl World {
     pub(super) fn start_container(&mut self, c: usize) {
         let has_hook = self.chance(700);
         let container = &mut self.model.engines.containers[c];
-        if container.life == Life::Removed || container.client.is_some() || container.interface.is_some() {
+        if container.state == ContainerState::Removed || container.client.is_some() || container.interface.is_some() {
             return;
         }
-        container.run += usize::from(container.life == Life::Stopped);
-        container.life = Life::Running;
+        container.run += usize::from(container.state == ContainerState::Stopped);
+        container.state = ContainerState::Running;
         // Docker restarts a container that `weft attach` has attached without calling weft.
         if has_hook || container.owner != Owner::Docker || container.address.is_none() {
-            self.begin_client(c);
+            self.start_client(c);
         }
     }
 
-    /// Ends a container's processes and its namespace. Every other time its engine fails to tell the router.
+    /// Ends a container's processes and its namespace. Half of the time its engine fails to notify the router.
     pub(super) fn stop_container(&mut self, c: usize) {
         self.end_client(c);
         if !self.halt(c) {
             return;
         }
         if self.chance(500) {
-            return self.fault("end not reported");
+            self.count_fault("end not reported");
+            return;
         }
         let engines = &self.model.engines;
-        let (id, holder) = (engines.id(c), engines.holder(c));
+        let id = engines.id(c);
+        let holder = engines.holder(c);
         match engines.containers[c].owner {
             Owner::Cni => self.detach(c, id, &Detach::All),
             Owner::Docker => {
@@ -72,25 +76,28 @@ impl World {
         }
     }
 
-    /// Returns whether the container ran.
+    /// Marks a container as no longer running; returns whether it was running.
     fn halt(&mut self, c: usize) -> bool {
         let container = &mut self.model.engines.containers[c];
-        if container.life != Life::Running {
+        if container.state != ContainerState::Running {
             return false;
         }
         container.interface = None;
         container.is_attached = false;
-        container.life =
-            if matches!(container.owner, Owner::Cni | Owner::Process) { Life::Removed } else { Life::Stopped };
+        container.state = if matches!(container.owner, Owner::Cni | Owner::Process) {
+            ContainerState::Removed
+        } else {
+            ContainerState::Stopped
+        };
         true
     }
 
-    /// Removes a container, of which no engine tells the router. A namespace may always be made anew.
+    /// Removes a container without notifying the router of the removal. A namespace can always be created again.
     pub(super) fn remove_container(&mut self, c: usize) {
         self.stop_container(c);
         let container = &mut self.model.engines.containers[c];
         if container.owner != Owner::Namespace {
-            container.life = Life::Removed;
+            container.state = ContainerState::Removed;
         }
     }
 
@@ -99,18 +106,18 @@ impl World {
         self.command(n, Request::Other, |peer, now| peer.endpoints(now).detach(&id, what));
     }
 
-    /// Docker goes away for a while, and its containers run on.
+    /// Stops a host's Docker daemon for up to 90 seconds, while its containers keep running.
     pub(super) fn kill_docker(&mut self, n: usize) {
-        self.fault("engine killed");
+        self.count_fault("engine killed");
         let down_until = Some(self.now + Duration::from_secs(self.random(90)));
         self.model.engines.dockers[n] = super::Docker { down_until, report: None };
     }
 
-    /// A host loses its power, and all its containers end unreported.
+    /// Cuts a host's power and starts it again. All its containers end without a report.
     pub(super) fn reboot(&mut self, n: usize) {
-        self.fault("died");
+        self.count_fault("died");
         self.kill(n, true);
-        for c in self.model.engines.on(n) {
+        for c in self.model.engines.containers_on(n) {
             self.end_client(c);
             self.halt(c);
         }
@@ -119,7 +126,7 @@ impl World {
     }
 
     /// Lets time pass, in which kernels and engines report and the running containers are checked.
-    pub(super) fn pass(&mut self, mut ms: u64) {
+    pub(super) fn pass_time(&mut self, mut ms: u64) {
         while ms > 0 {
             let slice = ms.min(2000);
             ms -= slice;
@@ -127,43 +134,49 @@ impl World {
             for n in 0..HOSTS {
                 if self.peers[n].up.is_some() && (slice == 2000 || self.chance(300)) {
                     let ports = self.model.port_list(n, self.peers[n].up().desired().containers.version());
-                    self.tell(n, Input::Kernel(Report::Ports(ports)));
-                    self.follow_docker(n);
+                    self.dispatch(n, Input::Kernel(Report::Ports(ports)));
+                    self.sync_docker(n);
                 }
             }
             self.check_running();
         }
     }
 
-    /// Sends the report that was made the last time, which may be out of date by now, or makes the next one.
-    fn follow_docker(&mut self, n: usize) {
+    /// Sends Docker's prepared report, which may be out of date by now, or else prepares the next one.
+    fn sync_docker(&mut self, n: usize) {
         let docker = &mut self.model.engines.dockers[n];
         if docker.down_until.is_some_and(|until| self.now < until) {
             return;
         }
         let Some(report) = docker.report.take() else {
-            return self.make_report(n);
+            self.prepare_report(n);
+            return;
         };
         let synced = self.command(n, Request::Other, |peer, now| peer.endpoints(now).sync(&report));
         for id in synced.into_iter().flat_map(|synced| synced.unplugged) {
             let engines = &self.model.engines;
-            let c = engines.on(n).into_iter().find(|c| engines.id(*c) == id).unwrap();
+            let c = engines.containers_on(n).into_iter().find(|c| engines.id(*c) == id).unwrap();
             let container = &engines.containers[c];
-            if container.life == Life::Running && container.client.is_none() && container.interface.is_none() {
-                self.sight("containers attached again");
-                self.begin_client(c);
+            if container.state == ContainerState::Running && container.client.is_none() && container.interface.is_none()
+            {
+                self.count_event("containers attached again");
+                self.start_client(c);
             }
         }
     }
 
-    fn make_report(&mut self, n: usize) {
+    fn prepare_report(&mut self, n: usize) {
         let mut report = Sync::new([Owner::Docker, Owner::DockerEndpoint, Owner::DockerAddress]);
-        for c in self.model.engines.on(n) {
+        for c in self.model.engines.containers_on(n) {
             let engines = &self.model.engines;
             let container = &engines.containers[c];
-            match (container.owner, container.life, container.interface) {
-                (Owner::Docker, Life::Running, _) if container.client.is_none() => report.running.push(engines.id(c)),
-                (Owner::Docker, Life::Running | Life::Stopped, _) => report.stopped.push(engines.id(c)),
+            match (container.owner, container.state, container.interface) {
+                (Owner::Docker, ContainerState::Running, _) if container.client.is_none() => {
+                    report.running.push(engines.id(c))
+                }
+                (Owner::Docker, ContainerState::Running | ContainerState::Stopped, _) => {
+                    report.stopped.push(engines.id(c))
+                }
                 (Owner::DockerEndpoint, _, Some(cidr)) => {
                     report.running.extend([engines.id(c), engines.holder(c)]);
                     let container = engines.id(c).as_str()[..28].parse().unwrap();
@@ -176,17 +189,18 @@ impl World {
         self.model.engines.dockers[n].report = Some(report);
     }
 
-    /// Routers and engines come back, clients finish, and all that has ended has its time.
-    pub(super) fn calm_engines(&mut self) {
+    /// Restarts routers and engines, lets clients finish, and runs until the records of ended containers have expired.
+    pub(super) fn quiesce_engines(&mut self) {
         for n in 0..HOSTS {
             self.model.engines.dockers[n].down_until = None;
             self.peers[n].drive = crate::disk::Drive::default();
             self.start(n);
         }
-        let (mut quiet_since, deadline) = (self.now, self.now + Duration::from_secs(600));
+        let mut quiet_since = self.now;
+        let deadline = self.now + Duration::from_secs(600);
         while self.now < quiet_since + Duration::from_secs(QUIET_SECONDS) {
-            assert!(self.now < deadline, "it does not get quiet {}", self.replay());
-            self.pass(2000);
+            assert!(self.now < deadline, "it does not get quiet {}", self.replay_hint());
+            self.pass_time(2000);
             // A router that could not save the number of its last run may take that run for a twin, until it is silent.
             if self.peers.iter().any(|peer| peer.up().mesh().duplicate().is_some()) {
                 quiet_since = self.now;

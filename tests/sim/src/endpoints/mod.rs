@@ -5,8 +5,8 @@
 //! * An attach that made no interface leaves nothing.
 //! * Once all is quiet, no address, name or label outlives its container, in memory or on the disk.
 //!
-//! `client` is the process that attaches a container, `engine` what starts, stops and reports containers, and `checks`
-//! compares the routers with them.
+//! `client` is the process that attaches a container, `engine` starts, stops and reports containers, and `checks`
+//! compares the routers' records with the containers.
 
 mod checks;
 mod client;
@@ -20,7 +20,7 @@ use weft_api::{Cidr, ContainerId};
 
 use self::client::Client;
 use crate::broken::Broken;
-use crate::handover::Outcome;
+use crate::handover::HandoverOutcome;
 use crate::peer::Settings;
 use crate::world::World;
 
@@ -37,7 +37,7 @@ pub(crate) struct Engines {
 #[derive(Debug, Default)]
 struct Docker {
     down_until: Option<Instant>,
-    /// The report that it has made and not sent yet.
+    /// The report that Docker's watcher has prepared and not sent yet.
     report: Option<Sync>,
 }
 
@@ -45,32 +45,32 @@ struct Docker {
 struct Container {
     host: usize,
     owner: Owner,
-    life: Life,
-    /// How often it was started. Docker's plugin has new ids each time.
+    state: ContainerState,
+    /// The number of the container's starts. Docker's plugin has new ids each time.
     run: usize,
-    /// The address on its interface, while it has one.
+    /// The address on the container's interface, while it has one.
     interface: Option<Cidr>,
     /// The address of the last attach that succeeded.
     address: Option<Cidr>,
-    /// Whether that attach has made its present interface.
+    /// True if the attach that created the current interface has succeeded.
     is_attached: bool,
     client: Option<Client>,
-    /// Whether any attach has made an interface, or may have outlived its router, or its engine has reported a stop.
-    /// Only the end frees what that left.
+    /// True if an attach has created an interface or may have outlived its router, or the engine has reported a stop.
+    /// Only the container's end frees the record that this leaves.
     may_have_record: bool,
-    /// When its last attach was cut short.
+    /// The time at which the container's last attach was cut short.
     cut: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Life {
+enum ContainerState {
     Running,
     Stopped,
     Removed,
 }
 
 impl Engines {
-    /// The id of a container's record.
+    /// Returns the id of a container's record.
     fn id(&self, c: usize) -> ContainerId {
         let Container { owner, run, .. } = self.containers[c];
         let key = match owner {
@@ -83,7 +83,7 @@ impl Engines {
         owner.id(&key).unwrap()
     }
 
-    /// The id under which a container's address is held.
+    /// Returns the id under which a container's address is held.
     fn holder(&self, c: usize) -> ContainerId {
         match self.containers[c] {
             Container { owner: Owner::DockerEndpoint, run, .. } => {
@@ -93,24 +93,24 @@ impl Engines {
         }
     }
 
-    fn on(&self, host: usize) -> Vec<usize> {
+    fn containers_on(&self, host: usize) -> Vec<usize> {
         (0..self.containers.len()).filter(|c| self.containers[*c].host == host).collect()
     }
 
-    /// The host's ends of the interfaces, each with the id that it is noted for.
+    /// Returns the host's ends of the containers' interfaces, each with the container id in its alias.
     pub(crate) fn ports(&self, host: usize) -> Vec<(String, String)> {
-        let plugged = self.on(host).into_iter().filter(|c| self.containers[*c].interface.is_some());
+        let plugged = self.containers_on(host).into_iter().filter(|c| self.containers[*c].interface.is_some());
         plugged.map(|c| (port(c), self.id(c).to_string())).collect()
     }
 
-    /// Which of these processes and namespaces are gone.
-    pub(crate) fn ended(&self, asked: &[ContainerId]) -> BTreeSet<ContainerId> {
-        let ended = (0..self.containers.len()).filter(|c| self.containers[*c].life != Life::Running);
-        ended.map(|c| self.id(c)).filter(|id| asked.contains(id)).collect()
+    /// Returns those of the given processes and namespaces that have ended.
+    pub(crate) fn ended(&self, ids: &[ContainerId]) -> BTreeSet<ContainerId> {
+        let ended = (0..self.containers.len()).filter(|c| self.containers[*c].state != ContainerState::Running);
+        ended.map(|c| self.id(c)).filter(|id| ids.contains(id)).collect()
     }
 
-    /// A host has a new router, which does not know what the attaches of the last one would have to take back.
-    pub(crate) fn note_start(&mut self, host: usize) {
+    /// Records that a host has a new router, which cannot undo the unfinished attaches of the last one.
+    pub(crate) fn record_start(&mut self, host: usize) {
         for container in self.containers.iter_mut().filter(|container| container.host == host) {
             container.may_have_record = true;
         }
@@ -125,40 +125,43 @@ fn name(c: usize) -> String {
     format!("w{c}")
 }
 
-/// Tells the story of a seed.
+/// Runs the story `endpoints`.
 pub(crate) fn endpoints(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    (world.is_story, world.story, world.broken) = (true, Some("endpoints"), broken);
-    world.net.weather.delay_ms = 20;
+    world.is_story = true;
+    world.story = Some("endpoints");
+    world.broken = broken;
+    world.net.impairments.delay_ms = 20;
     for n in 0..HOSTS {
         world.add(Settings::new(n).to((n + 1) % HOSTS));
     }
     world.run_secs(5);
     if world.chance(500) {
-        let policy = world.some_policy(80).to_policy("default/isolating");
+        let policy = world.random_policy(80).to_policy("default/isolating");
         world.command(0, crate::commands::Request::Other, |peer, now| peer.apply_policies(&[policy], now));
     }
+
     for _ in 0..3 {
-        world.wear_hosts();
+        world.degrade_hosts();
         let kills_routers = world.chance(700);
-        world.crashes = if kills_routers { world.random(2) * 50 } else { 0 };
+        world.crash_rate = if kills_routers { world.random(2) * 50 } else { 0 };
         for _ in 0..150 {
-            something_happens(&mut world, kills_routers);
+            random_event(&mut world, kills_routers);
             let pause = if world.chance(10) { 40_000 } else { world.random(300) };
-            world.pass(pause);
+            world.pass_time(pause);
         }
-        world.mend_hosts();
-        world.calm_engines();
+        world.repair_hosts();
+        world.quiesce_engines();
         world.check_nothing_is_left();
     }
     world
 }
 
-fn something_happens(world: &mut World, kills_routers: bool) {
+fn random_event(world: &mut World, kills_routers: bool) {
     let n = world.pick(HOSTS);
     let count = world.model.engines.containers.len();
-    let some = (count > 0).then(|| count - 1 - world.pick(count.min(8)));
-    match (world.random(100), some) {
+    let recent = if count > 0 { Some(count - 1 - world.pick(count.min(8))) } else { None };
+    match (world.random(100), recent) {
         (0..10, _) => {
             let owner = OWNERS[world.pick(OWNERS.len())];
             world.create(n, owner);
@@ -168,13 +171,13 @@ fn something_happens(world: &mut World, kills_routers: bool) {
         (22..26, Some(c)) => world.remove_container(c),
         (26..38, Some(c)) => world.kill_client(c),
         (38..40, _) => world.kill_docker(n),
-        (40, _) => world.trouble_disk(n),
+        (40, _) => world.impair_disk(n),
         (41..44, _) if kills_routers => {
-            world.fault("restarted");
+            world.count_fault("restarted");
             world.restart(n);
         }
         (44, _) if kills_routers => world.reboot(n),
-        (45, _) if kills_routers => drop(world.hand_over(n, Outcome::Done)),
+        (45, _) if kills_routers => drop(world.hand_over(n, HandoverOutcome::Done)),
         _ => {}
     }
     for c in 0..world.model.engines.containers.len() {

@@ -1,19 +1,19 @@
-//! Single cases of paths, each with the figure that the manual gives for it.
+//! Fixed scenarios of path selection, each with the figure that the manual gives for it.
 
 use weft_router::Rank;
 use weft_wire::control::PathOptions;
 
 use super::*;
-use crate::handover::Outcome;
+use crate::handover::HandoverOutcome;
 use crate::peer::Settings;
 
-const UPLINK: Wire = Wire { from: 1, to: 0, card: Card::Uplink };
-const LAN: Wire = Wire { card: Card::Lan, ..UPLINK };
+const UPLINK: Wire = Wire { from: 1, to: 0, nic: Nic::Uplink };
+const LAN: Wire = Wire { nic: Nic::Lan, ..UPLINK };
 
-/// Hosts on wires without jitter. `adapt` changes the settings of host 1.
+/// Creates hosts on wires without jitter. `adapt` changes the settings of host 1.
 fn hosts(seed: u64, count: usize, adapt: impl Fn(&mut Settings)) -> World {
     let mut world = World::new(seed);
-    world.net.weather.delay_ms = 1;
+    world.net.impairments.delay_ms = 1;
     for n in 0..count {
         let mut settings = Settings::new(n);
         if n == 1 {
@@ -41,14 +41,14 @@ fn terminations(world: &World) -> u64 {
 }
 
 #[test]
-fn links_and_routes_follow_the_wires() {
+fn links_and_routes_converge_to_the_best_paths_after_wires_change() {
     for seed in [0, 3] {
         paths(seed, Broken::Nothing);
     }
 }
 
 #[test]
-fn a_path_that_carried_only_the_base_size_is_left_when_it_drops_that_too() {
+fn a_link_stays_on_narrow_udp_and_moves_to_tcp_once_datagrams_of_the_base_size_are_dropped() {
     let mut traffic = Traffic::begin(hosts(1, 2, |_| {}));
     for (limit, needs_tcp) in [(550, false), (300, true)] {
         set_both_ways(&mut traffic.world, UPLINK, Flaw { limit: Some(limit), ..Flaw::default() });
@@ -83,15 +83,18 @@ fn a_better_path_is_taken_within_thirty_seconds() {
 #[test]
 fn hosts_fall_back_to_tcp_and_return_without_losing_their_link() {
     for seed in 0..10 {
-        let mut world = World::of(seed, 2);
+        let mut world = World::with_peers(seed, 2);
         world.connect(1, 0);
         world.settle();
-        let way = if seed % 2 == 0 { (0, 1) } else { (1, 0) };
+        let direction = if seed % 2 == 0 { (0, 1) } else { (1, 0) };
         for is_cut in [true, false, true] {
-            world.net.udp_cut = is_cut.then_some(way).into_iter().collect();
+            world.net.udp_cut.clear();
+            if is_cut {
+                world.net.udp_cut.insert(direction);
+            }
             for _ in 0..600 {
                 world.run_ms(100);
-                assert!(world.frames_pass(0, 1), "{}", world.replay());
+                assert!(world.frames_pass(0, 1), "{}", world.replay_hint());
             }
             assert_eq!(is_over_tcp(&world), [is_cut; 2]);
             assert_eq!(world.net.pipes.len(), if is_cut { 4 } else { 2 });
@@ -102,13 +105,13 @@ fn hosts_fall_back_to_tcp_and_return_without_losing_their_link() {
 
 #[test]
 fn hosts_that_never_had_udp_keep_their_stream_over_handovers_and_get_another_when_it_breaks() {
-    let mut world = World::of(1, 2);
+    let mut world = World::with_peers(1, 2);
     world.net.udp_cut.extend([(0, 1), (1, 0)]);
     world.connect(1, 0);
     assert!(world.settle() < Duration::from_secs(4));
     let pipes: Vec<_> = world.net.pipes.keys().copied().collect();
     for n in [0, 1, 0, 1] {
-        assert!(world.hand_over(n, Outcome::Done));
+        assert!(world.hand_over(n, HandoverOutcome::Done));
         world.exchange_frames();
         world.run_secs(40);
         assert!(world.net.pipes.keys().eq(&pipes));
@@ -122,12 +125,14 @@ fn hosts_that_never_had_udp_keep_their_stream_over_handovers_and_get_another_whe
 }
 
 #[test]
-fn floods_avoid_a_lossy_link_too() {
+fn floods_avoid_a_lossy_link() {
     let mut traffic = Traffic::begin(hosts(2, 3, |_| {}));
     let lossy = Flaw { udp_loss: 130, tcp_loss: 130, ..Flaw::default() };
-    traffic.world.net.wires.flaws.insert(Wire { from: 1, to: 2, card: Card::Uplink }, lossy);
+    traffic.world.net.wires.flaws.insert(Wire { from: 1, to: 2, nic: Nic::Uplink }, lossy);
     traffic.wait_until_best();
-    (0..20).for_each(|_| traffic.world.exchange_frames());
+    for _ in 0..20 {
+        traffic.world.exchange_frames();
+    }
 }
 
 #[test]
@@ -142,9 +147,10 @@ fn a_reset_of_the_control_connection_loses_no_frame_and_no_gossip() {
                 world.break_a_pipe();
             }
             if tick == 150 {
-                assert!(world.hand_over(usize::from(seed % 2 == 0), Outcome::Done));
+                assert!(world.hand_over(usize::from(seed % 2 == 0), HandoverOutcome::Done));
             }
-            let (from, to) = (tick % 2, 1 - tick % 2);
+            let from = tick % 2;
+            let to = 1 - from;
             sent.push((world.send_frame(containers[from], Some(containers[to])).unwrap(), to));
             world.run_ms(10);
         }
@@ -157,7 +163,7 @@ fn a_reset_of_the_control_connection_loses_no_frame_and_no_gossip() {
 }
 
 #[test]
-fn a_router_that_dies_is_missed_within_a_second_and_a_half() {
+fn a_dead_router_is_disconnected_within_a_second_and_a_half() {
     let mut world = Traffic::begin(hosts(1, 2, |_| {})).world;
     world.kill(1, false);
     world.run_ms(1500);
@@ -165,7 +171,7 @@ fn a_router_that_dies_is_missed_within_a_second_and_a_half() {
 }
 
 #[test]
-fn hosts_behind_nats_go_on_without_the_public_host() {
+fn hosts_behind_nats_stay_linked_without_the_public_host() {
     let mut world = hosts(1, 3, |_| {});
     world.net.wires.behind_nat.extend([1, 2]);
     let mut traffic = Traffic::begin(world);
@@ -182,7 +188,7 @@ fn hosts_behind_nats_go_on_without_the_public_host() {
 #[test]
 fn no_route_leads_through_a_host_that_does_not_relay_and_through_a_metered_one_only_as_a_last_resort() {
     let dead = Flaw { is_dead: true, ..Flaw::default() };
-    let direct = Wire { from: 0, to: 2, card: Card::Uplink };
+    let direct = Wire { from: 0, to: 2, nic: Nic::Uplink };
     for relays in [false, true] {
         let mut world = hosts(1, 3, |settings| {
             settings.relays = relays;
@@ -190,22 +196,26 @@ fn no_route_leads_through_a_host_that_does_not_relay_and_through_a_metered_one_o
         });
         set_both_ways(&mut world, direct, delayed(150));
         let mut traffic = Traffic::begin(world);
-        (0..20).for_each(|_| drop(traffic.round()));
+        for _ in 0..20 {
+            traffic.round();
+        }
         assert_eq!(traffic.world.route(0, 2), Ok(vec![0, 2]));
         set_both_ways(&mut traffic.world, direct, dead);
-        (0..10).for_each(|_| drop(traffic.round()));
+        for _ in 0..10 {
+            traffic.round();
+        }
         assert_eq!(traffic.world.route(0, 2).ok(), relays.then(|| vec![0, 1, 2]));
         assert_eq!(traffic.world.route(2, 1), Ok(vec![2, 1]));
     }
 }
 
 #[test]
-fn tcp_is_forced_by_either_end_also_by_a_restart() {
+fn either_end_can_force_tcp_at_launch_or_by_a_handover() {
     for forcing in [0, 1] {
         let mut world = Traffic::begin(hosts(1, 2, |_| {})).world;
         for is_tcp_only in [true, false] {
             world.peers[forcing].settings.path_options.is_tcp_only = is_tcp_only;
-            assert!(world.hand_over(forcing, Outcome::Done));
+            assert!(world.hand_over(forcing, HandoverOutcome::Done));
             world.run_secs(30);
             assert_eq!(is_over_tcp(&world), [is_tcp_only; 2]);
             assert_eq!(world.paths_between(0, 1).iter().any(|path| path.rank == Rank::Forbidden), is_tcp_only);
@@ -219,7 +229,7 @@ fn tcp_is_forced_by_either_end_also_by_a_restart() {
     assert_eq!(is_over_tcp(&world), [true; 2]);
 }
 
-/// Both directions of one link, with all headers, over an hour that begins ten minutes after the last frame.
+/// Measures both directions of one link, with all headers, over an hour that begins ten minutes after the last frame.
 #[test]
 fn an_idle_link_costs_under_forty_megabytes_a_day_and_a_metered_one_under_ten() {
     let far = delayed(25);
@@ -237,16 +247,16 @@ fn an_idle_link_costs_under_forty_megabytes_a_day_and_a_metered_one_under_ten() 
         for (is_metered, most) in [(false, 40), (true, 10)] {
             let mut world =
                 hosts(1, 2, |settings| settings.path_options = PathOptions { is_metered, is_tcp_only: false });
-            world.net.weather.delay_ms = jitter;
-            // Each has a second address that the other cannot reach.
+            world.net.impairments.delay_ms = jitter;
+            // Each host has a second address that the other cannot reach.
             world.net.wires.lans.extend([(0, 0), (1, 1)]);
             set_both_ways(&mut world, UPLINK, flaw);
             let mut world = Traffic::begin(world).world;
-            world.unchecked = true;
+            world.skips_checks = true;
             world.run_secs(600);
-            let before = world.net.carried.bytes;
+            let before = world.net.traffic.bytes;
             world.run_secs(3600);
-            let megabytes = (world.net.carried.bytes - before) as f64 * 24.0 / 1e6;
+            let megabytes = (world.net.traffic.bytes - before) as f64 * 24.0 / 1e6;
             println!("{case}, metered {is_metered}: {megabytes:.1} MB a day");
             assert!(megabytes < f64::from(most), "{case}, metered {is_metered}: {megabytes:.1} MB a day");
             assert_eq!(terminations(&world), 0);

@@ -1,21 +1,21 @@
-//! What paths and routes really cost, from the wires, and how far the routers' choices are from the best.
+//! Computes the true costs of paths and routes from the wires, and compares the routers' choices with the best ones.
 
 use std::time::Duration;
 
 use weft_router::routing::costs::HOP;
 use weft_router::{Loss, Rank, price};
 
-use crate::wires::{Card, Wire, wire_to};
+use crate::wires::{Nic, Wire, wire_to};
 use crate::world::World;
 
 /// The mean round trip of a wire without a flaw.
 const BASE_RTT: Duration = Duration::from_millis(3);
-/// How far a verdict on delay may be from the truth: the router's tolerance, and the jitter.
-const TOLERANCE: Duration = Duration::from_millis(8);
-/// The datagram that a path has to carry.
+/// The allowed error of a router's estimate of a round trip: the router's tolerance plus the jitter.
+const RTT_TOLERANCE: Duration = Duration::from_millis(8);
+/// The size of the datagrams that every usable UDP path has to carry.
 const BASE_SIZE: usize = 548;
 
-/// A way between two neighbours.
+/// A wire with one transport, between two neighbours.
 #[derive(Debug, Clone, Copy)]
 struct Path {
     wire: Wire,
@@ -23,15 +23,15 @@ struct Path {
 }
 
 impl World {
-    /// Says why some link or route is not as good as it can be, if one is not.
-    pub(super) fn first_wrong_way(&self) -> Option<String> {
+    /// Describes the first link or route that is not as good as it can be, if any.
+    pub(super) fn first_suboptimal_choice(&self) -> Option<String> {
         let pairs = self.ordered_pairs();
-        self.model.checked(2 * pairs.len());
+        self.model.count_checks(2 * pairs.len());
         let of_links = pairs.iter().find_map(|(from, to)| self.wrong_path(*from, *to));
         of_links.or_else(|| self.wrong_route())
     }
 
-    /// Whether no wire on the route between two hosts loses a frame, or delays it by a retransmission.
+    /// Returns whether no wire on the route between two hosts loses a frame, or delays it by a retransmission.
     pub(super) fn is_lossless(&self, from: usize, to: usize) -> bool {
         let hosts = self.route(from, to).unwrap();
         hosts.windows(2).all(|hop| {
@@ -40,7 +40,7 @@ impl World {
         })
     }
 
-    /// Whether frames from a host to its neighbour take UDP, and some of them are lost.
+    /// Returns whether frames from a host to its neighbour take UDP on a lossy wire.
     pub(super) fn loses_datagrams(&self, from: usize, to: usize) -> bool {
         self.path_in_use(from, to).is_some_and(|path| !path.is_tcp && self.net.wires.flaw(path.wire).udp_loss > 0)
     }
@@ -54,29 +54,33 @@ impl World {
         let published = link.filter(|link| link.established).and_then(|link| link.cost);
         let is_right = self.path_in_use(from, to).zip(published).is_some_and(|(path, published)| {
             let rtt = self.rtt(path);
-            let least = self.cost_at(path, rtt.saturating_sub(TOLERANCE));
-            let most = self.cost_at(path, rtt + TOLERANCE);
+            let least = self.cost_at(path, rtt.saturating_sub(RTT_TOLERANCE));
+            let most = self.cost_at(path, rtt + RTT_TOLERANCE);
             let is_near_best = self.least_cost(path).is_some_and(|cost| cost <= best + HOP);
             is_near_best && (least..=most).contains(&published.into())
         });
         let is_waiting = statuses.iter().any(|status| matches!(status.rank, Rank::HeldDown(_)));
-        (!is_right || is_waiting).then(|| {
-            let flaws: Vec<_> = self.paths(from, to).map(|path| (path, self.cost(path))).collect();
-            format!("n{from} to n{to} could cost {best}, and has {link:?} by {statuses:#?} of {flaws:?}")
-        })
+        if is_right && !is_waiting {
+            return None;
+        }
+        let costs: Vec<_> = self.paths(from, to).map(|path| (path, self.cost(path))).collect();
+        Some(format!("n{from} to n{to} could cost {best}, and has {link:?} by {statuses:#?} of {costs:?}"))
     }
 
     /// Compares the route between each two hosts with the best one (Floyd and Warshall).
     fn wrong_route(&self) -> Option<String> {
         let hosts = 0..self.peers.len();
-        let link = |a, b| self.best_cost(a, b).map_or(u32::MAX, |cost| cost + HOP);
-        let mut best: Vec<Vec<u32>> = hosts.clone().map(|a| hosts.clone().map(|b| link(a, b)).collect()).collect();
+        let mut best = vec![Vec::new(); self.peers.len()];
+        for (a, row) in best.iter_mut().enumerate() {
+            row.extend(hosts.clone().map(|b| self.best_cost(a, b).map_or(u32::MAX, |cost| cost + HOP)));
+        }
         for via in hosts {
             for (a, b) in self.ordered_pairs() {
                 best[a][b] = best[a][b].min(best[a][via].saturating_add(best[via][b]));
             }
         }
-        self.ordered_pairs().into_iter().find_map(|(from, to)| {
+
+        for (from, to) in self.ordered_pairs() {
             let route = match self.route(from, to) {
                 Ok(route) => route,
                 Err(why) => return Some(why),
@@ -84,14 +88,15 @@ impl World {
             let hops = route.windows(2).map(|hop| Some(HOP + self.least_cost(self.path_in_use(hop[0], hop[1])?)?));
             let cost: Option<u32> = hops.sum();
             let best = best[from][to];
-            cost.is_none_or(|cost| cost > best + HOP).then(|| {
+            if cost.is_none_or(|cost| cost > best + HOP) {
                 let links: Vec<_> = self.peers.iter().map(|peer| (peer.name, peer.up().router().own_links())).collect();
-                format!("{route:?} costs {cost:?}, the best {best}, with the links {links:?}")
-            })
-        })
+                return Some(format!("{route:?} costs {cost:?}, the best {best}, with the links {links:?}"));
+            }
+        }
+        None
     }
 
-    /// The hosts that a frame passes, by the routes of each.
+    /// Returns the hosts that a frame passes by the routes of each, or describes a dead end or a loop.
     pub(super) fn route(&self, from: usize, to: usize) -> Result<Vec<usize>, String> {
         let mut route = vec![from];
         let mut at = from;
@@ -116,9 +121,11 @@ impl World {
     }
 
     fn paths(&self, from: usize, to: usize) -> impl Iterator<Item = Path> {
-        let wires = [Card::Uplink, Card::Lan].map(|card| Wire { from, to, card }).into_iter();
-        let wires = wires.filter(|wire| wire.from != wire.to && self.net.wires.is_up(*wire));
-        wires.flat_map(|wire| [false, true].map(|is_tcp| Path { wire, is_tcp }))
+        [Nic::Uplink, Nic::Lan]
+            .map(|nic| Wire { from, to, nic })
+            .into_iter()
+            .filter(|wire| wire.from != wire.to && self.net.wires.is_up(*wire))
+            .flat_map(|wire| [false, true].map(|is_tcp| Path { wire, is_tcp }))
     }
 
     fn best_cost(&self, from: usize, to: usize) -> Option<u32> {
@@ -129,14 +136,17 @@ impl World {
         Some(self.cost(path)?.saturating_sub(self.uncertainty(path)))
     }
 
-    /// How far a router may misjudge a path's price for loss, which is a multiple of a delay that it knows only within its
-    /// tolerance. Zero for a path that is not lossy.
+    /// Returns the amount by which a router may misjudge a path's surcharge for loss, which is a multiple of a delay
+    /// that it knows only within its tolerance. Zero for a path that is not lossy.
     fn uncertainty(&self, path: Path) -> u32 {
-        let surcharge = |rtt| self.cost_at(path, rtt) - u32::from(price(rtt, Loss::Tolerable, path.is_tcp));
-        surcharge(TOLERANCE) - surcharge(Duration::ZERO)
+        self.loss_surcharge(path, RTT_TOLERANCE) - self.loss_surcharge(path, Duration::ZERO)
     }
 
-    /// What a path costs; `None` unless it carries frames of every size.
+    fn loss_surcharge(&self, path: Path, rtt: Duration) -> u32 {
+        self.cost_at(path, rtt) - u32::from(price(rtt, Loss::Tolerable, path.is_tcp))
+    }
+
+    /// Returns the true cost of a path; `None` unless it carries frames of every size.
     fn cost(&self, path: Path) -> Option<u32> {
         let wires = &self.net.wires;
         let both = [path.wire, path.wire.back()];

@@ -1,4 +1,4 @@
-//! What honest hosts must make of all that the thief does.
+//! Checks that nothing that the thief publishes or sends harms the honest hosts.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,33 +12,36 @@ use weft_wire::{Frame, MacAddr, Network};
 use super::{GATEWAYS, SERVICE, Victim};
 use crate::world::World;
 
-/// The last byte of a frame of the thief. That of an honest one is the number of its host.
+/// The last byte of the thief's frames. An honest frame ends with the index of its host.
 pub(super) const FORGED: u8 = 0xff;
 
 impl World {
-    /// A frame has come out of a host's router.
+    /// Checks a frame that a host's router delivers: the thief must neither attract traffic nor pass the policies.
     pub(crate) fn check_delivery(&mut self, n: usize, bytes: &[u8]) {
         let ends = Ends::parse(&Frame::new_checked(bytes).unwrap()).unwrap();
-        let (thief, sender) = (self.theft().thief, *bytes.last().unwrap());
+        let thief = self.theft().thief;
+        let sender = *bytes.last().unwrap();
         let victims = self.victims();
         let addressee = victims.iter().find(|victim| victim.address == ends.destination).unwrap();
-        self.model.checked(1);
+        self.model.count_checks(1);
         match ends.content {
-            _ if n == thief => assert!(sender == FORGED, "the thief draws {ends:?} from n{sender} {}", self.replay()),
+            _ if n == thief => {
+                assert!(sender == FORGED, "the thief draws {ends:?} from n{sender} {}", self.replay_hint())
+            }
             Content::Resolution { address, .. } => {
                 let is_known = victims.iter().any(|victim| victim.address == address && self.knows(n, victim));
                 let is_taken = is_known || GATEWAYS.iter().any(|(_, inner)| *inner == address);
-                assert!(!is_taken, "the thief draws the traffic for {address} on n{n} by ARP {}", self.replay());
+                assert!(!is_taken, "the thief draws the traffic for {address} on n{n} by ARP {}", self.replay_hint());
             }
             Content::Data { .. } if addressee.host != n => {}
             Content::Data { .. } if sender == FORGED => {
-                self.sight("forged packets judged");
+                self.count_event("forged packets judged");
                 assert!(
                     !self.admits(n, &ends),
                     "the thief reaches c{} from {} {}",
                     addressee.number,
                     ends.source,
-                    self.replay()
+                    self.replay_hint()
                 );
             }
             Content::Data { .. } if self.admits(n, &ends) => {
@@ -48,23 +51,24 @@ impl World {
         }
     }
 
-    /// Whether a host's policies let a packet pass.
+    /// Returns whether a host's policies let a packet pass.
     fn admits(&self, n: usize, ends: &Ends) -> bool {
         let rules = &self.peers[n].up().desired().policies;
-        let containers: Vec<_> = rules.containers.iter().map(|one| Container::clone(one)).collect();
+        let containers: Vec<_> = rules.containers.iter().map(|container| Container::clone(container)).collect();
         let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
         let packet = Packet { from: ends.source, to: ends.destination, port: Some((PolicyProtocol::Udp, 53)) };
         verdicts.judge(&packet) == Verdict::Allowed
     }
 
-    /// Whether a host has heard of a container, and of the ring in which its host has its address.
+    /// Returns whether a host knows a container's name, and that the container's host owns its address.
     fn knows(&self, n: usize, victim: &Victim) -> bool {
-        let (mesh, host) = (self.peers[n].up().mesh(), self.peers[victim.host].name);
+        let mesh = self.peers[n].up().mesh();
+        let host = self.peers[victim.host].name;
         mesh.names().records().any(|record| record.origin == host && record.addr == victim.address)
             && mesh.ipam().iter().any(|pool| pool.owner_of(victim.address.into()) == Some(host))
     }
 
-    /// One honest container sends to another, at a MAC that a lie may have given it.
+    /// Sends a packet between two random honest containers, sometimes to the thief's MAC, as after a forged ARP reply.
     pub(super) fn send_honest_packet(&mut self) {
         let victims = self.victims();
         if let Some((from, to)) = self.one_of(&victims).zip(self.one_of(&victims)) {
@@ -80,18 +84,19 @@ impl World {
         };
         if up.mesh().macs().table().lookup(Network::DEFAULT, mac).is_some() && self.knows(from.host, to) {
             let frame = packet((mac, from.mac), (from.address, to.address), 64, u8::try_from(from.host).unwrap());
-            // One that is dropped goes to no thief either.
+            // A dropped packet does not reach the thief either.
             let _ = self.capture(from.host, &frame);
-            self.work(from.host);
+            self.run_effects(from.host);
         }
     }
 
-    /// What must be true of an honest host at any moment.
+    /// Checks that on an honest host no name, address, service or gateway of another host leads to the thief.
     pub(super) fn check_nothing_leads_to_the_thief(&self, n: usize) {
         let Some(up) = &self.peers[n].up else {
             return;
         };
-        let (theft, status) = (self.theft(), up.status());
+        let theft = self.theft();
+        let status = up.status();
         let thief = self.peers[theft.thief].name;
         // Between two scoped hosts, the one that was seen first keeps a name.
         let comes_first = |victim: &Victim| {
@@ -99,73 +104,91 @@ impl World {
         };
         let services = status.service_view();
         for victim in self.victims().iter().filter(|victim| self.knows(n, victim)) {
-            self.model.checked(3);
-            let (name, address) = (format!("c{}", victim.number), victim.address);
+            self.model.count_checks(3);
+            let name = format!("c{}", victim.number);
+            let address = victim.address;
             let found = status.find_name(&name).map(|found| found.addresses).unwrap_or_default();
             let is_own = found.iter().all(|addr| *addr == address);
-            assert!(is_own || !comes_first(victim), "on n{n}, {name} leads to the thief: {found:?} {}", self.replay());
+            assert!(
+                is_own || !comes_first(victim),
+                "on n{n}, {name} leads to the thief: {found:?} {}",
+                self.replay_hint()
+            );
             let holder = up.mesh().macs().bindings().view().holder(Network::DEFAULT, address);
             let is_drawn = holder.is_some_and(|(at, _)| at == Location::Peer(thief));
-            assert!(!is_drawn, "on n{n} the thief draws the traffic for {address} {}", self.replay());
+            assert!(!is_drawn, "on n{n} the thief draws the traffic for {address} {}", self.replay_hint());
             self.check_no_service_has(n, address);
         }
         for (_, inner) in GATEWAYS {
             self.check_no_service_has(n, inner.into());
         }
 
-        let declares = |one: &&std::sync::Arc<Container>| {
-            one.labels.as_ref().is_some_and(|labels| labels.get(NAME_LABEL).is_some_and(|name| name == SERVICE))
-        };
-        let backends: Vec<_> = services.rules.reached.iter().filter(declares).collect();
-        let honest =
-            self.victims().into_iter().find(|victim| backends.iter().any(|one| one.addresses == [victim.address]));
+        let backends: Vec<_> = services
+            .rules
+            .reached
+            .iter()
+            .filter(|container| {
+                container
+                    .labels
+                    .as_ref()
+                    .is_some_and(|labels| labels.get(NAME_LABEL).is_some_and(|name| name == SERVICE))
+            })
+            .collect();
+        let honest = self
+            .victims()
+            .into_iter()
+            .find(|victim| backends.iter().any(|backend| backend.addresses == [victim.address]));
         if honest.is_some_and(|victim| self.knows(n, &victim) && comes_first(&victim)) {
-            self.model.checked(1);
-            assert!(backends.len() == 1, "on n{n}, {SERVICE} leads to the thief: {backends:?} {}", self.replay());
+            self.model.count_checks(1);
+            assert!(backends.len() == 1, "on n{n}, {SERVICE} leads to the thief: {backends:?} {}", self.replay_hint());
         }
+
         for state in status.gateway_view().gateways {
-            self.model.checked(1);
-            let is_taken = state.carrier.is_some_and(|carrier| carrier.peer == thief);
+            self.model.count_checks(1);
+            let is_taken = state.carrier.is_some_and(|active_host| active_host.peer == thief);
             assert!(
                 !is_taken,
-                "for n{n} the thief carries the gateway {} {}",
+                "for n{n} the thief is active for the gateway {} {}",
                 state.gateway.spec().name,
-                self.replay()
+                self.replay_hint()
             );
         }
     }
 
     fn check_no_service_has(&self, n: usize, address: IpAddr) {
         let services = self.peers[n].up().status().service_view().services;
-        let taker = services.iter().find(|one| one.service.spec().addresses.iter().any(|cidr| cidr.addr() == address));
-        assert!(taker.is_none(), "on n{n} a service takes the address {address}: {taker:?} {}", self.replay());
+        let taker =
+            services.iter().find(|state| state.service.spec().addresses.iter().any(|cidr| cidr.addr() == address));
+        assert!(taker.is_none(), "on n{n} a service takes the address {address}: {taker:?} {}", self.replay_hint());
     }
 
-    /// The guards leave honest hosts working: each reaches the containers of those without a scope, by their names.
+    /// Checks that honest hosts still work: the containers of those without a scope reach each other, and have their
+    /// names.
     pub(super) fn check_honest_hosts_go_on(&mut self) {
-        let (deadline, older) = (self.now + Duration::from_secs(300), self.theft().older);
+        let deadline = self.now + Duration::from_secs(300);
+        let older = self.theft().older;
         let mut victims = self.victims();
         victims.retain(|victim| victim.number < older && !self.theft().scoped.contains(&victim.host));
         self.model.theft.as_mut().unwrap().reached.clear();
         for (from, to) in victims.iter().flat_map(|from| victims.iter().map(move |to| (from, to))) {
             while from.host != to.host && !self.theft().reached.contains(&(to.number, from.host)) {
-                assert!(self.now < deadline, "c{} does not reach c{} {}", from.number, to.number, self.replay());
+                assert!(self.now < deadline, "c{} does not reach c{} {}", from.number, to.number, self.replay_hint());
                 self.send_packet(from, to, to.mac);
                 self.run_secs(1);
             }
-            self.model.checked(1);
+            self.model.count_checks(1);
             let found = self.peers[from.host].up().status().find_name(&format!("c{}", to.number));
             assert!(
                 found.is_ok_and(|found| found.addresses == [to.address]),
                 "c{} has no name {}",
                 to.number,
-                self.replay()
+                self.replay_hint()
             );
         }
     }
 }
 
-/// An IPv4 packet with one byte.
+/// Builds a frame with an IPv4 packet whose payload is one byte.
 pub(super) fn packet(
     (to, from): (MacAddr, MacAddr),
     (source, destination): (IpAddr, IpAddr),
@@ -176,7 +199,7 @@ pub(super) fn packet(
     [&to.to_bytes()[..], &from.to_bytes(), &header, &octets(source), &octets(destination), &[byte]].concat()
 }
 
-/// An ARP reply of the thief, which says that an address is at a MAC.
+/// Builds the thief's ARP reply, which says that an address is at a MAC.
 pub(super) fn arp((to, from): (MacAddr, MacAddr), (address, mac): (IpAddr, MacAddr), target: IpAddr) -> Vec<u8> {
     let header = [&to.to_bytes()[..], &from.to_bytes(), &[8, 6, 0, 1, 8, 0, 6, 4, 0, 2]].concat();
     [&header[..], &mac.to_bytes(), &octets(address), &[0; 6], &octets(target), &[FORGED]].concat()

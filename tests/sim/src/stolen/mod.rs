@@ -1,11 +1,11 @@
-//! The story of a scoped host that was stolen: it publishes any labels, names, addresses and MACs, and sends any frames,
-//! while honest hosts are cut off, restart and start containers.
+//! The story of a scoped host that was stolen: it publishes any labels, names, addresses and MACs, and sends any
+//! frames, while honest hosts are cut off, restart and start containers.
 //!
 //! * No packet of the thief reaches a container that the policies keep from its scope.
 //! * No name, service, gateway, address or MAC of another host leads to the thief.
 //! * In the end, honest hosts still reach the containers of those without a scope, by name.
 //!
-//! `thief` has what the thief does, and `checks` what the honest hosts must make of it.
+//! `thief` has the thief's actions, and `checks` the checks of the honest hosts.
 
 mod checks;
 mod thief;
@@ -26,10 +26,9 @@ use weft_wire::{MacAddr, NetworkKey};
 use crate::broken::Broken;
 use crate::chaos::{fail, partition};
 use crate::commands::Request;
-use crate::handover::Outcome;
+use crate::handover::HandoverOutcome;
 use crate::model::port;
 use crate::peer::Settings;
-use crate::scale::until;
 use crate::world::World;
 
 /// The host with the network key.
@@ -41,16 +40,16 @@ const SERVICE: &str = "shop";
 /// The gateways: one that names the admin, and one for any host. Each has its address in the network.
 const GATEWAYS: [(&str, Ipv4Addr); 2] = [("named", Ipv4Addr::new(10, 98, 0, 1)), ("any", Ipv4Addr::new(10, 98, 0, 2))];
 
-/// What the story remembers.
+/// The state of the story `stolen`.
 #[derive(Debug)]
 pub(crate) struct Theft {
-    /// The stolen host. All with lower numbers are honest.
+    /// The stolen host. All hosts with lower indices are honest.
     thief: usize,
     /// The honest hosts that have a scope.
     scoped: BTreeSet<usize>,
-    /// How many containers were there before the theft.
+    /// The number of containers that existed before the theft.
     older: usize,
-    /// The run of each honest host at that time. A later one does not know who had a name first.
+    /// The run of each host at the time of the theft. A later run does not know which host had a name first.
     runs: Vec<u64>,
     /// The addresses that the thief has published labels for.
     labelled: Vec<IpAddr>,
@@ -67,17 +66,20 @@ struct Victim {
     address: IpAddr,
 }
 
-/// Tells the story of a seed.
+/// Runs the story `stolen`.
 pub(crate) fn stolen(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    (world.is_story, world.story, world.broken) = (true, Some("stolen"), broken);
-    world.net.weather.delay_ms = 1 + world.random(100);
+    world.is_story = true;
+    world.story = Some("stolen");
+    world.broken = broken;
+    world.net.impairments.delay_ms = 1 + world.random(100);
     let thief = 3 + world.pick(2);
     let scoped = world.invite_with_scopes(thief);
     world.set_up_objects(thief);
     let runs = world.peers.iter().map(|peer| peer.run).collect();
     let older = world.model.containers.len();
     world.model.theft = Some(Theft { thief, scoped, older, runs, labelled: Vec::new(), reached: BTreeSet::new() });
+
     for _ in 0..25 {
         world.disturb_honest_hosts(thief);
         for _ in 0..3 {
@@ -89,21 +91,32 @@ pub(crate) fn stolen(seed: u64, broken: Broken) -> World {
             world.send_forgery();
             world.send_honest_packet();
         }
-        (0..thief).for_each(|n| world.check_nothing_leads_to_the_thief(n));
+        for n in 0..thief {
+            world.check_nothing_leads_to_the_thief(n);
+        }
     }
+
     world.net.heal();
-    (0..thief).for_each(|n| world.start(n));
+    for n in 0..thief {
+        world.start(n);
+    }
     world.check_honest_hosts_go_on();
     world
 }
 
 impl World {
-    /// Invites all hosts; returns the honest ones that have a scope. The thief's comes with its invitation, or later.
+    /// Invites all hosts; returns the honest ones that have a scope. The thief may get its scope only after joining.
     fn invite_with_scopes(&mut self, thief: usize) -> BTreeSet<usize> {
-        self.found(Settings::new(ADMIN));
-        let scoped: BTreeSet<usize> = (1..thief).filter(|_| self.chance(500)).collect();
+        self.found_network(Settings::new(ADMIN));
+        let mut scoped = BTreeSet::new();
+        for n in 1..thief {
+            if self.chance(500) {
+                scoped.insert(n);
+            }
+        }
         let stolen_scope = ["test", "web"][..=self.pick(2)].iter().map(ToString::to_string).collect::<Vec<_>>();
         let is_scoped_later = self.chance(300);
+
         for n in 1..=thief {
             let targets = (0..=thief).filter(|to| *to != n).collect();
             self.install(Settings { targets, ..Settings::new(n) });
@@ -119,7 +132,7 @@ impl World {
         }
         self.run_secs(5);
         let name = self.peers[thief].name.to_string();
-        self.operate_on(ADMIN, |peer, now| peer.set_scope(&name, &stolen_scope, now));
+        self.run_command(ADMIN, |peer, now| peer.set_scope(&name, &stolen_scope, now));
         scoped
     }
 
@@ -134,7 +147,8 @@ impl World {
             )
             .unwrap()
         });
-        self.operate_on(ADMIN, |peer, now| peer.apply_policies(&policies, now));
+        self.run_command(ADMIN, |peer, now| peer.apply_policies(&policies, now));
+
         for (number, (name, inner)) in GATEWAYS.into_iter().enumerate() {
             let hosts = &["n0"][number..];
             let spec = json!({
@@ -145,15 +159,16 @@ impl World {
                 "inner": format!("{inner}/24"),
             });
             let gateway = Gateway::new(serde_json::from_value(spec).unwrap()).unwrap();
-            self.operate_on(ADMIN, |peer, now| peer.apply_gateway(gateway, now));
+            self.run_command(ADMIN, |peer, now| peer.apply_gateway(gateway, now));
         }
+
         let containers: Vec<usize> = (0..=thief).map(|n| self.launch_with_interface(n)).collect();
-        until(self, "all have addresses", |world| containers.iter().all(|c| world.model.address(*c).is_some()));
+        self.run_until("all have addresses", |world| containers.iter().all(|c| world.model.address(*c).is_some()));
         let declarer = self.pick(thief);
         let id = self.model.containers[containers[declarer]].id.clone();
-        let labels =
+        let declaration =
             [(NAME_LABEL, SERVICE), (PORTS_LABEL, "80")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let labels = SetLabels { engine: Some(labels.into()), operator: None };
+        let labels = SetLabels { engine: Some(declaration.into()), operator: None };
         self.command(declarer, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
         self.run_secs(10);
     }
@@ -175,9 +190,9 @@ impl World {
             0 => partition(self),
             1 | 2 => self.net.heal(),
             3 => fail(self, n, false),
-            4 => drop(self.hand_over(n, Outcome::Done)),
+            4 => drop(self.hand_over(n, HandoverOutcome::Done)),
             5 => {
-                self.fault("reached only through the thief");
+                self.count_fault("reached only through the thief");
                 self.net.cut.extend((0..thief).filter(|other| *other != n).flat_map(|other| [(n, other), (other, n)]));
             }
             6 | 7 => drop(self.launch_with_interface(n)),
@@ -189,23 +204,31 @@ impl World {
         self.model.theft.as_ref().unwrap()
     }
 
-    /// The honest containers that have addresses.
+    /// Returns the honest containers that have addresses.
     fn victims(&self) -> Vec<Victim> {
-        let honest = self.model.containers.iter().enumerate().filter(|(_, one)| one.host != self.theft().thief);
-        let victims = honest.filter_map(|(number, one)| {
-            Some(Victim { number, host: one.host, mac: one.mac, address: self.model.address(number)?.into() })
-        });
-        victims.collect()
+        self.model
+            .containers
+            .iter()
+            .enumerate()
+            .filter(|(_, container)| container.host != self.theft().thief)
+            .filter_map(|(number, container)| {
+                let address = self.model.address(number)?.into();
+                Some(Victim { number, host: container.host, mac: container.mac, address })
+            })
+            .collect()
     }
 
-    /// The MAC of the thief's own container.
+    /// Returns the MAC of the thief's own container.
     fn thief_mac(&self) -> MacAddr {
         self.model.containers[self.theft().thief].mac
     }
 }
 
 #[test]
-fn a_stolen_host_stays_in_its_corner() {
-    let delivered = |seed| stolen(seed, Broken::Nothing).sights.get("forged packets judged").copied().unwrap_or(0);
-    assert!((0..4).map(delivered).sum::<u64>() > 0, "no packet of the thief has come as far as a policy");
+fn a_stolen_host_cannot_act_outside_its_scope() {
+    let mut judged = 0;
+    for seed in 0..4 {
+        judged += stolen(seed, Broken::Nothing).events.get("forged packets judged").copied().unwrap_or(0);
+    }
+    assert!(judged > 0, "no packet of the thief has come as far as a policy");
 }

@@ -1,4 +1,4 @@
-//! What the thief publishes and sends. It has its host's keys, and keeps none of the router's rules.
+//! The entries and frames that the thief forges. It has its host's keys, and keeps none of the router's rules.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use super::{GATEWAYS, HONEST, SERVICE};
 use crate::world::World;
 
 impl World {
-    /// Publishes one entry that is meant to harm.
+    /// Publishes one forged gossip entry of the thief: labels, a name, a MAC, a nickname or a claim to a gateway.
     pub(super) fn publish_lies(&mut self) {
         let thief = self.theft().thief;
         let (fault, entry) = match self.random(8) {
@@ -21,7 +21,8 @@ impl World {
             3 => {
                 let victim = self.pick(self.model.containers.len() + 2);
                 let name = if self.chance(200) { SERVICE.to_owned() } else { format!("c{victim}") };
-                let (fqdn, addr) = (format!("{name}.weft.local."), self.own_address());
+                let fqdn = format!("{name}.weft.local.");
+                let addr = self.own_address();
                 ("name taken", Entry::Name { fqdn, container: "stolen".to_owned(), addr, primary: false })
             }
             4 | 5 => {
@@ -36,17 +37,17 @@ impl World {
             }
             _ => {
                 let (gateway, _) = GATEWAYS[self.pick(GATEWAYS.len())];
-                let carrier = CarrierEntry { ready: true, carries: true, since: 1, trouble: None };
-                ("gateway taken", Entry::Carrier(gateway.to_owned(), carrier))
+                let claim = CarrierEntry { ready: true, carries: true, since: 1, trouble: None };
+                ("gateway taken", Entry::Carrier(gateway.to_owned(), claim))
             }
         };
-        self.fault(fault);
+        self.count_fault(fault);
         let now = self.clock(thief);
         self.up(thief).mesh_mut().publish(entry, now);
-        self.work(thief);
+        self.run_effects(thief);
     }
 
-    /// A container in any namespace, which may declare a service at any address.
+    /// Returns the entry of a made-up container in any namespace, which may declare a service at any address.
     fn made_up_container(&mut self) -> Entry {
         let namespace = [HONEST[0], HONEST[1], "test", ""][self.pick(4)];
         let mut labels = vec![(NAMESPACE_LABEL, namespace.to_owned())];
@@ -62,42 +63,46 @@ impl World {
         Entry::Container(format!("stolen{}", self.random(6)), ContainerEntry { labels, addresses: vec![address] })
     }
 
-    /// Sends a packet or an ARP claim to an honest container, in any host's name and by any way.
+    /// Sends a packet or an ARP claim to an honest container, in any host's name, as a unicast or a flood.
     pub(super) fn send_forgery(&mut self) {
         let thief = self.theft().thief;
         let Some(victim) = self.one_of(&self.victims()) else {
             return;
         };
-        let labelled = self.one_of(&self.theft().labelled.clone()).filter(|_| self.chance(400));
-        let source = labelled.unwrap_or_else(|| self.any_address());
+        let source = match self.one_of(&self.theft().labelled.clone()) {
+            Some(labelled) if self.chance(400) => labelled,
+            _ => self.any_address(),
+        };
         let macs = (if self.chance(700) { victim.mac } else { MacAddr::BROADCAST }, self.any_mac());
         let frame = if self.chance(700) {
             packet(macs, (source, victim.address), [64, 63][self.pick(2)], FORGED)
         } else {
             arp(macs, (source, self.thief_mac()), victim.address)
         };
+
         let named = if self.chance(500) { thief } else { self.pick(thief) };
-        let (origin, destination) = (self.peers[named].name, self.peers[victim.host].name);
+        let origin = self.peers[named].name;
+        let destination = self.peers[victim.host].name;
         let network = Network::DEFAULT;
         let unicast = UnicastHeader { hops: HOP_LIMIT, unfinished: false, network, source: origin, destination };
         let flood =
             FloodHeader { hops: HOP_LIMIT, network, origin, number: u32::try_from(self.random(1 << 32)).unwrap() };
-        self.fault("frame forged");
-        // The thief may have no way to that host.
+        self.count_fault("frame forged");
+        // The thief may have no route to that host.
         let _ = match self.random(3) {
             0 => self.originate(thief, unicast, &frame),
             1 => self.forward(thief, destination, &unicast.emit(), &frame),
             _ => self.forward(thief, destination, &flood.emit(), &frame),
         };
-        self.work(thief);
+        self.run_effects(thief);
     }
 
-    /// One of the addresses that lead to the thief, outside the pool.
+    /// Returns one of the addresses that lead to the thief, outside the pool.
     fn own_address(&mut self) -> IpAddr {
         [10, 66, 0, u8::try_from(1 + self.random(4)).unwrap()].into()
     }
 
-    /// The address of an honest container, of one to come, of a gateway or of the service.
+    /// Returns a random address: that of an honest container, of a future one, of a gateway or of the service.
     fn any_address(&mut self) -> IpAddr {
         let victim = self.one_of(&self.victims()).map(|victim| victim.address);
         let service = self.peers[self.theft().thief].up().status().service(SERVICE);
@@ -110,7 +115,7 @@ impl World {
         chosen.unwrap_or_else(|| self.own_address())
     }
 
-    /// The MAC of an honest container or host, or the thief's own.
+    /// Returns a random MAC: that of an honest container or host, or the thief's own.
     fn any_mac(&mut self) -> MacAddr {
         let host = self.pick(self.theft().thief);
         match (self.random(5), self.one_of(&self.victims())) {

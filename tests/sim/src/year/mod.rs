@@ -1,8 +1,8 @@
 //! The story `year`: a year in the life of a network with certificates.
 //!
-//! The operator does one thing after another, weeks apart: `hosts` has what happens to hosts, and `keys` what happens to
-//! the network key and the clocks. Meanwhile a host may be down or cut off. After each chapter, `checks` waits until the
-//! network is what the operator believes it to be.
+//! The story has *chapters*, weeks apart, each with one action of the operator: `hosts` has those about hosts, and
+//! `keys` those about the network key and the clocks. Meanwhile a host may be down or cut off. After each chapter,
+//! `checks` waits until the network is in the state that the operator expects.
 
 mod checks;
 mod hosts;
@@ -16,21 +16,21 @@ use weft_router::Identity;
 use weft_trust::Token;
 
 use crate::broken::Broken;
-use crate::chaos::partition;
+use crate::chaos::{cut_off, partition};
 use crate::disk::Disk;
 use crate::peer::Settings;
-use crate::reclaim::cut_off;
 use crate::world::World;
 
-/// How many machines there are. Permanent hosts run on the first ones, which all hosts dial.
+/// The number of machines.
 const MACHINES: usize = 10;
+/// The number of machines for permanent hosts. They are the first ones, and all hosts dial them.
 const PERMANENT: usize = 6;
-/// How many chapters a year has.
-const LENGTH: u64 = 8;
+/// The number of chapters in a year.
+const CHAPTERS_PER_YEAR: u64 = 8;
 /// The time between two chapters, in seconds.
-const WEEKS: u64 = 45 * 86_400;
+const CHAPTER_INTERVAL_SECS: u64 = 45 * 86_400;
 
-/// Something that the operator does, or that happens to the network.
+/// One action of the operator, or one incident in the network.
 type Chapter = fn(&mut Year);
 
 const CHAPTERS: [(&str, Chapter); 12] = [
@@ -48,7 +48,7 @@ const CHAPTERS: [(&str, Chapter); 12] = [
     ("wrong clock", Year::boot_with_a_wrong_clock),
 ];
 
-/// The network, and what its operator knows of it.
+/// The simulated network, with the state that its operator expects.
 struct Year {
     world: World,
     /// The hosts that may connect, by their machines.
@@ -62,23 +62,23 @@ struct Year {
     ended: Vec<(Identity, Disk)>,
     /// The host that is down or cut off during this chapter.
     absent: Option<usize>,
-    /// How far the calendar is from the year's end, in seconds.
+    /// The seconds from the current date to the year's end.
     remaining: u64,
     /// The names of the chapters so far.
-    told: Vec<&'static str>,
+    chapters: Vec<&'static str>,
 }
 
-/// Tells the story of a seed.
+/// Runs the story `year`.
 pub(crate) fn year(seed: u64, broken: Broken) -> World {
     let mut year = Year::begin(seed, broken);
-    for _ in 0..LENGTH {
-        year.turn_the_calendar();
+    for _ in 0..CHAPTERS_PER_YEAR {
+        year.advance_calendar();
         while year.roles.len() < 4 {
             year.invite();
             year.check();
         }
         let (name, chapter) = CHAPTERS[year.world.pick(CHAPTERS.len())];
-        year.told.push(name);
+        year.chapters.push(name);
         chapter(&mut year);
         year.end_absence();
         year.apply_policy(year.holder);
@@ -96,14 +96,15 @@ impl Year {
         world.story = Some("year");
         world.broken = broken;
         world.model.has_removals = true;
-        world.net.weather.delay_ms = 1 + world.random(50);
-        world.hosts.disk_ms = world.random(50);
+        world.net.impairments.delay_ms = 1 + world.random(50);
+        world.host_faults.disk_ms = world.random(50);
         world.wrong_clocks = true;
-        world.rates = 950..1051;
+        world.clock_rates = 950..1051;
         for n in 0..MACHINES {
             world.install(settings(n));
         }
         world.peers[0].settings.targets.clear();
+
         let mut year = Self {
             world,
             roles: [(0, HostRole::Admin)].into(),
@@ -112,22 +113,22 @@ impl Year {
             backups: BTreeMap::new(),
             ended: Vec::new(),
             absent: None,
-            told: Vec::new(),
-            remaining: (LENGTH + 1) * WEEKS,
+            chapters: Vec::new(),
+            remaining: (CHAPTERS_PER_YEAR + 1) * CHAPTER_INTERVAL_SECS,
         };
-        year.turn_the_calendar();
+        year.advance_calendar();
         year.world.boot(0);
         let secrets = [year.world.seed_bytes(), year.world.seed_bytes()];
-        year.world.operate_on(0, |peer, now| peer.convert(false, &secrets, now));
+        year.world.run_command(0, |peer, now| peer.convert(false, &secrets, now));
         year.world.launch(0);
         year.check();
         year.world.peers[0].settings = settings(0);
         year
     }
 
-    /// Weeks pass on all wall clocks, which differ by up to a minute. Some host is backed up.
-    fn turn_the_calendar(&mut self) {
-        self.remaining -= WEEKS;
+    /// Advances all wall clocks by some weeks, to within a minute of each other, and backs up a random host.
+    fn advance_calendar(&mut self) {
+        self.remaining -= CHAPTER_INTERVAL_SECS;
         for n in 0..MACHINES {
             self.world.peers[n].clock.late = self.remaining + self.world.random(60);
         }
@@ -137,11 +138,11 @@ impl Year {
         }
     }
 
-    /// One of the hosts that are present and `is_chosen`, if there is any.
+    /// Returns a random host that is present and for which `is_chosen` holds, if there is any.
     fn find_host(&mut self, is_chosen: impl Fn(usize, HostRole) -> bool) -> Option<usize> {
         let present = self.roles.iter().filter(|(n, role)| Some(**n) != self.absent && is_chosen(**n, **role));
         let hosts: Vec<usize> = present.map(|(n, _)| *n).collect();
-        (!hosts.is_empty()).then(|| hosts[self.world.pick(hosts.len())])
+        self.world.one_of(&hosts)
     }
 
     fn any_host(&mut self, is_chosen: impl Fn(usize, HostRole) -> bool) -> usize {
@@ -152,7 +153,7 @@ impl Year {
         self.any_host(|_, role| role == HostRole::Admin)
     }
 
-    /// In most chapters, a host that is not `needed` is down or cut off.
+    /// Powers off or cuts off a random host that is not `needed`, two times out of three.
     fn begin_absence(&mut self, needed: &[usize]) {
         let Some(n) = self.find_host(|n, _| !needed.contains(&n)) else {
             return;
@@ -160,18 +161,18 @@ impl Year {
         match self.world.random(3) {
             0 => return,
             1 => {
-                self.world.fault("power lost");
+                self.world.count_fault("power lost");
                 self.world.kill(n, true);
             }
             _ => {
-                self.world.fault("cut both ways");
+                self.world.count_fault("cut both ways");
                 cut_off(&mut self.world, n);
             }
         }
         self.absent = Some(n);
     }
 
-    /// The absent host returns, perhaps after a partition of all.
+    /// Brings the absent host back, sometimes after a random partition of all hosts.
     fn end_absence(&mut self) {
         if self.world.chance(200) {
             partition(&mut self.world);
@@ -184,7 +185,7 @@ impl Year {
         }
     }
 
-    /// A free machine, with a new system on it.
+    /// Installs a new system on a free machine; returns the machine, if there is one.
     fn install(&mut self, is_ephemeral: bool) -> Option<usize> {
         let mut machines = if is_ephemeral { PERMANENT..MACHINES } else { 0..PERMANENT };
         let n = machines.find(|n| !self.roles.contains_key(n))?;
@@ -193,17 +194,17 @@ impl Year {
         Some(n)
     }
 
-    /// A new host joins at an admin, and starts a container.
+    /// Joins a new host at the admin `at`, and starts a container on it; returns the host, if a machine is free.
     fn join(&mut self, at: usize, token: &Token, role: HostRole) -> Option<usize> {
         let n = self.install(role == HostRole::Ephemeral)?;
         let joined = self.world.join(n, at, token);
-        assert_eq!(joined, Ok(()), "n{n} cannot join at n{at} {}", self.world.replay());
+        assert_eq!(joined, Ok(()), "n{n} cannot join at n{at} {}", self.world.replay_hint());
         self.roles.insert(n, role);
         self.world.launch(n);
         Some(n)
     }
 
-    /// A host's certificate has ended, and its machine is free. Somebody keeps its disk.
+    /// Frees the machine of a host whose certificate has ended, and keeps its disk to boot it later.
     fn end(&mut self, n: usize) {
         self.world.kill(n, false);
         self.world.model.forget_peer(n);
@@ -215,8 +216,8 @@ impl Year {
 
     fn apply_policy(&mut self, n: usize) {
         let id = format!("default/p{}", self.policies.len());
-        let policy = self.world.some_policy(80).to_policy(&id);
-        self.world.operate_on(n, |peer, now| peer.apply_policies(&[policy], now));
+        let policy = self.world.random_policy(80).to_policy(&id);
+        self.world.run_command(n, |peer, now| peer.apply_policies(&[policy], now));
         self.policies.insert(id);
     }
 
@@ -225,7 +226,7 @@ impl Year {
     }
 }
 
-/// The settings of a machine. Hosts become electors soon, so that it matters which ones do.
+/// Returns the settings of a machine. Hosts become electors soon, so that it matters which ones do.
 fn settings(n: usize) -> Settings {
     let mut settings = Settings::new(n);
     settings.pools = vec!["10.32.0.0/16".parse().unwrap()];
