@@ -4,45 +4,45 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::debian::finish;
+use crate::capture::stdout_of;
 use crate::step::Step;
-use crate::{conda, project, write_file};
+use crate::{conda, project_root, write_file};
 
 pub(crate) const CHART: &str = "dist/helm/weft";
 const MANIFEST: &str = "dist/kubernetes.yaml";
-const HEAD: &str = r#"# weft as the network of a Kubernetes cluster, see docs/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
+const MANIFEST_HEADER: &str = r#"# weft as the network of a Kubernetes cluster, see docs/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
 #
 #   kubectl create secret generic weft -n kube-system --from-literal=password="$(openssl rand -hex 16)"
 #   kubectl apply -f dist/kubernetes.yaml
 "#;
 
-/// The program `helm`.
+/// Returns the path of `helm`, which is downloaded on first use.
 pub(crate) fn helm() -> Result<PathBuf, String> {
     Ok(conda::programs("helm", &["kubernetes-helm=4"])?.join("helm"))
 }
 
-/// Writes the manifest.
+/// Generates `dist/kubernetes.yaml` from the chart.
 pub(crate) fn write_manifest() -> Result<(), String> {
-    write_file(&project().join(MANIFEST), manifest()?)
+    write_file(&project_root().join(MANIFEST), manifest()?)
 }
 
-/// Checks the chart, with and without its optional parts, and that the manifest follows it.
+/// Lints the chart with and without its optional parts, and checks that the manifest is up to date.
 pub(crate) fn lint() -> Result<(), String> {
-    let others = "metrics.serviceMonitor.enabled=true,resetOnRemoval=false,privileged=true,image.pullSecrets={a},env.A=1,\
+    let optional_parts = "metrics.serviceMonitor.enabled=true,resetOnRemoval=false,privileged=true,image.pullSecrets={a},env.A=1,\
         enabled=true,updateStrategy.type=OnDelete,tolerations[0].key=a,nodeSelector.a=b,podAnnotations.a=b,cni.env.A=1";
-    for values in ["metrics.enabled=false", others] {
+    for values in ["metrics.enabled=false", optional_parts] {
         Step::new("the Helm chart", helm()?)
             .args(["lint", "--strict", "--kube-version=1.34", "--set", values, CHART])
             .run()?;
     }
     check_values()?;
-    if fs::read_to_string(project().join(MANIFEST)).ok() != Some(manifest()?) {
+    if fs::read_to_string(project_root().join(MANIFEST)).ok() != Some(manifest()?) {
         return Err(format!("{MANIFEST} differs from the chart: run `cargo xtask manifest`"));
     }
     Ok(())
 }
 
-/// Checks that values come out as they were given.
+/// Checks that values reach the rendered chart unchanged, even those that look like numbers or booleans.
 fn check_values() -> Result<(), String> {
     let digest = format!("sha256:{}", "0".repeat(64));
     for (value, expected, times) in [
@@ -61,11 +61,16 @@ fn check_values() -> Result<(), String> {
 fn render(values: &str) -> Result<String, String> {
     let mut template = Command::new(helm()?);
     template.args(["template", "weft", "--namespace=kube-system", "--kube-version=1.34", values]);
-    finish(template.arg(project().join(CHART)))
+    stdout_of(template.arg(project_root().join(CHART)))
 }
 
 fn manifest() -> Result<String, String> {
     let text = render("--set=password.create=false,image.tag=latest")?;
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
-    Ok(lines.skip(1).fold(HEAD.to_owned(), |all, line| all + line + "\n"))
+    let mut manifest = MANIFEST_HEADER.to_owned();
+    for line in lines.skip(1) {
+        manifest.push_str(line);
+        manifest.push('\n');
+    }
+    Ok(manifest)
 }

@@ -1,41 +1,43 @@
 //! Debian's packages and releases, without installing anything on this machine.
 //!
-//! What is fetched is kept between runs in a folder of the user's cache.
+//! Downloads are kept between runs in a folder of the user's cache.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{failed_at, install_packages, words};
+use crate::capture::stdout_of;
+use crate::{failed_at, install_packages};
 
-/// Where what takes minutes to get is kept, below the user's cache folder.
+/// Returns a folder in the user's cache for slow downloads and builds, and creates it if necessary.
 pub(crate) fn cache(name: &str) -> Result<PathBuf, String> {
-    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"));
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let folder = cache
-        .or_else(home)
-        .ok_or("HOME is not set: there is no place for what is kept between runs")?
-        .join("weft")
-        .join(name);
+    let user_cache = match std::env::var_os("XDG_CACHE_HOME") {
+        Some(folder) => PathBuf::from(folder),
+        None => {
+            let home = std::env::var_os("HOME").ok_or("there is no cache folder: set HOME or XDG_CACHE_HOME")?;
+            PathBuf::from(home).join(".cache")
+        }
+    };
+    let folder = user_cache.join("weft").join(name);
     fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
     Ok(folder)
 }
 
-/// The mirror this machine gets its own packages from.
+/// Returns the URL of the Debian mirror in this machine's apt sources.
 pub(crate) fn mirror() -> Result<String, String> {
     let mut files = vec![PathBuf::from("/etc/apt/sources.list")];
-    let more = fs::read_dir("/etc/apt/sources.list.d").into_iter().flatten();
-    files.extend(more.flatten().map(|entry| entry.path()));
+    let entries = fs::read_dir("/etc/apt/sources.list.d").into_iter().flatten();
+    files.extend(entries.flatten().map(|entry| entry.path()));
     files
         .iter()
         .filter_map(|file| fs::read_to_string(file).ok())
-        .flat_map(|text| addresses(&text))
-        .find(|address| address.trim_end_matches('/').ends_with("/debian"))
-        .ok_or_else(|| "no mirror of Debian is named in /etc/apt: packages of other releases cannot be had".to_owned())
+        .flat_map(|text| source_urls(&text))
+        .find(|url| url.trim_end_matches('/').ends_with("/debian"))
+        .ok_or_else(|| "cannot download packages of other releases: /etc/apt names no Debian mirror".to_owned())
 }
 
-/// The addresses in a list of package sources, of the old format or the new one.
-fn addresses(text: &str) -> Vec<String> {
+/// Returns the URLs in a list of apt sources, in the one-line format or in deb822.
+fn source_urls(text: &str) -> Vec<String> {
     text.lines()
         .filter(|line| !line.trim_start().starts_with('#'))
         .flat_map(str::split_whitespace)
@@ -44,29 +46,36 @@ fn addresses(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Unpacks packages of a release below a folder; once, as long as the folder stays.
+/// Unpacks packages of a Debian release below `root`, unless an earlier call has completed that folder.
 pub(crate) fn unpack(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
     fetch(suite, &[&["download"], packages].concat(), None, root)
 }
 
-/// The same with all packages that these need.
-pub(crate) fn unpack_whole(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
-    fetch(suite, &[&WHOLE, packages].concat(), None, root)
+/// Unpacks packages and all their dependencies below `root`, once.
+pub(crate) fn unpack_with_dependencies(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
+    fetch(suite, &[&WITH_DEPENDENCIES, packages].concat(), None, root)
 }
 
-/// The same for any architecture.
-pub(crate) fn unpack_whole_for(architecture: &str, suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
-    fetch(suite, &[&WHOLE, packages].concat(), Some(architecture), root)
+/// Unpacks packages of the given architecture and all their dependencies below `root`, once.
+pub(crate) fn unpack_for_architecture(
+    architecture: &str,
+    suite: &str,
+    packages: &[&str],
+    root: &Path,
+) -> Result<(), String> {
+    fetch(suite, &[&WITH_DEPENDENCIES, packages].concat(), Some(architecture), root)
 }
 
-const WHOLE: [&str; 3] = ["install", "--download-only", "--no-install-recommends"];
+/// The arguments that make `apt-get` download packages together with their dependencies.
+const WITH_DEPENDENCIES: [&str; 3] = ["install", "--download-only", "--no-install-recommends"];
 
-/// Unpacks what `apt-get` gets when it is asked by these words.
-fn fetch(suite: &str, get: &[&str], architecture: Option<&str>, root: &Path) -> Result<(), String> {
-    let done = root.join("complete");
-    if done.exists() {
+/// Runs `apt-get` with a private state directory, and unpacks the packages that it downloads below `root`.
+fn fetch(suite: &str, apt_args: &[&str], architecture: Option<&str>, root: &Path) -> Result<(), String> {
+    let marker = root.join("complete");
+    if marker.exists() {
         return Ok(());
     }
+
     let state = root.join("apt");
     for folder in ["lists/partial", "packages/partial"] {
         let folder = state.join(folder);
@@ -76,19 +85,20 @@ fn fetch(suite: &str, get: &[&str], architecture: Option<&str>, root: &Path) -> 
     let keys = "/usr/share/keyrings/debian-archive-keyring.gpg";
     let line = format!("deb [signed-by={keys}] {} {suite} main\n", mirror()?);
     fs::write(&list, line).map_err(failed_at(&list))?;
-    // Nothing is installed as far as it knows, so that it gets what this machine has, too.
-    let none = state.join("status");
-    fs::write(&none, "").map_err(failed_at(&none))?;
+    // With an empty status file, apt also downloads the packages that are installed on this machine.
+    let status_file = state.join("status");
+    fs::write(&status_file, "").map_err(failed_at(&status_file))?;
+
     let options = [
         format!("Dir::Etc::sourcelist={}", list.display()),
         "Dir::Etc::sourceparts=/dev/null".to_owned(),
         format!("Dir::State::Lists={}", state.join("lists").display()),
-        format!("Dir::State::status={}", none.display()),
+        format!("Dir::State::status={}", status_file.display()),
         format!("Dir::Cache={}", state.join("cache").display()),
         format!("Dir::Cache::archives={}", state.join("packages").display()),
         "APT::Sandbox::User=root".to_owned(),
     ];
-    let apt = |words: &[&str]| {
+    for args in [&["update"], apt_args] {
         let mut apt = Command::new("apt-get");
         apt.arg("-qqy").current_dir(state.join("packages"));
         for option in &options {
@@ -97,22 +107,20 @@ fn fetch(suite: &str, get: &[&str], architecture: Option<&str>, root: &Path) -> 
         if let Some(architecture) = architecture {
             apt.args(["APT::Architecture", "APT::Architectures"].map(|key| format!("-o{key}={architecture}")));
         }
-        apt.args(words);
-        apt
-    };
-    finish(&mut apt(&["update"]))?;
-    finish(&mut apt(get))?;
+        stdout_of(apt.args(args))?;
+    }
+
     let archives = fs::read_dir(state.join("packages")).map_err(|e| e.to_string())?.flatten().map(|entry| entry.path());
     for archive in archives.filter(|path| path.extension().is_some_and(|end| end == "deb")) {
         let mut unpack = Command::new("dpkg-deb");
-        finish(unpack.arg("-x").arg(archive).arg(root))?;
+        stdout_of(unpack.arg("-x").arg(archive).arg(root))?;
     }
     fs::remove_dir_all(&state).map_err(failed_at(&state))?;
-    fs::write(&done, "").map_err(failed_at(&done))
+    fs::write(&marker, "").map_err(failed_at(&marker))
 }
 
-/// Has a program below this folder take the libraries there: this machine's may be older than it needs.
-pub(crate) fn take_own_libraries(root: &Path, program: &str) -> Result<(), String> {
+/// Patches a program below `root` to use the loader and libraries there. This machine's may be too old for it.
+pub(crate) fn use_unpacked_libraries(root: &Path, program: &str) -> Result<(), String> {
     install_packages(&[("patchelf", "patchelf")])?;
     let loader = ["usr/lib64", "lib64"].map(|folder| root.join(folder).join("ld-linux-x86-64.so.2"));
     let Some(loader) = loader.iter().find(|loader| loader.exists()) else {
@@ -125,20 +133,7 @@ pub(crate) fn take_own_libraries(root: &Path, program: &str) -> Result<(), Strin
     let mut patch = Command::new("patchelf");
     patch.arg("--set-interpreter").arg(loader);
     patch.args(["--force-rpath", "--set-rpath", &libraries.join(":")]);
-    finish(patch.arg(root.join(program))).map(drop)
-}
-
-/// Runs a command that prints only what went wrong.
-pub(crate) fn finish(command: &mut Command) -> Result<String, String> {
-    let output = command.output().map_err(|e| format!("{}: {e}", command.get_program().to_string_lossy()))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let printed = [output.stdout, output.stderr].concat();
-    let printed = String::from_utf8_lossy(&printed);
-    let lines: Vec<&str> = printed.trim().lines().collect();
-    let last = lines[lines.len().saturating_sub(8)..].join("\n");
-    Err(format!("{} ({}): {last}", words(command), output.status))
+    stdout_of(patch.arg(root.join(program))).map(drop)
 }
 
 #[cfg(test)]
@@ -146,10 +141,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_of_both_formats_name_their_mirror() {
+    fn mirror_urls_are_found_in_both_formats_of_apt_sources() {
         let old = "# deb http://not.example/debian x main\ndeb [arch=amd64] http://a.example/debian bookworm main\n";
         let new = "Types: deb\nURIs: http://b.example/debian/\nSuites: trixie\n";
-        assert_eq!(addresses(old), ["http://a.example/debian"]);
-        assert_eq!(addresses(new), ["http://b.example/debian/"]);
+        assert_eq!(source_urls(old), ["http://a.example/debian"]);
+        assert_eq!(source_urls(new), ["http://b.example/debian/"]);
     }
 }

@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::capture::stdout_of;
 use crate::step::cargo;
-use crate::{debian, engines, has, install_packages, is_root};
+use crate::{debian, engines, install_packages, is_installed, is_root};
 
-/// The scenarios of `tests/docker/main.rs`. Nothing is skipped: what is missing is an error.
+/// Runs the scenarios of `tests/docker/main.rs`. None is skipped: a missing tool is an error.
 pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
-    needs_docker()?;
+    prepare_for_docker()?;
     let args = format!("test --workspace --locked --test docker -- --test-threads=2 {name}");
     let mut step = cargo("docker", &args)
         .env("WEFT_TEST_PODMAN", engines::podman()?)
         .env("WEFT_TEST_CONDA", engines::nomad_and_compose()?)
         .env("WEFT_TEST_NGINX", engines::nginx()?)
-        // It comes with containerd 2.
+        // Docker 28 comes with containerd 2.
         .env("WEFT_TEST_CONTAINERD", docker_release("28")?);
     if let Some(release) = release {
         step = step.env("WEFT_TEST_DOCKER", docker_release(release)?);
@@ -22,13 +23,13 @@ pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
     step.run()
 }
 
-/// Docker's programs of a release, by its first number, from the Debian release that has it.
+/// Unpacks a major version of Docker from the Debian release that ships it, and returns the folder.
 pub(crate) fn docker_release(release: &str) -> Result<PathBuf, String> {
-    let suites = DOCKER_RELEASES;
-    let Some((_, suite)) = suites.iter().find(|(number, _)| *number == release) else {
-        let known: Vec<_> = suites.iter().map(|(number, _)| *number).collect();
+    let Some((_, suite)) = DOCKER_RELEASES.iter().find(|(number, _)| *number == release) else {
+        let known: Vec<_> = DOCKER_RELEASES.iter().map(|(number, _)| *number).collect();
         return Err(format!("--docker is one of {}", known.join(", ")));
     };
+
     let root = debian::cache("docker")?.join(release);
     let mut packages = vec!["docker.io", "containerd", "runc", "libc6", "libseccomp2"];
     if *suite != "bookworm" {
@@ -36,41 +37,42 @@ pub(crate) fn docker_release(release: &str) -> Result<PathBuf, String> {
     }
     if !root.join("complete").exists() {
         debian::unpack(suite, &packages, &root)?;
-        debian::take_own_libraries(&root, "usr/sbin/runc")?;
+        debian::use_unpacked_libraries(&root, "usr/sbin/runc")?;
     }
-    let printed = debian::finish(Command::new(root.join("usr/sbin/dockerd")).arg("--version"))?;
-    let is = format!("Docker version {release}.");
-    if printed.contains(&is) {
+
+    let version = stdout_of(Command::new(root.join("usr/sbin/dockerd")).arg("--version"))?;
+    let expected = format!("Docker version {release}.");
+    if version.contains(&expected) {
         Ok(root)
     } else {
-        Err(format!("Debian's {suite} has another release now: {}", printed.trim()))
+        Err(format!("Debian's {suite} has another release now: {}", version.trim()))
     }
 }
 
-/// Releases of Docker, and the releases of Debian that have them.
+/// Major versions of Docker, each with the Debian release that ships it.
 const DOCKER_RELEASES: &[(&str, &str)] = &[("20", "bookworm"), ("26", "trixie"), ("28", "sid")];
 
-/// A measurement on one of their hosts, with an optimised program.
+/// Measures how much longer `docker run` takes with an optimised weft.
 pub(crate) fn bench() -> Result<(), String> {
-    needs_docker()?;
+    prepare_for_docker()?;
     let args = "test --workspace --release --locked --test docker -- --ignored --nocapture overhead";
     cargo("docker run", args).run()
 }
 
-/// Installs what hosts with Docker need.
-pub(crate) fn needs_docker() -> Result<(), String> {
+/// Checks for root, and installs the packages that test hosts with Docker need.
+pub(crate) fn prepare_for_docker() -> Result<(), String> {
     if !is_root() {
         return Err("the hosts of this test are namespaces with Docker in them: run it as root".into());
     }
-    install_packages(DOCKER_NEEDS)?;
-    match DOCKER_NEEDS.iter().find(|(program, _)| !has(program)) {
+    install_packages(REQUIRED_PACKAGES)?;
+    match REQUIRED_PACKAGES.iter().find(|(program, _)| !is_installed(program)) {
         None => Ok(()),
         Some((program, package)) => Err(format!("there is no {program} (Debian's {package}): install it")),
     }
 }
 
-/// What the hosts and images of `tests/docker/main.rs` are made with.
-const DOCKER_NEEDS: &[(&str, &str)] = &[
+/// The programs that the hosts and images of `tests/docker/main.rs` need, each with its Debian package.
+const REQUIRED_PACKAGES: &[(&str, &str)] = &[
     ("dockerd", "docker.io"),
     ("docker", "docker.io"),
     ("docker-compose", "docker-compose"),

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use crate::{conda, debian};
 
-/// A folder with podman, of a release that has network drivers, and all that it needs.
+/// Returns a folder with podman and its dependencies, of a release that supports network driver plugins.
 pub(crate) fn podman() -> Result<PathBuf, String> {
     let root = debian::cache("podman-5")?;
     if !root.join("complete").exists() {
-        debian::unpack_whole("trixie", &["podman", "runc", "catatonit"], &root)?;
+        debian::unpack_with_dependencies("trixie", &["podman", "runc", "catatonit"], &root)?;
         for program in [
             "usr/bin/podman",
             "usr/bin/conmon",
@@ -16,18 +16,18 @@ pub(crate) fn podman() -> Result<PathBuf, String> {
             "usr/libexec/podman/quadlet",
             "usr/sbin/runc",
         ] {
-            debian::take_own_libraries(&root, program)?;
+            debian::use_unpacked_libraries(&root, program)?;
         }
     }
     Ok(root)
 }
 
-/// A folder with `nomad` and `docker-compose`. Debian has no Nomad, and only an old Compose.
+/// Returns a folder with `nomad` and `docker-compose`. Debian has no Nomad, and only an old Compose.
 pub(crate) fn nomad_and_compose() -> Result<PathBuf, String> {
     conda::programs("engines", &["nomad=1.11", "docker-compose=5"])
 }
 
-/// A folder with nginx. It is unpacked, since its package would start a server.
+/// Returns a folder with nginx. Its package is only unpacked, since installing it would start a server.
 pub(crate) fn nginx() -> Result<PathBuf, String> {
     let root = debian::cache("nginx")?;
     if !root.join("complete").exists() {

@@ -1,52 +1,53 @@
 //! `cargo xtask fuzz`: each target of `tests/fuzz/targets` under libFuzzer for a while, on stable Rust.
 //!
-//! What `cargo fuzz` would do with a nightly toolchain, without the sanitizers: there is next to no unsafe code that
-//! they could find anything in. What gets far into a target stays in `tests/fuzz/corpus`, what fails in `tests/fuzz/artifacts`.
+//! This does what `cargo fuzz` does with a nightly toolchain, but without the sanitizers, since there is almost no
+//! unsafe code for them to check. Inputs that reach new code are kept in `tests/fuzz/corpus`, and failing inputs in
+//! `tests/fuzz/artifacts`.
 
 use std::fs;
 use std::process::Command;
 
-use crate::debian::finish;
+use crate::capture::stdout_of;
 use crate::release::Platform;
 use crate::step::{Step, cargo};
-use crate::{failed_at, project};
+use crate::{failed_at, project_root};
 
 /// Runs every target for this many seconds.
 pub(crate) fn fuzz(seconds: &str) -> Result<(), String> {
-    let folder = project().join("tests/fuzz");
-    // For a platform that is named, build scripts are built without these.
+    let folder = project_root().join("tests/fuzz");
+    // With an explicit `--target`, build scripts are compiled without the coverage flags.
     let host = Platform::host()?.target();
     let args = format!("build --release --locked --target {host} --manifest-path tests/fuzz/Cargo.toml");
     let build = cargo("build of the fuzzer", &args);
-    build.env("RUSTFLAGS", COUNTED.join(" ")).run()?;
+    build.env("RUSTFLAGS", COVERAGE_FLAGS.join(" ")).run()?;
     let program = folder.join("target").join(host).join("release/weft-fuzz");
-    // Without the name of a target it says what there is.
-    let targets = finish(Command::new(&program).env(COUNTS.0, COUNTS.1))?;
+
+    // Without `FUZZ_TARGET`, the fuzzer lists its targets.
+    let targets = stdout_of(Command::new(&program).env(PROFILE_FILE, "/dev/null"))?;
     for target in targets.split_whitespace() {
-        let part = |what: &str| -> Result<String, String> {
-            let part = folder.join(what).join(target);
-            fs::create_dir_all(&part).map_err(failed_at(&part))?;
-            Ok(part.display().to_string())
-        };
+        let corpus = folder.join("corpus").join(target);
+        let artifacts = folder.join("artifacts").join(target);
+        fs::create_dir_all(&corpus).map_err(failed_at(&corpus))?;
+        fs::create_dir_all(&artifacts).map_err(failed_at(&artifacts))?;
         let args = [
-            part("corpus")?,
-            format!("-artifact_prefix={}/", part("artifacts")?),
+            corpus.display().to_string(),
+            format!("-artifact_prefix={}/", artifacts.display()),
             format!("-max_total_time={seconds}"),
-            // As long as what the longest datagrams and queries carry.
+            // The size of the longest datagrams and queries.
             "-max_len=65535".to_owned(),
             "-verbosity=0".to_owned(),
         ];
-        let step = Step::new("fuzz", &program).env(COUNTS.0, COUNTS.1);
+        let step = Step::new("fuzz", &program).env(PROFILE_FILE, "/dev/null");
         step.env("FUZZ_TARGET", target).args(args).run()?;
     }
     Ok(())
 }
 
-/// The counters are read while it runs, and not needed after that.
-const COUNTS: (&str, &str) = ("LLVM_PROFILE_FILE", "/dev/null");
+/// The variable that names the file for the coverage counters. The fuzzer reads them while it runs and needs no file.
+const PROFILE_FILE: &str = "LLVM_PROFILE_FILE";
 
-/// The first tells how often each block was entered; by the others libFuzzer sees where an input leads.
-const COUNTED: &[&str] = &[
+/// The compiler flags for coverage. The first counts how often each block is entered; the others guide libFuzzer.
+const COVERAGE_FLAGS: &[&str] = &[
     "-Cinstrument-coverage",
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",

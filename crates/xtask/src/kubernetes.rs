@@ -4,14 +4,16 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
-use crate::docker::{docker_release, needs_docker};
+use crate::docker::{docker_release, prepare_for_docker};
 use crate::release::{Platform, Program, image};
 use crate::step::cargo;
 use crate::{built, chart, conda, debian, engines, failed_at, install_packages, suite};
 
-/// Takes the steps of a cluster that has the release's image.
+/// Builds the release's image, and runs the steps of `tests/kubernetes` on a cluster that has it.
 pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
-    let (mut proxy, mut is_quick, mut name) = ("iptables", false, "");
+    let mut proxy = "iptables";
+    let mut is_debug = false;
+    let mut name = "";
     loop {
         args = match args {
             [] => break,
@@ -20,7 +22,7 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
                 rest
             }
             ["--debug", rest @ ..] => {
-                is_quick = true;
+                is_debug = true;
                 rest
             }
             [only] if !only.starts_with('-') => {
@@ -32,16 +34,16 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
             }
         };
     }
-    needs_docker()?;
-    let (folder, platform) = (programs()?, Platform::host()?);
+
+    prepare_for_docker()?;
+    let folder = prepare_folder()?;
+    let platform = Platform::host()?;
     let test = "test --workspace --locked --test kubernetes";
     cargo("build", test).args(["--no-run"]).run()?;
-    let program = match is_quick {
-        true => Program { platform, file: built("debug/weft")? },
-        false => platform.program()?,
-    };
+    let program = if is_debug { Program { platform, file: built("debug/weft")? } } else { platform.program()? };
     image::write_router(&program, &folder.join("weft.tar"))?;
     image::write_socat(&folder.join("socat.tar"))?;
+
     cargo("kubernetes", test)
         .args(["--", name])
         .env("PROXY", proxy)
@@ -51,8 +53,8 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
         .run()
 }
 
-/// The folder that `tests/kubernetes/kube.sh` works in, with all programs in `bin`.
-fn programs() -> Result<PathBuf, String> {
+/// Prepares the folder that `tests/kubernetes/kube.sh` works in, with links to all programs in `bin`.
+fn prepare_folder() -> Result<PathBuf, String> {
     install_packages(&[
         ("conntrack", "conntrack"),
         ("openssl", "openssl"),
@@ -65,17 +67,19 @@ fn programs() -> Result<PathBuf, String> {
         &["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "etcd"],
     )?;
     debian::unpack("bookworm", &["containernetworking-plugins"], &folder.join("plugins"))?;
-    // It comes with containerd 2.
+    // Docker 28 comes with containerd 2.
     let containerd = docker_release("28")?.join("usr/bin");
-    let own =
+    let kubernetes_names =
         ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet", "kubectl"];
-    let programs = own.map(|name| kubernetes.join(name)).into_iter();
-    let programs = programs.chain(["containerd", "containerd-shim-runc-v2", "ctr"].map(|name| containerd.join(name)));
+    let mut programs = kubernetes_names.map(|name| kubernetes.join(name)).to_vec();
+    programs.extend(["containerd", "containerd-shim-runc-v2", "ctr"].map(|name| containerd.join(name)));
+
     let bin = folder.join("bin");
     let _ = fs::remove_dir_all(&bin);
     fs::create_dir(&bin).map_err(failed_at(&bin))?;
-    let coredns = conda::programs("coredns", &["coredns"])?.join("coredns");
-    for program in programs.chain([chart::helm()?, coredns]) {
+    programs.push(conda::programs("coredns", &["coredns"])?.join("coredns"));
+    programs.push(chart::helm()?);
+    for program in programs {
         symlink(&program, bin.join(program.file_name().unwrap_or_default())).map_err(failed_at(&bin))?;
     }
     Ok(folder)

@@ -1,10 +1,10 @@
-//! What a developer and the build machine run: `cargo xtask check`, `cargo xtask test`, and the rest.
+//! The tasks that developers and CI run: `cargo xtask check`, `cargo xtask test`, and the rest.
 //!
-//! One place for it, in the language of the project, so that both run the same. Whatever a task needs
-//! beyond cargo it installs itself, because a machine that happens to have a tool hides that others
-//! lack it.
+//! They are written once, in Rust, so that both run the same commands. A task installs the tools that it needs beyond
+//! cargo, because a machine that happens to have a tool hides that others lack it.
 
 mod bench;
+mod capture;
 mod chart;
 mod conda;
 mod debian;
@@ -40,16 +40,16 @@ const USAGE: &str = "\
 cargo xtask check   what to run before a commit: lint, then test
 cargo xtask release-check
                     what to run before a release: every check below at full length (root, some hours)
-cargo xtask lab     builds the program as the tests have it, and runs `weft lab` (root)
+cargo xtask lab     builds the program as the tests do, and runs `weft lab` (root)
 cargo xtask test [--long]
                     all tests that can run here (many need root), and which could not; --long adds the long
                     repetitions
 cargo xtask docker [--docker 20|26|28] [NAME]
                     weft with real Docker daemons, three hosts on this machine (root); only scenarios
-                    with NAME in theirs, if it is given; with this machine's Docker or another release
+                    with NAME in their name, if it is given; with this machine's Docker or another release
 cargo xtask kubernetes [--proxy iptables|nftables] [--debug] [NAME,…]
                     a real Kubernetes cluster with weft as its network, and a Docker host beside it (root); only
-                    steps with NAME in theirs, if it is given; --debug takes the unoptimised program
+                    steps with NAME in their name, if it is given; --debug takes the unoptimised program
 cargo xtask manifest
                     writes dist/kubernetes.yaml from the Helm chart
 cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
@@ -58,7 +58,7 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     --steps takes some of them only, --hold lets you look in after a failure, --images only makes
                     the machines' disks
 cargo xtask machines --defaults|--edge|--names
-                    only that part of a whole run, on one Debian 13 machine: slips in /etc/default/weft, what each
+                    only that part of a whole run, on one Debian 13 machine: mistakes in /etc/default/weft, what each
                     feature opens on a host with Docker and ufw, or containers' first queries with systemd-resolved (root)
 cargo xtask machines --first-host
                     only that part: of three Debian 13 machines with certificates, the first is lost and replaced (root)
@@ -74,7 +74,7 @@ cargo xtask page    the status page in headless Chromium; leaves screenshots in 
 cargo xtask docker-bench
                     how much longer `docker run` takes with weft (root, some minutes)
 cargo xtask scale [--peers N,…]
-                    what so many routers cost: simulated, and up to 50 of them real ones, too (root)
+                    what clusters of N routers cost: simulated, and up to 50 of them real ones, too (root)
 cargo xtask release [--try]
                     programs, packages and images for x86-64 and arm64, the chart and checksums, in target/dist;
                     --try then installs the rpm, lints the debs and runs arm64 beside x86-64 (root)
@@ -84,21 +84,21 @@ cargo xtask deb|rpm|image
 cargo xtask lint    fmt, clippy, docs, deny, the scripts, the unit for systemd, the Helm chart
 cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, accepts the program and its tests
 cargo xtask bench [--instructions] [NAME]
-                    how long each step of a frame's way takes, or how many instructions, counted by valgrind; only
-                    benches with NAME in theirs, if it is given
+                    how long each stage of the data path takes, or how many instructions, counted by valgrind; only
+                    benches with NAME in their name, if it is given
 cargo xtask bench --overlays [ROUNDS [NAME]]
                     weft beside kernel VXLAN, wireguard-go, nebula and the program in WEFT_RELEASED, or those with NAME
-                    in theirs; writes a table and a chart (root, five minutes for each of 3 rounds)
+                    in their name; writes a table and a chart (root, five minutes for each of 3 rounds)
 cargo xtask bench --threads
                     throughput between one host and four others, by the number of its threads (root)
 cargo xtask fuzz [SECONDS]
-                    give each fuzz target inputs that lead further and further, 60 s unless told otherwise
+                    runs each fuzz target under libFuzzer, for 60 s by default
 ";
 
 fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let done = match args.as_slice() {
+    let result = match args.as_slice() {
         ["check"] => lint().and_then(|()| suite::run(Length::Usual)),
         ["release-check"] => release_check::check(),
         ["lab"] => lab(),
@@ -108,12 +108,12 @@ fn main() -> ExitCode {
         ["docker", "--docker", release, name] => docker::test(Some(release), name),
         ["docker"] => docker::test(None, ""),
         ["docker", name] => docker::test(None, name),
-        ["kubernetes", more @ ..] => kubernetes::test(more),
+        ["kubernetes", options @ ..] => kubernetes::test(options),
         ["manifest"] => chart::write_manifest(),
-        ["machines", more @ ..] => machines::run(more),
-        ["sim", more @ ..] => sim(more),
-        ["chaos", more @ ..] => chaos(more),
-        ["scale"] => scale(SIZES),
+        ["machines", options @ ..] => machines::run(options),
+        ["sim", options @ ..] => sim(options),
+        ["chaos", options @ ..] => chaos(options),
+        ["scale"] => scale(DEFAULT_CLUSTER_SIZES),
         ["scale", "--peers", sizes] => scale(sizes),
         ["docker-bench"] => docker::bench(),
         ["page"] => page(),
@@ -121,10 +121,10 @@ fn main() -> ExitCode {
         ["msrv"] => msrv(),
         ["release"] => release::build(false),
         ["release", "--try"] => release::build(true),
-        ["dist"] => program().map(drop),
-        ["deb"] => program().and_then(|it| package::deb(&it)).map(drop),
-        ["rpm"] => program().and_then(|it| package::rpm(&it)).map(drop),
-        ["image"] => program().and_then(|it| release::image::router(&it)).map(drop),
+        ["dist"] => static_program().map(drop),
+        ["deb"] => static_program().and_then(|program| package::deb(&program)).map(drop),
+        ["rpm"] => static_program().and_then(|program| package::rpm(&program)).map(drop),
+        ["image"] => static_program().and_then(|program| release::image::router(&program)).map(drop),
         ["bench"] => bench::time(""),
         ["bench", "--instructions"] => bench::count(""),
         ["bench", "--instructions", name] => bench::count(name),
@@ -140,17 +140,17 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(what) => {
-            eprintln!("xtask: {what}");
+        Err(error) => {
+            eprintln!("xtask: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
 /// Builds the static program for this machine.
-fn program() -> Result<release::Program, String> {
+fn static_program() -> Result<release::Program, String> {
     Platform::host()?.program()
 }
 
@@ -160,20 +160,20 @@ fn optimised_program() -> Result<PathBuf, String> {
     built("release/weft")
 }
 
-/// Three hosts on this machine, with a program that `cargo xtask test` need not build again.
+/// Runs `weft lab` with the test build, which `cargo xtask test` then need not build again.
 fn lab() -> Result<(), String> {
     Step::new("lab", suite::program()?).args(["lab"]).run_untimed()
 }
 
-/// The tests of `tests/page.rs`.
+/// Runs the tests of the status page in `tests/page.rs`.
 fn page() -> Result<(), String> {
     install_packages(&[("chromium", "chromium")])?;
     cargo("page", "test --workspace --locked --test page").run()
 }
 
-/// The simulated cluster, see `tests/sim`.
-fn sim(more: &[&str]) -> Result<(), String> {
-    Step::new("sim", build_sim()?).args(more).run_untimed()
+/// Runs the simulated cluster, see `tests/sim`.
+fn sim(options: &[&str]) -> Result<(), String> {
+    Step::new("sim", build_sim()?).args(options).run_untimed()
 }
 
 /// Builds the simulator. Naming any test gives its dependencies the features that they have in `cargo xtask test`, so
@@ -183,102 +183,111 @@ fn build_sim() -> Result<PathBuf, String> {
     built("debug/sim")
 }
 
-/// The path of what cargo built in the folder where it built this program (as `debug/xtask`).
-fn built(what: &str) -> Result<PathBuf, String> {
-    let this = env::current_exe().map_err(|e| format!("where this program is: {e}"))?;
-    let folder = this.ancestors().nth(2).ok_or("this program is nowhere")?;
-    Ok(folder.join(what))
+/// Returns the path of a file in cargo's target folder, which holds this program as `debug/xtask`.
+fn built(relative_path: &str) -> Result<PathBuf, String> {
+    let xtask = env::current_exe().map_err(|e| format!("cannot find the path of xtask: {e}"))?;
+    let target = xtask.ancestors().nth(2).ok_or("xtask is not in a target folder")?;
+    Ok(target.join(relative_path))
 }
 
-/// Faults in real namespaces, see `tests/chaos/main.rs`.
-fn chaos(more: &[&str]) -> Result<(), String> {
-    needs_namespaces()?;
+/// Runs real routers under random faults, see `tests/chaos/main.rs`.
+fn chaos(options: &[&str]) -> Result<(), String> {
+    prepare_for_namespaces()?;
     let step = cargo("chaos", "test --workspace --quiet --locked --test chaos --");
-    step.args(more).run_untimed()
+    step.args(options).run_untimed()
 }
 
-/// What clusters of these sizes cost: all simulated, and with real routers as far as one machine has room for
-/// them. All are measured, whatever comes of the first.
+/// Measures clusters of these sizes: all in simulation, and those that fit on one machine also with real routers. The
+/// second measurement runs even if the first fails.
 fn scale(sizes: &str) -> Result<(), String> {
     let sizes: Vec<&str> = sizes.split(',').collect();
-    let is_real = |size: &&str| size.parse::<u16>().is_ok_and(|n| n <= MOST_REAL);
-    let real: Vec<&str> = sizes.iter().copied().filter(is_real).collect();
+    let real: Vec<&str> =
+        sizes.iter().copied().filter(|size| size.parse::<u16>().is_ok_and(|n| n <= MAX_REAL_ROUTERS)).collect();
     let simulated = Step::new("simulated", build_sim()?).args(["scale"]);
     let mut outcomes = vec![simulated.args(&sizes).count_checks()];
     if !real.is_empty() {
-        needs_namespaces()?;
+        prepare_for_namespaces()?;
         install_packages(&[("iperf3", "iperf3"), ("ping", "iputils-ping")])?;
         let args = "test --workspace --release --quiet --locked --test scale --";
         outcomes.push(cargo("with real routers", args).args(&real).count_checks());
     }
+
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();
-    let made: Vec<u64> = outcomes.iter().flatten().copied().collect();
+    let check_counts: Vec<u64> = outcomes.iter().flatten().copied().collect();
     println!(
         "scale: {} sizes simulated, {} with real routers, {} checks made, {failed} of the two failed",
         sizes.len(),
         real.len(),
-        made.iter().sum::<u64>()
+        check_counts.iter().sum::<u64>()
     );
-    if failed == 0 && made.iter().all(|made| *made > 0) {
+    if failed == 0 && check_counts.iter().all(|count| *count > 0) {
         Ok(())
     } else {
         Err("see the lines that say `broken`".into())
     }
 }
 
-/// What `scale` measures if nothing else is said, and the largest number of real routers.
-const SIZES: &str = "20,50,100,300";
-const MOST_REAL: u16 = 50;
+/// The cluster sizes that `cargo xtask scale` measures by default.
+const DEFAULT_CLUSTER_SIZES: &str = "20,50,100,300";
+/// The largest cluster that is measured with real routers, which all share one machine.
+const MAX_REAL_ROUTERS: u16 = 50;
 
-/// What tests with real routers in namespaces need.
-fn needs_namespaces() -> Result<(), String> {
+/// Checks for root, and installs the tools that tests with real routers in namespaces need.
+fn prepare_for_namespaces() -> Result<(), String> {
     if !is_root() {
-        return Err("its hosts are network namespaces: run it as root".into());
+        return Err("the hosts of this task are network namespaces: run it as root".into());
     }
     install_packages(&[("nft", "nftables"), ("ip", "iproute2"), ("strace", "strace")])
 }
 
 fn lint() -> Result<(), String> {
     cargo("format", "fmt --all --check").run()?;
-    let clippy = |name, what| cargo(name, &format!("clippy {what} --locked -- -D warnings")).run();
     clippy("clippy", "--workspace --all-targets")?;
-    // Not among all targets, because they are not part of a plain `cargo test`.
+    // `--all-targets` leaves out the tests that a plain `cargo test` does not run.
     clippy("clippy of the long tests", "--workspace --test *")?;
-    // A workspace of its own.
+
+    // The fuzzer is a separate workspace.
     let fuzzer = "--manifest-path tests/fuzz/Cargo.toml";
     cargo("format of the fuzzer", &format!("fmt {fuzzer} --check")).run()?;
     clippy("clippy of the fuzzer", &format!("{fuzzer} --no-default-features"))?;
+
     lint_scripts()?;
     verify_unit()?;
     chart::lint()?;
     let docs = cargo("documentation", "doc --workspace --no-deps --locked");
     docs.env("RUSTDOCFLAGS", "-D warnings").run()?;
-    if !has("cargo-deny") {
-        // Without optimisation it is there in half the time.
+
+    if !is_installed("cargo-deny") {
+        // An unoptimised build takes half the time.
         cargo("install cargo-deny", "install cargo-deny --locked --debug").run()?;
     }
     let deny = "deny --log-level error check licenses bans sources";
     cargo("licences, bans, sources", deny).run()
 }
 
-/// The folders with Python scripts.
-const PYTHON: [&str; 3] = ["tests/bench", "tests/docker", "tests/edge"];
+/// Runs clippy on the selected targets, with warnings as errors.
+fn clippy(name: &str, selection: &str) -> Result<(), String> {
+    cargo(name, &format!("clippy {selection} --locked -- -D warnings")).run()
+}
 
-/// Shell and Python scripts.
+/// The folders with Python scripts.
+const PYTHON_FOLDERS: [&str; 3] = ["tests/bench", "tests/docker", "tests/edge"];
+
+/// Lints the shell and Python scripts.
 fn lint_scripts() -> Result<(), String> {
     install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3"), ("/usr/bin/mypy", "mypy")])?;
     let shell = "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
-    Step::new("Python scripts", "pyflakes3").args(PYTHON).run()?;
-    Step::new("their types", "/usr/bin/mypy").args(["--strict", "--cache-dir=target/mypy"]).args(PYTHON).run()
+    Step::new("Python scripts", "pyflakes3").args(PYTHON_FOLDERS).run()?;
+    Step::new("their types", "/usr/bin/mypy").args(["--strict", "--cache-dir=target/mypy"]).args(PYTHON_FOLDERS).run()
 }
 
 /// Checks the program, its tests and these tasks with Debian 13's compiler. Dependencies do not always declare that they need a newer one.
 fn msrv() -> Result<(), String> {
     const RUSTC: &str = "usr/bin/rustc";
     let root = debian::cache("rustc-trixie")?;
-    debian::unpack_whole("trixie", &["rustc"], &root)?;
-    debian::take_own_libraries(&root, RUSTC)?;
+    debian::unpack_with_dependencies("trixie", &["rustc"], &root)?;
+    debian::use_unpacked_libraries(&root, RUSTC)?;
     // The tests in namespaces are not among all targets, because they are not part of a plain `cargo test`.
     for targets in ["--all-targets", "--test netns"] {
         let args = format!("check --workspace {targets} --keep-going --locked --target-dir target/msrv");
@@ -287,24 +296,24 @@ fn msrv() -> Result<(), String> {
     Ok(())
 }
 
-/// The unit for systemd, which need not run here. It names the program where it is installed to; here
-/// another that is there has to do.
+/// Verifies the systemd unit, without needing a running systemd. weft need not be installed either: the verified copy
+/// names `/bin/true` instead.
 fn verify_unit() -> Result<(), String> {
     install_packages(&[("systemd-analyze", "systemd")])?;
     let unit =
-        fs::read_to_string(project().join("dist/weft.service")).map_err(|e| format!("dist/weft.service: {e}"))?;
-    let copy = project().join("target/unit/weft.service");
+        fs::read_to_string(project_root().join("dist/weft.service")).map_err(|e| format!("dist/weft.service: {e}"))?;
+    let copy = project_root().join("target/unit/weft.service");
     write_file(&copy, unit.replace("=/usr/local/bin/weft ", "=/bin/true "))?;
     let analyze = Step::new("the unit for systemd", "systemd-analyze");
     analyze.args([Path::new("verify"), &copy]).run()
 }
 
-/// The project's top folder.
-fn project() -> PathBuf {
+/// Returns the project's top folder.
+fn project_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// For `map_err`: puts the path in front of the error.
+/// Returns a function for `map_err` that puts the path in front of an I/O error.
 fn failed_at(path: &Path) -> impl FnOnce(io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }
@@ -321,46 +330,46 @@ fn lock(path: &Path) -> Result<File, String> {
     Ok(file)
 }
 
-/// Works on all items at once, each in its own thread, and waits for all. The first item's error wins.
+/// Runs `work` on each item in its own thread, and waits for all. Returns the results, or the first item's error.
 fn in_parallel<T: Send, R: Send>(
     items: impl IntoIterator<Item = T>,
     work: impl Fn(T) -> Result<R, String> + Sync,
 ) -> Result<Vec<R>, String> {
-    let done: Vec<_> = thread::scope(|scope| {
-        let spawn = |item| scope.spawn(|| work(item));
-        let running: Vec<_> = items.into_iter().map(spawn).collect();
-        running.into_iter().map(|one| one.join()).collect()
+    let results: Vec<_> = thread::scope(|scope| {
+        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item))).collect();
+        threads.into_iter().map(|thread| thread.join()).collect()
     });
-    done.into_iter().map(|one| one.map_err(|_| "a thread ended".to_owned())?).collect()
+    results.into_iter().map(|result| result.map_err(|_| "a thread panicked".to_owned())?).collect()
 }
 
-/// A program to be started as from a shell. What cargo tells this program of its own package would have some crates
-/// built anew, and all that stand on them, whenever cargo is called by hand in between.
+/// Builds a command without the variables that cargo sets for xtask's own package. With them, some crates and all their
+/// dependents would be rebuilt whenever cargo is run by hand in between.
 fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    // So that it may be called in any folder of the project.
-    command.current_dir(project());
+    // xtask may be run from any folder of the project.
+    command.current_dir(project_root());
     let names = env::vars_os().map(|(name, _)| name);
-    for name in names.filter(|name| is_of_package(&name.to_string_lossy())) {
+    for name in names.filter(|name| is_package_variable(&name.to_string_lossy())) {
         command.env_remove(name);
     }
     command
 }
 
-fn is_of_package(name: &str) -> bool {
+fn is_package_variable(name: &str) -> bool {
     name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
 }
 
-/// A command as it would be typed.
-fn words(command: &Command) -> String {
+/// Formats a command as it would be typed, without quoting.
+fn command_line(command: &Command) -> String {
     let words: Vec<_> =
         [command.get_program()].into_iter().chain(command.get_args()).map(|word| word.to_string_lossy()).collect();
     words.join(" ")
 }
 
-/// Installs the Debian packages of the programs that are missing; as root only.
+/// Installs the Debian package of each missing program. Without root or apt, it only prints what is missing.
 fn install_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
-    let missing: Vec<_> = needed.iter().filter(|(program, _)| !has(program)).map(|(_, package)| *package).collect();
+    let missing: Vec<_> =
+        needed.iter().filter(|(program, _)| !is_installed(program)).map(|(_, package)| *package).collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -371,16 +380,19 @@ fn install_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
         println!("xtask: not installed: {list}; the tests that need it will fail");
         return Ok(());
     }
-    let apt = || Step::new("packages", "apt-get").env("DEBIAN_FRONTEND", "noninteractive");
-    apt().args(["-q", "update"]).run()?;
-    apt().args(["-q", "-y", "install"]).args(missing).run()
+    apt_get().args(["-q", "update"]).run()?;
+    apt_get().args(["-q", "-y", "install"]).args(missing).run()
 }
 
-fn has(program: &str) -> bool {
+fn apt_get() -> Step {
+    Step::new("packages", "apt-get").env("DEBIAN_FRONTEND", "noninteractive")
+}
+
+fn is_installed(program: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]).any(|folder| folder.join(program).exists())
 }
 
 fn is_root() -> bool {
-    fs::metadata("/proc/self").is_ok_and(|m| m.uid() == 0)
+    fs::metadata("/proc/self").is_ok_and(|metadata| metadata.uid() == 0)
 }

@@ -1,4 +1,4 @@
-//! What some tests need and a machine may lack: root, Prometheus, and the programs of earlier releases.
+//! The requirements of some tests that a machine may lack: root, Prometheus, and the programs of earlier releases.
 //!
 //! No test skips itself. Such a test is ignored or in a target that a plain `cargo test` leaves out, and
 //! `cargo xtask test` runs it if the machine has what it needs. Otherwise the run ends by naming it as not run.
@@ -6,10 +6,10 @@
 use std::env;
 use std::process::Command;
 
-use crate::debian::finish;
+use crate::capture::stdout_of;
 use crate::is_root;
 
-/// The tests in `tests/netns` that make no lab, by the beginnings of their names.
+/// The name prefixes of the tests in `tests/netns` that create no lab, and so run without root.
 const WITHOUT_ROOT: &[&str] = &[
     "advice::setting_up_the_plugin_says_so",
     "advice::the_usage_of_the_lab",
@@ -21,7 +21,7 @@ const WITHOUT_ROOT: &[&str] = &[
     "released_commands::the_list_has_all",
 ];
 
-/// Something that tests need.
+/// A requirement of some tests that a machine may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
     Root,
@@ -32,7 +32,7 @@ enum Need {
 }
 
 impl Need {
-    /// The ignored tests in `tests/netns` that have this need, by the beginnings of their names.
+    /// Returns the name prefixes of the ignored tests in `tests/netns` that have this need.
     fn ignored_tests(self) -> &'static [&'static str] {
         match self {
             Self::Root => &[],
@@ -43,8 +43,8 @@ impl Need {
         }
     }
 
-    /// Says which tests are not run without it.
-    fn not_run(self) -> String {
+    /// Returns the message that names the tests that do not run if this need is unmet.
+    fn not_run_message(self) -> String {
         let tests = self.ignored_tests().join(", ");
         match self {
             Self::Root => {
@@ -59,7 +59,7 @@ impl Need {
         }
     }
 
-    /// Whether CI must have it. A clone of the repository has no programs of earlier releases.
+    /// Returns whether CI must meet this need. A clone of the repository has no programs of earlier releases.
     fn is_required_in_ci(self) -> bool {
         matches!(self, Self::Root | Self::Prometheus)
     }
@@ -67,10 +67,10 @@ impl Need {
 
 /// The needs that this machine does not meet.
 #[derive(Debug)]
-pub(crate) struct Unmet(Vec<Need>);
+pub(crate) struct UnmetNeeds(Vec<Need>);
 
-impl Unmet {
-    /// Looks at the user and at `WEFT_RELEASED`.
+impl UnmetNeeds {
+    /// Finds the unmet needs from the current user and `WEFT_RELEASED`.
     pub(crate) fn find(has_prometheus: bool) -> Self {
         let released = env::var("WEFT_RELEASED").unwrap_or_default();
         let needs = [
@@ -87,12 +87,12 @@ impl Unmet {
         !self.0.contains(&Need::Root)
     }
 
-    /// The arguments that select the unit tests that can run. Root is all that an ignored one needs.
+    /// Returns the arguments that select the unit tests that can run. Ignored unit tests need only root.
     pub(crate) fn unit_arguments(&self) -> &'static [&'static str] {
         if self.has_root() { &["--include-ignored"] } else { &[] }
     }
 
-    /// The arguments that select the tests in `tests/netns` that can run.
+    /// Returns the arguments that select the tests in `tests/netns` that can run.
     pub(crate) fn netns_arguments(&self) -> Vec<String> {
         let mut arguments = vec!["--include-ignored".to_owned()];
         arguments.extend(self.0.iter().flat_map(|need| need.ignored_tests()).map(|test| format!("--skip={test}")));
@@ -105,21 +105,21 @@ impl Unmet {
     /// Prints which tests were not run, and returns the lines that count as failures because `CI` is set.
     pub(crate) fn report(&self) -> Vec<String> {
         for need in &self.0 {
-            println!("xtask: {}", need.not_run());
+            println!("xtask: {}", need.not_run_message());
         }
         if env::var_os("CI").is_none() {
             return Vec::new();
         }
-        self.0.iter().filter(|need| need.is_required_in_ci()).map(|need| need.not_run()).collect()
+        self.0.iter().filter(|need| need.is_required_in_ci()).map(|need| need.not_run_message()).collect()
     }
 }
 
 fn is_first_release(program: &str) -> bool {
-    finish(Command::new(program).arg("--version")).is_ok_and(|version| version.contains(" 0.1."))
+    stdout_of(Command::new(program).arg("--version")).is_ok_and(|version| version.contains(" 0.1."))
 }
 
 fn has_certificates(program: &str) -> bool {
-    finish(Command::new(program).args(["invite", "--help"])).is_ok()
+    stdout_of(Command::new(program).args(["invite", "--help"])).is_ok()
 }
 
 #[cfg(test)]
@@ -127,15 +127,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_that_has_everything_runs_every_test() {
-        let unmet = Unmet(Vec::new());
+    fn every_test_runs_if_all_needs_are_met() {
+        let unmet = UnmetNeeds(Vec::new());
         assert_eq!(unmet.unit_arguments(), ["--include-ignored"]);
         assert_eq!(unmet.netns_arguments(), ["--include-ignored"]);
     }
 
     #[test]
     fn tests_whose_needs_are_not_met_are_left_out() {
-        let unmet = Unmet(vec![Need::Root, Need::AnyRelease]);
+        let unmet = UnmetNeeds(vec![Need::Root, Need::AnyRelease]);
         assert!(unmet.unit_arguments().is_empty());
         let arguments = unmet.netns_arguments();
         assert_eq!(arguments[..2], ["--include-ignored", "--skip=released_commands::the_list_has_all"]);

@@ -4,13 +4,14 @@ use std::path::PathBuf;
 
 use crate::debian;
 
-/// The folder with `prometheus` and `promtool`; none where Debian's package cannot be had.
+/// Returns the folder with `prometheus` and `promtool`, or `None` if Debian's package cannot be downloaded.
 pub(crate) fn programs() -> Option<PathBuf> {
-    let programs = || {
-        let root = debian::cache("prometheus")?;
-        // The oldest release that weft is tested on: its programs run on newer ones.
-        debian::unpack("bookworm", &["prometheus"], &root)?;
-        Ok::<_, String>(root.join("usr/bin"))
-    };
-    programs().inspect_err(|why| println!("xtask: there is no Prometheus: {why}")).ok()
+    unpack().inspect_err(|why| println!("xtask: there is no Prometheus: {why}")).ok()
+}
+
+fn unpack() -> Result<PathBuf, String> {
+    let root = debian::cache("prometheus")?;
+    // Bookworm is the oldest release that weft is tested on, and its programs run on newer ones.
+    debian::unpack("bookworm", &["prometheus"], &root)?;
+    Ok(root.join("usr/bin"))
 }

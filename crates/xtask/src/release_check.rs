@@ -5,7 +5,7 @@ use std::env;
 use crate::is_root;
 use crate::step::Step;
 
-/// The tasks, the quick ones first.
+/// The tasks of a release check, the quick ones first.
 const TASKS: &[&str] = &[
     "lint",
     "msrv",
@@ -24,14 +24,14 @@ const TASKS: &[&str] = &[
     "kubernetes --proxy nftables",
 ];
 
-/// Runs all tasks, whatever comes of the first, and names those that failed.
+/// Runs all tasks, even after a failure, and names those that failed.
 pub(crate) fn check() -> Result<(), String> {
     if !is_root() {
-        return Err("its hosts are namespaces and emulated machines: run it as root".into());
+        return Err("the hosts of this task are namespaces and emulated machines: run it as root".into());
     }
-    let this = env::current_exe().map_err(|e| format!("where this program is: {e}"))?;
+    let xtask = env::current_exe().map_err(|e| format!("cannot find the path of xtask: {e}"))?;
     let failures: Vec<String> =
-        TASKS.iter().filter_map(|task| Step::new(task, &this).args(task.split(' ')).run().err()).collect();
+        TASKS.iter().filter_map(|task| Step::new(task, &xtask).args(task.split(' ')).run().err()).collect();
     if !failures.is_empty() {
         return Err(failures.join("; "));
     }

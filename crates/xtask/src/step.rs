@@ -6,24 +6,23 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
 
-use crate::{command, words};
+use crate::{command, command_line};
 
-/// A command, and what it is called in the output.
+/// A command, with the name under which it appears in the output.
 #[must_use]
 pub(crate) struct Step {
     name: String,
     command: Command,
 }
 
-/// A step that runs cargo with these arguments, which are separated by spaces.
+/// Creates a step that runs cargo with these arguments, which are separated by spaces.
 pub(crate) fn cargo(name: &str, args: &str) -> Step {
     Step::new(name, "cargo").args(args.split_whitespace())
 }
 
 impl Step {
     pub(crate) fn new(name: &str, program: impl AsRef<OsStr>) -> Self {
-        let (name, command) = (name.to_owned(), command(program));
-        Self { name, command }
+        Self { name: name.to_owned(), command: command(program) }
     }
 
     pub(crate) fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
@@ -36,75 +35,76 @@ impl Step {
         self
     }
 
-    /// Has it run in another folder than the project's.
-    pub(crate) fn within(mut self, folder: &Path) -> Self {
+    /// Sets the step's working directory, which is the project's top folder by default.
+    pub(crate) fn current_dir(mut self, folder: &Path) -> Self {
         self.command.current_dir(folder);
         self
     }
 
-    /// Runs it beside another step, and returns what it printed instead of mixing that with the other's.
-    pub(crate) fn run_aside(mut self) -> (String, Result<(), String>) {
-        let mut printed = format!("== {}\n", self.name);
-        let done = self.command.output().map(|output| {
-            printed += &String::from_utf8_lossy(&[output.stdout, output.stderr].concat());
+    /// Runs the step and returns its output instead of printing it, so that parallel steps do not mix their lines.
+    pub(crate) fn run_buffered(mut self) -> (String, Result<(), String>) {
+        let mut text = format!("== {}\n", self.name);
+        let status = self.command.output().map(|output| {
+            text += &String::from_utf8_lossy(&[output.stdout, output.stderr].concat());
             output.status
         });
-        (printed, self.judge(done))
+        (text, self.check_status(status))
     }
 
-    /// Runs it and prints how long it took.
+    /// Runs the step and prints how long it took.
     pub(crate) fn run(self) -> Result<(), String> {
-        let (name, started) = (self.name.clone(), Instant::now());
-        let done = self.run_untimed();
+        let name = self.name.clone();
+        let started = Instant::now();
+        let status = self.run_untimed();
         println!("== {name}: {:.0} s", started.elapsed().as_secs_f64());
-        done
+        status
     }
 
-    /// Runs it and prints nothing afterwards, so that its own summary is the last line.
+    /// Runs the step and prints nothing afterwards, so that the command's own summary is the last line.
     pub(crate) fn run_untimed(mut self) -> Result<(), String> {
         self.run_with(Command::status)
     }
 
-    /// Runs it and returns its standard output.
+    /// Runs the step and returns its standard output.
     pub(crate) fn output(mut self) -> Result<String, String> {
-        let mut printed = Vec::new();
+        let mut stdout = Vec::new();
         self.run_with(|command| {
             let output = command.stderr(Stdio::inherit()).output()?;
-            printed = output.stdout;
+            stdout = output.stdout;
             Ok(output.status)
         })?;
-        Ok(String::from_utf8_lossy(&printed).into_owned())
+        Ok(String::from_utf8_lossy(&stdout).into_owned())
     }
 
     /// Runs a measurement and returns the number of checks that its last line reports.
     pub(crate) fn count_checks(mut self) -> Result<u64, String> {
-        let mut last = String::new();
+        let mut last_line = String::new();
         self.run_with(|command| {
             let mut child = command.stdout(Stdio::piped()).spawn()?;
             if let Some(output) = child.stdout.take() {
                 for line in BufReader::new(output).lines() {
-                    last = line?;
-                    println!("{last}");
+                    last_line = line?;
+                    println!("{last_line}");
                 }
             }
             child.wait()
         })?;
-        let words: Vec<&str> = last.split_whitespace().collect();
+        let words: Vec<&str> = last_line.split_whitespace().collect();
         words
             .windows(2)
             .find(|pair| matches!(pair, [_, "checks,"]))
             .and_then(|pair| pair.first()?.parse().ok())
-            .ok_or_else(|| format!("{} does not say what it checked", self.name))
+            .ok_or_else(|| format!("{} did not report its number of checks", self.name))
     }
 
     fn run_with(&mut self, run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>) -> Result<(), String> {
-        println!("== {}: {}", self.name, words(&self.command));
-        let done = run(&mut self.command);
-        self.judge(done)
+        println!("== {}: {}", self.name, command_line(&self.command));
+        let status = run(&mut self.command);
+        self.check_status(status)
     }
 
-    fn judge(&self, done: io::Result<ExitStatus>) -> Result<(), String> {
-        match done {
+    fn check_status(&self, status: io::Result<ExitStatus>) -> Result<(), String> {
+        match status {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("{} failed ({status})", self.name)),
             Err(e) => Err(format!("{}: {e}", self.command.get_program().to_string_lossy())),

@@ -1,21 +1,21 @@
-//! `cargo xtask bench --threads`: what one host sends to four others and receives from them, by `--threads`.
+//! `cargo xtask bench --threads`: the throughput between one host and four others, by `--threads`.
 //!
 //! All hosts and streams share this machine, so the curve rises only as long as there are idle processors.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::debian::finish;
-use crate::{built, in_parallel, install_packages, iperf, needs_namespaces, optimised_program};
+use crate::capture::stdout_of;
+use crate::{built, in_parallel, install_packages, iperf, optimised_program, prepare_for_namespaces};
 
 const THREADS: [&str; 4] = ["1", "2", "4", "8"];
 /// The other hosts' containers.
-const OTHERS: [&str; 4] = ["c2", "c3", "c4", "c5"];
+const OTHER_CONTAINERS: [&str; 4] = ["c2", "c3", "c4", "c5"];
 const ROUNDS: usize = 3;
 
 /// Prints the medians of interleaved rounds as a table.
 pub(crate) fn measure() -> Result<(), String> {
-    needs_namespaces()?;
+    prepare_for_namespaces()?;
     install_packages(&[("iperf3", "iperf3")])?;
     optimised_program()?;
     let mut rows = THREADS.map(|threads| (threads, Vec::new(), Vec::new()));
@@ -28,13 +28,13 @@ pub(crate) fn measure() -> Result<(), String> {
     }
     println!("| `--threads` | sent, Gbit/s | received, Gbit/s |\n| --- | --- | --- |");
     for (threads, sent, received) in rows {
-        let [sent, received] = [sent, received].map(|all| iperf::median(all).unwrap_or_default());
+        let [sent, received] = [sent, received].map(|rates| iperf::median(rates).unwrap_or_default());
         println!("| {threads} | {sent:.1} | {received:.1} |");
     }
     Ok(())
 }
 
-/// Five hosts with a container each. They go with this value.
+/// A lab of five hosts with one container each, which is taken down on drop.
 struct Lab {
     program: PathBuf,
 }
@@ -46,14 +46,14 @@ impl Lab {
         Ok(lab)
     }
 
-    fn run(&self, verb: &str, words: &[&str]) -> Result<String, String> {
+    fn run(&self, verb: &str, args: &[&str]) -> Result<String, String> {
         let name = format!("--name=threads-{}", std::process::id());
-        finish(Command::new(&self.program).args(["lab", verb, &name]).args(words))
+        stdout_of(Command::new(&self.program).args(["lab", verb, &name]).args(args))
     }
 
-    /// Gbit/s of one stream between the first container and each of the others, together.
+    /// Measures the total Gbit/s of parallel streams between the first container and each of the others.
     fn throughput(&self, options: &[&str]) -> Result<f64, String> {
-        let rates = in_parallel(OTHERS, |other| {
+        let rates = in_parallel(OTHER_CONTAINERS, |other| {
             self.run("exec", &[other, "--", "sh", "-c", "iperf3 -s -1 -D; sleep 0.5"])?;
             let client = ["c1", "--", "iperf3", "-f", "m", "-O1", "-t3", "-c", other];
             iperf::received(&self.run("exec", &[&client, options].concat())?)

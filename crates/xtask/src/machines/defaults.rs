@@ -1,13 +1,13 @@
-//! Slips in `/etc/default/weft` under a real systemd: each ends with the right password, or with a refusal that names
-//! the line. Then the service is reloaded and restarted, and its processes are looked for.
+//! Mistakes in `/etc/default/weft` under a real systemd: with each, the router either gets the right password or
+//! refuses to start and names the line. Then the service is reloaded and restarted, and its processes are checked.
 
-use super::BOOTED;
+use super::SERVICE_START_TIMEOUT;
 use super::machine::Machine;
-use crate::project;
+use crate::project_root;
 
 const PASSWORD: &str = "correct-horse-battery";
 
-/// What a start with a file must come to.
+/// The expected result of starting the service with a given file.
 enum Outcome {
     /// The router has [`PASSWORD`], and this script succeeds.
     Runs(&'static str),
@@ -15,7 +15,7 @@ enum Outcome {
     Refused(&'static str),
 }
 
-/// Each case has a name and a script that prints the file, with the password in `$P`.
+/// The test cases: a name, a script that prints the file (with the password in `$P`), and the expected result.
 const CASES: &[(&str, &str, Outcome)] = &[
     ("export", r#"echo "export WEFT_PASSWORD=$P""#, Outcome::Runs("")),
     (
@@ -58,28 +58,31 @@ const CASES: &[(&str, &str, Outcome)] = &[
     ),
 ];
 
-/// How many of the first [`CASES`] are repeated with a unit that has systemd read the file, as earlier releases' do.
-const WITH_EARLIER_UNIT: usize = 6;
+/// The number of leading [`CASES`] that are repeated with the unit of earlier releases, in which systemd reads the
+/// file.
+const CASES_WITH_EARLIER_UNIT: usize = 6;
 
-const FORGET: &str = "systemctl stop weft; rm -rf /var/lib/weft /run/weft/weft.containers /etc/default/weft";
+/// A script that stops the service and deletes its state and settings.
+const RESET: &str = "systemctl stop weft; rm -rf /var/lib/weft /run/weft/weft.containers /etc/default/weft";
+/// A script that prints the id of the router's password.
 const PASSWORD_ID: &str = "weft password list | cut -d' ' -f1";
 
-/// Tries all cases on a machine that has the program.
+/// Runs all cases on a machine on which weft is installed.
 pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
-    machine.put(&project().join("dist/weft.service"), "/etc/systemd/system/")?;
-    machine.wait("Docker is up", BOOTED, "systemctl is-active docker")?;
+    machine.upload(&project_root().join("dist/weft.service"), "/etc/systemd/system/")?;
+    machine.wait("Docker is up", SERVICE_START_TIMEOUT, "systemctl is-active docker")?;
     let id = machine.sh(&format!(
         "echo WEFT_PASSWORD={PASSWORD} >/etc/default/weft
         systemctl daemon-reload; systemctl start weft; {PASSWORD_ID}"
     ))?;
     if id.is_empty() {
-        return Err("a file without a slip gives the router no password".to_owned());
+        return Err("a correct file gives the router no password".to_owned());
     }
 
     for case in CASES {
         try_case(machine, case, &id)?;
     }
-    follow_processes(machine, &id)?;
+    check_processes(machine, &id)?;
     machine.sh(&format!("! journalctl --no-pager | grep {PASSWORD}"))?;
     println!("== the journal does not have the password");
 
@@ -89,7 +92,7 @@ pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
         systemctl daemon-reload",
     )?;
     println!("== with the unit of an earlier release");
-    for case in &CASES[..WITH_EARLIER_UNIT] {
+    for case in &CASES[..CASES_WITH_EARLIER_UNIT] {
         try_case(machine, case, &id)?;
     }
     Ok(())
@@ -97,9 +100,9 @@ pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
 
 /// Starts the service for the first time with the file of a case. `id` is that of the right password.
 fn try_case(machine: &Machine<'_>, (name, file, outcome): &(&str, &str, Outcome), id: &str) -> Result<(), String> {
-    let look = match outcome {
-        Outcome::Runs(more) => {
-            format!("systemctl start weft; [ \"$({PASSWORD_ID})\" = {id} ]\n{more}")
+    let check = match outcome {
+        Outcome::Runs(extra_check) => {
+            format!("systemctl start weft; [ \"$({PASSWORD_ID})\" = {id} ]\n{extra_check}")
         }
         Outcome::Refused(error) => format!(
             "journalctl --sync; journalctl -n 1 --cursor-file=/run/cursor >/dev/null
@@ -108,22 +111,23 @@ fn try_case(machine: &Machine<'_>, (name, file, outcome): &(&str, &str, Outcome)
             journalctl -o cat --cursor-file=/run/cursor | grep -m 1 '^weft: error: {error}'"
         ),
     };
-    let script = format!("{FORGET}; P={PASSWORD}; ({file}) >/etc/default/weft\n{look}");
-    let found = machine.sh(&script).map_err(|why| {
+    let script = format!("{RESET}; P={PASSWORD}; ({file}) >/etc/default/weft\n{check}");
+    let stdout = machine.sh(&script).map_err(|why| {
         let journal = machine.sh("journalctl -o cat -u weft -n 20");
         format!("{name}: {why}\n{}", journal.unwrap_or_default())
     })?;
     match outcome {
         Outcome::Runs(_) => println!("== {name}: the right password"),
-        Outcome::Refused(_) => println!("== {name}: {found}"),
+        Outcome::Refused(_) => println!("== {name}: {stdout}"),
     }
     Ok(())
 }
 
-/// However the service is started, `pgrep` finds its three processes, and systemd finds none left over.
-fn follow_processes(machine: &Machine<'_>, id: &str) -> Result<(), String> {
-    machine.sh(&format!("{FORGET}; echo WEFT_PASSWORD={PASSWORD} >/etc/default/weft"))?;
-    let look = "pgrep -x weft | grep -x $(systemctl show -P MainPID weft)
+/// Checks that `pgrep` finds the service's three processes however it was started, and that systemd finds none left
+/// over.
+fn check_processes(machine: &Machine<'_>, id: &str) -> Result<(), String> {
+    machine.sh(&format!("{RESET}; echo WEFT_PASSWORD={PASSWORD} >/etc/default/weft"))?;
+    let script = "pgrep -x weft | grep -x $(systemctl show -P MainPID weft)
         for role in plugin proxy; do
             grep /weft-$role- /proc/$(pgrep -ax weft | awk \"/ $role / { print \\$1 }\")/cgroup
         done";
@@ -132,11 +136,11 @@ fn follow_processes(machine: &Machine<'_>, id: &str) -> Result<(), String> {
         "echo WEFT_DNS_TTL=7 >>/etc/default/weft; weft restart; weft settings | grep 'dns-ttl  *7  *WEFT_DNS_TTL'",
         "systemctl restart weft",
         "systemctl stop weft; systemctl start weft",
-        // The running router goes on, and the caller hears why.
+        // The running router keeps running, and the caller gets the error.
         "echo WEFT_PASSWORD x >>/etc/default/weft; weft restart 2>&1 | grep 'error: /etc/default/weft:3: '",
     ] {
         machine.sh(&format!("{start}\n[ \"$({PASSWORD_ID})\" = {id} ]"))?;
-        machine.wait("all processes are found", BOOTED, look)?;
+        machine.wait("all processes are found", SERVICE_START_TIMEOUT, script)?;
     }
     machine.sh("! journalctl --no-pager -u weft | grep -E 'left-over|remains running'")?;
     println!("== all processes are called weft, and none is left over");

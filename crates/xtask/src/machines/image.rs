@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::debian::{self, finish};
-use crate::{failed_at, in_parallel, lock, write_file};
+use crate::capture::stdout_of;
+use crate::{debian, failed_at, in_parallel, lock, write_file};
 
-/// What a machine starts from. Made once for each release and kept.
+/// The files that a machine boots from. They are built once for each Debian release and cached.
 #[derive(Debug, Clone)]
 pub(super) struct Image {
     pub(super) disk: PathBuf,
@@ -16,49 +16,54 @@ pub(super) struct Image {
     pub(super) initrd: PathBuf,
 }
 
-/// Makes the images of these releases that are not there, all at the same time: each takes minutes.
-pub(super) fn make(suites: &[&str]) -> Result<(), String> {
-    // Somebody else may be making them.
+/// Builds the missing images of these releases in parallel, since each takes minutes.
+pub(super) fn build_missing(suites: &[&str]) -> Result<(), String> {
+    // Another run may be building them.
     let _lock = lock(&debian::cache("machines")?.join("lock"))?;
-    // All have the same key.
+    // All images share one key, so it is created before the threads start.
     key()?;
     let suites: BTreeSet<&str> = suites.iter().copied().collect();
     in_parallel(suites, image).map(drop)
 }
 
-/// The image of a release, which is made if it is not there.
+/// Returns the image of a Debian release, and builds it if it is not cached.
 pub(super) fn image(suite: &str) -> Result<Image, String> {
     let folder = debian::cache("machines")?;
-    let part = |what: &str| folder.join(format!("{suite}-{RECIPE}.{what}"));
-    let image = Image { disk: part("disk"), kernel: part("kernel"), initrd: part("initrd") };
+    let stem = format!("{suite}-{RECIPE_VERSION}");
+    let image = Image {
+        disk: folder.join(format!("{stem}.disk")),
+        kernel: folder.join(format!("{stem}.kernel")),
+        initrd: folder.join(format!("{stem}.initrd")),
+    };
     if image.disk.exists() {
         return Ok(image);
     }
+
     println!("== the image of {suite}: some minutes, once");
-    let root = part("root");
-    // What an earlier run did not finish.
+    let root = folder.join(format!("{stem}.root"));
+    // An interrupted run may have left the folder behind.
     let _ = fs::remove_dir_all(&root);
-    let made = install(suite, &root).and_then(|()| set_up(&root)).and_then(|()| pack(&root, &image));
+    let built = install(suite, &root).and_then(|()| set_up(&root)).and_then(|()| pack(&root, &image));
     let removed = fs::remove_dir_all(&root).map_err(failed_at(&root));
-    made.and(removed).map(|()| image)
+    built.and(removed).map(|()| image)
 }
 
-/// The address of machine `h1`, `h2` and so on.
+/// Returns the IPv4 address of machine `h1`, `h2` and so on.
 pub(super) fn address(number: usize) -> String {
     format!("10.99.0.{number}")
 }
 
-/// The number of its network card.
+/// Returns the MAC address of a machine's network interface.
 pub(super) fn mac(number: usize) -> String {
     format!("52:54:00:00:00:{number:02}")
 }
 
-/// The key that all machines let in.
+/// Returns the private ssh key that all machines accept, and generates it on first use.
 pub(super) fn key() -> Result<PathBuf, String> {
     let key = debian::cache("machines")?.join("key");
     if !key.exists() {
         let mut make = Command::new("ssh-keygen");
-        finish(make.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key))?;
+        stdout_of(make.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key))?;
     }
     Ok(key)
 }
@@ -70,59 +75,60 @@ fn install(suite: &str, root: &Path) -> Result<(), String> {
     }
     let mut install = Command::new("debootstrap");
     install.args(["--variant=minbase", &format!("--include={packages}"), suite]);
-    finish(install.arg(root).arg(debian::mirror()?)).map(drop)
+    stdout_of(install.arg(root).arg(debian::mirror()?)).map(drop)
 }
 
-/// What makes it a machine of ours: the key, the others' names, an address by the number of its card.
+/// Configures a fresh root: the ssh key, the names of all machines, and an IP address for each MAC address.
 fn set_up(root: &Path) -> Result<(), String> {
-    let write = |path: &str, text: &str| write_file(&root.join(path), text);
-    let public = key()?.with_extension("pub");
-    let public = fs::read_to_string(&public).map_err(failed_at(&public))?;
-    write("root/.ssh/authorized_keys", &public)?;
-    let hosts = (1..=9).map(|n| format!("{} h{n}\n", address(n)));
-    write("etc/hosts", &format!("127.0.0.1 localhost\n{}", hosts.collect::<String>()))?;
+    let public_key_file = key()?.with_extension("pub");
+    let public_key = fs::read_to_string(&public_key_file).map_err(failed_at(&public_key_file))?;
+    write_file(&root.join("root/.ssh/authorized_keys"), public_key)?;
+
+    let hosts: String = (1..=9).map(|number| format!("{} h{number}\n", address(number))).collect();
+    write_file(&root.join("etc/hosts"), format!("127.0.0.1 localhost\n{hosts}"))?;
     for number in 1..=9 {
-        let (address, mac) = (address(number), mac(number));
+        let address = address(number);
+        let mac = mac(number);
         let network = format!("[Match]\nMACAddress={mac}\n[Network]\nAddress={address}/24\nGateway=10.99.0.254\n");
-        write(&format!("etc/systemd/network/h{number}.network"), &network)?;
+        write_file(&root.join(format!("etc/systemd/network/h{number}.network")), network)?;
     }
-    write("etc/resolv.conf", "")?;
-    // Each machine gets one of its own when it is first started.
-    write("etc/machine-id", "")?;
-    write("etc/initramfs-tools/modules", "virtio_pci\nvirtio_blk\next4\n")?;
-    write("etc/initramfs-tools/conf.d/small", "MODULES=list\nCOMPRESS=gzip\n")?;
-    let mut enter = Command::new("chroot");
-    enter.arg(root).args(["sh", "-ec", INITRD]);
-    finish(&mut enter).map(drop)
+    write_file(&root.join("etc/resolv.conf"), "")?;
+
+    // Each machine generates its own id when it first boots.
+    write_file(&root.join("etc/machine-id"), "")?;
+    write_file(&root.join("etc/initramfs-tools/modules"), "virtio_pci\nvirtio_blk\next4\n")?;
+    write_file(&root.join("etc/initramfs-tools/conf.d/small"), "MODULES=list\nCOMPRESS=gzip\n")?;
+    let mut chroot = Command::new("chroot");
+    chroot.arg(root).args(["sh", "-ec", FINISH_SCRIPT]);
+    stdout_of(&mut chroot).map(drop)
 }
 
-/// The root as a disk, with kernel and initrd beside it. The disk is there last, and whole.
+/// Writes the root as a disk image, with the kernel and initrd beside it. The disk appears last and atomically, since
+/// its existence marks the image as complete.
 fn pack(root: &Path, image: &Image) -> Result<(), String> {
     for (name, to) in [("vmlinuz-", &image.kernel), ("initrd.img-", &image.initrd)] {
         let boot = fs::read_dir(root.join("boot")).map_err(|e| e.to_string())?;
-        let is_it = |path: &PathBuf| {
-            let file = path.file_name().unwrap_or_default();
-            file.to_string_lossy().starts_with(name)
-        };
         let from = boot
             .flatten()
             .map(|entry| entry.path())
-            .find(is_it)
+            .find(|path| path.file_name().unwrap_or_default().to_string_lossy().starts_with(name))
             .ok_or_else(|| format!("there is no {name} in the image"))?;
         fs::copy(&from, to).map_err(failed_at(to))?;
     }
-    let new = image.disk.with_extension("new");
-    fs::File::create(&new).and_then(|file| file.set_len(DISK)).map_err(failed_at(&new))?;
+
+    let partial = image.disk.with_extension("new");
+    fs::File::create(&partial).and_then(|file| file.set_len(DISK_BYTES)).map_err(failed_at(&partial))?;
     let mut format = Command::new("mkfs.ext4");
-    finish(format.args(["-q", "-F", "-d"]).arg(root).arg(&new))?;
-    fs::rename(&new, &image.disk).map_err(failed_at(&image.disk))
+    stdout_of(format.args(["-q", "-F", "-d"]).arg(root).arg(&partial))?;
+    fs::rename(&partial, &image.disk).map_err(failed_at(&image.disk))
 }
 
-/// Of the two programs that Debian's kernels bring to make an initrd, dracut has made one for any machine by then.
-const INITRD: &str = "systemctl enable systemd-networkd; command -v dracut || update-initramfs -u -k all";
-/// To be raised when anything here changes that is in the images.
-const RECIPE: u32 = 2;
-/// Bytes of the disk; what is not used takes no room.
-const DISK: u64 = 8 << 30;
+/// The script that completes an image from inside. If the kernel package brought dracut, there is already a generic
+/// initrd.
+const FINISH_SCRIPT: &str = "systemctl enable systemd-networkd; command -v dracut || update-initramfs -u -k all";
+/// The version in the names of cached images. Raise it with every change here that affects their contents.
+const RECIPE_VERSION: u32 = 2;
+/// The size of a machine's disk. The file is sparse, so unused space costs nothing.
+const DISK_BYTES: u64 = 8 << 30;
 const PACKAGES: &str = "systemd-sysv,libpam-systemd,udev,dbus,openssh-server,linux-image-amd64,\
 apparmor,docker.io,iptables,nftables,ufw,iproute2,iputils-ping,kmod,procps,iperf3,busybox-static";

@@ -1,7 +1,7 @@
-//! One machine: started, told what to do, cut off.
+//! One emulated machine: starting it, running commands on it, and cutting its power.
 //!
 //! The processor is emulated, some ten times slower than the host, so that it runs anywhere. All machines are on
-//! one switch in a network namespace of their own, without a way out.
+//! one switch in a network namespace of their own, without a route to the outside.
 
 use std::fs;
 use std::io::Write;
@@ -11,10 +11,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::image::{self, Image, address, mac};
-use crate::debian::finish;
-use crate::{failed_at, words};
+use crate::capture::stdout_of;
+use crate::{command_line, failed_at};
 
-/// The switch, and the folder for what belongs to its machines. Both go with this value.
+/// The bridge that connects the machines, and the folder for their files. Both are removed on drop.
 #[derive(Debug)]
 pub(super) struct Lan {
     namespace: String,
@@ -24,10 +24,10 @@ pub(super) struct Lan {
 impl Lan {
     pub(super) fn new() -> Result<Self, String> {
         remove_leftovers();
-        let namespace = format!("{PREFIX}{}", std::process::id());
+        let namespace = format!("{NAMESPACE_PREFIX}{}", std::process::id());
         let folder = std::env::temp_dir().join(&namespace);
         fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
-        finish(Command::new("ip").args(["netns", "add", &namespace]))?;
+        stdout_of(Command::new("ip").args(["netns", "add", &namespace]))?;
         let lan = Self { namespace, folder };
         for line in [
             "ip link set lo up",
@@ -35,13 +35,13 @@ impl Lan {
             "ip addr add 10.99.0.254/24 dev lan",
             "ip link set lan up",
         ] {
-            finish(&mut lan.inside(line))?;
+            stdout_of(&mut lan.command(line))?;
         }
         Ok(lan)
     }
 
-    /// A command in the machines' network.
-    fn inside(&self, line: &str) -> Command {
+    /// Builds a command that runs in the network namespace of the machines.
+    fn command(&self, line: &str) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace]);
         command.args(line.split_whitespace());
@@ -51,41 +51,40 @@ impl Lan {
 
 impl Drop for Lan {
     fn drop(&mut self) {
-        let _ = finish(Command::new("ip").args(["netns", "del", &self.namespace]));
+        let _ = stdout_of(Command::new("ip").args(["netns", "del", &self.namespace]));
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
-/// Removes the switches of runs that were killed. Their machines ended with them.
+/// Removes the namespaces and folders of runs that were killed. Their machines died with them.
 fn remove_leftovers() {
-    let all = finish(Command::new("ip").args(["netns", "list"])).unwrap_or_default();
-    for name in all.split_whitespace() {
-        let ended = |pid: &str| !Path::new("/proc").join(pid).exists();
-        if name.strip_prefix(PREFIX).is_some_and(ended) {
-            let _ = finish(Command::new("ip").args(["netns", "del", name]));
+    let namespaces = stdout_of(Command::new("ip").args(["netns", "list"])).unwrap_or_default();
+    for name in namespaces.split_whitespace() {
+        if name.strip_prefix(NAMESPACE_PREFIX).is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
+            let _ = stdout_of(Command::new("ip").args(["netns", "del", name]));
             let _ = fs::remove_dir_all(std::env::temp_dir().join(name));
         }
     }
 }
 
-/// What a machine's time follows.
+/// The source of a machine's time.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Clock {
-    /// The host's time, as that of other machines does.
+    /// The host's clock, which all such machines share.
     Host,
-    /// Its work, at one instruction a nanosecond. To itself it is a machine with one processor of 1 GHz, however slow
-    /// the emulation and however busy the host, and so bears a load that an emulated processor could not.
+    /// The count of executed instructions, at one per nanosecond. The guest sees one processor of 1 GHz, however slow
+    /// the emulation and however busy the host, and so bears a load that it could not bear in real time.
     Instructions,
 }
 
-/// A machine with a disk of its own, running or not. It ends with this value.
+/// An emulated machine with its own disk, running or not. It is powered off on drop.
 #[derive(Debug)]
 pub(super) struct Machine<'a> {
     lan: &'a Lan,
     name: String,
     suite: String,
     pub(super) number: usize,
-    /// Where it is reached at present.
+    /// The machine's current IP address.
     pub(super) address: String,
     image: Image,
     key: PathBuf,
@@ -93,7 +92,7 @@ pub(super) struct Machine<'a> {
 }
 
 impl<'a> Machine<'a> {
-    /// A machine of a release of Debian, not started yet.
+    /// Creates a machine with a copy of the disk of a Debian release, without starting it.
     pub(super) fn new(lan: &'a Lan, number: usize, suite: &str) -> Result<Self, String> {
         let image = image::image(suite)?;
         let machine = Self {
@@ -108,31 +107,34 @@ impl<'a> Machine<'a> {
         };
         let mut copy = Command::new("cp");
         copy.args(["--sparse=always", "--reflink=auto"]);
-        finish(copy.arg(&machine.image.disk).arg(machine.file("disk")))?;
+        stdout_of(copy.arg(&machine.image.disk).arg(machine.file("disk")))?;
         Ok(machine)
     }
 
-    fn file(&self, what: &str) -> PathBuf {
-        self.lan.folder.join(format!("{}.{what}", self.name))
+    fn file(&self, extension: &str) -> PathBuf {
+        self.lan.folder.join(format!("{}.{extension}", self.name))
     }
 
-    /// Switches it on, with its disk as it was left. It is cut off when the thread that called this ends.
-    pub(super) fn switch_on(&mut self, clock: Clock) -> Result<(), String> {
-        let (name, number) = (&self.name, self.number);
+    /// Starts the machine with its disk as it was left. The machine is killed when the calling thread ends.
+    pub(super) fn power_on(&mut self, clock: Clock) -> Result<(), String> {
+        let name = &self.name;
+        let number = self.number;
         self.address = address(number);
-        // A port that an earlier process left is not there any more when it has ended.
-        let _ = finish(&mut self.lan.inside(&format!("ip link del {name}")));
+        // An earlier boot may have left its TAP device behind.
+        let _ = stdout_of(&mut self.lan.command(&format!("ip link del {name}")));
         for line in [format!("ip tuntap add {name} mode tap"), format!("ip link set {name} master lan up")] {
-            finish(&mut self.lan.inside(&line))?;
+            stdout_of(&mut self.lan.command(&line))?;
         }
-        let (disk, console) = (self.file("disk"), self.file("console"));
+
+        let disk = self.file("disk");
+        let console = self.file("console");
         let mac = mac(number);
         let (processor, kernel) = match clock {
             Clock::Host => ("-accel tcg,thread=multi -cpu max -smp 2", ""),
             // Vector instructions are slow to emulate, and a program at new addresses is translated anew.
             Clock::Instructions => ("-accel tcg -icount shift=0 -cpu Westmere", "norandmaps"),
         };
-        let mut machine = self.lan.inside(&format!(
+        let mut machine = self.lan.command(&format!(
             "setpriv --pdeathsig KILL qemu-system-x86_64 {processor} -m 1024 -display none \
              -uuid 00000000-0000-4000-8000-0000000000{number:02} \
              -serial file:{} -drive file={},format=raw,if=virtio,cache=unsafe -netdev tap,id=n,ifname={name},script=no,downscript=no \
@@ -149,23 +151,24 @@ impl<'a> Machine<'a> {
             ),
         ]);
         machine.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let process = machine.spawn().map_err(|e| format!("{}: {e}", words(&machine)))?;
+
+        let process = machine.spawn().map_err(|e| format!("{}: {e}", command_line(&machine)))?;
         self.process = Some(process);
         Ok(())
     }
 
-    /// Waits until it can be told what to do.
+    /// Waits until the machine accepts commands by ssh.
     pub(super) fn wait_until_up(&self) -> Result<(), String> {
-        self.wait("it starts", BOOT, "true").map_err(|why| {
+        self.wait("it starts", BOOT_TIMEOUT, "true").map_err(|why| {
             let console = fs::read_to_string(self.file("console")).unwrap_or_default();
             let lines: Vec<&str> = console.lines().collect();
-            let last = lines[lines.len().saturating_sub(10)..].join("\n");
-            format!("{why}\n{last}")
+            let tail = lines[lines.len().saturating_sub(10)..].join("\n");
+            format!("{why}\n{tail}")
         })
     }
 
-    /// Pulls the plug.
-    pub(super) fn cut(&mut self) {
+    /// Kills the machine, as a power failure would.
+    pub(super) fn power_off(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
             let _ = process.wait();
@@ -173,20 +176,20 @@ impl<'a> Machine<'a> {
         self.forget_connection();
     }
 
-    /// The next command makes a connection of its own.
+    /// Forgets the shared ssh connection, so that the next command opens a new one.
     pub(super) fn forget_connection(&self) {
         let _ = fs::remove_file(self.file("ssh"));
     }
 
-    /// Has it shut down in order.
+    /// Shuts the machine down cleanly, and waits until it is off.
     pub(super) fn shut_down(&mut self) -> Result<(), String> {
         // The connection may end before its answer comes.
         let _ = self.sh("systemctl poweroff");
-        let begin = Instant::now();
+        let started = Instant::now();
         while let Some(process) = &mut self.process {
             if process.try_wait().map_err(|e| e.to_string())?.is_some() {
-                self.cut();
-            } else if begin.elapsed() > BOOT {
+                self.power_off();
+            } else if started.elapsed() > BOOT_TIMEOUT {
                 return Err(format!("{} does not shut down", self.name));
             }
             thread::sleep(POLL_INTERVAL);
@@ -194,59 +197,66 @@ impl<'a> Machine<'a> {
         Ok(())
     }
 
-    /// Runs a script there as root and gives back what it printed.
+    /// Runs a script on the machine as root, and returns its standard output.
     pub(super) fn sh(&self, script: &str) -> Result<String, String> {
-        let mut command = self.lan.inside("timeout 300 ssh");
-        self.connect(&mut command);
+        let mut command = self.lan.command("timeout 300 ssh");
+        self.add_ssh_options(&mut command);
         command.arg(format!("root@{}", self.address)).arg("sh -e");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let failed = |why: String| format!("{} ({}): {why}", self.name, self.suite);
-        let mut child = command.spawn().map_err(|e| failed(e.to_string()))?;
+        let mut child = command.spawn().map_err(|e| self.error(&e.to_string()))?;
         if let Some(mut input) = child.stdin.take() {
-            // One that ends early says why itself.
+            // If ssh exits early, its own output has the reason.
             let _ = input.write_all(script.as_bytes());
         }
-        let output = child.wait_with_output().map_err(|e| failed(e.to_string()))?;
-        let printed = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+
+        let output = child.wait_with_output().map_err(|e| self.error(&e.to_string()))?;
+        let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if output.status.success() {
-            return Ok(printed);
+            return Ok(stdout);
         }
+
         let mut stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        // What `timeout` exits with.
+        // `timeout` exits with 124 when the time is up.
         if output.status.code() == Some(124) {
             stderr.push_str("\nit did not end in time");
         }
-        Err(failed(format!("{script}\n{printed}\n{stderr}")))
+        Err(self.error(&format!("{script}\n{stdout}\n{stderr}")))
     }
 
-    /// Runs a long command there, and shows what it prints as it comes.
+    /// Prefixes an error message with the machine's name and Debian release.
+    fn error(&self, message: &str) -> String {
+        format!("{} ({}): {message}", self.name, self.suite)
+    }
+
+    /// Runs a long command on the machine, and passes its output through.
     pub(super) fn run(&self, line: &str) -> Result<(), String> {
-        let mut command = self.lan.inside("timeout 3h ssh");
-        self.connect(&mut command);
+        let mut command = self.lan.command("timeout 3h ssh");
+        self.add_ssh_options(&mut command);
         command.arg(format!("root@{}", self.address)).arg(line);
         match command.stdin(Stdio::null()).status() {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("{}: `{line}` failed ({status})", self.name)),
-            Err(error) => Err(format!("{}: {error}", words(&command))),
+            Err(error) => Err(format!("{}: {error}", command_line(&command))),
         }
     }
 
-    /// The command that opens a shell there.
-    pub(super) fn look_in(&self) -> String {
-        let mut command = self.lan.inside("ssh");
-        self.connect(&mut command);
-        format!("{} root@{}", words(&command), self.address)
+    /// Returns the command line that opens a shell on the machine.
+    pub(super) fn shell_command(&self) -> String {
+        let mut command = self.lan.command("ssh");
+        self.add_ssh_options(&mut command);
+        format!("{} root@{}", command_line(&command), self.address)
     }
 
-    /// Copies a file or a folder there.
-    pub(super) fn put(&self, from: &Path, to: &str) -> Result<(), String> {
-        let mut command = self.lan.inside("timeout 300 scp -r");
-        self.connect(&mut command);
-        finish(command.arg(from).arg(format!("root@{}:{to}", self.address))).map(drop)
+    /// Copies a file or a folder to the machine.
+    pub(super) fn upload(&self, from: &Path, to: &str) -> Result<(), String> {
+        let mut command = self.lan.command("timeout 300 scp -r");
+        self.add_ssh_options(&mut command);
+        stdout_of(command.arg(from).arg(format!("root@{}:{to}", self.address))).map(drop)
     }
 
-    /// One connection serves all commands: making one takes an emulated processor a second.
-    fn connect(&self, command: &mut Command) {
+    /// Adds the options of ssh and scp. All commands share one connection, since a handshake takes an emulated
+    /// processor a second.
+    fn add_ssh_options(&self, command: &mut Command) {
         command.arg("-i").arg(&self.key);
         for option in [
             "LogLevel=ERROR".to_owned(),
@@ -264,13 +274,13 @@ impl<'a> Machine<'a> {
     }
 
     /// Repeats a script until it succeeds; if it does not in time, its last error is reported.
-    pub(super) fn wait(&self, what: &str, within: Duration, script: &str) -> Result<(), String> {
-        let begin = Instant::now();
+    pub(super) fn wait(&self, what: &str, timeout: Duration, script: &str) -> Result<(), String> {
+        let started = Instant::now();
         loop {
             match self.sh(script) {
                 Ok(_) => return Ok(()),
-                Err(why) if begin.elapsed() > within => {
-                    let seconds = within.as_secs();
+                Err(why) if started.elapsed() > timeout => {
+                    let seconds = timeout.as_secs();
                     return Err(format!("{}: not within {seconds} s: {what}; at last: {why}", self.name));
                 }
                 Err(_) => thread::sleep(POLL_INTERVAL),
@@ -281,12 +291,12 @@ impl<'a> Machine<'a> {
 
 impl Drop for Machine<'_> {
     fn drop(&mut self) {
-        self.cut();
+        self.power_off();
     }
 }
 
-/// What the names of the switches' namespaces begin with; the number of our process follows.
-const PREFIX: &str = "weft-machines-";
-/// How long an emulated machine may take to start or to shut down while others do.
-const BOOT: Duration = Duration::from_secs(600);
+/// The prefix of the name of a [`Lan`]'s namespace. The id of this process follows it.
+const NAMESPACE_PREFIX: &str = "weft-machines-";
+/// The time that an emulated machine may take to boot or to shut down while others do the same.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,32 +2,32 @@
 
 use std::fs;
 
-use crate::{failed_at, project};
+use crate::{failed_at, project_root};
 
-/// The blocks of commands of the pages on installing, Docker, joining and the network key.
+/// The code blocks of the manual's pages on installing, Docker, joining and the network key.
 #[derive(Debug)]
 pub(super) struct Manual(Vec<String>);
 
 impl Manual {
     pub(super) fn read() -> Result<Self, String> {
-        let mut all = Vec::new();
+        let mut all_blocks = Vec::new();
         for page in ["docs/install.md", "docs/docker.md", "docs/joining.md", "docs/network-key.md"] {
-            let path = project().join(page);
-            all.extend(blocks(&fs::read_to_string(&path).map_err(failed_at(&path))?));
+            let path = project_root().join(page);
+            all_blocks.extend(blocks(&fs::read_to_string(&path).map_err(failed_at(&path))?));
         }
-        Ok(Self(all))
+        Ok(Self(all_blocks))
     }
 
-    /// The first block that has these words.
-    pub(super) fn commands(&self, with: &str) -> Result<&String, String> {
+    /// Returns the first code block that contains `needle`.
+    pub(super) fn commands(&self, needle: &str) -> Result<&String, String> {
         self.0
             .iter()
-            .find(|block| block.contains(with))
-            .ok_or_else(|| format!("the manual has no commands with `{with}`"))
+            .find(|block| block.contains(needle))
+            .ok_or_else(|| format!("the manual has no commands with `{needle}`"))
     }
 }
 
-/// What stands between lines of three backticks.
+/// Returns the contents of the fenced code blocks in a Markdown text.
 fn blocks(text: &str) -> Vec<String> {
     text.split("\n```")
         .skip(1)
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_of_commands_are_found() {
+    fn fenced_code_blocks_are_extracted_from_a_page() {
         let text = "# x\n\n```\none\ntwo\n```\n\nwords\n\n```sh\nthree\n```\n";
         assert_eq!(blocks(text), ["one\ntwo\n", "three\n"]);
     }

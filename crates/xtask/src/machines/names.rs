@@ -3,13 +3,13 @@
 use super::machine::Machine;
 use crate::debian;
 
-/// systemd-resolved as its package would set it up. The image lacks it, as Debian does by default.
-const RESOLVED: &str = "cp -a resolved/usr/. /usr/; systemd-sysusers; systemctl daemon-reload
+/// A script that sets up systemd-resolved as its package would. The image lacks it, as Debian does by default.
+const SET_UP_RESOLVED: &str = "cp -a resolved/usr/. /usr/; systemd-sysusers; systemctl daemon-reload
     systemctl start systemd-resolved; ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
     grep 'nameserver 127.0.0.53' /etc/resolv.conf";
 
-/// The other host is a network namespace, which spares an emulated processor.
-const HOSTS: &str = "ip netns add other; ip link add other up type veth peer name eth0 netns other
+/// A script that launches two routers. The second runs in a network namespace, which is cheaper than another machine.
+const SET_UP_HOSTS: &str = "ip netns add other; ip link add other up type veth peer name eth0 netns other
     ip addr add 192.0.2.1/24 dev other; ip -n other addr add 192.0.2.2/24 dev eth0
     ip -n other link set eth0 up; ip -n other link set lo up
     weft launch
@@ -18,6 +18,7 @@ const HOSTS: &str = "ip netns add other; ip link add other up type veth peer nam
     $other dns add 203.0.113.7 --name web
     mkdir -p image/bin; cp /bin/busybox image/bin/; tar -C image -c . | docker import - busybox";
 
+/// A script that starts a container 200 times, and fails unless each first query is answered.
 const QUERIES: &str = "docker create --name first --net weft busybox busybox nslookup -type=a web
     found=0
     for run in $(seq 200); do
@@ -25,14 +26,18 @@ const QUERIES: &str = "docker create --name first --net weft busybox busybox nsl
     done
     echo \"$found of 200 first queries were answered\"; [ $found = 200 ]";
 
-/// Runs the test on a machine that has the program.
+/// Runs the test of first queries on a machine on which weft is installed.
 pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
     let resolved = debian::cache("resolved")?;
     debian::unpack("trixie", &["systemd-resolved"], &resolved)?;
-    machine.put(&resolved, "")?;
-    machine.sh(RESOLVED)?;
-    machine.wait("Docker runs", super::BOOTED, "docker info")?;
-    machine.sh(HOSTS)?;
-    machine.wait("the name is known", super::BOOTED, "docker network inspect weft; weft dns lookup web")?;
+    machine.upload(&resolved, "")?;
+    machine.sh(SET_UP_RESOLVED)?;
+    machine.wait("Docker runs", super::SERVICE_START_TIMEOUT, "docker info")?;
+    machine.sh(SET_UP_HOSTS)?;
+    machine.wait(
+        "the name is known",
+        super::SERVICE_START_TIMEOUT,
+        "docker network inspect weft; weft dns lookup web",
+    )?;
     machine.run(QUERIES)
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask machines --upgrades N`: the package is upgraded so many times under load, see
+//! `cargo xtask machines --upgrades N`: the package is upgraded N times under load, see
 //! `tests/release/upgrades.sh`.
 
 use std::fs;
@@ -6,22 +6,23 @@ use std::path::Path;
 use std::process::Command;
 
 use super::machine::{Clock, Lan, Machine};
-use crate::debian::finish;
+use crate::capture::stdout_of;
 use crate::release::package;
-use crate::{failed_at, program, project, suite, write_file};
+use crate::{failed_at, project_root, static_program, suite, write_file};
 
-/// Runs the script on a machine of Debian 13.
+/// Runs `upgrades.sh` with `count` upgrades on a Debian 13 machine.
 pub(super) fn run(count: usize) -> Result<(), String> {
-    let (package, helper) = (package::deb(&program()?)?, suite::netns_program()?);
+    let package = package::deb(&static_program()?)?;
+    let helper = suite::netns_program()?;
     let lan = Lan::new()?;
     let mut machine = Machine::new(&lan, 1, "trixie")?;
-    machine.switch_on(Clock::Instructions)?;
+    machine.power_on(Clock::Instructions)?;
     let folder = lan.folder.join("upgrades");
     let packages = later_versions(&package, count, &folder)?;
-    finish(Command::new("strip").arg("-o").arg(folder.join("netns")).arg(helper))?;
+    stdout_of(Command::new("strip").arg("-o").arg(folder.join("netns")).arg(helper))?;
     machine.wait_until_up()?;
-    machine.put(&folder, "")?;
-    machine.put(&project().join("tests/release/upgrades.sh"), "upgrades/")?;
+    machine.upload(&folder, "")?;
+    machine.upload(&project_root().join("tests/release/upgrades.sh"), "upgrades/")?;
     machine.run(&format!("cd upgrades && ./upgrades.sh ./netns {}", packages.join(" ")))?;
     println!("machines: {count} upgrades passed, 0 failed");
     Ok(())
@@ -30,18 +31,20 @@ pub(super) fn run(count: usize) -> Result<(), String> {
 /// Fills a folder with the package and `count` ever newer copies of it, and returns their paths within it.
 fn later_versions(package: &Path, count: usize, folder: &Path) -> Result<Vec<String>, String> {
     let root = folder.with_extension("root");
-    finish(Command::new("dpkg-deb").arg("--raw-extract").arg(package).arg(&root))?;
+    stdout_of(Command::new("dpkg-deb").arg("--raw-extract").arg(package).arg(&root))?;
     fs::create_dir_all(folder).map_err(failed_at(folder))?;
     let file = root.join("DEBIAN/control");
     let control = fs::read_to_string(&file).map_err(failed_at(&file))?;
     let version = concat!("Version: ", env!("CARGO_PKG_VERSION"));
-    let build = |number| {
+
+    let mut names = Vec::new();
+    for number in 0..=count {
         let name = format!("./{number}.deb");
         write_file(&file, control.replace(version, &format!("{version}.{number}")))?;
         // An emulated processor takes long to unpack xz.
         let mut build = Command::new("dpkg-deb");
-        finish(build.args(["-Zgzip", "-z1", "--build"]).arg(&root).arg(folder.join(&name)))?;
-        Ok(name)
-    };
-    (0..=count).map(build).collect()
+        stdout_of(build.args(["-Zgzip", "-z1", "--build"]).arg(&root).arg(folder.join(&name)))?;
+        names.push(name);
+    }
+    Ok(names)
 }

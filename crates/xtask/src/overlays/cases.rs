@@ -1,45 +1,46 @@
-//! What is measured: a load, over an underlay.
+//! The benchmark's cases: each is a load together with the conditions of the underlay.
 
 use serde_json::Value;
 
 use super::everyday;
 use super::hosts::Hosts;
 
-/// One row of the table.
+/// One measurement, which becomes one row of the table.
 pub(super) struct Case {
     pub(super) name: &'static str,
     load: Load,
     has_offloads: bool,
-    /// Which incoming packets the hosts drop, in the words of nftables.
+    /// An nftables match for the incoming packets that the hosts drop.
     drops: Option<&'static str>,
 }
 
-/// What the containers send.
+/// The traffic that the containers send, and the unit of its result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Load {
-    /// So many TCP streams, in Gbit/s.
+    /// This number of TCP streams, measured in Gbit/s.
     Streams(u8),
     /// UDP datagrams of 64 bytes, in thousands that arrive each second.
     SmallPackets,
-    /// Requests and replies of that size, in microseconds.
+    /// Requests and replies of 64 bytes, measured as the round-trip time in microseconds.
     RoundTrip,
-    /// So many clients of Redis, in thousands of requests each second.
+    /// This number of Redis clients, measured in thousands of requests a second.
     Redis(u32),
     /// Clients of nginx, in thousands of requests each second.
     Nginx,
-    /// So many pings a second, in percent of a processor that the daemons use.
+    /// This number of pings a second, measured in percent of a processor that the daemons use.
     Pings(u32),
-    /// Nothing, in megabytes that a daemon has resident.
-    Rest,
+    /// No traffic, measured in resident megabytes of a daemon.
+    Idle,
 }
 
 const fn case(name: &'static str, load: Load, has_offloads: bool, drops: Option<&'static str>) -> Case {
     Case { name, load, has_offloads, drops }
 }
 
-/// Memory is measured before any load has filled buffers. The last case leaves the contenders without UDP.
+/// All cases, in the order of measurement. Memory comes before any load has filled buffers. Blocked UDP comes last,
+/// since it leaves the contenders without UDP.
 pub(super) const CASES: [Case; 16] = [
-    case("a daemon at rest, resident MB", Load::Rest, true, None),
+    case("a daemon at rest, resident MB", Load::Idle, true, None),
     case("1,000 pings a second, % of a processor", Load::Pings(1000), true, None),
     case("6,000 pings a second, % of a processor", Load::Pings(6000), true, None),
     case("Redis with 1 client, 1000 requests/s", Load::Redis(1), true, None),
@@ -62,16 +63,16 @@ pub(super) const CASES: [Case; 16] = [
     case("UDP blocked: 1 stream", Load::Streams(1), true, Some("meta l4proto udp")),
 ];
 
-const SECONDS: u8 = 2;
+const IPERF_SECONDS: u8 = 2;
 
 impl Case {
-    /// Whether the chart shows this case.
+    /// Returns whether the chart shows this case.
     pub(super) fn is_charted(&self) -> bool {
         let is_typical = matches!(self.load, Load::Pings(_) | Load::Redis(_) | Load::Nginx | Load::Streams(1));
         is_typical && self.has_offloads && self.drops.is_none()
     }
 
-    /// `None` if the containers do not reach each other.
+    /// Measures this case. Returns `None` if the containers do not reach each other.
     pub(super) fn measure(&self, hosts: &mut Hosts) -> Result<Option<f64>, String> {
         let (on, off) = if self.has_offloads { ("on", "off") } else { ("off", "on") };
         hosts.run_on_both(&format!("ethtool -K u0 tso {on} gso {on} tx-udp-segmentation {on} tx-udp_tnl-segmentation {on} tx-udp_tnl-csum-segmentation {on} gro {off}"))?;
@@ -80,9 +81,9 @@ impl Case {
         };
         let chain = "chain in { type filter hook prerouting priority -400;";
         hosts.run_on_both(&format!("nft 'table inet bench {{ {chain} iifname u0 {drops} drop; }}; }}'"))?;
-        let value = hosts.are_joined(8).then(|| self.load.measure(hosts));
+        let value = if hosts.containers_are_connected(8) { self.load.measure(hosts).map(Some) } else { Ok(None) };
         hosts.run_on_both("nft delete table inet bench")?;
-        value.transpose()
+        value
     }
 }
 
@@ -103,23 +104,25 @@ impl Load {
                 hosts.serve(11111, "sockperf server -p 11111")?;
                 let command = format!("sockperf ping-pong -i {} -p 11111 -t 1 -m 64 --full-rtt", hosts.server);
                 let report = hosts.run("c1", &command)?;
-                let median = report.lines().find(|line| line.contains("percentile 50.000"));
-                let median = median.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-                median.ok_or_else(|| format!("sockperf says no median:\n{report}"))
+                report
+                    .lines()
+                    .find(|line| line.contains("percentile 50.000"))
+                    .and_then(|line| line.rsplit(' ').next()?.parse().ok())
+                    .ok_or_else(|| format!("sockperf reported no median:\n{report}"))
             }
             Self::Redis(clients) => everyday::redis(hosts, clients),
             Self::Nginx => everyday::nginx(hosts),
             Self::Pings(rate) => everyday::processor_use(hosts, rate),
-            Self::Rest => everyday::memory(hosts),
+            Self::Idle => everyday::memory(hosts),
         }
     }
 }
 
-/// The end of the report of one run.
+/// Runs iperf3 once between the containers, and returns the `end` section of its JSON report.
 fn iperf(hosts: &mut Hosts, options: &str) -> Result<Value, String> {
     hosts.wait("c2", "! ss -Hltn | grep -q :5201")?;
     hosts.serve(5201, "iperf3 -s -1")?;
-    let report = hosts.run("c1", &format!("timeout 60 iperf3 -J -t{SECONDS} -c {} {options}", hosts.server))?;
+    let report = hosts.run("c1", &format!("timeout 60 iperf3 -J -t{IPERF_SECONDS} -c {} {options}", hosts.server))?;
     let mut report: Value = serde_json::from_str(&report).map_err(|error| format!("iperf3: {error}"))?;
     match report["error"].as_str() {
         Some(error) => Err(format!("iperf3: {error}")),
@@ -128,5 +131,5 @@ fn iperf(hosts: &mut Hosts, options: &str) -> Result<Value, String> {
 }
 
 fn number(value: &Value) -> Result<f64, String> {
-    value.as_f64().ok_or_else(|| format!("iperf3 says {value} in place of a number"))
+    value.as_f64().ok_or_else(|| format!("iperf3 reported {value} instead of a number"))
 }

@@ -7,41 +7,42 @@ use std::path::{Path, PathBuf};
 use super::hosts::{Hosts, SIDES, namespace};
 use crate::{debian, failed_at, optimised_program, write_file};
 
-/// One overlay.
+/// An overlay network that the benchmark measures.
 pub(super) struct Contender {
     pub(super) name: &'static str,
-    pub(super) is_there: fn(&Programs) -> bool,
-    /// Joins the two containers.
+    pub(super) is_available: fn(&Programs) -> bool,
+    /// Connects the two containers by this overlay.
     pub(super) set_up: fn(&mut Hosts, &Programs) -> Result<(), String>,
 }
 
 pub(super) const CONTENDERS: [Contender; 7] = [
-    Contender { name: "weft", is_there: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "") },
-    Contender { name: "policy and service", is_there: |_| true, set_up: weft_with_policy_and_service },
+    Contender { name: "weft", is_available: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "") },
+    Contender { name: "policy and service", is_available: |_| true, set_up: weft_with_policy_and_service },
     Contender {
         name: "weft, last release",
-        is_there: |programs| programs.released.exists(),
+        is_available: |programs| programs.released.exists(),
         set_up: |hosts, programs| weft(hosts, &programs.released, ""),
     },
-    Contender { name: "wireguard-go", is_there: Programs::has_peers, set_up: wireguard },
-    Contender { name: "nebula", is_there: Programs::has_peers, set_up: nebula },
+    Contender { name: "wireguard-go", is_available: Programs::has_other_overlays, set_up: wireguard },
+    Contender { name: "nebula", is_available: Programs::has_other_overlays, set_up: nebula },
     Contender {
         name: "trusted subnet",
-        is_there: |_| true,
+        is_available: |_| true,
         set_up: |hosts, programs| weft(hosts, &programs.weft, "--trusted-subnets 192.168.99.0/24"),
     },
-    Contender { name: "kernel VXLAN", is_there: |_| true, set_up: |hosts, _| vxlan(hosts) },
+    Contender { name: "kernel VXLAN", is_available: |_| true, set_up: |hosts, _| vxlan(hosts) },
 ];
 
-/// Where the contenders' programs are.
+/// The paths of the contenders' programs.
 pub(super) struct Programs {
     weft: PathBuf,
     released: PathBuf,
-    peers: PathBuf,
+    other_overlays: PathBuf,
 }
 
 impl Programs {
-    /// Builds weft and fetches the others. Those of Debian 13 are taken everywhere, since older ones lack offloads.
+    /// Builds weft and downloads the other overlays. These always come from Debian 13, since older versions lack
+    /// offloads.
     pub(super) fn get() -> Result<Self, String> {
         let weft = optimised_program()?;
         let root = debian::cache("overlays-trixie")?;
@@ -52,36 +53,54 @@ impl Programs {
         if released.is_empty() {
             println!("The last release is left out: WEFT_RELEASED does not name its program");
         }
-        Ok(Self { weft, released: released.rsplit(':').next().unwrap_or_default().into(), peers: root.join("usr/bin") })
+        Ok(Self {
+            weft,
+            released: released.rsplit(':').next().unwrap_or_default().into(),
+            other_overlays: root.join("usr/bin"),
+        })
     }
 
-    fn has_peers(&self) -> bool {
-        self.peers.join("nebula").exists()
+    fn has_other_overlays(&self) -> bool {
+        self.other_overlays.join("nebula").exists()
     }
 }
 
 fn weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
-    let weft = |n| format!("{} --socket $PWD/{n}.sock", program.display());
     for (n, _) in SIDES {
-        let own = format!("--nickname host{n} --state-dir $PWD/state{n} --no-plugin --no-proxy {flags}");
-        let launch = format!("{} launch --foreground --password a-benchmark-password {own} 192.168.99.1", weft(n));
+        let host_flags = format!("--nickname host{n} --state-dir $PWD/state{n} --no-plugin --no-proxy {flags}");
+        let launch = format!(
+            "{} launch --foreground --password a-benchmark-password {host_flags} 192.168.99.1",
+            weft_command(program, n)
+        );
         hosts.start_daemon(&format!("host{n}"), &launch)?;
     }
     let ready = if flags.is_empty() { "established" } else { "established.*fastdp" };
     for (n, _) in SIDES {
-        let (host, container) = (format!("host{n}"), namespace(&format!("c{n}")));
-        hosts.wait(&host, &format!("{} status connections | grep -v 'no fastdp' | grep -q '{ready}'", weft(n)))?;
-        hosts.run(&host, &format!("{} attach --label side={n} 10.32.0.{n}/24 netns:{container}", weft(n)))?;
+        let host = format!("host{n}");
+        let container = namespace(&format!("c{n}"));
+        hosts.wait(
+            &host,
+            &format!("{} status connections | grep -v 'no fastdp' | grep -q '{ready}'", weft_command(program, n)),
+        )?;
+        hosts.run(
+            &host,
+            &format!("{} attach --label side={n} 10.32.0.{n}/24 netns:{container}", weft_command(program, n)),
+        )?;
     }
     Ok(())
 }
 
-/// The server admits only the client, which reaches it through a service.
+/// Returns the start of a command line for the router of host `n`.
+fn weft_command(program: &Path, n: u8) -> String {
+    format!("{} --socket $PWD/{n}.sock", program.display())
+}
+
+/// Sets up weft with a policy that admits only the client to the server, and a service in front of the server.
 fn weft_with_policy_and_service(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
     weft(hosts, &programs.weft, "")?;
     write_file(&hosts.folder.join("policy.yaml"), POLICY)?;
     hosts.server = "10.32.0.9";
-    let weft = format!("{} --socket $PWD/2.sock", programs.weft.display());
+    let weft = weft_command(&programs.weft, 2);
     let ports = "--port 5201 --port 5201/udp --port 11111/udp --port 6379 --port 8080";
     hosts.run("host2", &format!("{weft} policy apply policy.yaml"))?;
     hosts.run("host2", &format!("{weft} service add server --label side=2 --address {}/24 {ports}", hosts.server))?;
@@ -106,7 +125,7 @@ fn vxlan(hosts: &Hosts) -> Result<(), String> {
             namespace(&format!("c{n}"))
         );
         hosts.run(&format!("host{n}"), &script)?;
-        address(hosts, n, "eth0", 1450)?;
+        configure_link(hosts, n, "eth0", 1450)?;
     }
     Ok(())
 }
@@ -125,30 +144,32 @@ const WIREGUARD_KEYS: [[&str; 2]; 2] = [
 
 fn wireguard(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
     for (n, other) in SIDES {
-        let (host, link) = (format!("host{n}"), format!("wg{}-{n}", std::process::id()));
+        let host = format!("host{n}");
+        let link = format!("wg{}-{n}", std::process::id());
         let socket = PathBuf::from(format!("/var/run/wireguard/{link}.sock"));
-        // One that was killed in an earlier round has left its socket.
+        // A daemon that was killed in an earlier round leaves its socket behind.
         let _ = std::fs::remove_file(&socket);
-        hosts.start_daemon(&host, &format!("{}/wireguard-go -f {link}", programs.peers.display()))?;
+        hosts.start_daemon(&host, &format!("{}/wireguard-go -f {link}", programs.other_overlays.display()))?;
         hosts.wait(&host, &format!("test -S {}", socket.display()))?;
-        let ([private, _], [_, public]) = (WIREGUARD_KEYS[usize::from(n - 1)], WIREGUARD_KEYS[usize::from(other - 1)]);
+
+        let [private, _] = WIREGUARD_KEYS[usize::from(n - 1)];
+        let [_, public] = WIREGUARD_KEYS[usize::from(other - 1)];
         let settings = format!(
             "set=1\nprivate_key={private}\nlisten_port=51820\npublic_key={public}\nendpoint=192.168.99.{other}:51820\nallowed_ip=10.32.0.0/24\n\n"
         );
-        let set = UnixStream::connect(&socket).and_then(|mut api| {
-            api.write_all(settings.as_bytes())?;
-            api.read(&mut [0; 64])
-        });
-        set.map_err(failed_at(&socket))?;
-        // It opens its port when the link first comes up, in the namespace of the process.
+        let mut api = UnixStream::connect(&socket).map_err(failed_at(&socket))?;
+        api.write_all(settings.as_bytes()).and_then(|()| api.read(&mut [0; 64])).map_err(failed_at(&socket))?;
+        drop(api);
+
+        // wireguard-go opens its port when the link first comes up, in the namespace of the process.
         hosts.run(&host, &format!("ip link set {link} up"))?;
-        give_to_container(hosts, n, &link)?;
+        move_to_container(hosts, n, &link)?;
     }
     Ok(())
 }
 
 fn nebula(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
-    let programs = programs.peers.display();
+    let programs = programs.other_overlays.display();
     hosts.run("host1", &format!("{programs}/nebula-cert ca -name bench"))?;
     for (n, other) in SIDES {
         let host = format!("host{n}");
@@ -165,19 +186,19 @@ firewall: {{outbound: {any}, inbound: {any}}}
         write_file(&hosts.folder.join(format!("{n}.yml")), settings)?;
         hosts.start_daemon(&host, &format!("{programs}/nebula -config {n}.yml"))?;
         hosts.wait(&host, "ip route show dev neb0 | grep -q 10.32")?;
-        give_to_container(hosts, n, "neb0")?;
+        move_to_container(hosts, n, "neb0")?;
     }
     Ok(())
 }
 
-/// Moves a tunnel's device into the container. That spares it the bridge and the veth that the others pass.
-fn give_to_container(hosts: &Hosts, n: u8, link: &str) -> Result<(), String> {
+/// Moves a tunnel's device into the container, so that its traffic skips the bridge and veth of the other overlays.
+fn move_to_container(hosts: &Hosts, n: u8, link: &str) -> Result<(), String> {
     let container = namespace(&format!("c{n}"));
     hosts.run(&format!("host{n}"), &format!("ip link set {link} netns {container}"))?;
-    address(hosts, n, link, 1420)
+    configure_link(hosts, n, link, 1420)
 }
 
-fn address(hosts: &Hosts, n: u8, link: &str, mtu: u16) -> Result<(), String> {
+fn configure_link(hosts: &Hosts, n: u8, link: &str, mtu: u16) -> Result<(), String> {
     let script = format!("ip addr add 10.32.0.{n}/24 dev {link}; ip link set {link} mtu {mtu} up");
     hosts.run(&format!("c{n}"), &script).map(drop)
 }

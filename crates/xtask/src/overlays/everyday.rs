@@ -1,4 +1,4 @@
-//! The loads of an ordinary day: requests to Redis and nginx, and what the daemons use while traffic is light.
+//! Everyday loads: requests to Redis and nginx, and what the daemons use while traffic is light.
 
 use std::fs;
 use std::thread;
@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use super::hosts::Hosts;
 use crate::{engines, failed_at, write_file};
 
-/// Thousands of `GET` requests that Redis answers each second.
+/// Measures how many thousand `GET` requests Redis answers each second.
 pub(super) fn redis(hosts: &mut Hosts, clients: u32) -> Result<f64, String> {
-    // The tools have the server's program, whose role depends on its name. The server's package would start a server.
+    // redis-tools contains the server's program, whose role depends on its name. Installing redis-server would start a
+    // server.
     hosts.run("c2", "ln -sf \"$(command -v redis-check-rdb)\" redis-server")?;
     hosts.serve(6379, "./redis-server --protected-mode no --save ''")?;
     let requests = if clients == 1 { 15_000 } else { 100_000 };
@@ -18,7 +19,7 @@ pub(super) fn redis(hosts: &mut Hosts, clients: u32) -> Result<f64, String> {
     Ok(number_after(&report, r#""GET",""#)? / 1e3)
 }
 
-/// Thousands of requests for a page of 10 kB that nginx answers each second, over 32 connections.
+/// Measures how many thousand requests for a page of 10 kB nginx answers each second, over 32 connections.
 pub(super) fn nginx(hosts: &mut Hosts) -> Result<f64, String> {
     write_file(&hosts.folder.join("index.html"), "x".repeat(10_000))?;
     write_file(&hosts.folder.join("nginx.conf"), NGINX_SETTINGS)?;
@@ -31,7 +32,7 @@ pub(super) fn nginx(hosts: &mut Hosts) -> Result<f64, String> {
     Ok(number_after(&report, "Requests/sec:")? / 1e3)
 }
 
-/// One process, so that nothing is left when it is killed, and no file outside its folder.
+/// The configuration of nginx: a single process, so that a kill leaves nothing running, and no file outside its folder.
 const NGINX_SETTINGS: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
 http {
     access_log off;
@@ -39,7 +40,7 @@ http {
     server { listen 8080; root .; }
 }";
 
-/// The percentage of one processor that both daemons together use for so many pings a second.
+/// Measures the percentage of one processor that both daemons together use at the given number of pings a second.
 pub(super) fn processor_use(hosts: &Hosts, pings: u32) -> Result<f64, String> {
     // At shorter intervals `ping` spins, so several send 500 a second each. They start at different times, as clients do.
     let script = format!("for _ in $(seq {}); do ping -q -i 0.002 -w 4 10.32.0.2 & done; wait", pings / 500);
@@ -56,7 +57,7 @@ pub(super) fn processor_use(hosts: &Hosts, pings: u32) -> Result<f64, String> {
     })
 }
 
-/// The time that all threads of the daemons have run. The scheduler's own figure is exact, while that in `stat` is sampled.
+/// Returns the time that all threads of the daemons have run. `schedstat` is exact, while `stat` is sampled.
 fn processor_time(hosts: &Hosts) -> Result<Duration, String> {
     let mut nanoseconds = 0.0;
     for pid in &hosts.daemon_pids {
@@ -68,7 +69,7 @@ fn processor_time(hosts: &Hosts) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(nanoseconds / 1e9))
 }
 
-/// The resident megabytes of the first host's daemon; 0 if the overlay has none.
+/// Returns the resident megabytes of the first host's daemon, or 0 if the overlay has none.
 pub(super) fn memory(hosts: &Hosts) -> Result<f64, String> {
     let Some(pid) = hosts.daemon_pids.first() else {
         return Ok(0.0);
@@ -78,7 +79,7 @@ pub(super) fn memory(hosts: &Hosts) -> Result<f64, String> {
     Ok(number_after(&status, "VmRSS:")? * 1024.0 / 1e6)
 }
 
-/// The number that follows a label in a program's output.
+/// Parses the number that follows a label in a program's output.
 fn number_after(output: &str, label: &str) -> Result<f64, String> {
     let (_, rest) = output.split_once(label).unwrap_or_default();
     let digits = rest.trim_start().split(|c: char| !c.is_ascii_digit() && c != '.').next();

@@ -4,21 +4,21 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use crate::debian::finish;
+use crate::capture::stdout_of;
 use crate::failed_at;
 
 /// The hosts' numbers, each with that of the other. Host N has the address 192.168.99.N, and its container 10.32.0.N.
 pub(super) const SIDES: [(u8, u8); 2] = [(1, 2), (2, 1)];
-const PLACES: [&str; 4] = ["host1", "host2", "c1", "c2"];
+const NODES: [&str; 4] = ["host1", "host2", "c1", "c2"];
 
-/// Bridges do not filter, whatever modules this machine has loaded. A connection that times out keeps its hash, or in VXLAN
-/// it would become a new flow and escape a limit for each flow.
+/// A script that sets up each namespace. Bridges do not filter, whatever modules this machine has loaded. A connection
+/// that times out keeps its hash, or in VXLAN it would become a new flow and escape a limit for each flow.
 const SETTINGS: &str = "ip link set lo up; cd /proc/sys/net
     for file in bridge/bridge-nf-call-iptables core/txrehash; do [ ! -e $file ] || echo 0 >$file; done";
 
-/// The namespaces, and what runs in them. All of it goes with this value.
+/// The benchmark's namespaces and the processes in them. All are removed on drop.
 pub(super) struct Hosts {
-    /// For the files of a contender, and the working directory of all commands.
+    /// The folder for a contender's files, which is also the working directory of all commands.
     pub(super) folder: PathBuf,
     /// The address at which the client in `c1` reaches the servers in `c2`.
     pub(super) server: &'static str,
@@ -27,9 +27,9 @@ pub(super) struct Hosts {
     children: Vec<Child>,
 }
 
-/// The full name of a place's namespace.
-pub(super) fn namespace(place: &str) -> String {
-    format!("bench{}-{place}", std::process::id())
+/// Returns the name of the network namespace of a host or container.
+pub(super) fn namespace(node: &str) -> String {
+    format!("bench{}-{node}", std::process::id())
 }
 
 impl Hosts {
@@ -37,9 +37,9 @@ impl Hosts {
         let folder = std::env::temp_dir().join(namespace("files"));
         fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
         let hosts = Self { folder, server: "10.32.0.2", daemon_pids: Vec::new(), children: Vec::new() };
-        for place in PLACES {
-            finish(Command::new("ip").args(["netns", "add", &namespace(place)]))?;
-            hosts.run(place, SETTINGS)?;
+        for node in NODES {
+            stdout_of(Command::new("ip").args(["netns", "add", &namespace(node)]))?;
+            hosts.run(node, SETTINGS)?;
         }
         hosts.run("host1", &format!("ip link add u0 type veth peer name u0 netns {}", namespace("host2")))?;
         for (n, _) in SIDES {
@@ -48,12 +48,12 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// Runs a shell script in a place, and returns what it printed.
-    pub(super) fn run(&self, place: &str, script: &str) -> Result<String, String> {
-        finish(&mut self.command(place, script))
+    /// Runs a shell script in a host or container, and returns its standard output.
+    pub(super) fn run(&self, node: &str, script: &str) -> Result<String, String> {
+        stdout_of(&mut self.command(node, script))
     }
 
-    /// The same on both hosts.
+    /// Runs a shell script on both hosts, one after the other.
     pub(super) fn run_on_both(&self, script: &str) -> Result<(), String> {
         SIDES.iter().try_for_each(|(n, _)| self.run(&format!("host{n}"), script).map(drop))
     }
@@ -74,30 +74,33 @@ impl Hosts {
         self.wait("c2", &listens)
     }
 
-    /// Starts a program that runs until the hosts go, and returns its process ID.
-    fn spawn(&mut self, place: &str, program: &str) -> Result<u32, String> {
-        let mut command = self.command(place, &format!("exec {program}"));
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let child = child.map_err(|error| format!("{program}: {error}"))?;
+    /// Starts a program that runs until the hosts are dropped, and returns its process ID.
+    fn spawn(&mut self, node: &str, program: &str) -> Result<u32, String> {
+        let mut command = self.command(node, &format!("exec {program}"));
+        let child = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .map_err(|error| format!("{program}: {error}"))?;
         let pid = child.id();
         self.children.push(child);
         Ok(pid)
     }
 
     /// Waits up to half a minute for a script to succeed.
-    pub(super) fn wait(&self, place: &str, script: &str) -> Result<(), String> {
+    pub(super) fn wait(&self, node: &str, script: &str) -> Result<(), String> {
         let tries = format!("for _ in $(seq 300); do {script} && exit; sleep 0.1; done; exit 1");
-        self.run(place, &tries).map(drop)
+        self.run(node, &tries).map(drop)
     }
 
-    /// Whether a ping between the containers is answered within about so many seconds.
-    pub(super) fn are_joined(&self, secs: u32) -> bool {
+    /// Returns whether a ping between the containers is answered within about `secs` seconds.
+    pub(super) fn containers_are_connected(&self, secs: u32) -> bool {
         (0..secs).any(|_| self.run("c1", "ping -c1 -W1 10.32.0.2").is_ok())
     }
 
-    fn command(&self, place: &str, script: &str) -> Command {
+    fn command(&self, node: &str, script: &str) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &namespace(place), "sh", "-ec", script]);
+        command.args(["netns", "exec", &namespace(node), "sh", "-ec", script]);
         command.current_dir(&self.folder).stdin(Stdio::null());
         command
     }
@@ -108,8 +111,8 @@ impl Drop for Hosts {
         for child in &mut self.children {
             let _ = child.kill().and_then(|()| child.wait());
         }
-        for place in PLACES {
-            let _ = finish(Command::new("ip").args(["netns", "delete", &namespace(place)]));
+        for node in NODES {
+            let _ = stdout_of(Command::new("ip").args(["netns", "delete", &namespace(node)]));
         }
         let _ = fs::remove_dir_all(&self.folder);
     }

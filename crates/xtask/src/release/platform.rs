@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use crate::step::cargo;
 use crate::{built, conda, install_packages};
 
-/// A kind of processor.
+/// A processor architecture that weft is released for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Platform {
-    /// Its name for Rust, rpm and `uname`.
+    /// The architecture's name in Rust, rpm and `uname`.
     pub(crate) machine: &'static str,
-    /// Its name for Debian and in images.
+    /// The architecture's name in Debian and in container images.
     pub(crate) architecture: &'static str,
-    /// Debian's packages with the compiler and the C library that build for it on another.
+    /// Debian's packages with the cross compiler and the C library for this architecture.
     cross: [&'static str; 2],
 }
 
@@ -33,7 +33,7 @@ impl Platform {
         Self { machine: "aarch64", architecture: "arm64", cross: ["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"] },
     ];
 
-    /// This machine's.
+    /// Returns the platform of this machine.
     pub(crate) fn host() -> Result<Self, String> {
         Self::ALL.into_iter().find(|platform| platform.is_host()).ok_or(format!("there is no release for {ARCH}"))
     }
@@ -42,17 +42,17 @@ impl Platform {
         self.machine == ARCH
     }
 
-    /// Its name for cargo. With one that is named, build scripts are built without `RUSTFLAGS`.
+    /// Returns the target triple for cargo. With an explicit target, build scripts are compiled without `RUSTFLAGS`.
     pub(crate) fn target(self) -> String {
         format!("{}-unknown-linux-gnu", self.machine)
     }
 
-    /// Debian's package whose C library is linked in.
+    /// Returns the Debian package whose C library is linked in.
     pub(super) fn libc(self) -> &'static str {
         if self.is_host() { "libc6-dev" } else { self.cross[1] }
     }
 
-    /// Builds the program, which needs no library.
+    /// Builds the statically linked program for this platform.
     pub(crate) fn program(self) -> Result<Program, String> {
         let target = self.target();
         // Frame pointers let profilers walk the stack.
@@ -60,14 +60,15 @@ impl Platform {
         let mut build =
             cargo("build", &format!("build --release --locked --bin weft --target {target}")).env("RUSTFLAGS", flags);
         if !self.is_host() {
-            let (gcc, libc) =
-                (format!("{}-linux-gnu-gcc", self.machine), format!("/usr/{}-linux-gnu/lib/libc.a", self.machine));
+            let gcc = format!("{}-linux-gnu-gcc", self.machine);
+            let libc = format!("/usr/{}-linux-gnu/lib/libc.a", self.machine);
             install_packages(&[(&gcc, self.cross[0]), (&libc, self.cross[1])])?;
             let packages =
                 ["rust".to_owned(), format!("rust-std-{target}"), format!("rust-std-{ARCH}-unknown-linux-gnu")];
-            let [rust, theirs, ours] = packages.map(|package| format!("{package}={CROSS_RUST}"));
-            // Without conda's own C compiler.
-            let programs = conda::programs(&format!("rust-{}", self.machine), &["--no-deps", &rust, &theirs, &ours])?;
+            let [rust, target_std, host_std] = packages.map(|package| format!("{package}={CROSS_RUST}"));
+            // `--no-deps` leaves out conda's own C compiler.
+            let programs =
+                conda::programs(&format!("rust-{}", self.machine), &["--no-deps", &rust, &target_std, &host_std])?;
             let linker = format!("CARGO_TARGET_{}_LINKER", target.to_uppercase().replace('-', "_"));
             build = build.env("RUSTC", programs.join("rustc")).env(&linker, gcc);
         }

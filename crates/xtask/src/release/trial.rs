@@ -4,10 +4,11 @@ use std::path::Path;
 
 use super::VERSION;
 use crate::step::Step;
-use crate::{debian, install_packages, needs_namespaces};
+use crate::{debian, install_packages, prepare_for_namespaces};
 
+/// Lints the debs in `dist`, installs the rpm, and runs the arm64 program beside the x86-64 one.
 pub(super) fn run(dist: &Path) -> Result<(), String> {
-    needs_namespaces()?;
+    prepare_for_namespaces()?;
     install_packages(&[
         ("lintian", "lintian"),
         ("qemu-system-aarch64", "qemu-system-arm"),
@@ -19,7 +20,7 @@ pub(super) fn run(dist: &Path) -> Result<(), String> {
     let rpm = dist.join(format!("weft-{VERSION}-1.x86_64.rpm"));
     Step::new("the rpm", "tests/release/rpm.sh").args([rpm]).run()?;
     let machine = debian::cache("arm64-machine")?;
-    debian::unpack_whole_for("arm64", "bookworm", &["linux-image-cloud-arm64", "busybox-static"], &machine)?;
+    debian::unpack_for_architecture("arm64", "bookworm", &["linux-image-cloud-arm64", "busybox-static"], &machine)?;
     let [x86, arm] = ["x86_64", "aarch64"].map(|machine| dist.join(format!("weft-{VERSION}-{machine}.tar.gz")));
     Step::new("arm64 beside x86-64", "tests/release/arm64.sh").args([machine, x86, arm]).run()
 }
