@@ -20,7 +20,7 @@ const DARK: &str = "--blink-settings=preferredColorScheme=0";
 const LIGHT: &str = "--blink-settings=preferredColorScheme=1";
 
 #[test]
-fn what_is_wrong_comes_first_among_few_hosts_and_many() {
+fn hosts_that_are_down_are_listed_first_in_small_and_large_networks() {
     for (hosts, is_broken, summary, first) in [
         (3, false, "3 of 3 hosts up · 3 containers", ">host1<"),
         (3, true, "2 of 3 hosts up · 2 containers", ">host3<"),
@@ -29,13 +29,13 @@ fn what_is_wrong_comes_first_among_few_hosts_and_many() {
     ] {
         for (name, scheme) in [("light", LIGHT), ("dark", DARK)] {
             let state = if is_broken { "broken" } else { "healthy" };
-            let picture = format!("--screenshot={}/page-{hosts}-{state}-{name}.png", env!("CARGO_TARGET_TMPDIR"));
-            let page = browse(serve(report(hosts, is_broken), ""), &[scheme, &picture]);
+            let screenshot = format!("--screenshot={}/page-{hosts}-{state}-{name}.png", env!("CARGO_TARGET_TMPDIR"));
+            let page = browse(serve(report(hosts, is_broken), ""), &[scheme, &screenshot]);
             let verdict = if is_broken { ">3 problems<" } else { ">healthy<" };
             for text in [summary, verdict, ">shop<", ">default/db<", ">office<", ">web1<"] {
                 assert!(page.contains(text), "{text}: {page}");
             }
-            let rows = rows(&page);
+            let rows = host_rows(&page);
             assert_eq!(rows.len(), hosts.min(200));
             assert!(rows[0].contains(first), "{}", rows[0]);
         }
@@ -43,65 +43,45 @@ fn what_is_wrong_comes_first_among_few_hosts_and_many() {
 }
 
 #[test]
-fn one_host_of_a_thousand_is_found_by_keyboard() {
+fn keyboard_search_finds_one_host_among_a_thousand() {
     let keys = "setTimeout(() => {
         dispatchEvent(new KeyboardEvent('keydown', { key: '/' }));
         document.execCommand('insertText', false, 'web777.');
     }, 500)";
     let page = browse(serve(report(1000, false), keys), &[]);
-    assert!(matches!(rows(&page)[..], [row] if row.contains(">host777<")), "{page}");
+    assert!(matches!(host_rows(&page)[..], [row] if row.contains(">host777<")), "{page}");
 }
 
 #[test]
-fn flows_are_shown_once_they_are_opened() {
+fn flows_are_shown_only_after_their_section_is_expanded() {
     assert!(!browse(serve(report(2, false), ""), &[]).contains(">5432/tcp<"));
-    let picture = format!("--screenshot={}/page-flows.png", env!("CARGO_TARGET_TMPDIR"));
+    let screenshot = format!("--screenshot={}/page-flows.png", env!("CARGO_TARGET_TMPDIR"));
     let open = "setTimeout(() => document.querySelectorAll('summary').forEach(one => one.click()), 300)";
-    let page = browse(serve(report(2, false), open), &["--window-size=1280,1600", &picture]);
+    let page = browse(serve(report(2, false), open), &["--window-size=1280,1600", &screenshot]);
     for cell in [">5432/tcp<", ">host2 is not reached<", ">in 0.31 ms<"] {
         assert!(page.contains(cell), "{cell}: {page}");
     }
 }
 
 #[test]
-fn what_another_host_calls_itself_is_text() {
+fn html_in_a_peers_nickname_is_escaped() {
     let mut report = report(2, false);
     report["router"]["peers"][1]["nickname"] = json!("<b>bold</b>");
     let page = browse(serve(report, ""), &[]);
     assert!(page.contains("&lt;b&gt;bold") && !page.contains("><b>bold"), "{page}");
 }
 
-/// The report of the first of so many hosts, each with one container. If it is broken, the third of every hundred is
-/// down, and with it a service and a gateway.
+/// Builds the report of the first of `hosts` hosts, each with one container. If `is_broken`, the third of every hundred
+/// is down, and with it a service and a gateway.
 fn report(hosts: usize, is_broken: bool) -> Value {
-    let name = |n: usize| format!("02:00:00:00:{:02x}:{:02x}", n >> 8, n & 0xff);
-    let is_down = |n: &usize| is_broken && n % 100 == 3;
-    let peer = |n: usize| {
-        let reachable = match n {
-            1 => json!("us"),
-            2..=20 => json!("direct"),
-            _ => json!({ "via": name(2) }),
-        };
-        let neighbours = (1..=hosts).filter(|other| hosts <= 20 && *other != n);
-        let links = neighbours.map(|other| json!({ "peer": name(other), "established": true }));
-        json!({
-            "name": name(n), "nickname": format!("host{n}"), "version": "0.2.0",
-            "links": links.collect::<Value>(), "reachable": reachable,
-        })
-    };
-    let connection = |n: usize| json!({ "peer": name(n), "state": "established", "cipher": "aegis-256", "rtt_us": 400 + n, "info": "" });
-    let container = |n: usize| {
-        json!({
-            "name": format!("web{n}"), "names": [format!("web{n}"), format!("web{n}.shop")], "id": n, "network": "default",
-            "peer": name(n), "host": format!("host{n}"), "down": is_down(&n), "addresses": [format!("10.32.{}.{}", n >> 8, n & 0xff)],
-        })
-    };
-    let up = || (1..=hosts).filter(|n| !is_down(n));
+    let is_down = |n: usize| is_broken && n % 100 == 3;
+    let (down, up): (Vec<usize>, Vec<usize>) = (1..=hosts).partition(|n| is_down(*n));
+
     let mut report: Value = serde_json::from_str(REPORT).unwrap();
-    report["router"]["peers"] = up().map(peer).collect();
-    report["router"]["down"] = (1..=hosts).filter(is_down).map(peer).collect();
-    report["router"]["connections"] = up().filter(|n| (2..=20).contains(n)).map(connection).collect();
-    report["containers"] = (1..=hosts).map(container).collect();
+    report["router"]["peers"] = up.iter().map(|n| peer(*n, hosts)).collect();
+    report["router"]["down"] = down.iter().map(|n| peer(*n, hosts)).collect();
+    report["router"]["connections"] = up.into_iter().filter(|n| (2..=20).contains(n)).map(connection).collect();
+    report["containers"] = (1..=hosts).map(|n| container(n, is_down(n))).collect();
     report["policy_list"] = json!([{ "name": "default/db", "source": "weft", "selects": 1 }]);
     report["services"] = json!([{
         "service": { "name": "shop", "addresses": ["10.47.0.1/12"], "ports": [{ "port": 80, "target": 8080, "protocol": "tcp" }] },
@@ -122,11 +102,43 @@ fn report(hosts: usize, is_broken: bool) -> Value {
     report
 }
 
-/// Serves the page, with a script behind its own, and the report; until the tests end.
+fn peer_name(n: usize) -> String {
+    format!("02:00:00:00:{:02x}:{:02x}", n >> 8, n & 0xff)
+}
+
+/// Builds the report's entry for host `n`. Up to 20 hosts form a full mesh; further ones are reached through host 2.
+fn peer(n: usize, hosts: usize) -> Value {
+    let reachable = match n {
+        1 => json!("us"),
+        2..=20 => json!("direct"),
+        _ => json!({ "via": peer_name(2) }),
+    };
+    let neighbours = (1..=hosts).filter(|other| hosts <= 20 && *other != n);
+    let links: Value = neighbours.map(|other| json!({ "peer": peer_name(other), "established": true })).collect();
+    json!({
+        "name": peer_name(n), "nickname": format!("host{n}"), "version": "0.2.0",
+        "links": links, "reachable": reachable,
+    })
+}
+
+fn connection(n: usize) -> Value {
+    json!({ "peer": peer_name(n), "state": "established", "cipher": "aegis-256", "rtt_us": 400 + n, "info": "" })
+}
+
+fn container(n: usize, is_down: bool) -> Value {
+    json!({
+        "name": format!("web{n}"), "names": [format!("web{n}"), format!("web{n}.shop")], "id": n, "network": "default",
+        "peer": peer_name(n), "host": format!("host{n}"), "down": is_down,
+        "addresses": [format!("10.32.{}.{}", n >> 8, n & 0xff)],
+    })
+}
+
+/// Serves the status page, with `script` after its own, and the report, until the tests end.
 fn serve(report: Value, script: &str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (page, report) = (format!("{PAGE}<script>{script}</script>"), report.to_string());
+    let page = format!("{PAGE}<script>{script}</script>");
+    let report = report.to_string();
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
@@ -142,7 +154,7 @@ fn serve(report: Value, script: &str) -> SocketAddr {
     address
 }
 
-/// The document after its scripts have run for a second.
+/// Loads the page in Chromium, and returns the document after its scripts have run for a second.
 fn browse(server: SocketAddr, options: &[&str]) -> String {
     let profile = tempfile::tempdir().unwrap();
     let mut browser = Command::new("chromium");
@@ -151,7 +163,7 @@ fn browse(server: SocketAddr, options: &[&str]) -> String {
     browser.args(["--window-size=1280,1000", "--virtual-time-budget=1000", "--dump-dom"]);
     browser.arg(format!("--user-data-dir={}", profile.path().display()));
     if nix::unistd::geteuid().is_root() {
-        // It does not start as root otherwise.
+        // Chromium refuses to start as root with its sandbox.
         browser.arg("--no-sandbox");
     }
     let output = browser.args(options).arg(format!("http://{server}/")).output().unwrap();
@@ -159,8 +171,8 @@ fn browse(server: SocketAddr, options: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The rows of the table of hosts.
-fn rows(page: &str) -> Vec<&str> {
+/// Returns the rows of the page's table of hosts.
+fn host_rows(page: &str) -> Vec<&str> {
     let (_, table) = page.split_once("<tbody id=\"hosts\">").unwrap();
     let (table, _) = table.split_once("</tbody>").unwrap();
     table.split("<tr>").skip(1).collect()

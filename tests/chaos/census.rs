@@ -1,4 +1,4 @@
-//! What there is of things that could pile up, before and after.
+//! Counts the resources that could leak on each host, to compare them before and after the faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,10 +7,12 @@ use std::time::Duration;
 use support::eventually;
 use support::lab::Lab;
 
-/// How much memory a router may have gained, in KiB.
-const GROWTH: u64 = 16 * 1024;
+/// The memory that a router may gain during the run.
+const MAX_MEMORY_GROWTH_KIB: u64 = 16 * 1024;
+/// The number of resources that [`Counts::compare`] checks.
+const CHECKS_PER_HOST: u64 = 7;
 
-/// What each host has.
+/// The resources in use on each host at one moment.
 #[derive(Debug)]
 pub(crate) struct Census {
     hosts: BTreeMap<String, Counts>,
@@ -20,8 +22,8 @@ pub(crate) struct Census {
 struct Counts {
     links: BTreeSet<String>,
     rules: BTreeSet<String>,
-    files: usize,
-    memory: u64,
+    open_files: usize,
+    memory_kib: u64,
     zombies: Vec<String>,
     processes: usize,
     namespaces: usize,
@@ -29,103 +31,107 @@ struct Counts {
 
 impl Census {
     pub(crate) fn take(lab: &Lab, hosts: u16) -> Self {
-        let hosts = (1..=hosts).map(|n| format!("host{n}"));
-        let hosts = hosts.map(|host| (host.clone(), Counts::of(lab, &host)));
-        Self { hosts: hosts.collect() }
+        let mut counts = BTreeMap::new();
+        for n in 1..=hosts {
+            let host = format!("host{n}");
+            counts.insert(host.clone(), Counts::of(lab, &host));
+        }
+        Self { hosts: counts }
     }
 
-    /// Compares with what there is now: how many things were compared, and what is wrong.
-    pub(crate) fn compare(&self, lab: &Lab, hosts: u16) -> Vec<(u64, Vec<String>)> {
-        let compare = |host: String| {
-            let before = &self.hosts[&host];
-            let mut wrong = Vec::new();
-            // What is on its way out may take a moment.
+    /// Compares the census with the present state. Returns the number of checks, and the failures.
+    pub(crate) fn compare(&self, lab: &Lab) -> (u64, Vec<String>) {
+        let mut checks = 0;
+        let mut failures = Vec::new();
+        for (host, before) in &self.hosts {
+            let mut leaks = Vec::new();
+            // Resources that are being released may take a moment to disappear.
             for _ in 0..10 {
-                wrong = before.compare(&Counts::of(lab, &host), &host);
-                if wrong.is_empty() {
+                leaks = before.compare(&Counts::of(lab, host));
+                if leaks.is_empty() {
                     break;
                 }
                 std::thread::sleep(Duration::from_secs(1));
             }
-            (7, wrong)
-        };
-        (1..=hosts).map(|n| compare(format!("host{n}"))).collect()
+            checks += CHECKS_PER_HOST;
+            failures.extend(leaks.iter().map(|leak| format!("{host}: {leak}")));
+        }
+        (checks, failures)
     }
 }
 
 impl Counts {
     fn of(lab: &Lab, host: &str) -> Self {
-        let ok = |words: &[&str]| lab.ok(host, words);
         // A router that was launched a moment ago opens its files one after the other.
         let pid = eventually("a router runs", Duration::from_secs(10), || {
-            let pid = lab.exec(host, &["cat", "/run/weft/weft.pid"]);
-            (pid.code == Some(0)).then(|| pid.stdout.trim().to_owned()).ok_or("none")
+            let outcome = lab.exec(host, &["cat", "/run/weft/weft.pid"]);
+            if outcome.code == Some(0) { Ok(outcome.stdout.trim().to_owned()) } else { Err("there is no pid file") }
         });
-        let links = ok(&["ip", "-o", "link"]);
-        let links = links.lines().filter_map(|line| line.split(": ").nth(1));
-        let rules = ok(&["nft", "-s", "list", "ruleset"]);
-        let files = ok(&["ls", &format!("/proc/{pid}/fd")]).lines().count();
-        let status = ok(&["cat", &format!("/proc/{pid}/status")]);
-        let memory = status.lines().find_map(|line| {
+        let links = lab.ok(host, &["ip", "-o", "link"]);
+        let rules = lab.ok(host, &["nft", "-s", "list", "ruleset"]);
+        let open_files = lab.ok(host, &["ls", &format!("/proc/{pid}/fd")]).lines().count();
+        let status = lab.ok(host, &["cat", &format!("/proc/{pid}/status")]);
+        let memory_kib = status.lines().find_map(|line| {
             let rest = line.strip_prefix("VmRSS:")?;
             rest.split_whitespace().next()?.parse().ok()
         });
-        let states = ok(&["sh", "-c", "cat /proc/[0-9]*/stat 2>/dev/null; true"]);
+        let states = lab.ok(host, &["sh", "-c", "cat /proc/[0-9]*/stat 2>/dev/null; true"]);
         let zombies = states.lines().filter(|line| line.contains(") Z ")).map(str::to_owned);
         Self {
-            links: links.map(str::to_owned).collect(),
+            links: links.lines().filter_map(|line| line.split(": ").nth(1)).map(str::to_owned).collect(),
             rules: rules.lines().map(|line| line.trim().to_owned()).collect(),
-            files,
-            memory: memory.unwrap(),
+            open_files,
+            memory_kib: memory_kib.unwrap(),
             zombies: zombies.collect(),
             processes: states.lines().count(),
-            namespaces: ok(&["sh", "-c", NAMESPACES]).lines().count(),
+            namespaces: lab.ok(host, &["sh", "-c", NAMESPACES]).lines().count(),
         }
     }
 
-    fn compare(&self, now: &Self, host: &str) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let mut check = |holds: bool, what: &str, before: String, now: String| {
-            if !holds {
-                wrong.push(format!("{host}: {what}: {before} before, {now} now"));
+    /// Describes each resource that has leaked or changed between `self` and `now`.
+    fn compare(&self, now: &Self) -> Vec<String> {
+        let mut leaks = Vec::new();
+        for (what, before, after) in [("links", &self.links, &now.links), ("firewall rules", &self.rules, &now.rules)] {
+            if before != after {
+                let gone: Vec<_> = before.difference(after).collect();
+                let new: Vec<_> = after.difference(before).collect();
+                leaks.push(format!("{what}: {gone:?} are gone, {new:?} are new"));
             }
-        };
-        let sets = |what: &str, a: &BTreeSet<String>, b: &BTreeSet<String>| {
-            let gone: Vec<_> = a.difference(b).collect();
-            let new: Vec<_> = b.difference(a).collect();
-            (a == b, what.to_owned(), format!("gone {gone:?}"), format!("new {new:?}"))
-        };
-        for (holds, what, before, after) in
-            [sets("links", &self.links, &now.links), sets("firewall rules", &self.rules, &now.rules)]
-        {
-            check(holds, &what, before, after);
         }
-        // One for each connection, and connections may be being made anew.
-        let files = now.files <= self.files + 8;
-        check(files, "open files", self.files.to_string(), now.files.to_string());
-        let memory = now.memory <= self.memory + GROWTH;
-        check(memory, "KiB of memory", self.memory.to_string(), now.memory.to_string());
-        check(now.zombies.is_empty(), "zombies", "none".into(), format!("{:?}", now.zombies));
-        let processes = now.processes <= self.processes;
-        check(processes, "processes", self.processes.to_string(), now.processes.to_string());
-        let (before, after) = (self.namespaces, now.namespaces);
-        check(after == before, "network namespaces", before.to_string(), after.to_string());
-        wrong
+        // Each connection has a file, and some connections may be in the middle of reconnecting.
+        if now.open_files > self.open_files + 8 {
+            leaks.push(format!("open files: {} before, {} now", self.open_files, now.open_files));
+        }
+        if now.memory_kib > self.memory_kib + MAX_MEMORY_GROWTH_KIB {
+            leaks.push(format!("KiB of memory: {} before, {} now", self.memory_kib, now.memory_kib));
+        }
+        if !now.zombies.is_empty() {
+            leaks.push(format!("zombies: none before, {:?} now", now.zombies));
+        }
+        if now.processes > self.processes {
+            leaks.push(format!("processes: {} before, {} now", self.processes, now.processes));
+        }
+        if now.namespaces != self.namespaces {
+            leaks.push(format!("network namespaces: {} before, {} now", self.namespaces, now.namespaces));
+        }
+        leaks
     }
 }
 
 /// Lists the network namespaces that processes of a host are in.
 const NAMESPACES: &str = "for p in /proc/[0-9]*; do readlink $p/ns/net; done 2>/dev/null | sort -u";
 
-/// What a lab that is down has left: processes that carry its name.
-pub(crate) fn left_outside() -> Vec<String> {
-    let us = format!("chaos-{}", std::process::id());
+/// Describes the processes that outlived the lab, which are found by its name in their command lines.
+pub(crate) fn leftover_processes() -> Vec<String> {
+    let lab_name = format!("chaos-{}", std::process::id());
     let processes = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
-    let left = processes.filter_map(|process| {
-        let pid: u32 = process.file_name().to_str()?.parse().ok()?;
-        let words = fs::read(process.path().join("cmdline")).ok()?;
-        let words = String::from_utf8_lossy(&words).replace('\0', " ");
-        (pid != std::process::id() && words.contains(&us)).then(|| format!("left behind: {words}"))
-    });
-    left.collect()
+    processes
+        .filter_map(|process| {
+            let pid: u32 = process.file_name().to_str()?.parse().ok()?;
+            let bytes = fs::read(process.path().join("cmdline")).ok()?;
+            let cmdline = String::from_utf8_lossy(&bytes).replace('\0', " ");
+            let is_leftover = pid != std::process::id() && cmdline.contains(&lab_name);
+            is_leftover.then(|| format!("left behind: {cmdline}"))
+        })
+        .collect()
 }

@@ -1,10 +1,10 @@
-//! `cargo xtask chaos`: real routers in real namespaces, broken at random, and what it takes to be whole.
+//! `cargo xtask chaos`: real routers in real namespaces, broken at random, and how long they take to recover.
 //!
 //! Six hosts with a router and a container each, made by `weft lab`. Again and again one thing is
 //! broken: a router is killed or stopped and launched again, two hosts are cut off from each other, a
 //! host from all, a firewall is emptied or drops what routers send. When that is over, every container must
-//! reach every other by name within [`WHOLE_WITHIN`]. At the end nothing may have piled up: no zombies,
-//! namespaces, links, firewall rules, file descriptors or memory. Then for a minute one host gets more than it can do,
+//! reach every other by name within [`RECOVERY_TIMEOUT`]. At the end nothing may have piled up: no zombies,
+//! namespaces, links, firewall rules, file descriptors or memory. Then one host is overloaded for a minute,
 //! from all sides at once ([`overload`]).
 //!
 //! The choice of faults comes from a seed; how long things take does not, since all of it is real.
@@ -38,10 +38,10 @@ use census::Census;
 use faults::Fault;
 
 const HOSTS: u16 = 6;
-/// How soon after a fault is over everybody must reach everybody.
-const WHOLE_WITHIN: Duration = Duration::from_secs(10);
-/// How long something stays broken, at the most.
-const LONGEST: u64 = 8_000;
+/// The time after a repair within which every container must reach every other.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time for which a fault lasts.
+const MAX_FAULT_MILLIS: u64 = 8_000;
 
 const USAGE: &str = "\
 cargo xtask chaos [--minutes M] [--seed S]
@@ -50,13 +50,14 @@ cargo xtask chaos [--minutes M] [--seed S]
   --seed S      which faults, in which order
 ";
 
-/// What is counted.
+/// The results of a chaos run so far.
 #[derive(Default)]
 struct Tally {
     checks: u64,
     faults: u64,
     failures: Vec<String>,
-    took: Vec<(Duration, String)>,
+    /// The recovery time after each fault, with a description of the fault.
+    recoveries: Vec<(Duration, String)>,
 }
 
 fn main() -> ExitCode {
@@ -73,15 +74,16 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let mut tally = Tally::default();
-    let ended = catch_unwind(AssertUnwindSafe(|| run(minutes, seed, &mut tally)));
-    if ended.is_err() {
+    let result = catch_unwind(AssertUnwindSafe(|| run(minutes, seed, &mut tally)));
+    if result.is_err() {
         tally.failures.push("the run broke off, see above".to_owned());
     }
     report(tally, seed)
 }
 
 fn parse(args: &[String]) -> Option<(f64, u64)> {
-    let (mut minutes, mut seed) = (10.0, 1);
+    let mut minutes = 10.0;
+    let mut seed = 1;
     for pair in args.chunks(2) {
         match pair {
             [name, value] if name == "--minutes" => minutes = value.parse().ok()?,
@@ -95,65 +97,66 @@ fn parse(args: &[String]) -> Option<(f64, u64)> {
 fn run(minutes: f64, seed: u64, tally: &mut Tally) {
     let mut rng = ChaCha20Rng::seed_from_u64(seed);
     let lab = Lab::up("chaos", HOSTS, 1, &[]);
-    let took = matrix::whole(&lab, HOSTS, WHOLE_WITHIN * 3).expect("a lab that is up is whole");
+    let took =
+        matrix::wait_for_full_reachability(&lab, HOSTS, RECOVERY_TIMEOUT * 3).expect("a lab that is up is whole");
     println!("a lab of {HOSTS} hosts is whole after {:.1} s", took.as_secs_f64());
     let before = Census::take(&lab, HOSTS);
+
     let end = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
     while Instant::now() < end {
         let fault = Fault::draw(&mut rng, HOSTS);
-        let broken_for = Duration::from_millis(rng.next_u64() % LONGEST);
+        let broken_for = Duration::from_millis(rng.next_u64() % MAX_FAULT_MILLIS);
         tally.faults += 1;
-        fault.make(&lab);
+        fault.inject(&lab);
         std::thread::sleep(broken_for);
-        fault.mend(&lab);
+        fault.repair(&lab);
         let what = format!("{fault}, for {:.1} s", broken_for.as_secs_f64());
         tally.checks += u64::from(HOSTS) * u64::from(HOSTS - 1);
-        match matrix::whole(&lab, HOSTS, WHOLE_WITHIN) {
+        match matrix::wait_for_full_reachability(&lab, HOSTS, RECOVERY_TIMEOUT) {
             Ok(took) => {
                 println!("{:6.2} s  {what}", took.as_secs_f64());
-                tally.took.push((took, what));
+                tally.recoveries.push((took, what));
             }
             Err(why) => {
                 println!("  never   {what}: {why}");
                 tally.failures.push(format!("not whole after {what}: {why}"));
-                // What comes next is to be judged by itself.
-                if let Err(why) = matrix::whole(&lab, HOSTS, WHOLE_WITHIN * 12) {
+                // The next fault must start from a working network, or it would be blamed for this one.
+                if let Err(why) = matrix::wait_for_full_reachability(&lab, HOSTS, RECOVERY_TIMEOUT * 12) {
                     tally.failures.push(format!("not even two minutes later: {why}"));
                     break;
                 }
             }
         }
     }
-    for (checks, wrong) in before.compare(&lab, HOSTS) {
-        tally.checks += checks;
-        tally.failures.extend(wrong);
-    }
-    drop(lab);
-    let (checks, wrong) = overload::run();
+
+    let (checks, failures) = before.compare(&lab);
     tally.checks += checks;
-    tally.failures.extend(wrong);
+    tally.failures.extend(failures);
+    drop(lab);
+
+    let (checks, failures) = overload::run();
+    tally.checks += checks;
+    tally.failures.extend(failures);
+
     tally.checks += 1;
-    tally.failures.extend(census::left_outside());
+    tally.failures.extend(census::leftover_processes());
 }
 
 fn report(mut tally: Tally, seed: u64) -> ExitCode {
-    tally.took.sort();
-    let at = |percent: usize| {
-        let last = tally.took.len().checked_sub(1)?;
-        tally.took.get(last * percent / 100)
-    };
-    for percent in [50, 90, 99, 100] {
-        if let Some((took, what)) = at(percent) {
+    tally.recoveries.sort();
+    if let Some(last) = tally.recoveries.len().checked_sub(1) {
+        for percent in [50, 90, 99, 100] {
+            let (took, what) = &tally.recoveries[last * percent / 100];
             println!("{percent:3} %: whole within {:.2} s  ({what})", took.as_secs_f64());
         }
     }
     for failure in &tally.failures {
         println!("wrong: {failure}");
     }
-    let (faults, checks, failed) = (tally.faults, tally.checks, tally.failures.len());
+    let faults = tally.faults;
+    let checks = tally.checks;
+    let failed = tally.failures.len();
     println!("chaos: seed {seed}, {checks} checks, {faults} faults, {failed} failed");
-    match failed == 0 && faults > 0 && checks > 0 && !tally.took.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    let has_passed = failed == 0 && faults > 0 && checks > 0 && !tally.recoveries.is_empty();
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

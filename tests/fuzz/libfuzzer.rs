@@ -1,8 +1,8 @@
-//! One fuzz target under libFuzzer: `FUZZ_TARGET` names it, the arguments are libFuzzer's, first of them the folder
-//! for what gets far into the target. Without `FUZZ_TARGET` it says which there are. `cargo xtask fuzz` calls it.
+//! Runs one fuzz target under libFuzzer. `FUZZ_TARGET` names it, and the arguments are libFuzzer's, starting with the
+//! corpus folder. Without `FUZZ_TARGET` the program lists the targets. `cargo xtask fuzz` calls it.
 //!
-//! An input that costs too much fails like one that panics. The cost is how often code was entered, as the counters
-//! say that `-C instrument-coverage` puts into each block: the same on every machine, however busy it is.
+//! An input that costs too much fails like one that panics. The cost is the number of executed blocks ("steps"), from
+//! the counters of `-C instrument-coverage`, so it is the same on every machine, however busy.
 #![no_main]
 
 mod targets;
@@ -16,18 +16,19 @@ use std::sync::OnceLock;
 use libfuzzer_sys::fuzz_target;
 use targets::Target;
 
-/// Steps that an empty input may take, and those for each byte more: ten times what inputs take that have got far. The
-/// router's answer to a handshake has four key agreements in it, of some hundred thousand steps each.
-const ONCE: u64 = 1_000_000;
-const EACH: u64 = 200;
+/// The steps that an empty input may take. Both limits are ten times what deep inputs need. The router's answer to a
+/// handshake includes four key agreements, of some hundred thousand steps each.
+const BASE_STEPS: u64 = 1_000_000;
+/// The additional steps that each byte of input may take.
+const STEPS_PER_BYTE: u64 = 200;
 
-fuzz_target!(init: begin(), |data: &[u8]| {
+fuzz_target!(init: write_seeds(), |data: &[u8]| {
     let target = target();
     let before = steps();
     (target.run)(data);
     let taken = steps() - before;
-    let allowed = ONCE + EACH * data.len() as u64;
-    assert!(taken <= allowed, "{taken} steps for {} bytes, and not {allowed} at the most", data.len());
+    let allowed = BASE_STEPS + STEPS_PER_BYTE * data.len() as u64;
+    assert!(taken <= allowed, "{taken} steps for {} bytes, but at most {allowed} are allowed", data.len());
 });
 
 fn target() -> &'static Target {
@@ -35,12 +36,12 @@ fn target() -> &'static Target {
     TARGET.get_or_init(|| {
         let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
         let found = targets::ALL.iter().find(|target| target.name == name);
-        found.expect("FUZZ_TARGET names a target of targets.rs")
+        found.expect("FUZZ_TARGET names a target of targets/mod.rs")
     })
 }
 
-/// Puts the inputs to begin from where libFuzzer looks for them.
-fn begin() {
+/// Writes the target's seed inputs to libFuzzer's corpus folder. Without `FUZZ_TARGET`, lists the targets and exits.
+fn write_seeds() {
     if std::env::var_os("FUZZ_TARGET").is_none() {
         targets::ALL.iter().for_each(|target| println!("{}", target.name));
         std::process::exit(0);
@@ -57,11 +58,12 @@ unsafe extern "C" {
     fn __llvm_profile_end_counters() -> *const c_void;
 }
 
-/// How often any block of code was entered until now.
+/// Returns the total number of blocks that the program has executed so far.
 fn steps() -> u64 {
     // SAFETY: between these two are the program's counters, which this thread alone changes.
     let counters = unsafe {
-        let (begin, end) = (__llvm_profile_begin_counters().cast::<u64>(), __llvm_profile_end_counters().cast::<u64>());
+        let begin = __llvm_profile_begin_counters().cast::<u64>();
+        let end = __llvm_profile_end_counters().cast::<u64>();
         slice::from_raw_parts(begin, end.offset_from(begin).unsigned_abs())
     };
     counters.iter().fold(0, |sum, count| sum.wrapping_add(*count))

@@ -1,4 +1,4 @@
-//! Runs every fuzz target on its corpus and on seeded changes of it, so that each test run is a short
+//! Runs every fuzz target on its corpus and on seeded mutations of it, so that each test run is a short
 //! fuzz run too. What `cargo xtask fuzz` finds goes into the corpus of its target as a test.
 
 #[expect(
@@ -12,11 +12,11 @@ mod targets;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
-/// Changed inputs tried per target.
+/// The number of mutated inputs that each target gets.
 const ROUNDS: usize = 4_000;
 
 #[test]
-fn no_input_breaks_a_target() {
+fn no_fuzz_target_panics_on_its_corpus_or_on_mutations_of_it() {
     for target in targets::ALL {
         let corpus = (target.corpus)();
         for input in &corpus {
@@ -29,24 +29,24 @@ fn no_input_breaks_a_target() {
         for round in 0..ROUNDS {
             let mut input = corpus[below(&mut rng, corpus.len())].clone();
             for _ in 0..=below(&mut rng, 4) {
-                change(&mut input, &mut rng);
+                mutate(&mut input, &mut rng);
             }
-            let tried = std::panic::catch_unwind(|| (target.run)(&input));
-            assert!(tried.is_ok(), "target {}, round {round}, input {input:02x?}", target.name);
+            let result = std::panic::catch_unwind(|| (target.run)(&input));
+            assert!(result.is_ok(), "target {}, round {round}, input {input:02x?}", target.name);
         }
     }
 }
 
-/// One small damage: a bit, a byte, a cut, an insertion, a repetition.
-fn change(input: &mut Vec<u8>, rng: &mut ChaCha20Rng) {
-    let at = below(rng, input.len() + 1);
-    match (rng.next_u32() % 5, input.get_mut(at)) {
+/// Applies one small mutation: flips a bit, replaces a byte, truncates, inserts a byte, or repeats a part.
+fn mutate(input: &mut Vec<u8>, rng: &mut ChaCha20Rng) {
+    let index = below(rng, input.len() + 1);
+    match (rng.next_u32() % 5, input.get_mut(index)) {
         (0, Some(byte)) => *byte ^= 1 << (rng.next_u32() % 8),
         (1, Some(byte)) => *byte = [0, 1, 0x7f, 0x80, 0xff][below(rng, 5)],
-        (2, _) => input.truncate(at),
-        (3, _) => input.insert(at, rng.next_u32().to_be_bytes()[0]),
+        (2, _) => input.truncate(index),
+        (3, _) => input.insert(index, rng.next_u32().to_be_bytes()[0]),
         _ => {
-            let tail = input[at..].to_vec();
+            let tail = input[index..].to_vec();
             input.extend(tail.into_iter().take(64));
         }
     }

@@ -1,19 +1,19 @@
-//! A cluster that is laid out as k3s: its Services lie inside weft's default range, and no ConfigMap names that of pods.
+//! A cluster that is laid out as k3s: its Services lie inside weft's default range, and no ConfigMap names the pods' range.
 
 use serde_json::json;
 use support::{ensure, eventually};
 
-use super::cluster::{Cluster, LONG};
-use super::lifecycle::roll_out;
+use super::cluster::{CLUSTER_TIMEOUT, Cluster};
+use super::lifecycle::wait_for_rollout;
 use super::manual;
-use super::pods::{ask, cluster_service, server};
+use super::pods::{client_command, cluster_service, server};
 
-/// Where the kubelets send the queries of pods.
+/// The address to which the kubelets direct the DNS queries of pods.
 const CLUSTER_DNS: &str = "10.43.0.10";
 
 pub(crate) fn install(cluster: &Cluster) -> String {
     cluster.helm(&format!("{} {}", manual::helm_arguments("install"), manual::added_values("k3s, where")));
-    roll_out(cluster);
+    wait_for_rollout(cluster);
     for node in &cluster.nodes {
         let status = cluster.weft(node, "status");
         assert!(status.contains("Range: 10.42.0.0/16"), "{status}");
@@ -21,7 +21,8 @@ pub(crate) fn install(cluster: &Cluster) -> String {
     String::new()
 }
 
-/// CoreDNS learns of the Services from the API server, which it reaches by a Service too.
+/// Checks that a pod reaches a Service by its name. CoreDNS learns of Services from the API server, which it reaches
+/// through a Service too.
 pub(crate) fn pods_reach_services(cluster: &Cluster) -> String {
     cluster.kubectl("create clusterrolebinding dns --clusterrole=view --serviceaccount=default:default");
     let mut dns = server("dns", "n2", None);
@@ -35,14 +36,14 @@ pub(crate) fn pods_reach_services(cluster: &Cluster) -> String {
     let mut client = server("client", "n1", None);
     client["spec"]["dnsPolicy"] = json!("ClusterFirst");
     client["spec"]["dnsConfig"] = json!({});
-    cluster.make(&[dns, dns_service, client, server("shop", "n2", None), cluster_service("shop")]);
+    cluster.create_and_wait(&[dns, dns_service, client, server("shop", "n2", None), cluster_service("shop")]);
 
-    let own = cluster.get("pod client")["status"]["podIP"].take();
-    eventually("the Service answers by its name", LONG, || {
-        let outcome = cluster.inside("client", &ask("shop.default.svc.cluster.local", 80));
+    let client_address = cluster.get("pod client")["status"]["podIP"].take();
+    eventually("the Service answers by its name", CLUSTER_TIMEOUT, || {
+        let outcome = cluster.in_pod("client", &client_command("shop.default.svc.cluster.local", 80));
         ensure(!outcome.stdout.is_empty(), format!("{outcome:?}"))
     });
-    assert_eq!(cluster.seen("client", "shop", 80).to_string(), own.as_str().unwrap());
+    assert_eq!(cluster.observed_source("client", "shop", 80).to_string(), client_address.as_str().unwrap());
     cluster.weft("n1", "check");
     String::new()
 }

@@ -1,33 +1,34 @@
-//! weft comes to the cluster, changes and goes.
+//! The steps that install, upgrade, restart and remove weft.
 
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::bed::SOON;
 use support::{ensure, eventually};
 
-use super::cluster::{Cluster, LONG};
+use super::cluster::{CLUSTER_TIMEOUT, Cluster};
 use super::outside::PASSWORD;
 use super::pods::server;
-use super::silence::{Silence, silence};
+use super::silence::{Silence, measure_silence};
 
 pub(crate) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dist/helm/weft");
 
-/// The range comes from kube-proxy's settings.
+/// Installs the chart without naming an address range, which must come from kube-proxy's settings.
 pub(crate) fn install(cluster: &Cluster) -> String {
-    let begin = Instant::now();
+    let started = Instant::now();
     cluster.helm(&format!("install weft {CHART} --set password.value={PASSWORD}"));
-    cluster.nodes_are_ready(true);
-    roll_out(cluster);
-    format!(": after {:.1} s", begin.elapsed().as_secs_f64())
+    cluster.wait_for_node_readiness(true);
+    wait_for_rollout(cluster);
+    format!(": after {:.1} s", started.elapsed().as_secs_f64())
 }
 
-pub(crate) fn roll_out(cluster: &Cluster) {
-    cluster.kubectl(&format!("rollout status -n kube-system daemonset/weft --timeout={}s", LONG.as_secs()));
+pub(crate) fn wait_for_rollout(cluster: &Cluster) {
+    cluster.kubectl(&format!("rollout status -n kube-system daemonset/weft --timeout={}s", CLUSTER_TIMEOUT.as_secs()));
 }
 
 pub(crate) fn restart(cluster: &Cluster) -> String {
-    let lost = silence(cluster, || {
+    let lost = measure_silence(cluster, || {
         let router = cluster.router("n1");
         cluster.try_kubectl(&format!("exec -n kube-system {router} -c weft -- busybox kill 1"));
     });
@@ -35,18 +36,21 @@ pub(crate) fn restart(cluster: &Cluster) -> String {
     format!(": {lost}")
 }
 
-/// The password stays, though it is not given again.
+/// Upgrades the chart without giving the password again. The password and the pods' addresses must stay.
 pub(crate) fn upgrade(cluster: &Cluster) -> String {
-    let addresses = || ["a", "b", "c"].map(|pod| cluster.addresses(pod));
-    let password = || cluster.get("secret -n kube-system weft")["data"].take();
-    let before = (addresses(), password());
-    let lost = silence(cluster, || {
+    let before = addresses_and_secret(cluster);
+    let lost = measure_silence(cluster, || {
         cluster.helm(&format!("upgrade weft {CHART} --reset-values --set resources.requests.cpu=60m"));
-        roll_out(cluster);
+        wait_for_rollout(cluster);
     });
     assert!(lost.is_none(), "{lost:?}");
-    assert_eq!(before, (addresses(), password()));
+    assert_eq!(before, addresses_and_secret(cluster));
     format!(": {lost}")
+}
+
+fn addresses_and_secret(cluster: &Cluster) -> ([[IpAddr; 2]; 3], Value) {
+    let addresses = ["a", "b", "c"].map(|pod| cluster.addresses(pod));
+    (addresses, cluster.get("secret -n kube-system weft")["data"].take())
 }
 
 pub(crate) fn rotate(cluster: &Cluster) -> String {
@@ -56,13 +60,13 @@ pub(crate) fn rotate(cluster: &Cluster) -> String {
     format!(": {lost}")
 }
 
-/// Waits until a `change` has replaced the password on all nodes, which must cost no packet.
+/// Runs `change`, and waits until it has replaced the password on all nodes. No packet may be lost meanwhile.
 pub(crate) fn replace_password(cluster: &Cluster, change: impl FnOnce()) -> Silence {
     let old = passwords(cluster, "n1");
-    let lost = silence(cluster, || {
+    let lost = measure_silence(cluster, || {
         change();
         for node in &cluster.nodes {
-            eventually("the new password is the only one", LONG, || {
+            eventually("the new password is the only one", CLUSTER_TIMEOUT, || {
                 let now = passwords(cluster, node);
                 ensure(now.len() == 1 && now != old, format!("{now:?}"))
             });
@@ -72,42 +76,43 @@ pub(crate) fn replace_password(cluster: &Cluster, change: impl FnOnce()) -> Sile
     lost
 }
 
-/// The ids of the passwords that a node accepts.
+/// Returns the ids of the passwords that a node accepts.
 pub(crate) fn passwords(cluster: &Cluster, node: &str) -> Vec<Value> {
     let all: Value = serde_json::from_str(&cluster.weft(node, "password list --json")).unwrap();
     all["passwords"].as_array().unwrap().iter().map(|password| password["id"].clone()).collect()
 }
 
-/// Its token ends as when weft is removed, and its successor cannot start.
+/// Force-deletes a router's pod whose replacement cannot start. Its token is revoked as when weft is uninstalled, but
+/// the node's pods must keep their network.
 pub(crate) fn delete_by_force(cluster: &Cluster) -> String {
     let router = cluster.router("n1");
     cluster.helm(&format!("upgrade weft {CHART} --reuse-values --set image.tag=missing,image.pullPolicy=Never"));
     cluster.kubectl(&format!("delete pod -n kube-system {router} --force"));
-    eventually("its containers have ended", LONG, || {
-        let left = cluster.on("n1", "pgrep -ax weft").stdout;
-        ensure(left.is_empty(), left)
+    eventually("its containers have ended", CLUSTER_TIMEOUT, || {
+        let leftovers = cluster.on("n1", "pgrep -ax weft").stdout;
+        ensure(leftovers.is_empty(), leftovers)
     });
-    cluster.seen("a", &cluster.addresses("c")[0].to_string(), 80);
+    cluster.observed_source("a", &cluster.addresses("c")[0].to_string(), 80);
     cluster.helm("rollback weft");
-    roll_out(cluster);
-    cluster.seen("a", "b", 80);
+    wait_for_rollout(cluster);
+    cluster.observed_source("a", "b", 80);
     String::new()
 }
 
-/// Their addresses are given out by the node that is left.
+/// Powers off and deletes two nodes, and waits until the remaining node owns their addresses.
 pub(crate) fn lose_nodes(cluster: &Cluster) -> String {
-    let begin = Instant::now();
+    let started = Instant::now();
     cluster.power_off("n2");
     cluster.power_off("n3");
     cluster.kubectl("delete node n2 n3");
-    eventually("nobody waits for their addresses", LONG, || {
+    eventually("nobody waits for their addresses", CLUSTER_TIMEOUT, || {
         let ipam = cluster.weft("n1", "status ipam");
         ensure(ipam.matches("100.0% of total").count() == 2, ipam)
     });
-    format!(": their addresses are free after {:.0} s", begin.elapsed().as_secs_f64())
+    format!(": their addresses are free after {:.0} s", started.elapsed().as_secs_f64())
 }
 
-/// Then the plain manifest makes a new network.
+/// Uninstalls the chart and checks that nothing is left. Then installs the plain manifest, which creates a new network.
 pub(crate) fn uninstall(cluster: &Cluster) -> String {
     cluster.kubectl("delete pods --all");
     cluster.helm("uninstall weft");
@@ -115,17 +120,18 @@ pub(crate) fn uninstall(cluster: &Cluster) -> String {
         find /etc/cni /opt/cni /run/weft /var/lib/weft -type f; pgrep -ax weft";
     for node in &cluster.nodes {
         eventually(&format!("nothing is left on {node}"), SOON + Duration::from_secs(30), || {
-            let left = cluster.on(node, &format!("({traces}) | grep weft")).stdout;
-            ensure(left.is_empty(), left)
+            let leftovers = cluster.on(node, &format!("({traces}) | grep weft")).stdout;
+            ensure(leftovers.is_empty(), leftovers)
         });
     }
-    cluster.nodes_are_ready(false);
+    cluster.wait_for_node_readiness(false);
+
     let image = concat!("weft:", env!("CARGO_PKG_VERSION"));
     cluster.kubectl("delete secret weft -n kube-system");
     cluster.kubectl(&format!("create secret generic weft -n kube-system --from-literal=password={PASSWORD}"));
     cluster.apply(&include_str!("../../dist/kubernetes.yaml").replace("weft:latest", image));
-    cluster.nodes_are_ready(true);
-    cluster.make(&[server("a", "n1", None), server("b", "n2", None), server("c", "n1", None)]);
-    cluster.seen("a", "b", 80);
+    cluster.wait_for_node_readiness(true);
+    cluster.create_and_wait(&[server("a", "n1", None), server("b", "n2", None), server("c", "n1", None)]);
+    cluster.observed_source("a", "b", 80);
     String::new()
 }

@@ -5,7 +5,7 @@
 //!  10.88.0.100              10.88.0.1, .2, .3                     10.88.0.11, .12
 //!      └───────────────────────────┴─────────────────────────────────────┘
 //! ```
-//! `kube.sh` makes the cluster of what `xtask` has fetched; it is up for all steps, and goes down whatever happens.
+//! `kube.sh` builds the cluster from the programs that `xtask` has downloaded; it is up for all steps, and goes down whatever happens.
 //! A second, smaller cluster is laid out as k3s. A new step is a function with a line in [`steps`].
 #![forbid(unsafe_code)]
 #![allow(
@@ -39,45 +39,45 @@ use std::time::Instant;
 use cluster::{Cluster, Layout};
 use steps::Step;
 
-/// How many steps have passed and failed.
+/// The numbers of steps that have passed and failed.
 #[derive(Default)]
 struct Tally {
     passed: usize,
     failed: usize,
 }
 
-/// Takes the steps whose names contain a word of the first argument, after those that all others need.
+/// Runs the steps whose names contain a word of the first argument, after the steps that all others need.
 fn main() -> ExitCode {
     let wanted = std::env::args().nth(1).unwrap_or_default();
     let mut tally = Tally::default();
     for (layout, steps) in [(Layout::Kubeadm, steps::KUBEADM), (Layout::K3s, steps::K3S)] {
         if steps.iter().any(|step| step.matches(&wanted)) {
-            take(layout, steps.iter().filter(|step| step.always || step.matches(&wanted)), &mut tally);
+            run_steps(layout, steps.iter().filter(|step| step.is_required || step.matches(&wanted)), &mut tally);
         }
     }
     println!("kubernetes: {} passed, {} failed", tally.passed, tally.failed);
     if tally.failed == 0 && tally.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Takes these steps on a new cluster.
-fn take<'a>(layout: Layout, steps: impl Iterator<Item = &'a Step>, tally: &mut Tally) {
+/// Runs these steps on a new cluster.
+fn run_steps<'a>(layout: Layout, steps: impl Iterator<Item = &'a Step>, tally: &mut Tally) {
     let Ok(cluster) = catch_unwind(|| Cluster::up(layout)) else {
         tally.failed += 1;
         return;
     };
     for step in steps {
-        let begin = Instant::now();
-        let done = catch_unwind(AssertUnwindSafe(|| (step.take)(&cluster)));
-        let took = begin.elapsed().as_secs_f64();
-        if let Ok(figures) = done {
+        let started = Instant::now();
+        let result = catch_unwind(AssertUnwindSafe(|| (step.run)(&cluster)));
+        let took = started.elapsed().as_secs_f64();
+        if let Ok(figures) = result {
             println!("ok      {} ({took:.0} s){figures}", step.name);
             tally.passed += 1;
             continue;
         }
-        cluster.tell();
+        cluster.print_diagnostics();
         println!("FAILED  {} ({took:.0} s)", step.name);
         tally.failed += 1;
-        if step.always {
+        if step.is_required {
             return;
         }
     }

@@ -1,89 +1,92 @@
-//! Nodes, routers and ports that fail. What counts is the endpoints of a Service and the traffic to it, not the nodes'
-//! conditions.
+//! The steps in which nodes, routers and ports fail. They are judged by the endpoints of a Service and the traffic to
+//! it, not by the nodes' conditions.
 
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use support::{ensure, eventually};
 
-use super::cluster::{Cluster, LONG};
-use super::lifecycle::{CHART, roll_out};
-use super::pods::{ask, cluster_service, server};
+use super::cluster::{CLUSTER_TIMEOUT, Cluster};
+use super::lifecycle::{CHART, wait_for_rollout};
+use super::pods::{client_command, cluster_service, server};
 
-/// Long enough for a node whose readiness followed that of its peer to be switched off twice.
-const CLOSED_FOR: Duration = Duration::from_secs(70);
+/// The time for which the port stays closed. A node whose readiness depended on its peer would become unready twice in
+/// it.
+const PORT_CLOSED_DURATION: Duration = Duration::from_secs(70);
 const CONNECTIONS: usize = 20;
 
-/// As the manual says: the pods of a node without a router stay endpoints and are not restarted, the other nodes raise
-/// the alert, and draining the node mends the Service.
+/// Checks what the manual says of a node without a router: its pods stay endpoints and are not restarted, the other
+/// nodes raise the alert, and draining the node repairs the Service.
 pub(crate) fn router_is_gone(cluster: &Cluster) -> String {
-    cluster.make(&[backend("web-1", "n1", "web"), backend("web-2", "n2", "web"), cluster_service("web")]);
-    cluster.has_endpoints("web", &["web-1", "web-2"]);
-    cluster.seen("a", "web-2", 80);
+    cluster.create_and_wait(&[backend("web-1", "n1", "web"), backend("web-2", "n2", "web"), cluster_service("web")]);
+    cluster.wait_for_endpoints("web", &["web-1", "web-2"]);
+    cluster.observed_source("a", "web-2", 80);
     let router = cluster.router("n2");
     cluster.helm(&format!("upgrade weft {CHART} --reuse-values --set image.tag=missing,image.pullPolicy=Never"));
     cluster.kubectl(&format!("delete pod -n kube-system {router}"));
-    cluster.kubectl(&format!("wait node/n2 --for=condition=Ready=False --timeout={}s", LONG.as_secs()));
-    eventually("the alert's metric counts the node", LONG, || {
-        let metrics = cluster.inside("a", "wget -qO- http://10.88.0.1:6782/metrics").stdout;
+    cluster.kubectl(&format!("wait node/n2 --for=condition=Ready=False --timeout={}s", CLUSTER_TIMEOUT.as_secs()));
+    eventually("the alert's metric counts the node", CLUSTER_TIMEOUT, || {
+        let metrics = cluster.in_pod("a", "wget -qO- http://10.88.0.1:6782/metrics").stdout;
         ensure(metrics.contains("weft_peers{state=\"unreachable\"} 1"), metrics)
     });
-    cluster.has_endpoints("web", &["web-1", "web-2"]);
+    cluster.wait_for_endpoints("web", &["web-1", "web-2"]);
     let answered = connections_answered(cluster, "a", "web");
     assert!((1..CONNECTIONS).contains(&answered), "{answered} of {CONNECTIONS}");
     assert_eq!(cluster.get("pod web-2")["status"]["containerStatuses"][0]["restartCount"], 0);
 
     cluster.kubectl("drain n2 --ignore-daemonsets --force --pod-selector=app=web");
-    cluster.has_endpoints("web", &["web-1"]);
-    all_are_answered(cluster, "a", "web");
+    cluster.wait_for_endpoints("web", &["web-1"]);
+    wait_until_all_are_answered(cluster, "a", "web");
     cluster.kubectl("uncordon n2");
     cluster.helm("rollback weft");
-    roll_out(cluster);
+    wait_for_rollout(cluster);
     cluster.kubectl("delete pod web-1");
-    cluster.seen("a", "b", 80);
+    cluster.observed_source("a", "b", 80);
     format!(": {answered} of {CONNECTIONS} connections were answered before the node was drained")
 }
 
-/// Neither node can tell whose fault it is, so both go on starting pods and serving their own.
+/// Closes weft's port between two nodes. Neither can know whose fault it is, so both must go on starting and serving
+/// pods.
 pub(crate) fn port_is_closed(cluster: &Cluster) -> String {
-    let drop = "chain in { type filter hook input priority 0; th dport 6783 drop; th sport 6783 drop; }";
-    cluster.on("n2", &format!("nft 'table inet closed {{ {drop}; }}'")).success();
-    eventually("the nodes have lost each other", LONG, || {
+    let chain = "chain in { type filter hook input priority 0; th dport 6783 drop; th sport 6783 drop; }";
+    cluster.on("n2", &format!("nft 'table inet closed {{ {chain}; }}'")).success();
+    eventually("the nodes have lost each other", CLUSTER_TIMEOUT, || {
         let connections = cluster.weft("n1", "status connections");
         ensure(!connections.contains("established"), connections)
     });
     let start = Instant::now();
     let mut rounds = 0;
-    while start.elapsed() < CLOSED_FOR {
+    while start.elapsed() < PORT_CLOSED_DURATION {
         rounds += 1;
         for node in &cluster.nodes {
             let name = format!("{node}-{rounds}");
-            cluster.make(&[backend(&name, node, &name), cluster_service(&name)]);
-            cluster.has_endpoints(&name, &[&name]);
-            cluster.seen(node, &cluster_ip(cluster, &name), 80);
+            cluster.create_and_wait(&[backend(&name, node, &name), cluster_service(&name)]);
+            cluster.wait_for_endpoints(&name, &[&name]);
+            cluster.observed_source(node, &cluster_ip(cluster, &name), 80);
         }
     }
+
     let refusals = cluster.get("events --field-selector reason=NetworkNotReady -n default");
     assert_eq!(refusals["items"], json!([]));
     cluster.on("n2", "nft delete table inet closed").success();
-    all_are_answered(cluster, "n1-1", "n2-1");
+    wait_until_all_are_answered(cluster, "n1-1", "n2-1");
     format!(": each node started {rounds} pods meanwhile")
 }
 
-/// The router of the last node starts without a lease from any other, and its new pods serve.
+/// Checks that the router of the last node starts without a lease from any other, and that its new pods are reachable.
 pub(crate) fn last_node_restarts(cluster: &Cluster) -> String {
     cluster.power_off("n2");
     cluster.power_off("n3");
     let router = cluster.on("n1", "pgrep -f '^weft launch|/weft launch'").success();
     cluster.on("n1", &format!("kill -9 {}", router.replace('\n', " "))).success();
     let start = Instant::now();
-    cluster.make(&[backend("last", "n1", "last"), cluster_service("last")]);
-    cluster.has_endpoints("last", &["last"]);
-    all_are_answered(cluster, "a", "last");
+    cluster.create_and_wait(&[backend("last", "n1", "last"), cluster_service("last")]);
+    cluster.wait_for_endpoints("last", &["last"]);
+    wait_until_all_are_answered(cluster, "a", "last");
     format!(": a new pod serves after {:.0} s", start.elapsed().as_secs_f64())
 }
 
-/// A server that the Service of this name selects, and that its kubelet probes.
+/// Returns a server pod that the Service `service` selects, and that its kubelet probes.
 fn backend(name: &str, node: &str, service: &str) -> Value {
     let mut pod = server(name, node, None);
     pod["metadata"]["labels"]["app"] = json!(service);
@@ -95,14 +98,14 @@ fn cluster_ip(cluster: &Cluster, service: &str) -> String {
     cluster.get(&format!("service {service}"))["spec"]["clusterIP"].as_str().unwrap().to_owned()
 }
 
-/// How many of [`CONNECTIONS`] from a pod to a Service are answered before their first SYN is repeated.
+/// Counts how many of [`CONNECTIONS`] from a pod to a Service are answered before their first SYN is repeated.
 fn connections_answered(cluster: &Cluster, client: &str, service: &str) -> usize {
-    let connect = ask(&cluster_ip(cluster, service), 80).replace("connect-timeout=1", "connect-timeout=0.9");
-    cluster.inside(client, &format!("for _ in $(seq {CONNECTIONS}); do {connect}; done")).stdout.lines().count()
+    let connect = client_command(&cluster_ip(cluster, service), 80).replace("connect-timeout=1", "connect-timeout=0.9");
+    cluster.in_pod(client, &format!("for _ in $(seq {CONNECTIONS}); do {connect}; done")).stdout.lines().count()
 }
 
-fn all_are_answered(cluster: &Cluster, client: &str, service: &str) {
-    eventually(&format!("{service} answers every connection"), LONG, || {
+fn wait_until_all_are_answered(cluster: &Cluster, client: &str, service: &str) {
+    eventually(&format!("{service} answers every connection"), CLUSTER_TIMEOUT, || {
         let answered = connections_answered(cluster, client, service);
         ensure(answered == CONNECTIONS, answered)
     });

@@ -2,18 +2,19 @@
 
 use support::bed::images::{self, BUSYBOX};
 use support::bed::{Bed, SOON, podman};
-use support::{Outcome, ensure, eventually, run, words};
+use support::{ensure, eventually, run, words};
 
 use super::cluster::Cluster;
 
 /// The password of the network.
 pub(crate) const PASSWORD: &str = "b6e5d1a0c3f24e8e";
-/// Those that `kube.sh` gives kube-proxy.
+/// The pod ranges that `kube.sh` gives to kube-proxy.
 const RANGES: &str = "10.244.0.0/16,fd57:1::/64";
 const DOCKER: &str = "node01";
 const PODMAN: &str = "node02";
 
-/// Every container pings every other one by name: on a node of the cluster, a host with Docker, and one with podman.
+/// Joins a Docker host and a podman host to the cluster's network, and checks that a pod and their containers ping each
+/// other by name.
 pub(crate) fn join(cluster: &Cluster) -> String {
     let bed = Bed::bare(2);
     for (host, address) in [(DOCKER, "10.88.0.11"), (PODMAN, "10.88.0.12")] {
@@ -33,17 +34,17 @@ pub(crate) fn join(cluster: &Cluster) -> String {
     bed.sh(DOCKER, &format!("docker {run} app01 $(weft dns-args) {container}"));
     bed.sh(PODMAN, &format!("podman {run} app02 {container}"));
 
-    let exec = |host: &str, container: &str, line: &str| bed.on(host, &["sh", "-c", &format!("{container} {line}")]);
-    let containers: [(&str, Ask<'_>); 3] = [
-        ("a.default", &|line| cluster.inside("a", line)),
-        ("app01", &|line| exec(DOCKER, "docker exec app01", line)),
-        ("app02", &|line| exec(PODMAN, "podman exec app02", line)),
-    ];
+    let names = ["a.default", "app01", "app02"];
     let mut pings = 0;
-    for (from, ask) in containers {
-        for (to, _) in containers.iter().filter(|(to, _)| *to != from) {
+    for from in names {
+        for to in names.into_iter().filter(|to| *to != from) {
             eventually(&format!("{from} pings {to}"), SOON, || {
-                let outcome = ask(&format!("ping -c 1 -W 2 {to}.weft.local"));
+                let ping = format!("ping -c 1 -W 2 {to}.weft.local");
+                let outcome = match from {
+                    "app01" => bed.on(DOCKER, &["sh", "-c", &format!("docker exec app01 {ping}")]),
+                    "app02" => bed.on(PODMAN, &["sh", "-c", &format!("podman exec app02 {ping}")]),
+                    _ => cluster.in_pod("a", &ping),
+                };
                 ensure(outcome.code == Some(0), format!("{outcome:?}"))
             });
             pings += 1;
@@ -61,16 +62,13 @@ pub(crate) fn join(cluster: &Cluster) -> String {
 
 /// Gives a host an address on the LAN of the cluster.
 fn plug_in(bed: &Bed, host: &str, address: &str) {
-    let first = bed.first(host);
+    let first_pid = bed.first_pid(host);
     for line in [
-        format!("ip -n weft-kube-lan link add v-{host} type veth peer name kube0 netns {first}"),
+        format!("ip -n weft-kube-lan link add v-{host} type veth peer name kube0 netns {first_pid}"),
         format!("ip -n weft-kube-lan link set v-{host} master br0 up"),
-        format!("nsenter -n -t {first} ip addr add {address}/24 dev kube0"),
-        format!("nsenter -n -t {first} ip link set kube0 up"),
+        format!("nsenter -n -t {first_pid} ip addr add {address}/24 dev kube0"),
+        format!("nsenter -n -t {first_pid} ip link set kube0 up"),
     ] {
         run(&mut words(&line.split(' ').collect::<Vec<_>>())).success();
     }
 }
-
-/// Runs a command line in a container.
-type Ask<'a> = &'a dyn Fn(&str) -> Outcome;

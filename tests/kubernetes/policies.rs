@@ -1,4 +1,4 @@
-//! Each case of the API's documentation, applied by `kubectl`: who reaches whom among pods of two nodes and namespaces.
+//! Applies each policy case by `kubectl`, and checks which pods reach each other across two nodes and two namespaces.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,47 +10,50 @@ use support::bed::SOON;
 use support::policy_cases::{PLACES, Place, cases};
 use support::{ensure, eventually};
 
-use super::cluster::{Cluster, LONG};
-use super::pods::{IMAGE, ask, serve};
+use super::cluster::{CLUSTER_TIMEOUT, Cluster};
+use super::pods::{IMAGE, client_command, server_command};
 
-/// Where a pod's IPv4 and IPv6 address are in its list.
+/// The indices of the IPv4 and the IPv6 address in a pod's list.
 const FAMILIES: [usize; 2] = [0, 1];
-/// One process answers all datagrams: `socat` forks for each, and can fall silent when several come at once.
+/// A UDP echo server in one process. `socat` forks for each datagram, and can fall silent when several come at once.
 const UDP_ECHO: &str = r#"perl -MIO::Socket::IP -e '
     $s = IO::Socket::IP->new(Proto => "udp", LocalHost => "::", LocalPort => 7001, V6Only => 0) or die $@;
     while ($from = recv($s, $text, 99, 0)) { send($s, $text, 0, $from) }'"#;
 
-/// Policies mean for pods what they mean for plain containers.
-pub(crate) fn all_hold(cluster: &Cluster) -> String {
+/// Checks that policies mean the same for pods as for plain containers, through the routers and through the fast
+/// datapath.
+pub(crate) fn check_all_cases(cluster: &Cluster) -> String {
     cluster.kubectl("create namespace shop");
     let pods: Vec<Value> = PLACES.iter().map(pod).collect();
     cluster.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string());
     for namespace in ["default", "shop"] {
-        let timeout = LONG.as_secs();
+        let timeout = CLUSTER_TIMEOUT.as_secs();
         cluster.kubectl(&format!("wait -n {namespace} --for=condition=Ready pod -l case --timeout={timeout}s"));
     }
-    let address = |place: &Place| {
-        let pod = cluster.get(&format!("pod -n {} {}", place.namespace, place.name));
-        let both = &pod["status"]["podIPs"];
-        let of = |family: usize| both[family]["ip"].as_str().map(str::to_owned);
-        FAMILIES.map(|family| of(family).expect("an address of each family")).to_vec()
-    };
-    let addresses: Vec<Vec<String>> = PLACES.iter().map(address).collect();
-    let begin = Instant::now();
+    let addresses: Vec<Vec<String>> = PLACES.iter().map(|place| pod_addresses(cluster, place)).collect();
+
+    let started = Instant::now();
     let count = try_cases(cluster, &addresses);
     trust(cluster, "10.88.0.0/24");
     try_cases(cluster, &addresses);
     trust(cluster, "");
+
     cluster.kubectl("delete networkpolicy case");
     cluster.kubectl("delete pod -l case --wait=false");
     cluster.kubectl("delete namespace shop --wait=false");
-    let took = begin.elapsed().as_secs_f64();
+    let took = started.elapsed().as_secs_f64();
     format!(
         ": {count} cases through the router and through the kernel in {took:.0} s, 90 verdicts each for IPv4 and for IPv6"
     )
 }
 
-/// Applies each case and waits for its verdicts; says how many there were.
+fn pod_addresses(cluster: &Cluster, place: &Place) -> Vec<String> {
+    let pod = cluster.get(&format!("pod -n {} {}", place.namespace, place.name));
+    let pod_ips = &pod["status"]["podIPs"];
+    FAMILIES.map(|family| pod_ips[family]["ip"].as_str().expect("an address of each family").to_owned()).to_vec()
+}
+
+/// Applies each case and waits for its verdicts. Returns the number of cases.
 fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
     let cases = cases(addresses);
     for case in &cases {
@@ -64,7 +67,8 @@ fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
             eventually(case.words, SOON, || {
                 let reached = reached(cluster, addresses, family);
                 let differs: Vec<_> = reached.symmetric_difference(&expected).collect();
-                let (spec, like) = (&case.spec, &addresses[0][family]);
+                let spec = &case.spec;
+                let like = &addresses[0][family];
                 ensure(differs.is_empty(), format!("{spec}, at addresses like {like}: {differs:?}"))
             });
         }
@@ -72,13 +76,14 @@ fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
     cases.len()
 }
 
-/// Has the kernel carry frames between the nodes if they are in this subnet, and the routers if there is none.
+/// Sets the trusted subnet on all nodes, and waits until frames take the fast datapath, or the routers if `subnet` is
+/// empty.
 fn trust(cluster: &Cluster, subnet: &str) {
     for node in &cluster.nodes {
         cluster.weft(node, format!("set trusted-subnets {subnet}").trim());
     }
     for node in &cluster.nodes {
-        eventually("frames go that way", SOON, || {
+        eventually("frames take the expected datapath", SOON, || {
             let status = cluster.weft(node, "status connections");
             let by_kernel = status.matches(" fastdp ").count();
             let wanted = if subnet.is_empty() { 0 } else { 2 };
@@ -89,7 +94,7 @@ fn trust(cluster: &Cluster, subnet: &str) {
 
 fn pod(place: &Place) -> Value {
     let Place { name, host, namespace, role } = place;
-    let serve = format!("{UDP_ECHO} & {} & {}", serve(7001), serve(7002));
+    let serve = format!("{UDP_ECHO} & {} & {}", server_command(7001), server_command(7002));
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": { "name": name, "namespace": namespace, "labels": { "role": role, "case": "1" } },
@@ -104,32 +109,49 @@ fn pod(place: &Place) -> Value {
     })
 }
 
-/// Who reaches whom: `c1 c3 tcp 7001`. All ask at once.
+/// Lets all pods probe each other in parallel, and returns the flows that got through, in the form `c1 c3 tcp 7001`.
 fn reached(cluster: &Cluster, addresses: &[Vec<String>], family: usize) -> BTreeSet<String> {
     thread::scope(|scope| {
-        let asking = PLACES.iter().map(|from| {
-            let others = { PLACES.iter().zip(addresses) }.filter(|(to, _)| to.name != from.name);
-            let questions: String = others.map(|(to, addresses)| questions(from, to, &addresses[family])).collect();
-            let line = format!("{questions} wait");
-            scope.spawn(move || cluster.inside_of(from.namespace, from.name, &line))
-        });
-        let asking: Vec<_> = asking.collect();
-        let answers = asking.into_iter().map(|asked| asked.join().unwrap().stdout);
-        answers.flat_map(|printed| printed.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
+        let mut probes = Vec::new();
+        for from in &PLACES {
+            let mut script = String::new();
+            for (to, addresses) in PLACES.iter().zip(addresses) {
+                if to.name != from.name {
+                    script += &probe_script(from, to, &addresses[family]);
+                }
+            }
+            script += " wait";
+            probes.push(scope.spawn(move || cluster.in_pod_of_namespace(from.namespace, from.name, &script)));
+        }
+
+        let mut flows = BTreeSet::new();
+        for probe in probes {
+            flows.extend(probe.join().unwrap().stdout.lines().map(str::to_owned));
+        }
+        flows
     })
 }
 
-/// Lines for a shell that prints who answers.
-fn questions(from: &Place, to: &Place, address: &str) -> String {
-    let (from, to) = (from.name, to.name);
-    let tcp = |port: u16| format!("({} >/dev/null && echo {from} {to} tcp {port}) 2>/dev/null &\n", ask(address, port));
-    let at = SocketAddr::new(address.parse().unwrap(), 7001);
-    let udp = format!("(echo {from} {to} udp 7001 | socat -t2 - UDP:{at}) 2>/dev/null &\n");
-    tcp(7001) + &tcp(7002) + &udp
+/// Returns shell lines that probe all ports of a pod in the background, and print each flow that gets through.
+fn probe_script(from: &Place, to: &Place, address: &str) -> String {
+    let pair = format!("{} {}", from.name, to.name);
+    let mut script = String::new();
+    for port in [7001, 7002] {
+        let connect = client_command(address, port);
+        script += &format!("({connect} >/dev/null && echo {pair} tcp {port}) 2>/dev/null &\n");
+    }
+    let udp_target = SocketAddr::new(address.parse().unwrap(), 7001);
+    script + &format!("(echo {pair} udp 7001 | socat -t2 - UDP:{udp_target}) 2>/dev/null &\n")
 }
 
-/// Its definition is installed while weft runs. No policy of a namespace overrides it.
-pub(crate) fn of_cluster(cluster: &Cluster) -> String {
+/// Returns the subject or peer of a ClusterNetworkPolicy that selects an app's pods in all namespaces.
+fn app_pods(app: &str) -> Value {
+    json!({ "pods": { "namespaceSelector": {}, "podSelector": { "matchLabels": { "app": app } } } })
+}
+
+/// Checks a ClusterNetworkPolicy, whose definition is installed while weft runs. No policy of a namespace may override
+/// it.
+pub(crate) fn cluster_network_policy(cluster: &Cluster) -> String {
     let group = "policy.networking.k8s.io";
     let schema = json!({ "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true } });
     let definition = json!({
@@ -143,12 +165,11 @@ pub(crate) fn of_cluster(cluster: &Cluster) -> String {
     });
     cluster.apply(&definition.to_string());
     cluster.kubectl("wait --for=condition=Established crd --all");
-    let pods =
-        |app: &str| json!({ "pods": { "namespaceSelector": {}, "podSelector": { "matchLabels": { "app": app } } } });
+
     let policies = json!({ "apiVersion": "v1", "kind": "List", "items": [{
         "apiVersion": format!("{group}/v1alpha2"), "kind": "ClusterNetworkPolicy", "metadata": { "name": "b" },
-        "spec": { "tier": "Admin", "priority": 1, "subject": pods("b"), "ingress": [
-            { "action": "Pass", "from": [pods("a")] },
+        "spec": { "tier": "Admin", "priority": 1, "subject": app_pods("b"), "ingress": [
+            { "action": "Pass", "from": [app_pods("a")] },
             { "action": "Deny", "from": [{ "namespaces": {} }] },
         ] },
     }, {
@@ -156,12 +177,13 @@ pub(crate) fn of_cluster(cluster: &Cluster) -> String {
         "spec": { "podSelector": {}, "ingress": [{}] },
     }] });
     cluster.apply(&policies.to_string());
+
     let addresses = cluster.service_addresses("b").map(|address| address.to_string());
     for b in &addresses {
-        cluster.is_denied("c", b, 80);
-        cluster.seen("a", b, 80);
+        cluster.wait_until_denied("c", b, 80);
+        cluster.observed_source("a", b, 80);
     }
     cluster.delete(&policies.to_string());
-    cluster.seen("c", &addresses[0], 80);
+    cluster.observed_source("c", &addresses[0], 80);
     String::new()
 }

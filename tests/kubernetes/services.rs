@@ -1,4 +1,4 @@
-//! All ways to a pod, in both families: its address, ClusterIP, NodePort and hostPort.
+//! All paths to a pod, in both families: its address, ClusterIP, NodePort and hostPort.
 
 use std::net::IpAddr;
 use std::thread;
@@ -9,12 +9,12 @@ use super::cluster::Cluster;
 use super::pods::{server, service};
 
 const HOST_PORT: u16 = 8081;
-/// That of `a` keeps the client's address, that of `b` is at every node.
+/// The node ports of the Services `a`, which keeps the client's address, and `b`, which answers on every node.
 const NODE_PORTS: [u16; 2] = [30_080, 30_081];
 
-/// `a` and `c` are on one node, `b` and `d` on the others.
-pub(crate) fn make_pods(cluster: &Cluster) -> String {
-    cluster.make(&[
+/// Creates the pods and Services that later steps use: `a` and `c` are on one node, `b` and `d` on the others.
+pub(crate) fn create_pods(cluster: &Cluster) -> String {
+    cluster.create_and_wait(&[
         server("a", "n1", Some(HOST_PORT)),
         server("b", "n2", None),
         server("c", "n1", None),
@@ -25,22 +25,21 @@ pub(crate) fn make_pods(cluster: &Cluster) -> String {
     String::new()
 }
 
-/// A client's way to a pod.
+/// A client, and the address and port by which it reaches a pod.
 #[derive(Debug)]
-struct Way {
+struct ClientPath {
     from: &'static str,
     to: (String, u16),
-    /// The client's own address, unless a node has to lead the answer back.
-    seen: Option<IpAddr>,
-    /// Policies let a pod's own node through.
-    is_of_own_node: bool,
+    /// The source address that the pod must see. `None` if a node masquerades the client to get the reply back.
+    source: Option<IpAddr>,
+    /// True if the client is the pod's own node, which policies always let through.
+    is_from_own_node: bool,
 }
 
-fn ways(cluster: &Cluster) -> Vec<Way> {
+fn client_paths(cluster: &Cluster) -> Vec<ClientPath> {
     let [a, b, c] = ["a", "b", "c"].map(|pod| cluster.addresses(pod));
     let [to_a, to_b] = ["a", "b"].map(|service| cluster.service_addresses(service));
-    let on_lan = |n: u8| [format!("10.88.0.{n}"), format!("fd88::{n}")].map(|addr| addr.parse().unwrap());
-    let [n1, n2, n3, out] = [1, 2, 3, 100].map(on_lan);
+    let [n1, n2, n3, out] = [1, 2, 3, 100].map(lan_addresses);
     let all = [
         ("a", b, 80, Some(a), false),
         ("a", to_b, 80, Some(a), false),
@@ -57,56 +56,77 @@ fn ways(cluster: &Cluster) -> Vec<Way> {
         ("b", n1, HOST_PORT, None, false),
         ("b", n3, HOST_PORT, None, false),
     ];
-    let both = |(from, to, port, seen, is_of_own_node): (_, [IpAddr; 2], _, Option<[IpAddr; 2]>, _)| {
-        [0, 1].map(|family| Way {
-            from,
-            to: (to[family].to_string(), port),
-            seen: seen.map(|seen| seen[family]),
-            is_of_own_node,
-        })
-    };
-    all.into_iter().flat_map(both).collect()
-}
 
-fn is_open(cluster: &Cluster, way: &Way) {
-    let seen = cluster.seen(way.from, &way.to.0, way.to.1);
-    assert_eq!(seen, way.seen.unwrap_or(seen), "{way:?}");
-}
-
-pub(crate) fn all_ways_are_open(cluster: &Cluster) -> String {
-    let ways = ways(cluster);
-    ways.iter().for_each(|way| is_open(cluster, way));
-    // A pod reaches itself through its service, and others by weft's names.
-    cluster.service_addresses("a").iter().for_each(|own| _ = cluster.seen("a", &own.to_string(), 80));
-    for name in ["b", "b.default.weft.local"] {
-        cluster.seen("a", name, 80);
+    let mut paths = Vec::new();
+    for (from, to, port, source, is_from_own_node) in all {
+        for family in [0, 1] {
+            paths.push(ClientPath {
+                from,
+                to: (to[family].to_string(), port),
+                source: source.map(|addresses| addresses[family]),
+                is_from_own_node,
+            });
+        }
     }
-    format!(": {} ways", ways.len())
+    paths
+}
+
+/// Returns the IPv4 and the IPv6 address of host `n` on the cluster's LAN.
+fn lan_addresses(n: u8) -> [IpAddr; 2] {
+    [format!("10.88.0.{n}"), format!("fd88::{n}")].map(|addr| addr.parse().unwrap())
+}
+
+fn assert_open(cluster: &Cluster, path: &ClientPath) {
+    let source = cluster.observed_source(path.from, &path.to.0, path.to.1);
+    assert_eq!(source, path.source.unwrap_or(source), "{path:?}");
+}
+
+pub(crate) fn all_paths_are_open(cluster: &Cluster) -> String {
+    let paths = client_paths(cluster);
+    paths.iter().for_each(|path| assert_open(cluster, path));
+    // A pod reaches itself through its service, and others by weft's names.
+    for address in cluster.service_addresses("a") {
+        cluster.observed_source("a", &address.to_string(), 80);
+    }
+    for name in ["b", "b.default.weft.local"] {
+        cluster.observed_source("a", name, 80);
+    }
+    format!(": {} paths", paths.len())
+}
+
+/// Applies a policy that isolates all pods in both directions, and has the rules in `spec`.
+fn apply_policy(cluster: &Cluster, name: &str, mut spec: Value) {
+    spec["podSelector"] = json!({});
+    spec["policyTypes"] = json!(["Ingress", "Egress"]);
+    let policy = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": { "name": name }, "spec": spec,
+    });
+    cluster.apply(&policy.to_string());
 }
 
 pub(crate) fn with_default_deny(cluster: &Cluster) -> String {
-    let apply = |name: &str, mut spec: Value| {
-        spec["podSelector"] = json!({});
-        spec["policyTypes"] = json!(["Ingress", "Egress"]);
-        let policy = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": { "name": name }, "spec": spec });
-        cluster.apply(&policy.to_string());
-    };
-    let ways = ways(cluster);
-    apply("deny", json!({}));
-    for some in ways.chunks(7) {
+    let paths = client_paths(cluster);
+    apply_policy(cluster, "deny", json!({}));
+    for batch in paths.chunks(7) {
         thread::scope(|scope| {
-            for way in some {
-                scope.spawn(|| match way.is_of_own_node {
-                    true => is_open(cluster, way),
-                    false => cluster.is_denied(way.from, &way.to.0, way.to.1),
-                });
+            for path in batch {
+                if path.is_from_own_node {
+                    scope.spawn(|| assert_open(cluster, path));
+                } else {
+                    scope.spawn(|| cluster.wait_until_denied(path.from, &path.to.0, path.to.1));
+                }
             }
         });
     }
+
     // Policies see the port of the pod, unless the client's own node leaves the translation to another.
     let egress = [80, HOST_PORT, NODE_PORTS[1]].map(|port| json!({ "port": port }));
-    apply("web", json!({ "ingress": [{ "ports": [{ "port": 80 }] }], "egress": [{ "ports": egress }] }));
-    ways.iter().for_each(|way| is_open(cluster, way));
+    apply_policy(
+        cluster,
+        "web",
+        json!({ "ingress": [{ "ports": [{ "port": 80 }] }], "egress": [{ "ports": egress }] }),
+    );
+    paths.iter().for_each(|path| assert_open(cluster, path));
     cluster.kubectl("delete networkpolicy deny web");
-    format!(": {} ways, closed and opened", ways.len())
+    format!(": {} paths, closed and opened", paths.len())
 }

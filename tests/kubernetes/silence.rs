@@ -1,14 +1,15 @@
-//! How long pods do not hear each other while something happens.
+//! Measures for how long pods cannot reach each other during an operation.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::thread;
 use std::time::Duration;
 
 use support::Outcome;
 
-use super::cluster::{Cluster, LONG};
+use super::cluster::{CLUSTER_TIMEOUT, Cluster};
 
-/// The longest silence between two pods.
+/// The longest gap in the ping replies between two pods, on the same node and on different nodes.
 #[derive(Debug)]
 pub(crate) struct Silence {
     pub(crate) same_node: Duration,
@@ -23,38 +24,42 @@ impl Silence {
 
 impl fmt::Display for Silence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (same, other) = (self.same_node.as_secs_f64(), self.other_node.as_secs_f64());
+        let same = self.same_node.as_secs_f64();
+        let other = self.other_node.as_secs_f64();
         write!(f, "silence of {other:.1} s between two nodes, of {same:.1} s on one")
     }
 }
 
-/// Has `a` ask `b`, on another node, and `c`, on its own, all the time while something happens.
-pub(crate) fn silence(cluster: &Cluster, happens: impl FnOnce()) -> Silence {
-    let (b, c) = (cluster.addresses("b")[0], cluster.addresses("c")[0]);
+/// Runs `operation` while `a` pings `b`, on another node, and `c`, on its own. Returns the longest gaps.
+pub(crate) fn measure_silence(cluster: &Cluster, operation: impl FnOnce()) -> Silence {
+    let b = cluster.addresses("b")[0];
+    let c = cluster.addresses("c")[0];
     thread::scope(|scope| {
-        let ask = |addr: std::net::IpAddr| {
-            let line = format!("ping -i 0.1 -w {} {addr} & echo $! > /tmp/{addr}; wait", LONG.as_secs());
-            scope.spawn(move || longest(&cluster.inside("a", &line)))
-        };
-        let (other_node, same_node) = (ask(b), ask(c));
+        let other_node = scope.spawn(move || longest_gap(&ping_until_interrupted(cluster, b)));
+        let same_node = scope.spawn(move || longest_gap(&ping_until_interrupted(cluster, c)));
         thread::sleep(Duration::from_secs(1));
-        happens();
-        // Both have heard what came of it.
+        operation();
+        // The pings continue for a while, to catch late effects of the operation.
         thread::sleep(Duration::from_secs(5));
-        cluster.inside("a", &format!("kill -INT $(cat /tmp/{b} /tmp/{c})"));
+        cluster.in_pod("a", &format!("kill -INT $(cat /tmp/{b} /tmp/{c})"));
         Silence { same_node: same_node.join().unwrap(), other_node: other_node.join().unwrap() }
     })
 }
 
-/// The longest time without an answer, of which there must be one at the end.
-fn longest(pinged: &Outcome) -> Duration {
-    let lines = pinged.stdout.lines();
+/// Pings an address from the pod `a` ten times a second. The process id is left in `/tmp/ADDRESS`.
+fn ping_until_interrupted(cluster: &Cluster, addr: IpAddr) -> Outcome {
+    cluster.in_pod("a", &format!("ping -i 0.1 -w {} {addr} & echo $! > /tmp/{addr}; wait", CLUSTER_TIMEOUT.as_secs()))
+}
+
+/// Returns the longest gap between two replies in the output of `ping`. Losses after the last reply do not count.
+fn longest_gap(outcome: &Outcome) -> Duration {
+    let lines = outcome.stdout.lines();
     let sequence = lines.filter_map(|line| {
         let (_, rest) = line.split_once("seq=")?;
         rest.split(' ').next()?.parse::<u32>().ok()
     });
-    let heard: Vec<u32> = sequence.collect();
-    assert!(heard.len() > 10, "{pinged:?}");
-    let gaps = heard.windows(2).map(|pair| pair[1].saturating_sub(pair[0] + 1));
+    let answered: Vec<u32> = sequence.collect();
+    assert!(answered.len() > 10, "{outcome:?}");
+    let gaps = answered.windows(2).map(|pair| pair[1].saturating_sub(pair[0] + 1));
     Duration::from_millis(100) * gaps.max().unwrap_or(0)
 }

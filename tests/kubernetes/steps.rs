@@ -1,4 +1,4 @@
-//! What is done with the cluster, in this order. Each step fails by a panic, and tells figures worth knowing.
+//! The steps that run on each cluster, in order. A step fails by panicking, and returns figures for its line of output.
 
 use serde_json::json;
 use support::bed::SOON;
@@ -7,33 +7,33 @@ use support::{ensure, eventually};
 use super::cluster::Cluster;
 use super::{crowd, helm, k3s, lifecycle, outages, outside, policies, rollouts, services};
 
-/// One thing that must work.
+/// One named check on a running cluster.
 pub(crate) struct Step {
     pub(crate) name: &'static str,
-    /// Whether others need what it makes.
-    pub(crate) always: bool,
-    pub(crate) take: fn(&Cluster) -> String,
+    /// True if later steps depend on this one, so that it runs whichever steps are selected.
+    pub(crate) is_required: bool,
+    pub(crate) run: fn(&Cluster) -> String,
 }
 
 impl Step {
-    /// Whether the name contains one of these words, which commas separate.
+    /// Returns whether the step's name contains one of these comma-separated words.
     pub(crate) fn matches(&self, words: &str) -> bool {
         words.split(',').any(|word| self.name.contains(word))
     }
 }
 
 pub(crate) const KUBEADM: &[Step] = &[
-    needed("nodes become ready by `helm install`", lifecycle::install),
-    needed("pods to be asked", services::make_pods),
-    step("ClusterIP, NodePort and hostPort", services::all_ways_are_open),
+    required("nodes become ready by `helm install`", lifecycle::install),
+    required("server pods and Services start", services::create_pods),
+    step("ClusterIP, NodePort and hostPort", services::all_paths_are_open),
     step("the same with default deny", services::with_default_deny),
-    step("policies mean what the API says", policies::all_hold),
-    step("a ClusterNetworkPolicy", policies::of_cluster),
+    step("policies mean what the API says", policies::check_all_cases),
+    step("a ClusterNetworkPolicy", policies::cluster_network_policy),
     step("Prometheus finds the metrics", metrics),
-    step("NetworkUnavailable is cleared", condition),
+    step("NetworkUnavailable is cleared", network_unavailable_is_cleared),
     step("containers of podman and Docker", outside::join),
     step("`helm upgrade`", lifecycle::upgrade),
-    step("`kubectl rollout restart` under load", rollouts::harm_nothing),
+    step("`kubectl rollout restart` under load", rollouts::restart_under_load),
     step("the Secret changes", lifecycle::rotate),
     step("Helm: a new password together with a rollout", helm::new_password_with_rollout),
     step("Helm: a rollback after the Secret was changed", helm::rollback_after_change),
@@ -41,7 +41,7 @@ pub(crate) const KUBEADM: &[Step] = &[
     step("the router restarts", lifecycle::restart),
     step("its pod is deleted by force", lifecycle::delete_by_force),
     step("a router is gone", outages::router_is_gone),
-    step("200 pods at once", crowd::come_and_go),
+    step("200 pods at once", crowd::create_and_delete),
     step("Helm: a reinstallation", helm::reinstall),
     step("`helm uninstall` leaves nothing", lifecycle::uninstall),
     step("Helm: from the plain manifest", helm::adopt_manifest),
@@ -50,35 +50,35 @@ pub(crate) const KUBEADM: &[Step] = &[
 ];
 
 pub(crate) const K3S: &[Step] = &[
-    needed("k3s: the manual's line installs it", k3s::install),
+    required("k3s: the manual's line installs it", k3s::install),
     step("k3s: pods reach Services and cluster DNS", k3s::pods_reach_services),
     step("k3s: one of two nodes has a closed port", outages::port_is_closed),
 ];
 
-const fn step(name: &'static str, take: fn(&Cluster) -> String) -> Step {
-    Step { name, always: false, take }
+const fn step(name: &'static str, run: fn(&Cluster) -> String) -> Step {
+    Step { name, is_required: false, run }
 }
 
-const fn needed(name: &'static str, take: fn(&Cluster) -> String) -> Step {
-    Step { name, always: true, take }
+const fn required(name: &'static str, run: fn(&Cluster) -> String) -> Step {
+    Step { name, is_required: true, run }
 }
 
-/// Each node is an endpoint of the Service, and shows a pod nothing else.
+/// Checks that each node is an endpoint of the metrics Service, and serves a pod the metrics but not the report.
 fn metrics(cluster: &Cluster) -> String {
     let slices = cluster.get("endpointslices -n kube-system -l kubernetes.io/service-name=weft-metrics");
-    let (endpoints, port) =
-        (slices["items"][0]["endpoints"].as_array().unwrap(), &slices["items"][0]["ports"][0]["port"]);
+    let endpoints = slices["items"][0]["endpoints"].as_array().unwrap();
+    let port = &slices["items"][0]["ports"][0]["port"];
     assert_eq!(endpoints.len(), cluster.nodes.len(), "{slices}");
     for endpoint in endpoints {
         let address = endpoint["addresses"][0].as_str().unwrap();
-        let get = |path: &str| cluster.inside("b", &format!("wget -qO- http://{address}:{port}{path}"));
-        assert!(get("/metrics").success().contains("weft_ready 1"));
-        assert!(get("/report").any_failure().contains("400"));
+        let fetch = format!("wget -qO- http://{address}:{port}");
+        assert!(cluster.in_pod("b", &format!("{fetch}/metrics")).success().contains("weft_ready 1"));
+        assert!(cluster.in_pod("b", &format!("{fetch}/report")).any_failure().contains("400"));
     }
     String::new()
 }
 
-fn condition(cluster: &Cluster) -> String {
+fn network_unavailable_is_cleared(cluster: &Cluster) -> String {
     let set = json!({ "status": { "conditions": [{ "type": "NetworkUnavailable", "status": "True" }] } });
     cluster.kubectl(&format!("patch node n2 --subresource=status -p {set}"));
     cluster.kubectl("wait node/n2 --for=condition=NetworkUnavailable=False --timeout=30s");

@@ -1,13 +1,20 @@
-//! What a measurement must keep to, said in the same words whatever is measured.
+//! Checks measurements against their bounds, and describes each violation in the same words.
 //!
-//! Invariant: a value that is not below its bound, and a count of nothing, are each told.
+//! Invariant: every value that is not below its bound is reported, and so is every count of zero.
 
-/// What did not hold of so many peers, which are called `who`: values with their bounds, and counts that must not
-/// be none.
-pub(crate) fn broken(who: &str, peers: usize, bounds: &[(&str, f64, f64)], counts: &[(&str, f64)]) -> Vec<String> {
-    let over = bounds.iter().filter(|(_, value, most)| value >= most);
-    let over = over.map(|(what, value, most)| format!("{peers} {who}: {value:.1} {what}, not below {most:.0}"));
-    let none = counts.iter().filter(|(_, count)| *count <= 0.0);
-    let none = none.map(|(what, _)| format!("{peers} {who}: no {what}"));
-    over.chain(none).collect()
+/// Describes the violations in a cluster of `peers` peers, which messages call `noun`. `bounds` has values with their
+/// exclusive limits, and `counts` has values that must not be zero.
+pub(crate) fn violations(noun: &str, peers: usize, bounds: &[(&str, f64, f64)], counts: &[(&str, f64)]) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (what, value, limit) in bounds {
+        if value >= limit {
+            violations.push(format!("{peers} {noun}: {value:.1} {what}, not below {limit:.0}"));
+        }
+    }
+    for (what, count) in counts {
+        if *count <= 0.0 {
+            violations.push(format!("{peers} {noun}: no {what}"));
+        }
+    }
+    violations
 }

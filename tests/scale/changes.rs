@@ -1,4 +1,4 @@
-//! What one change on another host costs a host that is full of containers, services and policies.
+//! Measures what one change on another host costs a host that is full of containers, services and policies.
 //!
 //! ```text
 //!   n1 … nN ── host1 ══ host2 ── c2, the backend that is drained, and the containers that are attached
@@ -18,47 +18,48 @@ use support::lab::Lab;
 use support::{ensure, eventually};
 use weft_linux::net::netns::{NetNs, run_in};
 
-use super::policies::apply;
+use super::policies::{app_selector, apply};
 
 /// The numbers of containers, services and policies that the bounds are for.
 pub(super) const FULL: u16 = 500;
 /// The argument that makes this program run [`await_in_all`].
 pub(super) const AWAIT: &str = "await";
 
-/// Seconds until a drain is in force in all containers.
-const MAX_DRAIN: f64 = 2.0;
-/// Milliseconds of processor time that an attach costs another host.
-const MAX_ATTACH: f64 = 50.0;
+/// The time within which a drain must be in force in all containers.
+const MAX_DRAIN_SECONDS: f64 = 2.0;
+/// The processor time that an attach may cost another host.
+const MAX_ATTACH_MILLIS: f64 = 50.0;
 
 const DRAINS: usize = 5;
 const ATTACHES: u32 = 20;
 /// The time that each attach has to reach host1 before the next one starts.
-const PAUSE: Duration = Duration::from_millis(750);
+const ATTACH_INTERVAL: Duration = Duration::from_millis(750);
 const TIMEOUT: Duration = Duration::from_secs(100);
-/// The service whose only backend is drained.
+/// The address of the service whose only backend is drained.
 const DRAINED: &str = "10.47.0.1";
 
-/// Measures and prints it; returns the number of checks, and what was out of bounds.
+/// Measures and prints the cost of a drain and of an attach. Returns the number of checks, and the violated bounds.
 pub(super) fn measure(count: u16) -> (usize, Vec<String>) {
     let lab = Lab::bare("scalechanges", 2, 1);
-    let began = Instant::now();
+    let started = Instant::now();
     fill(&lab, count);
-    let filled = began.elapsed().as_secs_f64();
+    let filled = started.elapsed().as_secs_f64();
     let attach = attach_cost(&lab);
     let mut drains = [(); DRAINS].map(|()| drain(&lab, count));
     drains.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let ((median, cost), (slowest, _)) = (drains[DRAINS / 2], drains[DRAINS - 1]);
+    let (median, cost) = drains[DRAINS / 2];
+    let (slowest, _) = drains[DRAINS - 1];
     println!(
         "{count} containers, services and policies on a host, made in {filled:.0} s: a drain is in force after {median:.2} s \
          (at most {slowest:.2} s) and costs it {cost:.0} ms of processor time, an attach elsewhere {attach:.0} ms"
     );
+
     let bounds = [
-        (slowest <= MAX_DRAIN, format!("a drain takes {slowest:.2} s")),
-        (attach < MAX_ATTACH, format!("an attach costs {attach:.0} ms")),
+        (slowest <= MAX_DRAIN_SECONDS, format!("a drain takes {slowest:.2} s")),
+        (attach < MAX_ATTACH_MILLIS, format!("an attach costs {attach:.0} ms")),
     ];
-    let broken = bounds.iter().filter(|(holds, _)| !holds);
-    let broken = broken.map(|(_, what)| format!("{count} containers: {what}"));
-    (bounds.len(), broken.collect())
+    let violations = bounds.iter().filter(|(holds, _)| !holds).map(|(_, what)| format!("{count} containers: {what}"));
+    (bounds.len(), violations.collect())
 }
 
 fn fill(lab: &Lab, count: u16) {
@@ -77,7 +78,7 @@ fn fill(lab: &Lab, count: u16) {
     for_each(lab, count, "ip netns add n@; ip -n n@ link set lo up; weft attach --label app=a@ netns:n@");
 }
 
-/// Runs a script on host1 for each number, which replaces `@`. It goes in portions, since no command may take long.
+/// Runs a script on host1 for each number, which replaces `@`. Batches keep each command within its timeout.
 fn for_each(lab: &Lab, count: u16, script: &str) {
     for first in (1..=count).step_by(25) {
         let last = count.min(first + 24);
@@ -86,73 +87,78 @@ fn for_each(lab: &Lab, count: u16, script: &str) {
     }
 }
 
-/// The policy that lets the container before it and all newcomers into container `n`.
+/// Returns the policy that admits container `n - 1` and all newly attached containers to container `n`.
 fn policy(n: u16) -> Value {
-    let select = |app: &str| json!({ "matchLabels": { "app": app } });
-    let from = [format!("a{}", n - 1), "new".to_owned()];
-    let from = from.map(|app| json!({ "podSelector": select(&app) }));
+    let from = [format!("a{}", n - 1), "new".to_owned()].map(|app| json!({ "podSelector": app_selector(&app) }));
     json!({
         "metadata": { "name": format!("p{n}") },
         "spec": {
-            "podSelector": select(&format!("a{n}")),
+            "podSelector": app_selector(&format!("a{n}")),
             "ingress": [{ "from": from, "ports": [{ "port": 80 }] }],
         },
     })
 }
 
-/// Milliseconds of processor time that host1 spends for each attach on host2, beyond what it spends at rest.
+/// Measures the milliseconds of processor time that host1 spends for each attach on host2, beyond what it spends when
+/// idle.
 fn attach_cost(lab: &Lab) -> f64 {
-    let before = at_rest(lab);
-    let began = Instant::now();
+    let before = processor_time_once_idle(lab);
+    let started = Instant::now();
     for n in 0..ATTACHES {
         let script = format!("ip netns add new{n}; weft attach --label app=new netns:new{n}");
         lab.ok("host2", &["sh", "-ec", &script]);
-        sleep(PAUSE);
+        sleep(ATTACH_INTERVAL);
     }
-    let after = at_rest(lab);
-    sleep(began.elapsed());
+    let after = processor_time_once_idle(lab);
+    sleep(started.elapsed());
     let idle = processor_time(lab) - after;
     (after - before - idle).max(0.0) / f64::from(ATTACHES)
 }
 
-/// Drains the backend on host2; returns the seconds until all containers of host1 know, and its processor time in ms.
+/// Drains the backend on host2. Returns the seconds until that is in force in all containers of host1, and the
+/// milliseconds of processor time that it cost host1.
 fn drain(lab: &Lab, count: u16) -> (f64, f64) {
-    let set_health = |health: &str| {
-        let script = format!("weft attach --label app=drained --label weft.health={health} netns:c2");
-        lab.ok("host2", &["sh", "-ec", &script]);
-    };
-    let wait_until = |state: &str| {
-        let program = std::env::current_exe().unwrap();
-        let (address, count) = (format!("{DRAINED}:80"), count.to_string());
-        lab.ok("host1", &[program.to_str().unwrap(), AWAIT, state, &address, &count]);
-    };
-    set_health("healthy");
-    wait_until("served");
-    let before = at_rest(lab);
-    let began = Instant::now();
-    set_health("no");
-    wait_until("refused");
-    (began.elapsed().as_secs_f64(), at_rest(lab) - before)
+    set_health(lab, "healthy");
+    wait_for_service_state(lab, "served", count);
+    let before = processor_time_once_idle(lab);
+
+    let started = Instant::now();
+    set_health(lab, "no");
+    wait_for_service_state(lab, "refused", count);
+    (started.elapsed().as_secs_f64(), processor_time_once_idle(lab) - before)
+}
+
+fn set_health(lab: &Lab, health: &str) {
+    let script = format!("weft attach --label app=drained --label weft.health={health} netns:c2");
+    lab.ok("host2", &["sh", "-ec", &script]);
+}
+
+/// Runs [`await_in_all`] for the drained service on host1, by starting this program there.
+fn wait_for_service_state(lab: &Lab, state: &str, count: u16) {
+    let program = std::env::current_exe().unwrap();
+    let address = format!("{DRAINED}:80");
+    lab.ok("host1", &[program.to_str().unwrap(), AWAIT, state, &address, &count.to_string()]);
 }
 
 /// Waits until connections to a service are `refused`, or else `served`, in each of the host's containers.
 pub(super) fn await_in_all(state: &str, service: SocketAddr, count: u16) {
-    let began = Instant::now();
-    let is_refused = || {
-        let attempt = TcpStream::connect_timeout(&service, Duration::from_millis(20));
-        attempt.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
-    };
+    let started = Instant::now();
     for n in 1..=count {
         let ns = NetNs::open(Path::new(&format!("/run/netns/n{n}"))).unwrap();
-        while run_in(&ns, is_refused).unwrap() != (state == "refused") {
-            assert!(began.elapsed() < TIMEOUT, "n{n} is not {state}");
+        while run_in(&ns, || is_refused(service)).unwrap() != (state == "refused") {
+            assert!(started.elapsed() < TIMEOUT, "n{n} is not {state}");
             sleep(Duration::from_millis(5));
         }
     }
 }
 
+fn is_refused(service: SocketAddr) -> bool {
+    let attempt = TcpStream::connect_timeout(&service, Duration::from_millis(20));
+    attempt.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+}
+
 /// Waits until host1's router has little to do, and returns its processor time.
-fn at_rest(lab: &Lab) -> f64 {
+fn processor_time_once_idle(lab: &Lab) -> f64 {
     eventually("the router is at rest", TIMEOUT, || {
         let before = processor_time(lab);
         sleep(Duration::from_millis(500));
@@ -161,10 +167,9 @@ fn at_rest(lab: &Lab) -> f64 {
     })
 }
 
-/// Milliseconds of processor time of host1's router and the programs that it ran.
+/// Returns the milliseconds of processor time of host1's router and the programs that it ran.
 fn processor_time(lab: &Lab) -> f64 {
     let script = "cut -d ' ' -f 14-17 /proc/$(cat /run/weft/weft.pid)/stat";
     let ticks = lab.ok("host1", &["sh", "-ec", script]);
-    let ticks = ticks.split_whitespace().map(|n| n.parse::<f64>().unwrap());
-    ticks.sum::<f64>() * 10.0
+    ticks.split_whitespace().map(|n| n.parse::<f64>().unwrap()).sum::<f64>() * 10.0
 }

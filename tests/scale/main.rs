@@ -1,10 +1,10 @@
 //! `cargo xtask scale`: what a cluster of real routers costs, as a function of how many there are.
 //!
-//! A lab of so many hosts, each with a router and no container: how long until each sees the whole mesh,
-//! then what each router sends, and takes of memory and processor, while nothing happens; then how long
-//! a new name, and a router that is launched anew, take to be known to all; then what is sent while
-//! routers go and come back. At last, what ten thousand names cost one host, a thousand policies two, and one change a
-//! full host. The hosts share one machine, and asking them takes time, so times are upper bounds.
+//! In a lab of hosts with a router and no container each, it measures how long each takes to see the whole mesh; what
+//! each router sends, and uses of memory and processor, while idle; how long a new name and a relaunched router take to
+//! be known to all; and what is sent while routers stop and come back. Finally it measures what ten thousand names cost
+//! one host, a thousand policies two hosts, and one change a full host. The hosts share one machine, and querying them
+//! takes time, so times are upper bounds.
 //!
 //! Invariant: the last line counts what was measured; success means that every bound held and that no
 //! count is zero.
@@ -31,28 +31,32 @@ use std::time::{Duration, Instant};
 use support::lab::Lab;
 use support::{ensure, eventually};
 
-use bounds::broken;
+use bounds::violations;
 
-/// How long nothing happens while it is measured.
-const REST: Duration = Duration::from_secs(15);
-/// How long after the last one is there it begins.
-const SETTLE: Duration = Duration::from_secs(10);
-/// How long a lab of many hosts may take to know itself.
+/// The time for which idle routers are measured.
+const IDLE_DURATION: Duration = Duration::from_secs(15);
+/// The pause between setting a lab up and measuring it.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
+/// The time that a change may take to reach all hosts of a large lab.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How many routers go and come back, and how long they are given: with 50 routers that is one in a
-/// hundred a minute, several times over.
-const GOINGS: u16 = 2;
-const CHURN: Duration = Duration::from_secs(15);
+/// The number of routers that stop and come back within [`CHURN_DURATION`]. With 50 routers, that is several times a
+/// churn of one per cent a minute.
+const CHURN_RESTARTS: u16 = 2;
+const CHURN_DURATION: Duration = Duration::from_secs(15);
 
-/// Bytes a second for each neighbour at rest, seconds until all know what is new, and MB of memory.
-const MOST_AT_REST: f64 = 200.0;
-const SOON: f64 = 5.0;
-const MOST_MEMORY: f64 = 60.0;
+/// The bytes a second that an idle router may send to each neighbour.
+const MAX_IDLE_BYTES_PER_NEIGHBOUR: f64 = 200.0;
+/// The time within which all routers must know a new name or a relaunched router.
+const MAX_PROPAGATION_SECONDS: f64 = 5.0;
+/// The resident memory that a router may use.
+const MAX_MEMORY_MB: f64 = 60.0;
 
-/// As many as were tried; all of them share one machine.
-const MOST: u16 = 50;
+/// The largest number of routers that was tried. All of them share one machine.
+const MAX_ROUTERS: u16 = 50;
 
+/// The number of bounds that are checked for each cluster size.
 const BOUNDS: usize = 4;
+/// The number of values that must not be zero for each cluster size.
 const COUNTS: usize = 4;
 
 const USAGE: &str = "\
@@ -60,30 +64,30 @@ N…           the numbers of routers, from 3 to 50 each
 changes [N]  only what a change costs a host with N containers, services and policies, from 1 to 500
 ";
 
-/// What routers have used so far.
+/// The resources that all routers together have used so far.
 #[derive(Debug, Clone, Copy, Default)]
-struct Used {
+struct Usage {
     /// Bytes and packets that left by the host's interface, all headers included.
     bytes: u64,
     packets: u64,
-    /// Of these, gossip.
+    /// The bytes of gossip among the sent bytes.
     gossip: u64,
     /// Hundredths of a second of processor time.
     ticks: u64,
-    /// KiB of memory.
+    /// The resident memory in KiB.
     memory: u64,
 }
 
-/// What one router uses in a second.
+/// The resources that one router uses in a second, on average.
 struct Rate {
     bytes: f64,
     packets: f64,
     gossip: f64,
-    /// Per cent of a processor.
+    /// The processor time, in per cent of one processor.
     cpu: f64,
 }
 
-/// One line of the table.
+/// The measurements for one cluster size, which form one line of the table.
 struct Row {
     peers: u16,
     converged: Duration,
@@ -91,7 +95,7 @@ struct Row {
     newcomer: Duration,
     rest: Rate,
     churn: Rate,
-    /// MB.
+    /// The average resident memory of a router, in MB.
     memory: f64,
 }
 
@@ -102,7 +106,7 @@ fn main() -> ExitCode {
         eprintln!("scale: this needs namespaces of its own: run it as root");
         return ExitCode::FAILURE;
     }
-    let broken = match args[..] {
+    let violations = match args[..] {
         [changes::AWAIT, state, address, count] => {
             changes::await_in_all(state, address.parse().unwrap(), count.parse().unwrap());
             Some(Vec::new())
@@ -111,14 +115,14 @@ fn main() -> ExitCode {
         ["changes", count] => number(count, 1..=changes::FULL).map(|n| changes::measure(n).1),
         [] => None,
         _ => {
-            let counts: Option<Vec<u16>> = args.iter().map(|n| number(n, 3..=MOST)).collect();
+            let counts: Option<Vec<u16>> = args.iter().map(|n| number(n, 3..=MAX_ROUTERS)).collect();
             counts.map(|counts| measure_all(&counts))
         }
     };
-    match broken {
-        Some(broken) if broken.is_empty() => ExitCode::SUCCESS,
-        Some(broken) => {
-            for bound in &broken {
+    match violations {
+        Some(violations) if violations.is_empty() => ExitCode::SUCCESS,
+        Some(violations) => {
+            for bound in &violations {
                 eprintln!("broken: {bound}");
             }
             ExitCode::FAILURE
@@ -140,50 +144,51 @@ fn measure_all(counts: &[u16]) -> Vec<String> {
         "| routers | all see all | name known to all | router known to all | at rest: packets/s | bytes/s | per neighbour | gossip bytes/s | CPU | under churn: packets/s | bytes/s | gossip bytes/s | CPU | memory |\n\
          | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |"
     );
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for peers in counts {
         let row = measure(*peers);
         row.print();
-        broken.extend(row.broken());
+        violations.extend(row.violations());
     }
     let mut checks = 0;
-    for (made, wrong) in [names::measure(), policies::measure(), changes::measure(changes::FULL)] {
-        checks += made;
-        broken.extend(wrong);
+    for (count, failures) in [names::measure(), policies::measure(), changes::measure(changes::FULL)] {
+        checks += count;
+        violations.extend(failures);
     }
     println!(
         "scale, real: {} sizes, {} routers, {} checks, {} bounds broken",
         counts.len(),
         counts.iter().sum::<u16>(),
         counts.len() * (BOUNDS + COUNTS) + checks,
-        broken.len()
+        violations.len()
     );
-    broken
+    violations
 }
 
 fn measure(peers: u16) -> Row {
     let lab = Lab::named(&format!("scale{peers}"));
-    let began = Instant::now();
+    let started = Instant::now();
     lab.bring_up(peers, 0, &[]).success();
-    sees_all(&lab, peers);
-    let converged = began.elapsed();
-    sleep(SETTLE);
-    let (rest, used) = rate(&lab, peers, || sleep(REST));
-    let name = new_name(&lab, peers);
+    wait_for_full_mesh(&lab, peers);
+    let converged = started.elapsed();
+    sleep(SETTLE_TIME);
+    let (rest, usage) = measure_rate(&lab, peers, || sleep(IDLE_DURATION));
+    let name = time_new_name(&lab, peers);
     let mut newcomer = Duration::ZERO;
-    let (churn, _) = rate(&lab, peers, || {
-        let began = Instant::now();
-        for n in 0..GOINGS {
-            newcomer = newcomer.max(come_back(&lab, peers, peers - n));
+    let (churn, _) = measure_rate(&lab, peers, || {
+        let started = Instant::now();
+        for n in 0..CHURN_RESTARTS {
+            newcomer = newcomer.max(time_relaunch(&lab, peers, peers - n));
         }
-        sleep(CHURN.saturating_sub(began.elapsed()));
+        sleep(CHURN_DURATION.saturating_sub(started.elapsed()));
     });
-    Row { peers, converged, name, newcomer, rest, churn, memory: used.memory as f64 / 1024.0 / f64::from(peers) }
+    Row { peers, converged, name, newcomer, rest, churn, memory: usage.memory as f64 / 1024.0 / f64::from(peers) }
 }
 
 impl Row {
     fn print(&self) {
-        let (rest, churn) = (&self.rest, &self.churn);
+        let rest = &self.rest;
+        let churn = &self.churn;
         println!(
             "| {} | {:.1} s | {:.2} s | {:.2} s | {:.1} | {:.0} | {:.0} | {:.1} | {:.2} % | {:.1} | {:.0} | {:.0} | {:.2} % | {:.1} MB |",
             self.peers,
@@ -203,15 +208,16 @@ impl Row {
         );
     }
 
-    /// The bounds that did not hold, and counts that are none.
-    fn broken(&self) -> Vec<String> {
+    /// Describes the bounds that did not hold, and the counts that are zero.
+    fn violations(&self) -> Vec<String> {
         let per_neighbour = self.rest.bytes / f64::from(self.peers - 1);
-        let (name, newcomer) = (self.name.as_secs_f64(), self.newcomer.as_secs_f64());
+        let name = self.name.as_secs_f64();
+        let newcomer = self.newcomer.as_secs_f64();
         let bounds: [_; BOUNDS] = [
-            ("bytes/s per neighbour at rest", per_neighbour, MOST_AT_REST),
-            ("s until a name is known", name, SOON),
-            ("s until a router is known", newcomer, SOON),
-            ("MB of memory", self.memory, MOST_MEMORY),
+            ("bytes/s per neighbour at rest", per_neighbour, MAX_IDLE_BYTES_PER_NEIGHBOUR),
+            ("s until a name is known", name, MAX_PROPAGATION_SECONDS),
+            ("s until a router is known", newcomer, MAX_PROPAGATION_SECONDS),
+            ("MB of memory", self.memory, MAX_MEMORY_MB),
         ];
         let counts: [_; COUNTS] = [
             ("packets at rest", self.rest.packets),
@@ -219,67 +225,66 @@ impl Row {
             ("gossip under churn", self.churn.gossip),
             ("memory", self.memory),
         ];
-        broken("routers", self.peers.into(), &bounds, &counts)
+        violations("routers", self.peers.into(), &bounds, &counts)
     }
 }
 
 /// Waits until each host sees each connection of a full mesh from both its ends.
-fn sees_all(lab: &Lab, peers: u16) {
+fn wait_for_full_mesh(lab: &Lab, peers: u16) {
     let links = usize::from(peers) * usize::from(peers - 1);
     for host in (1..=peers).map(host) {
         eventually("each host sees the whole mesh", CONVERGENCE_TIMEOUT, || {
             let report = lab.report(&host);
-            let seen = report.router.peers.iter().flat_map(|peer| &peer.links);
-            let seen = seen.filter(|link| link.established).count();
+            let seen = report.router.peers.iter().flat_map(|peer| &peer.links).filter(|link| link.established).count();
             ensure(seen == links, format!("{host} sees {seen} of {links}"))
         });
     }
 }
 
-/// What each router uses meanwhile; and what all have used before.
-fn rate(lab: &Lab, peers: u16, meanwhile: impl FnOnce()) -> (Rate, Used) {
-    let before = used(lab, peers);
+/// Runs `meanwhile`. Returns what each router used per second during it, and what all had used before it.
+fn measure_rate(lab: &Lab, peers: u16, meanwhile: impl FnOnce()) -> (Rate, Usage) {
+    let before = total_usage(lab, peers);
     let from = Instant::now();
     meanwhile();
     let seconds = from.elapsed().as_secs_f64() * f64::from(peers);
-    let after = used(lab, peers);
-    // A router that came back counts from nothing again.
-    let per = |of: fn(&Used) -> u64| of(&after).saturating_sub(of(&before)) as f64 / seconds;
+    let after = total_usage(lab, peers);
+
+    // The counters of a relaunched router start from zero again.
     let rate = Rate {
-        bytes: per(|used| used.bytes),
-        packets: per(|used| used.packets),
-        gossip: per(|used| used.gossip),
-        cpu: per(|used| used.ticks),
+        bytes: after.bytes.saturating_sub(before.bytes) as f64 / seconds,
+        packets: after.packets.saturating_sub(before.packets) as f64 / seconds,
+        gossip: after.gossip.saturating_sub(before.gossip) as f64 / seconds,
+        cpu: after.ticks.saturating_sub(before.ticks) as f64 / seconds,
     };
     (rate, before)
 }
 
-/// What all routers together have used.
-fn used(lab: &Lab, peers: u16) -> Used {
+/// Reads the resources that all routers together have used so far.
+fn total_usage(lab: &Lab, peers: u16) -> Usage {
     let script = "cat /sys/class/net/eth0/statistics/tx_bytes /sys/class/net/eth0/statistics/tx_packets; \
         p=$(cat /run/weft/weft.pid); cut -d ' ' -f 14,15 /proc/$p/stat; grep VmRSS /proc/$p/status; \
         exec 3<>/dev/tcp/127.0.0.1/6782; printf 'GET /metrics HTTP/1.0\\r\\nHost: 127.0.0.1:6782\\r\\n\\r\\n' >&3; \
         grep ^weft_gossip_sent_bytes_total <&3";
-    let mut all = Used::default();
+    let mut total = Usage::default();
     for host in (1..=peers).map(host) {
-        let printed = lab.ok(&host, &["bash", "-c", script]);
-        let words = printed.split_whitespace();
+        let stdout = lab.ok(&host, &["bash", "-c", script]);
+        let words = stdout.split_whitespace();
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         let [bytes, packets, user, system, memory, gossip] = numbers[..] else {
-            panic!("{host}: {printed}");
+            panic!("{host}: {stdout}");
         };
-        all.bytes += bytes;
-        all.packets += packets;
-        all.gossip += gossip;
-        all.ticks += user + system;
-        all.memory += memory;
+        total.bytes += bytes;
+        total.packets += packets;
+        total.gossip += gossip;
+        total.ticks += user + system;
+        total.memory += memory;
     }
-    all
+    total
 }
 
-/// How long until the last router knows a name that the first one gives.
-fn new_name(lab: &Lab, peers: u16) -> Duration {
-    let began = Instant::now();
+/// Adds a name on the first host, and measures the time until all other hosts resolve it.
+fn time_new_name(lab: &Lab, peers: u16) -> Duration {
+    let started = Instant::now();
     let words = ["weft", "dns-add", "10.99.0.1", "--name", "fresh"];
     lab.ok("host1", &words);
     for host in (2..=peers).map(host) {
@@ -289,31 +294,33 @@ fn new_name(lab: &Lab, peers: u16) -> Duration {
             ensure(is_there, format!("{host}: {found:?}"))
         });
     }
-    began.elapsed()
+    started.elapsed()
 }
 
-/// A router is stopped, is gone everywhere, and is launched anew: how long from then until all have it.
-fn come_back(lab: &Lab, peers: u16, n: u16) -> Duration {
-    let back = host(n);
-    lab.ok(&back, &["weft", "stop"]);
+/// Stops a router, waits until no other lists it, and launches it again. Returns the time from the launch until all
+/// list it.
+fn time_relaunch(lab: &Lab, peers: u16, n: u16) -> Duration {
+    let relaunched = host(n);
+    lab.ok(&relaunched, &["weft", "stop"]);
     let others: Vec<String> = (1..=peers).filter(|other| *other != n).map(host).collect();
-    let has = |host: &str, name: &str| {
-        let peers = lab.report(host).router.peers;
-        peers.iter().any(|peer| peer.nickname == name)
-    };
+
     for other in &others {
-        eventually("it is gone", CONVERGENCE_TIMEOUT, || {
-            ensure(!has(other, &back), format!("{other} still has {back}"))
+        eventually("the stopped router is forgotten", CONVERGENCE_TIMEOUT, || {
+            ensure(!lists_peer(lab, other, &relaunched), format!("{other} still has {relaunched}"))
         });
     }
-    let began = Instant::now();
-    lab.ok(&back, &["weft", "launch", "--resume"]);
+    let started = Instant::now();
+    lab.ok(&relaunched, &["weft", "launch", "--resume"]);
     for other in &others {
-        eventually("it is there", CONVERGENCE_TIMEOUT, || {
-            ensure(has(other, &back), format!("{other} does not have {back}"))
+        eventually("the relaunched router is known", CONVERGENCE_TIMEOUT, || {
+            ensure(lists_peer(lab, other, &relaunched), format!("{other} does not have {relaunched}"))
         });
     }
-    began.elapsed()
+    started.elapsed()
+}
+
+fn lists_peer(lab: &Lab, host: &str, nickname: &str) -> bool {
+    lab.report(host).router.peers.iter().any(|peer| peer.nickname == nickname)
 }
 
 fn host(n: u16) -> String {

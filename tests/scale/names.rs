@@ -1,4 +1,4 @@
-//! What very many names on one host cost it.
+//! Measures what ten thousand DNS names cost the host that has them.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -7,48 +7,49 @@ use serde_json::{Value, json};
 use support::lab::Lab;
 
 const NAMES: usize = 10_000;
-/// How often a container is attached and detached.
-const TIMES: u32 = 20;
-/// Seconds until a router that is launched anew answers for all its names.
-const MOST_RESTART: f64 = 2.0;
-/// Milliseconds of the event loop's time that an attach may cost, with the detach after it.
-const MOST_ATTACH: f64 = 20.0;
+/// The number of times that a container is attached and detached.
+const ATTACHES: u32 = 20;
+/// The time within which a relaunched router must answer for all its names.
+const MAX_RESTART_SECONDS: f64 = 2.0;
+/// The event loop's time that one attach and the detach after it may cost.
+const MAX_ATTACH_MILLIS: f64 = 20.0;
 
-/// Measures and prints it; what was out of bounds, and how many checks that took.
+/// Measures and prints the cost of a restart and of an attach. Returns the number of checks, and the violated bounds.
 pub(super) fn measure() -> (usize, Vec<String>) {
     let lab = Lab::bare("scalenames", 1, 1);
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host1", &["weft", "dns-add", "10.99.0.1", "--name", "name0"]);
     lab.ok("host1", &["weft", "stop"]);
-    give_names(&lab);
+    write_names_to_state(&lab);
 
-    let began = Instant::now();
+    let started = Instant::now();
     lab.ok("host1", &["weft", "launch"]);
     let last = format!("name{}", NAMES - 1);
     lab.ok("host1", &["weft", "dns-lookup", &last]);
-    let restart = began.elapsed().as_secs_f64();
+    let restart = started.elapsed().as_secs_f64();
 
-    let before = busy(&lab);
-    for _ in 0..TIMES {
+    let before = event_loop_time(&lab);
+    for _ in 0..ATTACHES {
         lab.ok("host1", &["weft", "attach", "netns:c1"]);
         lab.ok("host1", &["weft", "detach", "netns:c1"]);
     }
-    let attach = (busy(&lab) - before).as_secs_f64() * 1000.0 / f64::from(TIMES);
+    let attach = (event_loop_time(&lab) - before).as_secs_f64() * 1000.0 / f64::from(ATTACHES);
     println!(
         "{NAMES} names on one host: launched anew in {restart:.2} s, {attach:.1} ms of the event loop for an attach"
     );
     let bounds = [
-        (restart, MOST_RESTART, "s until it is launched anew"),
-        (attach, MOST_ATTACH, "ms of the event loop for an attach"),
+        (restart, MAX_RESTART_SECONDS, "s until it is launched anew"),
+        (attach, MAX_ATTACH_MILLIS, "ms of the event loop for an attach"),
     ];
-    let broken = bounds.iter().filter(|(found, most, _)| found > most);
-    let broken =
-        broken.map(|(found, most, what)| format!("{NAMES} names: {found:.2} {what}, and not {most} at the most"));
-    (bounds.len(), broken.collect())
+    let violations = bounds
+        .iter()
+        .filter(|(value, limit, _)| value > limit)
+        .map(|(value, limit, what)| format!("{NAMES} names: {value:.2} {what}, but at most {limit} are allowed"));
+    (bounds.len(), violations.collect())
 }
 
 /// Writes the names into the state of host 1, whose router is stopped.
-fn give_names(lab: &Lab) {
+fn write_names_to_state(lab: &Lab) {
     let file = "/var/lib/weft/state.json";
     let mut state: Value = serde_json::from_str(&lab.ok("host1", &["cat", file])).unwrap();
     let names = state["names"].as_array_mut().unwrap();
@@ -64,10 +65,10 @@ fn give_names(lab: &Lab) {
     lab.ok("host1", &["cp", &copy.display().to_string(), file]);
 }
 
-/// How long the thread of the event loop has run.
-fn busy(lab: &Lab) -> Duration {
+/// Returns the processor time of the thread that runs host1's event loop.
+fn event_loop_time(lab: &Lab) -> Duration {
     let script = "p=$(cat /run/weft/weft.pid); cat /proc/$p/task/$p/schedstat";
-    let printed = lab.ok("host1", &["sh", "-c", script]);
-    let nanoseconds = printed.split_whitespace().next().unwrap();
+    let stdout = lab.ok("host1", &["sh", "-c", script]);
+    let nanoseconds = stdout.split_whitespace().next().unwrap();
     Duration::from_nanos(nanoseconds.parse().unwrap())
 }

@@ -1,4 +1,4 @@
-//! What a thousand policies about a thousand containers cost: the time until a change is in force on another host, and
+//! Measures a thousand policies for a thousand containers: the time until a change is in force on another host, and
 //! the throughput of a stream between two containers that policies select.
 
 use std::fs;
@@ -9,54 +9,57 @@ use serde_json::{Value, json};
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 
-use super::SETTLE;
+use super::SETTLE_TIME;
 
-/// Containers, half of them on each host, and policies. The first two containers are the stream's ends.
+/// The number of containers, half of them on each host, and of policies. The first two containers are the stream's
+/// ends.
 const COUNT: usize = 1000;
 const ROUNDS: usize = 3;
-/// Seconds until a change is in force.
-const MAX_DELAY: f64 = 2.0;
+/// The time within which a changed policy must be in force.
+const MAX_DELAY_SECONDS: f64 = 2.0;
 /// The share of its throughput without policies that a stream must keep.
-const MIN_SHARE: f64 = 0.95;
+const MIN_THROUGHPUT_SHARE: f64 = 0.95;
 
-/// Measures and prints it; how many checks that took, and what was out of bounds.
+/// Measures and prints the delay of a change and the throughput. Returns the number of checks, and the violated bounds.
 pub(super) fn measure() -> (usize, Vec<String>) {
     let lab = Lab::bare("scalepolicies", 2, 1);
     let server = attach_all(&lab);
     lab.pings("c1", &server, SOON);
     let without = throughput(&lab, &server);
+
     // Each container lets the one before it in.
     apply(&lab, (1..=COUNT).map(|n| policy(n, n - 1)).collect());
     let delay = median(|| {
         apply(&lab, vec![policy(2, 0)]);
         eventually("the server is closed", SOON, || ensure(lab.ping("c1", &server).is_err(), "it answers"));
-        sleep(SETTLE);
-        let began = Instant::now();
+        sleep(SETTLE_TIME);
+        let started = Instant::now();
         apply(&lab, vec![policy(2, 1)]);
         lab.ok("c1", &["ping", "-c1", "-i0.02", "-w20", &server]);
-        began.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     });
     let share = throughput(&lab, &server) / without;
     println!(
         "{COUNT} policies and containers: a change is in force after {delay:.2} s, throughput is {share:.2} of that without"
     );
+
     let bounds = [
-        (delay <= MAX_DELAY, format!("a change takes {delay:.2} s")),
-        (share >= MIN_SHARE, format!("{share:.2} of the throughput is left")),
+        (delay <= MAX_DELAY_SECONDS, format!("a change takes {delay:.2} s")),
+        (share >= MIN_THROUGHPUT_SHARE, format!("{share:.2} of the throughput is left")),
     ];
-    let broken = bounds.iter().filter(|(holds, _)| !holds);
-    let broken = broken.map(|(_, what)| format!("{COUNT} policies: {what}"));
-    (bounds.len(), broken.collect())
+    let violations = bounds.iter().filter(|(holds, _)| !holds).map(|(_, what)| format!("{COUNT} policies: {what}"));
+    (bounds.len(), violations.collect())
 }
 
-/// Gives container number N the label `app=aN`; returns the address of the second.
+/// Launches the routers and attaches all containers, number N with the label `app=aN`. Returns the address of the
+/// second.
 fn attach_all(lab: &Lab) -> String {
     let mut address = String::new();
     for n in [1, 2] {
         let script = format!("weft launch host1 >/dev/null; weft attach --label app=a{n} netns:c{n}");
         address = lab.ok(&format!("host{n}"), &["sh", "-ec", &script]);
     }
-    // In portions, since no command may take long.
+    // Batches keep each command within its timeout.
     for first in (3..=COUNT).step_by(50) {
         let last = (first + 49).min(COUNT);
         let script =
@@ -66,14 +69,17 @@ fn attach_all(lab: &Lab) -> String {
     address.trim().to_owned()
 }
 
-/// The policy that lets only container `from` into container `to`.
+/// Returns the policy that admits only container `from` to container `to`.
 fn policy(to: usize, from: usize) -> Value {
-    let select = |n: usize| json!({ "matchLabels": { "app": format!("a{n}") } });
-    let ingress = json!([{ "from": [{ "podSelector": select(from) }] }]);
+    let ingress = json!([{ "from": [{ "podSelector": app_selector(&format!("a{from}")) }] }]);
     json!({
         "metadata": { "name": format!("p{to}") },
-        "spec": { "podSelector": select(to), "ingress": ingress },
+        "spec": { "podSelector": app_selector(&format!("a{to}")), "ingress": ingress },
     })
+}
+
+pub(super) fn app_selector(app: &str) -> Value {
+    json!({ "matchLabels": { "app": app } })
 }
 
 pub(super) fn apply(lab: &Lab, policies: Vec<Value>) {
@@ -83,9 +89,9 @@ pub(super) fn apply(lab: &Lab, policies: Vec<Value>) {
     lab.ok("host1", &["weft", "policy", "apply", file.to_str().unwrap()]);
 }
 
-/// Bits a second from the first container to the second, once the hosts are at rest.
+/// Measures the bits a second from the first container to the second, once the hosts are idle.
 fn throughput(lab: &Lab, server: &str) -> f64 {
-    sleep(SETTLE);
+    sleep(SETTLE_TIME);
     median(|| {
         lab.ok("c2", &["iperf3", "--server", "--one-off", "--daemon"]);
         let client = format!("sleep 0.3; iperf3 --json --time 4 --client {server}");

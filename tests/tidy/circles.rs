@@ -1,149 +1,177 @@
-//! No two modules of a crate need each other: each can be read with those below it alone.
+//! Checks that the modules of a crate have no dependency cycles, so that each can be read with only those below it.
 //!
-//! A parent and what is inside of it are one room, and count as such. Names that a crate's root passes on are
-//! followed to where they come from.
+//! Uses between a module and its own submodules do not count. Top-level modules are also checked as a whole, with all
+//! that is inside them. Names that a crate's root re-exports are traced to the module that defines them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of a crate with their sources, by path; the root's is empty.
+/// The source of each module of a crate, by module path. The root's path is empty.
 type Modules = BTreeMap<Vec<String>, String>;
-/// Which modules each one uses.
+/// The modules that each module uses.
 type Uses = BTreeMap<Vec<String>, BTreeSet<Vec<String>>>;
 
 #[test]
-fn no_modules_need_each_other() {
-    let crates = crate::sources();
-    let is_root = |path: &&PathBuf| {
-        let program = path.ends_with("src/main.rs") && !path.with_file_name("lib.rs").exists();
-        path.ends_with("src/lib.rs") || program
-    };
+fn modules_have_no_dependency_cycles() {
+    let sources = crate::sources();
     // The crates in `tests` are test code, like the modules that `modules` leaves out.
     let tests = crate::root().join("tests");
-    let roots = crates.iter().filter(|path| is_root(path) && !path.starts_with(&tests));
+    let roots = sources.iter().filter(|path| is_crate_root(path) && !path.starts_with(&tests));
     let mut found = Vec::new();
     for root in roots {
         let folder = root.parent().unwrap();
-        let modules = modules(folder, &crates);
+        let modules = modules(folder, &sources);
         let uses = uses(&modules);
-        let circles = uses.keys().filter(|module| reachable(&uses, module).contains(*module));
-        let rooms = rooms(&uses);
-        let of_rooms = rooms.keys().filter(|room| reachable(&rooms, room).contains(*room));
-        let named: Vec<_> = circles.chain(of_rooms).map(|m| m.join("::")).collect();
-        if !named.is_empty() {
-            found.push(format!("{}: {}", folder.display(), named.join(", ")));
+        let top_level = top_level_uses(&uses);
+        let in_cycles: Vec<_> = modules_in_cycles(&uses).chain(modules_in_cycles(&top_level)).collect();
+        if !in_cycles.is_empty() {
+            found.push(format!("{}: {}", folder.display(), in_cycles.join(", ")));
         }
     }
     assert!(found.is_empty(), "these modules need each other:\n{}", found.join("\n"));
 }
 
 #[test]
-fn a_circle_is_found_by_whichever_way_it_leads() {
-    let circle = |a: &str, b: &str, root: &str| {
-        let of = |text: &str| text.to_owned();
-        let modules = Modules::from([(Vec::new(), of(root)), (vec![of("a")], of(a)), (vec![of("b")], of(b))]);
-        let uses = uses(&modules);
-        reachable(&uses, &[of("a")]).contains(&vec![of("a")])
-    };
-    assert!(!circle("use crate::b::B;", "use std::fmt;", ""));
-    assert!(circle("use crate::b::B;", "use crate::a::{A, C};", ""));
-    assert!(circle("use crate::{C, b::B};", "fn f() { super::a::f() }", ""));
-    assert!(circle("use crate::B;", "use crate::a;", "pub use b::{B, C};"));
+fn cycles_are_found_through_imports_paths_and_reexports() {
+    assert!(!has_cycle("use crate::b::B;", "use std::fmt;", ""));
+    assert!(has_cycle("use crate::b::B;", "use crate::a::{A, C};", ""));
+    assert!(has_cycle("use crate::{C, b::B};", "fn f() { super::a::f() }", ""));
+    assert!(has_cycle("use crate::B;", "use crate::a;", "pub use b::{B, C};"));
 }
 
+/// Returns whether a crate with the modules `a` and `b` and these sources has a cycle.
+fn has_cycle(a: &str, b: &str, root: &str) -> bool {
+    let modules = Modules::from([
+        (Vec::new(), root.to_owned()),
+        (vec!["a".to_owned()], a.to_owned()),
+        (vec!["b".to_owned()], b.to_owned()),
+    ]);
+    modules_in_cycles(&uses(&modules)).any(|module| module == "a")
+}
+
+fn is_crate_root(path: &Path) -> bool {
+    let is_program = path.ends_with("src/main.rs") && !path.with_file_name("lib.rs").exists();
+    path.ends_with("src/lib.rs") || is_program
+}
+
+/// Returns the names of the modules that use themselves, through any number of others.
+fn modules_in_cycles(uses: &Uses) -> impl Iterator<Item = String> {
+    uses.keys().filter(|module| reachable(uses, module).contains(*module)).map(|module| module.join("::"))
+}
+
+/// Reads the modules below a crate's source folder, without those that hold test code.
 fn modules(folder: &Path, sources: &[PathBuf]) -> Modules {
-    let inside = sources.iter().filter_map(|path| {
-        let module = path.strip_prefix(folder).ok()?.with_extension("");
-        let parts = module.iter().map(|part| part.to_str().unwrap().to_owned());
-        let mut parts: Vec<_> = parts.collect();
-        parts.retain(|part| !["mod", "lib", "main"].contains(&part.as_str()));
-        let is_test = |part: &String| ["tests", "testing", "simulation"].contains(&part.as_str());
-        (!parts.iter().any(is_test)).then(|| (parts, code(&fs::read_to_string(path).unwrap())))
-    });
-    inside.collect()
-}
-
-/// A source without comments and without its tests.
-fn code(text: &str) -> String {
-    let text = text.split("\n#[cfg(test)]\nmod ").next().unwrap();
-    let lines = text.lines();
-    let lines = lines.filter(|line| !line.trim_start().starts_with("//"));
-    lines.collect::<Vec<_>>().join("\n")
-}
-
-fn uses(modules: &Modules) -> Uses {
-    let of_root: Vec<_> = paths(&modules[&Vec::new()]);
-    let of_module = |(module, text): (&Vec<String>, &String)| {
-        let named = paths(text).into_iter();
-        let named = named.filter_map(|path| resolve(modules, &of_root, module, &path));
-        let apart = |other: &Vec<String>| !other.starts_with(module) && !module.starts_with(other);
-        (module.clone(), named.filter(apart).collect())
-    };
-    modules.iter().map(of_module).collect()
-}
-
-/// The same for whole folders, each of which the crate's root names.
-fn rooms(uses: &Uses) -> Uses {
-    let mut rooms = Uses::new();
-    let room = |module: &Vec<String>| module[..module.len().min(1)].to_vec();
-    for (module, used) in uses.iter().filter(|(module, _)| !module.is_empty()) {
-        let others = used.iter().map(room).filter(|other| *other != room(module));
-        rooms.entry(room(module)).or_default().extend(others);
+    let mut modules = Modules::new();
+    for path in sources {
+        let Ok(relative) = path.strip_prefix(folder) else {
+            continue;
+        };
+        let module: Vec<String> = relative
+            .with_extension("")
+            .iter()
+            .map(|part| part.to_str().unwrap().to_owned())
+            .filter(|part| !["mod", "lib", "main"].contains(&part.as_str()))
+            .collect();
+        let is_test = module.iter().any(|part| ["tests", "testing", "simulation"].contains(&part.as_str()));
+        if !is_test {
+            modules.insert(module, code(&fs::read_to_string(path).unwrap()));
+        }
     }
-    rooms
+    modules
 }
 
-/// The module that a path leads to from another one.
-fn resolve(modules: &Modules, of_root: &[Vec<String>], from: &[String], path: &[String]) -> Option<Vec<String>> {
-    let ups = path.iter().take_while(|part| *part == "super").count();
-    let whole = match path.first()?.as_str() {
+/// Returns a source text without its comment lines and its test module.
+fn code(text: &str) -> String {
+    let before_tests = text.split("\n#[cfg(test)]\nmod ").next().unwrap();
+    before_tests.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+/// Finds the modules that each module uses, apart from its own ancestors and descendants.
+fn uses(modules: &Modules) -> Uses {
+    let root_paths = paths(&modules[&Vec::new()]);
+    let mut uses = Uses::new();
+    for (module, text) in modules {
+        let used = paths(text)
+            .into_iter()
+            .filter_map(|path| resolve(modules, &root_paths, module, &path))
+            .filter(|other| !other.starts_with(module) && !module.starts_with(other))
+            .collect();
+        uses.insert(module.clone(), used);
+    }
+    uses
+}
+
+/// Merges the uses of all modules into uses between the top-level modules that contain them.
+fn top_level_uses(uses: &Uses) -> Uses {
+    let mut merged = Uses::new();
+    for (module, used) in uses.iter().filter(|(module, _)| !module.is_empty()) {
+        let own = top_level(module);
+        let others = used.iter().map(|other| top_level(other)).filter(|other| *other != own);
+        merged.entry(own.clone()).or_default().extend(others);
+    }
+    merged
+}
+
+fn top_level(module: &[String]) -> Vec<String> {
+    module.iter().take(1).cloned().collect()
+}
+
+/// Returns the module that a path refers to when it is written in the module `from`.
+fn resolve(modules: &Modules, root_paths: &[Vec<String>], from: &[String], path: &[String]) -> Option<Vec<String>> {
+    let super_count = path.iter().take_while(|part| *part == "super").count();
+    let absolute = match path.first()?.as_str() {
         "crate" => path[1..].to_vec(),
-        "super" => [&from[..from.len().checked_sub(ups)?], &path[ups..]].concat(),
+        "super" => [&from[..from.len().checked_sub(super_count)?], &path[super_count..]].concat(),
         "self" => [from, &path[1..]].concat(),
         _ => [from, path].concat(),
     };
-    let longest = (1..=whole.len()).rev();
-    let mut known = longest.map(|len| whole[..len].to_vec());
-    if let Some(module) = known.find(|module| modules.contains_key(module)) {
+    let mut prefixes = (1..=absolute.len()).rev().map(|len| absolute[..len].to_vec());
+    if let Some(module) = prefixes.find(|module| modules.contains_key(module)) {
         return Some(module);
     }
-    let passed_on = of_root.iter().find(|path| path.len() > 1 && path.last() == whole.first())?;
-    (!from.is_empty()).then(|| resolve(modules, &[], &[], passed_on))?
+    if from.is_empty() {
+        return None;
+    }
+    let reexport = root_paths.iter().find(|path| path.len() > 1 && path.last() == absolute.first())?;
+    resolve(modules, &[], &[], reexport)
 }
 
-/// All paths that a source names: each name of a `use`, and what is called by its path from the root or from above.
+/// Returns all paths in a source text: each name of a `use`, and each path that starts with `crate::` or `super::`.
 fn paths(text: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     for statement in text.split(';') {
-        let begin = statement.rfind("\nuse ").or_else(|| statement.rfind("use "));
-        if let Some(begin) = begin {
-            let tree: String = statement[begin..].trim_start()[4..].replace(" as ", "::").split_whitespace().collect();
+        let start = statement.rfind("\nuse ").or_else(|| statement.rfind("use "));
+        if let Some(start) = start {
+            let tree: String = statement[start..].trim_start()[4..].replace(" as ", "::").split_whitespace().collect();
             expand("", &tree, &mut found);
         }
     }
-    let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
-    let words = text.split(|c| !is_path(c));
-    let words = words.filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
+
+    let words = text
+        .split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':')
+        .filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
     found.extend(words.map(parts));
     found
 }
 
-/// `a::{b, c::{d}}` is `a::b` and `a::c::d`.
-fn expand(before: &str, tree: &str, found: &mut Vec<Vec<String>>) {
+/// Expands a use tree into its paths: `a::{b, c::{d}}` becomes `a::b` and `a::c::d`.
+fn expand(prefix: &str, tree: &str, found: &mut Vec<Vec<String>>) {
     let Some((head, rest)) = tree.split_once('{') else {
-        return found.push(parts(&format!("{before}{tree}")));
+        found.push(parts(&format!("{prefix}{tree}")));
+        return;
     };
-    let before = format!("{before}{head}");
-    let (mut depth, mut begin) = (0, 0);
-    for (at, c) in rest.char_indices() {
+    let prefix = format!("{prefix}{head}");
+    let mut depth = 0;
+    let mut start = 0;
+    for (index, c) in rest.char_indices() {
         match c {
             '{' => depth += 1,
             ',' | '}' if depth == 0 => {
-                if begin < at {
-                    expand(&before, &rest[begin..at], found);
+                if start < index {
+                    expand(&prefix, &rest[start..index], found);
                 }
-                begin = at + 1;
+                start = index + 1;
             }
             '}' => depth -= 1,
             _ => {}
@@ -152,10 +180,10 @@ fn expand(before: &str, tree: &str, found: &mut Vec<Vec<String>>) {
 }
 
 fn parts(path: &str) -> Vec<String> {
-    let parts = path.split("::").filter(|part| !part.is_empty());
-    parts.map(str::to_owned).collect()
+    path.split("::").filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
+/// Returns all modules that `from` uses, directly or through others.
 fn reachable(uses: &Uses, from: &[String]) -> BTreeSet<Vec<String>> {
     let mut found = BTreeSet::new();
     let mut next = vec![from.to_vec()];

@@ -1,4 +1,4 @@
-//! Holds what the compiler does not: which crate may use which, and the habits of the source.
+//! Checks the rules that the compiler does not: which crate may use which, and the conventions of source and manual.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read the project fails")]
 
@@ -18,7 +18,7 @@ const IMPURE: &[&str] = &["tokio", "socket2", "nix", "libc", "getrandom", "rand"
 const UNFINISHED: &[&str] = &["TO\u{44}O", "FI\u{58}ME", "XX\u{58}", "unimpl\u{65}mented!", "#[ign\u{6f}re"];
 /// The reasons for which a test may be ignored. `cargo xtask docker-bench` runs the measurement, and `cargo xtask test`
 /// runs the others where it has what they need.
-const IGNORED_FOR: &[&str] =
+const IGNORE_REASONS: &[&str] =
     &["a measurement", "needs root", "needs Prometheus", "needs a release", "needs release 0.1"];
 
 #[test]
@@ -34,7 +34,7 @@ fn pure_crates_use_only_pure_crates() {
 }
 
 #[test]
-fn the_daemon_knows_no_command_line() {
+fn the_daemon_depends_on_no_command_line_crate() {
     let dependencies = normal_dependencies();
     let mut next = vec!["weft-daemon"];
     while let Some(name) = next.pop() {
@@ -48,19 +48,19 @@ fn the_daemon_knows_no_command_line() {
 }
 
 #[test]
-fn every_source_file_says_what_it_is() {
-    let silent: Vec<_> = sources()
+fn every_source_file_starts_with_a_module_comment() {
+    let undocumented: Vec<_> = sources()
         .into_iter()
         .filter(|path| {
             let text = fs::read_to_string(path).unwrap();
             !text.lines().find(|line| !line.starts_with("#!")).is_some_and(|line| line.starts_with("//!"))
         })
         .collect();
-    assert!(silent.is_empty(), "no //! line at the top of {silent:?}");
+    assert!(undocumented.is_empty(), "no //! line at the top of {undocumented:?}");
 }
 
 #[test]
-fn no_crate_but_linux_may_be_unsafe() {
+fn every_library_but_linux_forbids_unsafe_code() {
     for path in sources().iter().filter(|path| path.ends_with("src/lib.rs")) {
         let text = fs::read_to_string(path).unwrap();
         assert_eq!(text.contains("#![forbid(unsafe_code)]"), !path.ends_with("linux/src/lib.rs"), "{path:?}");
@@ -68,13 +68,13 @@ fn no_crate_but_linux_may_be_unsafe() {
 }
 
 #[test]
-fn nothing_is_left_unfinished() {
+fn sources_have_no_unfinished_work_markers_or_unexplained_ignored_tests() {
     let mut found = Vec::new();
     for path in sources() {
         let text = fs::read_to_string(&path).unwrap();
         for (number, line) in text.lines().enumerate() {
             let reason = line.trim().strip_prefix("#[ign\u{6f}re = \"").and_then(|rest| rest.strip_suffix("\"]"));
-            let is_run_by_xtask = reason.is_some_and(|reason| IGNORED_FOR.contains(&reason));
+            let is_run_by_xtask = reason.is_some_and(|reason| IGNORE_REASONS.contains(&reason));
             if !is_run_by_xtask && UNFINISHED.iter().any(|word| line.contains(word)) {
                 found.push(format!("{}:{}: {line}", path.display(), number + 1));
             }
@@ -84,17 +84,19 @@ fn nothing_is_left_unfinished() {
 }
 
 #[test]
-fn every_test_that_the_page_on_faults_names_is_there() {
+fn every_test_named_in_the_faults_page_exists() {
     let page = fs::read_to_string(root().join("docs/internals/faults.md")).unwrap();
     let quoted = page.split('`').skip(1).step_by(2);
     let named: Vec<_> = quoted.filter(|word| word.contains('_') && !word.contains(' ')).collect();
     assert!(named.len() > 30, "the page is not what this test reads");
     let texts: Vec<_> = sources().into_iter().map(|path| fs::read_to_string(path).unwrap()).collect();
-    let is_there = |name: &&str| {
-        let line = format!("fn {name}(");
-        texts.iter().any(|text| text.contains(&line))
-    };
-    let missing: Vec<_> = named.into_iter().filter(|name| !is_there(name)).collect();
+    let mut missing = Vec::new();
+    for name in named {
+        let definition = format!("fn {name}(");
+        if !texts.iter().any(|text| text.contains(&definition)) {
+            missing.push(name);
+        }
+    }
     assert!(missing.is_empty(), "no such tests: {missing:?}");
 }
 
@@ -107,8 +109,7 @@ fn every_link_of_the_manual_leads_to_a_page_and_a_heading() {
         for link in links.filter(|link| !link.contains(':')) {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if path.is_empty() { page.clone() } else { page.with_file_name(path) };
-            let has_anchor = || anchors(&fs::read_to_string(&target).unwrap()).any(|one| one == anchor);
-            if !target.exists() || !(anchor.is_empty() || has_anchor()) {
+            if !target.exists() || !(anchor.is_empty() || has_anchor(&target, anchor)) {
                 broken.push(format!("{}: {link}", page.display()));
             }
         }
@@ -116,7 +117,11 @@ fn every_link_of_the_manual_leads_to_a_page_and_a_heading() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// The anchors of a page's headings, as GitHub makes them.
+fn has_anchor(page: &Path, wanted: &str) -> bool {
+    anchors(&fs::read_to_string(page).unwrap()).any(|anchor| anchor == wanted)
+}
+
+/// Returns the anchors of a page's headings, as GitHub generates them.
 fn anchors(page: &str) -> impl Iterator<Item = String> {
     page.lines().filter(|line| line.starts_with('#')).map(|line| {
         let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
@@ -125,12 +130,12 @@ fn anchors(page: &str) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn the_service_is_started_again_however_often_it_fails() {
+fn the_systemd_unit_restarts_weft_without_a_start_limit() {
     let unit = fs::read_to_string(root().join("dist/weft.service")).unwrap();
     // systemd ignores a setting that is in another section than its own.
     let (general, service) = unit.split_once("\n[Service]\n").unwrap();
-    assert!(general.lines().any(|l| l == "StartLimitIntervalSec=0"));
-    assert!(service.lines().any(|l| l == "Restart=on-failure"));
+    assert!(general.lines().any(|line| line == "StartLimitIntervalSec=0"));
+    assert!(service.lines().any(|line| line == "Restart=on-failure"));
 }
 
 fn root() -> &'static Path {
@@ -159,7 +164,7 @@ fn files(suffix: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Every workspace crate with the crates it uses outside tests and build scripts.
+/// Returns every workspace crate with the crates that it uses outside tests and build scripts.
 fn normal_dependencies() -> BTreeMap<String, Vec<String>> {
     let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let output = Command::new(cargo)
@@ -173,8 +178,12 @@ fn normal_dependencies() -> BTreeMap<String, Vec<String>> {
     packages
         .iter()
         .map(|package| {
-            let used = package["dependencies"].as_array().unwrap().iter();
-            let used = used.filter(|d| d["kind"].is_null()).map(|d| d["name"].as_str().unwrap().to_owned());
+            let used = package["dependencies"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(|dependency| dependency["kind"].is_null())
+                .map(|dependency| dependency["name"].as_str().unwrap().to_owned());
             (package["name"].as_str().unwrap().to_owned(), used.collect())
         })
         .collect()

@@ -1,16 +1,17 @@
-//! The fuzz target for what a member may publish for all hosts to turn into kernel rules: policies, services and gateways.
+//! The fuzz target for the manifests that a member publishes and all hosts turn into kernel rules: policies, services
+//! and gateways.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_desired::gateway::{self, Gateway};
-use weft_desired::nft::{Map, Name, Step, Table, Verdict};
+use weft_desired::nft::{Map, Step, Table, Verdict};
 use weft_desired::policy::{self, Container, Labels, Policy};
 use weft_desired::service::{self, Service};
 use weft_desired::{GatewayRules, PolicyRules, ServiceRules};
 use weft_peer::Object;
 
-/// A manifest of any kind: it is passed on unchanged, and its table is one that the kernel can take.
+/// Fuzzes manifests of every kind: each must survive a round trip, and build a table that the kernel would accept.
 pub(super) fn run(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else {
         return;
@@ -49,18 +50,18 @@ fn parse<T: Object>(text: &str) -> Option<T> {
     Some(object)
 }
 
-/// Every name fits and can be printed, and every rule refers to chains and sets that exist.
+/// Asserts that every name is short and printable, and that every rule refers to chains and sets that exist.
 fn check(table: &Table) {
     for name in table.chains.keys().chain(table.sets.keys()) {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
-        assert!(name.len() < 256 && name.chars().all(is_plain), "{name}");
+        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c));
+        assert!(name.len() < 256 && is_plain, "{name}");
     }
-    let key_length = |set: &Name| table.sets[set].key.len();
+
     for step in table.chains.values().flat_map(|chain| &chain.rules).flat_map(|rule| &rule.steps) {
         if let Step::Lookup { key, set, .. } | Step::Record { key, set, .. } = step {
-            assert_eq!(key_length(set), key.len(), "{step:?}");
+            assert_eq!(table.sets[set].key.len(), key.len(), "{step:?}");
         } else if let Step::Vmap(_, Map::Named(map)) = step {
-            assert_eq!(key_length(map), 1, "{step:?}");
+            assert_eq!(table.sets[map].key.len(), 1, "{step:?}");
         } else if let Step::Verdict(Verdict::Jump(chain) | Verdict::Goto(chain)) = step {
             assert!(table.chains.contains_key(chain), "{step:?}");
         }

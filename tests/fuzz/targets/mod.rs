@@ -1,7 +1,7 @@
-//! What is fuzzed: every place where bytes from outside become meaning.
+//! The fuzz targets: one for each parser of bytes that come from outside.
 //!
 //! Each target is a plain function, so that it runs under libFuzzer (`cargo xtask fuzz`) and, on the
-//! corpus below and on seeded changes of it, in every `cargo test` (`tests/fuzz/main.rs`). A target
+//! corpus below and on seeded mutations of it, in every `cargo test` (`tests/fuzz/main.rs`). A target
 //! fails by panicking: on its own assertions, or because what it calls does. Under libFuzzer it fails by taking too
 //! many steps, too.
 
@@ -30,17 +30,17 @@ use weft_wire::packet::{Counter, Header, OVERHEAD, ParityHeader, PieceHeader, Re
 use weft_wire::relayed::{Part, Relayed};
 use weft_wire::{Network, Nickname, PeerName, PeerUid};
 
-/// A target with inputs that are right, to begin from.
+/// A fuzz target, with valid inputs to start from.
 pub struct Target {
-    /// Its name, and that of its libFuzzer binary.
+    /// The name by which `FUZZ_TARGET` selects the target.
     pub name: &'static str,
-    /// What runs on one input.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
-    /// Inputs that get deep into it.
+    /// Returns seed inputs that reach deep into the target.
     pub corpus: fn() -> Vec<Vec<u8>>,
 }
 
-/// Every target.
+/// All fuzz targets.
 pub const ALL: &[Target] = &[
     Target { name: "packet", run: packet, corpus: packet_corpus },
     Target { name: "message", run: message, corpus: message_corpus },
@@ -57,7 +57,8 @@ pub const ALL: &[Target] = &[
 const US: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
 const THEM: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
-/// A datagram, or a record of them in a data stream: its header is read back as it was, and nothing opens without the key.
+/// Fuzzes datagrams and the records of data streams: headers must survive a round trip, and nothing may open without
+/// the key.
 pub fn packet(data: &[u8]) {
     if let Ok(header) = Header::parse(data) {
         assert_eq!(header.emit(), data[..header.emit().len()]);
@@ -92,7 +93,7 @@ fn packet_corpus() -> Vec<Vec<u8>> {
     ]
 }
 
-/// An opened message: what parses is written back as it was.
+/// Fuzzes opened messages: whatever parses must be emitted as the same bytes.
 pub fn message(data: &[u8]) {
     if let Ok(message) = Message::parse(data) {
         assert_eq!(emit_message(message), data);
@@ -105,7 +106,7 @@ fn emit_message(message: Message<'_>) -> Vec<u8> {
         Message::Tunnelled(header, sealed) => [&header.emit_tunnelled()[..], sealed].concat(),
         Message::Flood(header, frame) => [&header.emit()[..], frame].concat(),
         Message::SuperFrame(header, size, frame) => {
-            super_frame(frame, size);
+            check_big_packet(frame, size);
             [&header.emit_super_frame(size)[..], frame].concat()
         }
         Message::Loss => LOSS_MESSAGE.to_vec(),
@@ -126,22 +127,23 @@ fn emit_message(message: Message<'_>) -> Vec<u8> {
 fn emit_bundle<'a>(messages: impl IntoIterator<Item = Message<'a>>) -> Vec<u8> {
     let mut writer = BundleWriter::with_capacity(0);
     for message in messages.into_iter().map(emit_message) {
-        writer.push(message.len() as u16, |room| room.copy_from_slice(&message));
+        writer.push(message.len() as u16, |buffer| buffer.copy_from_slice(&message));
     }
     writer.message().unwrap_or_default().to_vec()
 }
 
-/// A super-frame that may begin a BIG TCP packet keeps its length there, and does not continue itself.
-fn super_frame(frame: &[u8], size: u16) {
-    let packet = || {
-        let header = super_frame_header(frame, size)?;
-        BigPacket::new(Coalesced { header, frame, frames: 1 })
-    };
-    if let (Some(mut packet), Some(again)) = (packet(), packet()) {
+/// Asserts that a super-frame that can start a BIG TCP packet keeps its length in it, and cannot be appended to itself.
+fn check_big_packet(frame: &[u8], size: u16) {
+    if let (Some(mut packet), Some(again)) = (big_packet(frame, size), big_packet(frame, size)) {
         assert!(!packet.append(&again));
         let written = packet.write_with(|slices| slices[1..].concat());
         assert_eq!(written.len(), frame.len());
     }
+}
+
+fn big_packet(frame: &[u8], size: u16) -> Option<BigPacket<'_>> {
+    let header = super_frame_header(frame, size)?;
+    BigPacket::new(Coalesced { header, frame, frames: 1 })
 }
 
 fn message_corpus() -> Vec<Vec<u8>> {
@@ -175,7 +177,7 @@ fn message_corpus() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A control message: what parses is written so that it parses to the same.
+/// Fuzzes control messages: whatever parses must survive a round trip.
 pub fn control(data: &[u8]) {
     if let Ok(message) = Control::parse(data) {
         assert_eq!(Control::parse(&message.emit()).as_ref(), Ok(&message));
@@ -221,8 +223,7 @@ fn control_corpus() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// Bytes from a stranger on the control port: the router answers or ends it, and keeps no connection
-/// that it was not told of.
+/// Fuzzes the control port with bytes from an unauthenticated peer, which must never become connected.
 pub fn router(data: &[u8]) {
     let now = Instant::now();
     let identity = Identity::generate(&mut ChaCha20Rng::seed_from_u64(1));
@@ -245,16 +246,17 @@ pub fn router(data: &[u8]) {
         path_options: PathOptions::default(),
         relays: true,
     };
+
     let mut router = Router::new(config, [3; 32], now);
-    let stranger = SocketAddr::from(([198, 18, 0, 9], 40_000));
-    let Some(conn) = router.handle_accepted(stranger, now) else {
+    let remote = SocketAddr::from(([198, 18, 0, 9], 40_000));
+    let Some(conn) = router.handle_accepted(remote, now) else {
         panic!("the first connection was not taken");
     };
     for chunk in data.chunks(97) {
         router.handle_bytes(conn, chunk, now);
     }
     while let Some(event) = router.poll_event() {
-        assert!(!matches!(event, Event::Connected { .. }), "a stranger got in");
+        assert!(!matches!(event, Event::Connected { .. }), "an unauthenticated peer was connected");
     }
 }
 
@@ -265,7 +267,7 @@ fn router_corpus() -> Vec<Vec<u8>> {
     vec![handshake, Ticket(7).opening()]
 }
 
-/// A gossip message from a neighbour, and one published entry: gossip goes on, and answers in bounds.
+/// Fuzzes published entries and gossip messages: entries must survive a round trip, and replies must fit in a datagram.
 pub fn gossip(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (key, value) = text.split_once('\n').unwrap_or((&text, ""));
@@ -273,8 +275,9 @@ pub fn gossip(data: &[u8]) {
         let (key, value) = entry.encode().expect("what was read can be written");
         assert_eq!(Entry::parse(&key, &value), Ok(Some(entry)));
     }
+
     thread_local! {
-        static RUNNING: std::cell::RefCell<(Gossip, Instant)> = running().into();
+        static RUNNING: std::cell::RefCell<(Gossip, Instant)> = start_gossip().into();
     }
     RUNNING.with_borrow_mut(|(gossip, now)| {
         gossip.handle_message(THEM, data, *now);
@@ -282,14 +285,14 @@ pub fn gossip(data: &[u8]) {
         gossip.handle_timeout(*now);
         while let Some(event) = gossip.poll_event() {
             if let weft_gossip::Event::Send { to, bytes } = event {
-                assert!(to == THEM && bytes.len() <= 65_507, "what it sends");
+                assert!(to == THEM && bytes.len() <= 65_507, "a reply is too long or goes to another peer");
             }
         }
     });
 }
 
-/// Gossip that goes on from input to input, as it does in a router.
-fn running() -> (Gossip, Instant) {
+/// Starts the gossip instance that is shared by all inputs, so that state builds up as it does in a router.
+fn start_gossip() -> (Gossip, Instant) {
     let now = Instant::now();
     let mut gossip = Gossip::new(US, 1, Vec::new(), now).expect("gossip starts");
     gossip.set_neighbours(&[THEM].into(), now);
@@ -310,40 +313,29 @@ fn gossip_corpus() -> Vec<Vec<u8>> {
         b"ring/10.32.0.0%2F12\ndigest=00000000000000000000000000000000".to_vec(),
         [vec![1, 0], vec![7; 16]].concat(),
         [vec![1, 2], vec![0xff; 8], vec![2, 0, 0, 0, 0, 9, 1, 3, 0]].concat(),
-        // One run with one entry.
+        // A message with one entry of one run of a peer.
         [vec![1, 4, 0, 2, 0, 0, 0, 0, 9, 1, 1, 0, 0, 1, 1, 1, 1, b'k', 1, b'v', 0]].concat(),
     ]
 }
 
-/// An address message from a peer, and a saved state: nothing is believed that does not fit.
+/// Fuzzes the allocator's messages and saved state: the pool must stay fully owned, and saved state must survive a
+/// round trip.
 pub fn ring(data: &[u8]) {
     let now = Instant::now();
-    let pool = "10.32.0.0/24".parse().expect("a subnet");
-    let config = weft_ipam::Config {
-        us: US,
-        pool,
-        default_subnet: pool,
-        init: Init::Seed(vec![US, THEM]),
-        targets: 1,
-        shared: false,
-        times: weft_ipam::Times::DEFAULT,
-        rules: weft_ipam::Rules::KEPT,
-        uptime: std::time::Duration::ZERO,
-    };
-    let mut allocator = Allocator::new(config, None, [5; 32], now).expect("an allocator");
+    let mut allocator = Allocator::new(allocator_config(US), None, [5; 32], now).expect("an allocator");
     allocator.set_reachable([THEM].into(), now);
     allocator.prime(RequestId(1), now);
     let _ = allocator.handle_message(THEM, data, now);
     while allocator.poll_event().is_some() {}
     let owned: u128 = allocator.status().owners.iter().map(|owner| owner.addresses).sum();
-    assert_eq!(owned, 256, "space was lost or made");
+    assert_eq!(owned, 256, "addresses were lost or created");
     if let Ok(saved) = Saved::parse(data) {
         assert_eq!(Saved::parse(&saved.emit()), Ok(saved));
     }
 }
 
-/// A ring with as many decisions as can be counted.
-const MOST_DECISIONS: &[u8] = &[
+/// A ring message whose count of decisions is at its maximum.
+const RING_WITH_MAX_DECISIONS: &[u8] = &[
     0x03, 0x04, 0x0a, 0x20, 0x00, 0x00, 0x18, 0x03, 0x00, 0x00, 0x00, 0x00, 0x01, 0x01, 0xa3, 0x72, 0xa3, 0xce, 0x7a,
     0x09, 0xc6, 0xbc, 0xf2, 0x99, 0xdd, 0x52, 0x58, 0x21, 0x6a, 0x48, 0x00, 0x00, 0x00, 0x02, 0x02, 0x00, 0x00, 0x00,
     0x00, 0x01, 0x02, 0x00, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x00, 0x00, 0x00, 0x02, 0x00, 0x00, 0x02,
@@ -354,11 +346,10 @@ const MOST_DECISIONS: &[u8] = &[
     0x00,
 ];
 
-fn ring_corpus() -> Vec<Vec<u8>> {
-    let now = Instant::now();
+fn allocator_config(us: PeerName) -> weft_ipam::Config {
     let pool = "10.32.0.0/24".parse().expect("a subnet");
-    let config = weft_ipam::Config {
-        us: THEM,
+    weft_ipam::Config {
+        us,
         pool,
         default_subnet: pool,
         init: Init::Seed(vec![US, THEM]),
@@ -367,12 +358,17 @@ fn ring_corpus() -> Vec<Vec<u8>> {
         times: weft_ipam::Times::DEFAULT,
         rules: weft_ipam::Rules::KEPT,
         uptime: std::time::Duration::ZERO,
-    };
-    let mut allocator = Allocator::new(config, None, [6; 32], now).expect("an allocator");
+    }
+}
+
+fn ring_corpus() -> Vec<Vec<u8>> {
+    let now = Instant::now();
+    let mut allocator = Allocator::new(allocator_config(THEM), None, [6; 32], now).expect("an allocator");
     allocator.set_reachable([US].into(), now);
     allocator.handle_connected(US, now);
     allocator.prime(RequestId(1), now);
-    let mut corpus = vec![MOST_DECISIONS.to_vec()];
+
+    let mut corpus = vec![RING_WITH_MAX_DECISIONS.to_vec()];
     while let Some(event) = allocator.poll_event() {
         match event {
             weft_ipam::Event::Send { bytes, .. } => corpus.push(bytes),
@@ -385,11 +381,11 @@ fn ring_corpus() -> Vec<Vec<u8>> {
             | weft_ipam::Event::Conflict { .. } => {}
         }
     }
-    assert!(corpus.len() > 1, "nothing to begin from");
+    assert!(corpus.len() > 1, "the allocator produced no seed inputs");
     corpus
 }
 
-/// A DNS query: whatever it is, there is at most one answer, and it is one.
+/// Fuzzes DNS queries: any reply must have the query's id and be marked as a response.
 pub fn query(data: &[u8]) {
     let domain: Domain = "weft.local.".parse().expect("a domain");
     let mut table = NameTable::new(US);

@@ -3,7 +3,7 @@
 use weft_trust::{Admin, Authority, Binary, Certificate, Role, SigningKey, Subject, Token, verify};
 use weft_wire::PeerName;
 
-/// What was pasted after `weft join`: a token that is read is written so that it reads the same.
+/// Fuzzes the token that is pasted after `weft join`: whatever parses must survive a round trip.
 pub fn token(data: &[u8]) {
     if let Ok(token) = String::from_utf8_lossy(data).parse::<Token>() {
         assert_eq!(token.reveal().parse(), Ok(token));
@@ -27,7 +27,7 @@ fn example() -> Token {
     }
 }
 
-/// A certificate, as bytes or text: it has one encoding, and none counts but those that were signed.
+/// Fuzzes certificates as bytes and as text: each has one encoding, and only those that were really signed are valid.
 pub fn certificate(data: &[u8]) {
     thread_local!(static KNOWN: (Authority, [Certificate; 2]) = (authority(), signed()));
     let text = String::from_utf8_lossy(data);
@@ -43,21 +43,23 @@ pub fn certificate(data: &[u8]) {
 }
 
 pub fn certificate_corpus() -> Vec<Vec<u8>> {
-    let both = |it: Certificate| [it.emit(), it.to_string().into_bytes()];
-    signed().into_iter().flat_map(both).collect()
+    signed().into_iter().flat_map(|certificate| [certificate.emit(), certificate.to_string().into_bytes()]).collect()
 }
 
 fn key(n: u8) -> SigningKey {
     SigningKey::derive(&[n; 32])
 }
 
+fn subject(n: u8) -> Subject {
+    Subject { name: PeerName::from_bytes([n; 6]), static_key: [n; 32], signing_key: key(n).public() }
+}
+
 fn authority() -> Authority {
     Authority { network_keys: [key(0).public()].into(), ..Authority::default() }
 }
 
-/// Those of an admin host, and of a member that it has admitted.
+/// Returns the certificates of a member and of the admin host that admitted it.
 fn signed() -> [Certificate; 2] {
-    let subject = |n| Subject { name: PeerName::from_bytes([n; 6]), static_key: [n; 32], signing_key: key(n).public() };
     let admin = Admin::network_key(key(0)).certify(subject(1), Role::Admin);
     [Admin::host(key(1), admin.clone()).certify(subject(2), Role::Member), admin]
 }

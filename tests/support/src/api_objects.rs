@@ -6,28 +6,30 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-/// Makes the folder, with a token and a certificate for these addresses.
+/// Creates the API server's folder, with a token and a certificate for these addresses.
 pub fn prepare(folder: &Path, addresses: &[&str]) {
     for kind in ["nodes", "pods", "namespaces", "networkpolicies"] {
         fs::create_dir_all(folder.join(kind)).unwrap();
     }
     fs::write(folder.join("token"), "first\n").unwrap();
+
     let names: Vec<_> = addresses.iter().map(|ip| format!("IP:{ip}")).collect();
-    let names = format!("subjectAltName={}", names.join(","));
+    let alt_names = format!("subjectAltName={}", names.join(","));
     fs::write(folder.join("openssl.cnf"), "[req]\ndistinguished_name=name\n[name]\n").unwrap();
-    let made = Command::new("openssl")
+    let openssl = Command::new("openssl")
         .args(["req", "-config", "openssl.cnf", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"])
         .args(["-nodes", "-days", "2", "-subj", "/CN=api", "-keyout", "key.pem", "-out", "ca.crt"])
-        .args(["-addext", &names, "-addext", "basicConstraints=critical,CA:FALSE"])
+        .args(["-addext", &alt_names, "-addext", "basicConstraints=critical,CA:FALSE"])
         .current_dir(folder)
         .output()
         .unwrap();
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    assert!(openssl.status.success(), "{}", String::from_utf8_lossy(&openssl.stderr));
 }
 
-/// Puts an object into the cluster, in the place of the one with its name.
+/// Creates or replaces an object of the cluster. The name of an object in a namespace is `NAMESPACE.NAME`.
 pub fn put(folder: &Path, kind: &str, name: &str, object: &Value) {
-    let (fresh, file) = (folder.join("fresh"), folder.join(kind).join(format!("{name}.json")));
+    let temporary = folder.join("fresh");
+    let file = folder.join(kind).join(format!("{name}.json"));
     let (namespace, name) = name.split_once('.').unwrap_or(("", name));
     let mut object = object.clone();
     let metadata = &mut object["metadata"];
@@ -36,11 +38,11 @@ pub fn put(folder: &Path, kind: &str, name: &str, object: &Value) {
     if metadata["uid"].is_null() {
         metadata["uid"] = json!(format!("uid-{name}"));
     }
-    fs::write(&fresh, object.to_string()).unwrap();
-    fs::rename(fresh, file).unwrap();
+    fs::write(&temporary, object.to_string()).unwrap();
+    fs::rename(temporary, file).unwrap();
 }
 
-/// Takes one out.
+/// Deletes an object from the cluster.
 pub fn remove(folder: &Path, kind: &str, name: &str) {
     fs::remove_file(folder.join(kind).join(format!("{name}.json"))).unwrap();
 }

@@ -1,10 +1,10 @@
-//! A small API server for tests: what is in a folder, told as Kubernetes tells it, with TLS and a token.
+//! A small Kubernetes API server for tests, which serves the objects in a folder, with TLS and a token.
 //!
 //! ```text
-//!   FOLDER/nodes/n1.json                an object; whoever writes, changes or deletes the file changes the cluster
+//!   FOLDER/nodes/n1.json                an object; writing, changing or deleting the file changes the cluster
 //!   FOLDER/pods/shop.web-0.json         NAMESPACE.NAME of an object in a namespace
-//!   FOLDER/token, ca.crt, key.pem       who may ask; the server's certificate and key
-//!   FOLDER/fault                        what goes wrong: `403`, `silent`, or `forget`: old versions are, once
+//!   FOLDER/token, ca.crt, key.pem       the token that clients need; the server's certificate and key
+//!   FOLDER/fault                        a fault to simulate: `403`, `silent`, or `forget` (drops old versions once)
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,57 +23,76 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-/// Folders, and where the API has them.
+/// The kinds of objects: the name of each one's folder, and its path in the API.
 const KINDS: [(&str, &str); 4] = [
     ("nodes", "/api/v1/nodes"),
     ("pods", "/api/v1/pods"),
     ("namespaces", "/api/v1/namespaces"),
     ("networkpolicies", "/apis/networking.k8s.io/v1/networkpolicies"),
 ];
-/// How often it is looked what is new.
+/// The interval at which the folder is scanned and watches check for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What happened, and what there is.
+/// The current objects and the history of their changes. Kinds are indices into [`KINDS`].
 #[derive(Default)]
 struct Cluster {
     version: u64,
-    /// Versions up to this one are forgotten.
+    /// The version at which the history was last dropped. A watch from an earlier version gets error 410.
     forgotten: u64,
     objects: BTreeMap<(usize, String), Value>,
-    events: Vec<(u64, usize, &'static str, Value)>,
+    events: Vec<Event>,
+}
+
+/// One change of an object, as a watch reports it.
+struct Event {
+    version: u64,
+    kind: usize,
+    /// `ADDED`, `MODIFIED` or `DELETED`.
+    event_type: &'static str,
+    object: Value,
 }
 
 /// Serves a folder at an address, until the process ends.
 pub fn serve(folder: &Path, at: SocketAddr) {
     let listener = TcpListener::bind(at).unwrap();
     let cluster = Arc::new(Mutex::new(Cluster { version: 1, ..Cluster::default() }));
-    let (looking, looked_at) = (cluster.clone(), folder.to_owned());
-    cluster.lock().unwrap().look(folder);
+    let scanned_cluster = cluster.clone();
+    let scanned_folder = folder.to_owned();
+    cluster.lock().unwrap().scan(folder);
     thread::spawn(move || {
         loop {
             sleep(POLL_INTERVAL);
-            looking.lock().unwrap().look(&looked_at);
+            scanned_cluster.lock().unwrap().scan(&scanned_folder);
         }
     });
+
     let certificate = CertificateDer::from_pem_file(folder.join("ca.crt")).unwrap();
     let key = PrivateKeyDer::from_pem_file(folder.join("key.pem")).unwrap();
     #[expect(deprecated, reason = "as in the router")]
     let provider = Arc::new(default_provider());
-    let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.unwrap().with_no_client_auth();
-    let config = Arc::new(config.with_single_cert(vec![certificate], key).unwrap());
+    let config = Arc::new(
+        ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate], key)
+            .unwrap(),
+    );
+
     let folder = folder.to_owned();
     thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
             let tls = ServerConnection::new(config.clone()).unwrap();
-            let (cluster, folder) = (cluster.clone(), folder.clone());
-            thread::spawn(move || Caller { cluster, folder }.answer(StreamOwned::new(tls, stream)));
+            let cluster = cluster.clone();
+            let folder = folder.clone();
+            thread::spawn(move || Connection { cluster, folder }.serve(StreamOwned::new(tls, stream)));
         }
     });
 }
 
 impl Cluster {
-    fn look(&mut self, folder: &Path) {
+    /// Reads the folder, and records an event for each object that was added, changed or deleted.
+    fn scan(&mut self, folder: &Path) {
         let mut found = BTreeMap::new();
         for (kind, (name, _)) in KINDS.iter().enumerate() {
             for entry in fs::read_dir(folder.join(name)).into_iter().flatten().flatten() {
@@ -83,28 +102,23 @@ impl Cluster {
                 }
             }
         }
-        let same = |a: &Value, b: &Value| {
-            let bare = |object: &Value| {
-                let mut object = object.clone();
-                object["metadata"]["resourceVersion"].take();
-                object
-            };
-            bare(a) == bare(b)
-        };
-        let gone: Vec<_> = self.objects.keys().filter(|key| !found.contains_key(*key)).cloned().collect();
-        for key in gone {
+
+        let deleted: Vec<_> = self.objects.keys().filter(|key| !found.contains_key(*key)).cloned().collect();
+        for key in deleted {
             let object = self.objects.remove(&key).unwrap();
-            self.note(key.0, "DELETED", object);
+            self.record(key.0, "DELETED", object);
         }
+
         for (key, object) in found {
             let before = self.objects.get(&key);
-            if before.is_some_and(|before| same(before, &object)) {
+            if before.is_some_and(|before| without_version(before) == without_version(&object)) {
                 continue;
             }
-            let what = if before.is_some() { "MODIFIED" } else { "ADDED" };
-            let object = self.note(key.0, what, object);
+            let event_type = if before.is_some() { "MODIFIED" } else { "ADDED" };
+            let object = self.record(key.0, event_type, object);
             self.objects.insert(key, object);
         }
+
         if fs::read(folder.join("fault")).is_ok_and(|fault| fault == b"forget") {
             self.version += 1;
             self.forgotten = self.version;
@@ -113,43 +127,51 @@ impl Cluster {
         }
     }
 
-    fn note(&mut self, kind: usize, what: &'static str, mut object: Value) -> Value {
+    /// Records an event, and returns the object with its new resource version.
+    fn record(&mut self, kind: usize, event_type: &'static str, mut object: Value) -> Value {
         self.version += 1;
         object["metadata"]["resourceVersion"] = json!(self.version.to_string());
-        self.events.push((self.version, kind, what, object.clone()));
+        self.events.push(Event { version: self.version, kind, event_type, object: object.clone() });
         object
     }
 }
 
-/// Somebody who asks.
-struct Caller {
+fn without_version(object: &Value) -> Value {
+    let mut object = object.clone();
+    object["metadata"]["resourceVersion"].take();
+    object
+}
+
+/// The server's side of one client connection.
+struct Connection {
     cluster: Arc<Mutex<Cluster>>,
     folder: PathBuf,
 }
 
 type Stream = BufReader<StreamOwned<ServerConnection, TcpStream>>;
 
-impl Caller {
-    fn answer(&self, stream: StreamOwned<ServerConnection, TcpStream>) {
+impl Connection {
+    fn serve(&self, stream: StreamOwned<ServerConnection, TcpStream>) {
         let mut stream = BufReader::new(stream);
-        while let Some((path, token)) = request(&mut stream) {
+        while let Some((path, token)) = read_request(&mut stream) {
             let (path, query) = path.split_once('?').unwrap_or((&path, ""));
             let query: BTreeMap<_, _> = query.split('&').filter_map(|part| part.split_once('=')).collect();
             let expected = fs::read_to_string(self.folder.join("token")).unwrap_or_default();
             let fault = fs::read_to_string(self.folder.join("fault")).unwrap_or_default();
-            let done = if token != expected.trim() {
+            let result = if token != expected.trim() {
                 refuse(&mut stream, 401, "Unauthorized")
             } else if fault == "403" {
                 refuse(&mut stream, 403, "you may not")
-            } else if let Some(kind) = KINDS.iter().position(|(_, of)| *of == path) {
-                match query.contains_key("watch") {
-                    true => self.watch(&mut stream, kind, &query),
-                    false => self.list(&mut stream, kind, &query),
+            } else if let Some(kind) = KINDS.iter().position(|(_, api_path)| *api_path == path) {
+                if query.contains_key("watch") {
+                    self.watch(&mut stream, kind, &query)
+                } else {
+                    self.list(&mut stream, kind, &query)
                 }
             } else {
                 self.get(&mut stream, path)
             };
-            if done.is_err() {
+            if result.is_err() {
                 return;
             }
         }
@@ -171,9 +193,12 @@ impl Caller {
     fn list(&self, stream: &mut Stream, kind: usize, query: &BTreeMap<&str, &str>) -> std::io::Result<()> {
         let list = {
             let cluster = self.cluster.lock().unwrap();
-            let objects = cluster.objects.iter().filter(|((of, _), _)| *of == kind);
-            let objects = objects.map(|(_, object)| object).filter(|object| is_meant(object, query));
-            let items: Vec<_> = objects.collect();
+            let items: Vec<_> = cluster
+                .objects
+                .iter()
+                .filter(|((object_kind, _), object)| *object_kind == kind && matches_node_selector(object, query))
+                .map(|(_, object)| object)
+                .collect();
             json!({ "metadata": { "resourceVersion": cluster.version.to_string() }, "items": items })
         };
         reply(stream, 200, &list)
@@ -182,7 +207,7 @@ impl Caller {
     fn watch(&self, stream: &mut Stream, kind: usize, query: &BTreeMap<&str, &str>) -> std::io::Result<()> {
         let mut version: u64 = query["resourceVersion"].parse().unwrap();
         let timeout = Duration::from_secs(query["timeoutSeconds"].parse().unwrap());
-        let begin = Instant::now();
+        let started = Instant::now();
         write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
         loop {
             let fault = fs::read_to_string(self.folder.join("fault")).unwrap_or_default();
@@ -190,28 +215,33 @@ impl Caller {
                 sleep(POLL_INTERVAL);
                 continue;
             }
-            if begin.elapsed() > timeout {
+            if started.elapsed() > timeout {
                 break;
             }
             if fault == "403" {
                 return Err(std::io::ErrorKind::ConnectionAborted.into());
             }
+
             let (events, is_forgotten) = {
                 let cluster = self.cluster.lock().unwrap();
-                let new = cluster.events.iter().filter(|(at, of, ..)| *at > version && *of == kind);
-                let new = new.filter(|(.., object)| is_meant(object, query));
-                let events: Vec<_> =
-                    new.map(|(_, _, what, object)| json!({ "type": what, "object": object })).collect();
+                let events: Vec<_> = cluster
+                    .events
+                    .iter()
+                    .filter(|event| event.version > version && event.kind == kind)
+                    .filter(|event| matches_node_selector(&event.object, query))
+                    .map(|event| json!({ "type": event.event_type, "object": event.object }))
+                    .collect();
                 let is_forgotten = version < cluster.forgotten;
                 version = version.max(cluster.version);
                 (events, is_forgotten)
             };
-            let gone = json!({ "type": "ERROR", "object": { "code": 410, "message": "too old resource version" } });
-            for event in if is_forgotten { vec![gone] } else { events } {
-                chunk(stream, &format!("{event}\n"))?;
-            }
             if is_forgotten {
+                let gone = json!({ "type": "ERROR", "object": { "code": 410, "message": "too old resource version" } });
+                chunk(stream, &format!("{gone}\n"))?;
                 break;
+            }
+            for event in events {
+                chunk(stream, &format!("{event}\n"))?;
             }
             sleep(POLL_INTERVAL);
         }
@@ -219,15 +249,16 @@ impl Caller {
     }
 }
 
-/// Whether an object is on the node that is asked for.
-fn is_meant(object: &Value, query: &BTreeMap<&str, &str>) -> bool {
+/// Returns whether an object is on the node that the query selects. Without a selector, every object matches.
+fn matches_node_selector(object: &Value, query: &BTreeMap<&str, &str>) -> bool {
     let node = query.get("fieldSelector").map(|field| field.replace("spec.nodeName%3D", ""));
     node.is_none_or(|node| object["spec"]["nodeName"] == json!(node))
 }
 
-/// The path that is asked for, and the token.
-fn request(stream: &mut Stream) -> Option<(String, String)> {
-    let (mut lines, mut line) = (Vec::new(), String::new());
+/// Reads the head of an HTTP request, and returns its path and bearer token.
+fn read_request(stream: &mut Stream) -> Option<(String, String)> {
+    let mut lines = Vec::new();
+    let mut line = String::new();
     while stream.read_line(&mut line).ok()? > 0 && !line.trim().is_empty() {
         lines.push(std::mem::take(&mut line).trim().to_owned());
     }
@@ -241,7 +272,8 @@ fn refuse(stream: &mut Stream, status: u16, message: &str) -> std::io::Result<()
 }
 
 fn reply(stream: &mut Stream, status: u16, body: &Value) -> std::io::Result<()> {
-    let (stream, body) = (stream.get_mut(), body.to_string());
+    let stream = stream.get_mut();
+    let body = body.to_string();
     write!(stream, "HTTP/1.1 {status} -\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
     stream.flush()
 }

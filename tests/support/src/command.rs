@@ -8,8 +8,8 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
-/// How long a command may take by default. The slowest one brings up a lab of fifty hosts.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+/// The time that a command may take by default. The slowest one brings up a lab of fifty hosts.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The exit code and the output of a command.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub fn words(words: &[&str]) -> Command {
 /// Runs a command to its end.
 #[track_caller]
 pub fn run(command: &mut Command) -> Outcome {
-    run_within(TIMEOUT, command)
+    run_within(DEFAULT_TIMEOUT, command)
 }
 
 /// Runs a command to its end. A command that takes longer than `timeout` is terminated, which fails the test.
@@ -71,7 +71,7 @@ pub fn run_within(timeout: Duration, command: &mut Command) -> Outcome {
 /// Waits for the end of a child whose output is piped.
 #[track_caller]
 pub fn finish(child: Child, what: &str) -> Outcome {
-    finish_within(TIMEOUT, child, what)
+    finish_within(DEFAULT_TIMEOUT, child, what)
 }
 
 #[track_caller]
@@ -96,7 +96,7 @@ pub fn signal(pid: u32, signal: Signal) {
     let _ = kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal);
 }
 
-/// Whether this process runs as root.
+/// Returns whether this process runs as root.
 pub fn is_root() -> bool {
     geteuid().is_root()
 }

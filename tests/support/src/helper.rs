@@ -8,8 +8,8 @@ use std::{env, thread};
 
 use nix::sys::signal::Signal;
 
-use crate::command::{TIMEOUT, signal};
-use crate::tasks::{MARK, TASK};
+use crate::command::{DEFAULT_TIMEOUT, signal};
+use crate::tasks::{REPORT_PREFIX, TASK_VARIABLE};
 
 /// A running task. A task that does not end by itself ends with its standard input.
 #[derive(Debug)]
@@ -17,54 +17,60 @@ pub struct Helper {
     child: Child,
     input: Option<ChildStdin>,
     lines: Receiver<String>,
-    noise: Receiver<String>,
+    stderr_text: Receiver<String>,
     task: String,
 }
 
 impl Helper {
     /// Starts a task and waits until it is ready. `command` runs a test program that has the entry point of
-    /// `tests/netns/helper.rs`, and `place` tells in messages where it runs.
+    /// `tests/netns/helper.rs`, and `location` names its host or container in messages.
     #[track_caller]
-    pub fn start(mut command: Command, place: &str, task: &str) -> Self {
-        command.args(["--exact", "helper::helper", "--nocapture"]).env(TASK, task);
+    pub fn start(mut command: Command, location: &str, task: &str) -> Self {
+        command.args(["--exact", "helper::helper", "--nocapture"]).env(TASK_VARIABLE, task);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
+
         let (sender, lines) = mpsc::channel();
         let output = BufReader::new(child.stdout.take().unwrap());
         thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 // On a single processor, the test harness puts the name of the test before the first line.
-                if let Some((_, line)) = line.split_once(MARK) {
+                if let Some((_, line)) = line.split_once(REPORT_PREFIX) {
                     let _ = sender.send(line.to_owned());
                 }
             }
         });
-        let (sender, noise) = mpsc::channel();
-        let mut errors = child.stderr.take().unwrap();
+
+        let (sender, stderr_text) = mpsc::channel();
+        let mut stderr_pipe = child.stderr.take().unwrap();
         thread::spawn(move || {
             let mut text = String::new();
-            let _ = errors.read_to_string(&mut text);
+            let _ = stderr_pipe.read_to_string(&mut text);
             sender.send(text)
         });
-        let helper = Self { input: child.stdin.take(), child, lines, noise, task: format!("{task} in {place}") };
+
+        let helper =
+            Self { input: child.stdin.take(), child, lines, stderr_text, task: format!("{task} in {location}") };
         helper.expect("ready");
         helper
     }
 
-    /// The next thing it reports.
+    /// Waits for the task's next report, and returns it.
     #[track_caller]
     pub fn line(&self) -> String {
-        self.lines.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{} says nothing; {}", self.task, self.complaint()))
+        self.lines
+            .recv_timeout(DEFAULT_TIMEOUT)
+            .unwrap_or_else(|_| panic!("{} reports nothing; {}", self.task, self.stderr()))
     }
 
-    /// What it reports up to a line that says this.
+    /// Returns the task's reports up to, but without, the line `last`.
     #[track_caller]
     pub fn lines_until(&self, last: &str) -> Vec<String> {
         let lines = std::iter::repeat_with(|| self.line());
         lines.take_while(|line| line != last).collect()
     }
 
-    /// Gives it a line to read.
+    /// Sends an empty line to the task's standard input, which starts its next round.
     #[track_caller]
     pub fn go_on(&mut self) {
         writeln!(self.input.as_mut().unwrap()).unwrap();
@@ -75,17 +81,17 @@ impl Helper {
         assert_eq!(self.line(), line, "{}", self.task);
     }
 
-    /// Tells it to end, and gives back what it reported since.
+    /// Stops the task by closing its standard input, and returns its remaining reports.
     #[track_caller]
     pub fn end(mut self) -> Vec<String> {
         drop(self.input.take());
         self.wait()
     }
 
-    /// Waits for its end, and gives back what it reported.
+    /// Waits until the task exits, asserts that it succeeded, and returns its remaining reports.
     #[track_caller]
     pub fn wait(mut self) -> Vec<String> {
-        let deadline = Instant::now() + TIMEOUT * volume() as u32;
+        let deadline = Instant::now() + DEFAULT_TIMEOUT * volume() as u32;
         let status = loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;
@@ -93,26 +99,26 @@ impl Helper {
             assert!(Instant::now() < deadline, "{} does not end", self.task);
             thread::sleep(Duration::from_millis(20));
         };
-        assert!(status.success(), "{} failed: {}", self.task, self.complaint());
+        assert!(status.success(), "{} failed: {}", self.task, self.stderr());
         self.lines.iter().collect()
     }
 
-    fn complaint(&self) -> String {
-        self.noise.recv_timeout(Duration::from_secs(1)).unwrap_or_default()
+    fn stderr(&self) -> String {
+        self.stderr_text.recv_timeout(Duration::from_secs(1)).unwrap_or_default()
     }
 }
 
 impl Drop for Helper {
     fn drop(&mut self) {
         if let Ok(None) = self.child.try_wait() {
-            // What runs in the lab is asked to end too.
+            // SIGTERM rather than SIGKILL, so that the process inside the lab is stopped too.
             signal(self.child.id(), Signal::SIGTERM);
             let _ = self.child.wait();
         }
     }
 }
 
-/// How many times as much tests of traffic are to send: `WEFT_TEST_VOLUME=128` sends a gigabyte each way.
+/// Returns the factor by which traffic tests multiply their data: `WEFT_TEST_VOLUME=128` sends a gigabyte each way.
 pub fn volume() -> usize {
     env::var("WEFT_TEST_VOLUME").map_or(1, |volume| volume.parse().unwrap())
 }

@@ -1,4 +1,4 @@
-//! An `iptables-nft` that does something of its own first, and notes how it was called.
+//! A wrapper of `iptables-nft` that logs its arguments and runs a script first, to make the tool slow or fail.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,19 +14,19 @@ pub struct Tool {
 }
 
 impl Tool {
-    /// `first` is what it does first, in shell.
-    pub fn new(first: &str) -> Self {
+    /// Creates a wrapper that runs the shell script `prelude` before the real tool.
+    pub fn new(prelude: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("iptables-nft");
         let script = format!(
-            "#!/bin/sh\necho \"$*\" >>\"${{0%/*}}/calls\"\n{first}\nPATH=/usr/sbin:/sbin:/usr/bin:/bin exec iptables-nft \"$@\"\n"
+            "#!/bin/sh\necho \"$*\" >>\"${{0%/*}}/calls\"\n{prelude}\nPATH=/usr/sbin:/sbin:/usr/bin:/bin exec iptables-nft \"$@\"\n"
         );
         fs::write(&program, script).unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         Self { folder }
     }
 
-    /// One that takes 25 s as long as [`Tool::slow`] says so.
+    /// Creates a wrapper that sleeps for 25 s in each call while [`Tool::slow`] is switched on.
     pub fn with_brake() -> Self {
         Self::new("[ -e \"${0%/*}/slow\" ] && sleep 25")
     }
@@ -34,13 +34,14 @@ impl Tool {
     /// Switches the delay of [`Tool::with_brake`] on or off.
     pub fn slow(&self, is_slow: bool) {
         let file = self.folder.path().join("slow");
-        match is_slow {
-            true => fs::write(file, "").unwrap(),
-            false => fs::remove_file(file).unwrap(),
+        if is_slow {
+            fs::write(file, "").unwrap();
+        } else {
+            fs::remove_file(file).unwrap();
         }
     }
 
-    /// A command on host 1 that finds this tool before the others.
+    /// Builds a command on `host1` that has this wrapper first in its `PATH`.
     pub fn before_others(&self, lab: &Lab, words: &[&str]) -> Command {
         let path = std::env::var("PATH").unwrap();
         let mut command = lab.command("host1", words);
@@ -48,7 +49,7 @@ impl Tool {
         command
     }
 
-    /// How often it was called with these arguments.
+    /// Counts the calls of the wrapper with exactly these arguments.
     pub fn calls(&self, arguments: &str) -> usize {
         let calls = fs::read_to_string(self.folder.path().join("calls"));
         calls.unwrap().lines().filter(|call| *call == arguments).count()

@@ -1,4 +1,4 @@
-//! A lab of hosts and containers in network namespaces, which goes down with its guard.
+//! A lab of hosts and containers in network namespaces, which is taken down on drop. A *node* is a host or a container.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,10 +13,10 @@ use weft_wire::MacAddr;
 
 use crate::{Helper, Outcome, ensure, eventually, is_root, programs, run, words};
 
-/// How long a change may take to be known everywhere.
+/// The time that a change may take to reach all hosts of a lab.
 pub const SOON: Duration = Duration::from_secs(15);
 
-/// The weft program, as if called from a shell without any `WEFT_` variable.
+/// Builds a command that runs weft without any `WEFT_` variable in its environment.
 pub fn weft(arguments: &[&str]) -> Command {
     let mut command = words(&[&programs::on_hosts()]);
     command.args(arguments);
@@ -28,20 +28,21 @@ pub fn weft(arguments: &[&str]) -> Command {
     command
 }
 
-/// A lab of one test; it goes down with this value.
+/// The hosts and containers of one test, which are taken down on drop.
 #[derive(Debug)]
 pub struct Lab {
     name: String,
 }
 
 impl Lab {
-    /// A lab where every container reaches every other; `name` is short and unlike that of other tests.
+    /// Starts a lab in which every container reaches every other. `name` is short and differs from that of other tests;
+    /// `launch` has additional arguments for the routers.
     #[track_caller]
     pub fn up(name: &str, hosts: u16, containers: u16, launch: &[&str]) -> Self {
         let lab = Self::named(name);
         lab.bring_up(hosts, containers, &[&["--"], launch].concat()).success();
         if !launch.contains(&"--no-discovery") {
-            lab.settles(hosts);
+            lab.wait_for_full_mesh(hosts);
         }
         lab
     }
@@ -49,20 +50,20 @@ impl Lab {
     /// Waits until each host sees the whole mesh. Before, peers' views of a broadcast tree may differ,
     /// and a single flooded frame may miss a host.
     #[track_caller]
-    fn settles(&self, hosts: u16) {
+    fn wait_for_full_mesh(&self, hosts: u16) {
         let links = usize::from(hosts) * usize::from(hosts - 1);
         eventually("each host sees the whole mesh", SOON * 3, || {
             for host in 1..=hosts {
                 let report = self.report(&format!("host{host}"));
-                let seen = report.router.peers.iter().flat_map(|peer| &peer.links);
-                let seen = seen.filter(|link| link.established).count();
+                let seen =
+                    report.router.peers.iter().flat_map(|peer| &peer.links).filter(|link| link.established).count();
                 ensure(seen == links, format!("host{host} sees {seen} of {links}"))?;
             }
             Ok::<(), String>(())
         });
     }
 
-    /// Hosts and containers without routers.
+    /// Starts a lab of hosts and containers without routers.
     #[track_caller]
     pub fn bare(name: &str, hosts: u16, containers: u16) -> Self {
         let lab = Self::named(name);
@@ -70,7 +71,7 @@ impl Lab {
         lab
     }
 
-    /// A lab that is not up yet, and that no other test has.
+    /// Reserves a unique name for a lab, without starting it.
     pub fn named(name: &str) -> Self {
         static LABS: AtomicU32 = AtomicU32::new(0);
         assert!(is_root(), "a lab is made of network namespaces: run this test as root");
@@ -79,73 +80,74 @@ impl Lab {
     }
 
     /// Runs `weft lab up`.
-    pub fn bring_up(&self, hosts: u16, containers: u16, more: &[&str]) -> Outcome {
-        let (hosts, containers) = (hosts.to_string(), containers.to_string());
+    pub fn bring_up(&self, hosts: u16, containers: u16, extra_args: &[&str]) -> Outcome {
+        let hosts = hosts.to_string();
+        let containers = containers.to_string();
         let size = ["--hosts", &hosts, "--containers", &containers];
-        let words = [&["lab", "up", "--name", &self.name], size.as_slice(), more].concat();
+        let words = [&["lab", "up", "--name", &self.name], size.as_slice(), extra_args].concat();
         run(&mut weft(&words))
     }
 
-    /// The name that `weft lab --name` takes.
+    /// Returns the name that `weft lab --name` takes.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// `weft lab WORD --name …`, to be run.
-    pub fn lab(&self, word: &str, more: &[&str]) -> Command {
-        weft(&[&["lab", word, "--name", &self.name], more].concat())
+    /// Builds the command `weft lab SUBCOMMAND --name …` for this lab.
+    pub fn lab(&self, subcommand: &str, extra_args: &[&str]) -> Command {
+        weft(&[&["lab", subcommand, "--name", &self.name], extra_args].concat())
     }
 
-    /// A command in a place, to be run.
-    pub fn command(&self, place: &str, words: &[&str]) -> Command {
-        self.lab("exec", &[&[place, "--"], words].concat())
+    /// Builds a command that runs in a host or container.
+    pub fn command(&self, node: &str, words: &[&str]) -> Command {
+        self.lab("exec", &[&[node, "--"], words].concat())
     }
 
-    /// Runs a command in a place.
+    /// Runs a command in a host or container.
     #[track_caller]
-    pub fn exec(&self, place: &str, words: &[&str]) -> Outcome {
-        run(&mut self.command(place, words))
+    pub fn exec(&self, node: &str, words: &[&str]) -> Outcome {
+        run(&mut self.command(node, words))
     }
 
-    /// Runs a command in a place that must succeed, and gives back what it printed.
+    /// Runs a command in a host or container, asserts that it succeeds, and returns its standard output.
     #[track_caller]
-    pub fn ok(&self, place: &str, words: &[&str]) -> String {
-        self.exec(place, words).success()
+    pub fn ok(&self, node: &str, words: &[&str]) -> String {
+        self.exec(node, words).success()
     }
 
-    /// Starts a task of [`crate::tasks`] in a place, and waits until it is ready.
+    /// Starts a task of [`crate::tasks`] in a host or container, and waits until it is ready.
     #[track_caller]
-    pub fn helper(&self, place: &str, task: &[&str]) -> Helper {
+    pub fn helper(&self, node: &str, task: &[&str]) -> Helper {
         let program = env::current_exe().unwrap();
-        Helper::start(self.command(place, &[program.to_str().unwrap()]), place, &task.join(" "))
+        Helper::start(self.command(node, &[program.to_str().unwrap()]), node, &task.join(" "))
     }
 
-    /// Runs a task of [`crate::tasks`] in a place to its end; what it reported comes back.
+    /// Runs a task of [`crate::tasks`] in a host or container to its end, and returns its reports.
     #[track_caller]
-    pub fn task(&self, place: &str, task: &[&str]) -> Vec<String> {
-        self.helper(place, task).wait()
+    pub fn task(&self, node: &str, task: &[&str]) -> Vec<String> {
+        self.helper(node, task).wait()
     }
 
-    /// What the router on a host says of itself.
+    /// Returns the parsed output of `weft report` on a host.
     #[track_caller]
     pub fn report(&self, host: &str) -> Report {
         serde_json::from_str(&self.ok(host, &["weft", "report"])).unwrap()
     }
 
-    /// The MAC of a container's interface, as its kernel has it.
+    /// Reads the MAC of a container's interface from the kernel.
     #[track_caller]
     pub fn mac(&self, container: &str) -> MacAddr {
         let address = self.ok(container, &["cat", "/sys/class/net/ethwe/address"]);
         address.trim().parse().unwrap()
     }
 
-    /// One echo from one place to another, which must be answered within a second.
+    /// Sends one ping from a host or container, and waits up to a second for the reply.
     pub fn ping(&self, from: &str, to: &str) -> Result<(), String> {
         let outcome = self.exec(from, &["weft", "lab", "ping", to]);
         ensure(outcome.code == Some(0), format!("{from}: {outcome:?}"))
     }
 
-    /// The same by IPv6.
+    /// Sends one IPv6 ping from a host or container, and waits up to a second for the reply.
     pub fn ping6(&self, from: &str, to: &str) -> Result<(), String> {
         let outcome = self.exec(from, &["weft", "lab", "ping", "-6", to]);
         ensure(outcome.code == Some(0), format!("{from}: {outcome:?}"))
@@ -163,7 +165,7 @@ impl Lab {
         eventually(&format!("{from} pings {to}"), within, || self.ping(from, to));
     }
 
-    /// Process number of a host's router, as the host sees it.
+    /// Returns the process id of a host's router, as the host sees it.
     #[track_caller]
     pub fn router(&self, host: &str) -> String {
         let pid = self.ok(host, &["cat", "/run/weft/weft.pid"]);
@@ -173,17 +175,18 @@ impl Lab {
     /// Delays a system call each time that a host's router makes it, until the router ends.
     #[track_caller]
     pub fn delay_calls(&self, host: &str, call: &str, delay: Duration) {
-        let (pid, micros) = (self.router(host), delay.as_micros());
+        let pid = self.router(host);
+        let micros = delay.as_micros();
         let inject = format!("-e trace={call} -e inject={call}:delay_enter={micros}");
         let trace = format!("strace -f -p {pid} {inject} 2>/run/traced >/dev/null &");
         self.ok(host, &["sh", "-c", &trace]);
         eventually(&format!("{call} is delayed"), SOON, || {
-            let said = self.ok(host, &["cat", "/run/traced"]);
-            ensure(said.contains("attached"), said)
+            let trace_log = self.ok(host, &["cat", "/run/traced"]);
+            ensure(trace_log.contains("attached"), trace_log)
         });
     }
 
-    /// Ends a host's router as a crash would.
+    /// Kills a host's router with SIGKILL, and waits until it is gone.
     #[track_caller]
     pub fn crash(&self, host: &str) {
         let pid = self.router(host);
@@ -210,39 +213,41 @@ impl Drop for Lab {
     }
 }
 
-/// The connections of a report to this peer, by nickname.
+/// Returns a report's connections to the peer with this nickname.
 pub fn connections<'a>(report: &'a Report, nickname: &str) -> Vec<&'a Connection> {
-    let to = |connection: &&Connection| connection.nickname.as_deref() == Some(nickname);
-    report.router.connections.iter().filter(to).collect()
+    report.router.connections.iter().filter(|connection| connection.nickname.as_deref() == Some(nickname)).collect()
 }
 
-/// How a report says a peer is reached, by nickname.
+/// Returns how the peer with this nickname is reached, or `None` if the report does not list it.
 pub fn reach(report: &Report, nickname: &str) -> Option<Reach> {
-    let mut peers = report.router.peers.iter();
-    peers.find(|peer| peer.nickname == nickname).map(|peer| peer.reachable)
+    report.router.peers.iter().find(|peer| peer.nickname == nickname).map(|peer| peer.reachable)
 }
 
-/// A path for a file that helpers in labs and the test share.
+/// Returns the path of a file that a test shares with its helpers, both as a path and as text.
 pub fn shared_file(folder: &tempfile::TempDir, name: &str) -> (PathBuf, String) {
     let path = folder.path().join(name);
     let text = path.to_str().unwrap().to_owned();
     (path, text)
 }
 
-/// The counters and gauges a router shows at `/metrics`, labels included in their names.
+/// Returns the counters and gauges that a router serves at `/metrics`. The keys include the labels.
 #[track_caller]
 pub fn metrics(lab: &Lab, host: &str) -> BTreeMap<String, u64> {
-    // The router repeats an answer for a second, and callers compare counters.
+    // The router caches its answer for a second, and callers that compare counters need fresh values.
     static STALE_UNTIL: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
     let router = format!("{} {host}", lab.name());
     let until = STALE_UNTIL.lock().unwrap().get(&router).copied();
     thread::sleep(until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now())));
+
     let lines = lab.task(host, &["http-get", "127.0.0.1:6782", "/metrics"]);
     STALE_UNTIL.lock().unwrap().insert(router, Instant::now() + Duration::from_secs(1));
-    let values = lines.iter().filter(|line| !line.starts_with('#'));
-    let values = values.filter_map(|line| {
-        let (name, value) = line.rsplit_once(' ')?;
-        Some((name.to_owned(), value.parse().ok()?))
-    });
-    values.collect()
+
+    lines
+        .iter()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| {
+            let (name, value) = line.rsplit_once(' ')?;
+            Some((name.to_owned(), value.parse().ok()?))
+        })
+        .collect()
 }

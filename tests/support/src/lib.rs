@@ -1,6 +1,6 @@
-//! What the tests that run real programs share.
+//! Shared support for the tests that run real programs.
 //!
-//! | module | what it has |
+//! | module | contents |
 //! | --- | --- |
 //! | [`lab`] | hosts and containers in network namespaces, made by `weft lab` |
 //! | [`bed`] | hosts with a real dockerd each |

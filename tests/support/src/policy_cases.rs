@@ -1,67 +1,67 @@
-//! What network policies mean, case by case, by the words of the API's documentation: the same for pods and for plain
-//! containers.
+//! Network policies with the verdicts that the documentation of the Kubernetes API requires. They are the same for pods
+//! and for plain containers.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-/// A pod, or a container with labels that say the same.
+/// A pod, or a plain container with equivalent labels, that sends and receives the test traffic.
 #[derive(Debug)]
 pub struct Place {
     /// The name of the pod or container.
     pub name: &'static str,
-    /// Its host, by number.
+    /// The number of the host that runs the pod or container.
     pub host: usize,
-    /// Its namespace in Kubernetes.
+    /// The Kubernetes namespace of the pod or container.
     pub namespace: &'static str,
-    /// The value of its label `role`.
+    /// The value of the label `role` of the pod or container.
     pub role: &'static str,
 }
 
-/// Each role is there on both hosts, and once in a namespace other than that of the policies.
+/// The test's pods or containers. Each role exists on both hosts, and once outside the namespace of the policies.
 pub const PLACES: [Place; 6] = [
-    place("c1", 1, "default", "web"),
-    place("c2", 1, "default", "db"),
-    place("c3", 1, "shop", "web"),
-    place("c4", 2, "default", "web"),
-    place("c5", 2, "default", "db"),
-    place("c6", 2, "shop", "db"),
+    workload("c1", 1, "default", "web"),
+    workload("c2", 1, "default", "db"),
+    workload("c3", 1, "shop", "web"),
+    workload("c4", 2, "default", "web"),
+    workload("c5", 2, "default", "db"),
+    workload("c6", 2, "shop", "db"),
 ];
 
-/// Where all listen. The first is called `web`, too.
+/// The ports on which every pod or container listens. The first also has the name `web`.
 pub const PORTS: [(&str, u16); 3] = [("tcp", 7001), ("tcp", 7002), ("udp", 7001)];
 
-const fn place(name: &'static str, host: usize, namespace: &'static str, role: &'static str) -> Place {
+const fn workload(name: &'static str, host: usize, namespace: &'static str, role: &'static str) -> Place {
     Place { name, host, namespace, role }
 }
 
-/// Somebody asks somebody else at a port.
+/// An attempt of one pod or container to reach a port of another.
 #[derive(Debug, Clone, Copy)]
-struct Question {
+struct Flow {
     from: &'static Place,
     to: &'static Place,
     protocol: &'static str,
     port: u16,
 }
 
-impl Question {
+impl Flow {
     fn is_to(self, protocol: &str, port: u16) -> bool {
         (self.protocol, self.port) == (protocol, port)
     }
 }
 
 impl Place {
-    /// Whether it is of the policies' own namespace.
-    fn is_near(&self) -> bool {
+    /// Returns whether the pod is in the namespace of the policies.
+    fn is_default(&self) -> bool {
         self.namespace == "default"
     }
 
-    fn is_near_web(&self) -> bool {
-        self.is_near() && self.role == "web"
+    fn is_default_web(&self) -> bool {
+        self.is_default() && self.role == "web"
     }
 
-    fn is_near_db(&self) -> bool {
-        self.is_near() && self.role == "db"
+    fn is_default_db(&self) -> bool {
+        self.is_default() && self.role == "db"
     }
 
     fn is_shop(&self) -> bool {
@@ -69,57 +69,58 @@ impl Place {
     }
 }
 
-type Holds = fn(Question) -> bool;
+type FlowPredicate = fn(Flow) -> bool;
 
-/// One policy, and whom it lets through.
+/// A policy, together with the flows that it must let through.
 #[derive(Debug)]
 pub struct Case {
-    /// The case in words, for messages.
+    /// A description of the case, for messages.
     pub words: &'static str,
     /// The `spec` of the policy.
     pub spec: Value,
-    /// What it is about.
-    isolates: Holds,
-    /// What it allows of that.
-    allows: Holds,
+    /// Selects the flows that the policy isolates.
+    isolates: FlowPredicate,
+    /// Selects the isolated flows that the policy allows.
+    allows: FlowPredicate,
 }
 
 impl Case {
-    /// Who reaches whom: `c1 c3 tcp 7001`.
+    /// Returns the flows that must get through, in the form `c1 c3 tcp 7001`.
     pub fn expected(&self) -> BTreeSet<String> {
-        let pairs = PLACES.iter().flat_map(|from| {
-            let others = PLACES.iter().filter(|to| to.name != from.name);
-            others.map(move |to| (from, to))
-        });
-        let questions =
-            pairs.flat_map(|(from, to)| PORTS.map(|(protocol, port)| Question { from, to, protocol, port }));
-        let reached = questions.filter(|question| {
-            let (isolates, allows) = (self.isolates, self.allows);
-            !isolates(*question) || allows(*question)
-        });
-        let words = |q: Question| format!("{} {} {} {}", q.from.name, q.to.name, q.protocol, q.port);
-        reached.map(words).collect()
+        let mut allowed = BTreeSet::new();
+        for from in &PLACES {
+            for to in PLACES.iter().filter(|to| to.name != from.name) {
+                for (protocol, port) in PORTS {
+                    let flow = Flow { from, to, protocol, port };
+                    if !(self.isolates)(flow) || (self.allows)(flow) {
+                        allowed.insert(format!("{} {} {protocol} {port}", from.name, to.name));
+                    }
+                }
+            }
+        }
+        allowed
     }
 }
 
-/// All cases; `addresses` are those of [`PLACES`].
+/// Returns all policy cases. `addresses` lists the addresses of each entry of [`PLACES`].
 pub fn cases(addresses: &[Vec<String>]) -> Vec<Case> {
-    let ingress = incoming(addresses).into_iter().map(|(words, rules, allows)| Case {
+    let ingress = ingress_rules(addresses).into_iter().map(|(words, rules, allows)| Case {
         words,
         spec: json!({ "podSelector": db(), "ingress": rules }),
-        isolates: |q| q.to.is_near_db(),
+        isolates: |f| f.to.is_default_db(),
         allows,
     });
-    let egress = outgoing(addresses).into_iter().map(|(words, rules, allows)| Case {
+    let egress = egress_rules(addresses).into_iter().map(|(words, rules, allows)| Case {
         words,
         spec: json!({ "podSelector": db(), "policyTypes": ["Egress"], "egress": rules }),
-        isolates: |q| q.from.is_near_db(),
+        isolates: |f| f.from.is_default_db(),
         allows,
     });
-    ingress.chain(egress).chain(whole()).collect()
+    ingress.chain(egress).chain(isolation_cases()).collect()
 }
 
-type Rules = (&'static str, Value, Holds);
+/// A description, a list of ingress or egress rules, and the flows that these allow.
+type RuleCase = (&'static str, Value, FlowPredicate);
 
 fn db() -> Value {
     json!({ "matchLabels": { "role": "db" } })
@@ -133,7 +134,7 @@ fn shop() -> Value {
     json!({ "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": "shop" } } })
 }
 
-fn by(key: &str, operator: &str, values: &[&str]) -> Value {
+fn label_expression(key: &str, operator: &str, values: &[&str]) -> Value {
     let mut expression = json!({ "key": key, "operator": operator });
     if !values.is_empty() {
         expression["values"] = json!(values);
@@ -141,112 +142,120 @@ fn by(key: &str, operator: &str, values: &[&str]) -> Value {
     json!({ "matchExpressions": [expression] })
 }
 
-/// One container by its addresses, of either family.
-fn alone(addresses: &[String]) -> Value {
-    let one = |addr: &String| {
-        let length = if addr.contains(':') { 128 } else { 32 };
-        json!({ "ipBlock": { "cidr": format!("{addr}/{length}") } })
-    };
-    addresses.iter().map(one).collect()
+/// Returns `ipBlock` peers that match exactly these addresses, of either family.
+fn ip_blocks(addresses: &[String]) -> Value {
+    addresses.iter().map(|addr| json!({ "ipBlock": { "cidr": host_prefix(addr) } })).collect()
 }
 
-/// Everybody but one container.
-fn all_but(addresses: &[String]) -> Value {
-    let one = |addr: &String| {
-        let (all, length) = if addr.contains(':') { ("::/0", 128) } else { ("0.0.0.0/0", 32) };
-        json!({ "ipBlock": { "cidr": all, "except": [format!("{addr}/{length}")] } })
-    };
-    addresses.iter().map(one).collect()
+/// Returns `ipBlock` peers that match everything except these addresses.
+fn ip_blocks_except(addresses: &[String]) -> Value {
+    addresses
+        .iter()
+        .map(|addr| {
+            let all = if addr.contains(':') { "::/0" } else { "0.0.0.0/0" };
+            json!({ "ipBlock": { "cidr": all, "except": [host_prefix(addr)] } })
+        })
+        .collect()
 }
 
-/// What may come to databases.
+/// Returns the CIDR that contains only this address.
+fn host_prefix(addr: &str) -> String {
+    let length = if addr.contains(':') { 128 } else { 32 };
+    format!("{addr}/{length}")
+}
+
+/// Returns the cases of ingress rules, for a policy that selects the databases.
 #[rustfmt::skip]
-fn incoming(addresses: &[Vec<String>]) -> Vec<Rules> {
-    let both = json!({ "namespaceSelector": shop()["namespaceSelector"], "podSelector": web()["podSelector"] });
-    let everywhere = json!({ "namespaceSelector": {}, "podSelector": web()["podSelector"] });
-    let mut neither = by("role", "NotIn", &["web"]);
-    neither["matchLabels"] = json!({ "role": "web" });
+fn ingress_rules(addresses: &[Vec<String>]) -> Vec<RuleCase> {
+    let web_in_shop = json!({ "namespaceSelector": shop()["namespaceSelector"], "podSelector": web()["podSelector"] });
+    let web_everywhere = json!({ "namespaceSelector": {}, "podSelector": web()["podSelector"] });
+    let mut contradiction = label_expression("role", "NotIn", &["web"]);
+    contradiction["matchLabels"] = json!({ "role": "web" });
     vec![
         ("no rule allows nothing", json!([]), |_| false),
         ("an empty rule allows all", json!([{}]), |_| true),
-        ("a selector of pods: those of its namespace", json!([{ "from": [web()] }]), |q| q.from.is_near_web()),
-        ("an empty selector of pods: all of its namespace", json!([{ "from": [{ "podSelector": {} }] }]), |q| q.from.is_near()),
-        ("a selector of namespaces: all pods there", json!([{ "from": [shop()] }]), |q| q.from.is_shop()),
+        ("a selector of pods: those of its namespace", json!([{ "from": [web()] }]), |f| f.from.is_default_web()),
+        ("an empty selector of pods: all of its namespace", json!([{ "from": [{ "podSelector": {} }] }]), |f| f.from.is_default()),
+        ("a selector of namespaces: all pods there", json!([{ "from": [shop()] }]), |f| f.from.is_shop()),
         ("an empty selector of namespaces: all pods", json!([{ "from": [{ "namespaceSelector": {} }] }]), |_| true),
-        ("both in one element: those pods there", json!([{ "from": [both] }]), |q| q.from.is_shop() && q.from.role == "web"),
-        ("these pods in all namespaces", json!([{ "from": [everywhere] }]), |q| q.from.role == "web"),
-        ("two elements: either", json!([{ "from": [shop(), web()] }]), |q| q.from.is_shop() || q.from.is_near_web()),
-        ("an empty list of peers: all", json!([{ "from": [], "ports": [{ "port": 7002 }] }]), |q| q.is_to("tcp", 7002)),
-        ("an empty list of ports: all", json!([{ "from": [web()], "ports": [] }]), |q| q.from.is_near_web()),
-        ("a port is one of TCP", json!([{ "ports": [{ "port": 7001 }] }]), |q| q.is_to("tcp", 7001)),
-        ("unless it says otherwise", json!([{ "ports": [{ "protocol": "UDP", "port": 7001 }] }]), |q| q.is_to("udp", 7001)),
-        ("a protocol alone: all its ports", json!([{ "ports": [{ "protocol": "TCP" }] }]), |q| q.protocol == "tcp"),
-        ("a port by name", json!([{ "ports": [{ "port": "web" }] }]), |q| q.is_to("tcp", 7001)),
-        ("two ports: either", json!([{ "ports": [{ "port": 7002 }, { "protocol": "UDP" }] }]), |q| !q.is_to("tcp", 7001)),
-        ("a range of ports", json!([{ "ports": [{ "port": 7002, "endPort": 7009 }] }]), |q| q.is_to("tcp", 7002)),
-        ("peers and ports: both must hold", json!([{ "from": [web()], "ports": [{ "port": 7001 }] }]), |q| q.from.is_near_web() && q.is_to("tcp", 7001)),
-        ("two rules: either", json!([{ "from": [web()] }, { "ports": [{ "port": 7001 }] }]), |q| q.from.is_near_web() || q.is_to("tcp", 7001)),
-        ("a label among values", json!([{ "from": [{ "podSelector": by("role", "In", &["web", "cache"]) }] }]), |q| q.from.is_near_web()),
-        ("a label of other values", json!([{ "from": [{ "podSelector": by("role", "NotIn", &["web"]) }] }]), |q| q.from.is_near_db()),
-        ("a label that is there", json!([{ "from": [{ "podSelector": by("role", "Exists", &[]) }] }]), |q| q.from.is_near()),
-        ("a label that is not there", json!([{ "from": [{ "podSelector": by("role", "DoesNotExist", &[]) }] }]), |_| false),
-        ("labels and expressions: both must hold", json!([{ "from": [{ "podSelector": neither }] }]), |_| false),
-        ("a namespace among others", json!([{ "from": [{ "namespaceSelector": by("kubernetes.io/metadata.name", "In", &["shop", "bar"]) }] }]), |q| q.from.is_shop()),
-        ("a range of addresses", json!([{ "from": alone(&addresses[3]) }]), |q| q.from.name == "c4"),
-        ("a range with an exception", json!([{ "from": all_but(&addresses[3]) }]), |q| q.from.name != "c4"),
+        ("both in one element: those pods there", json!([{ "from": [web_in_shop] }]), |f| f.from.is_shop() && f.from.role == "web"),
+        ("these pods in all namespaces", json!([{ "from": [web_everywhere] }]), |f| f.from.role == "web"),
+        ("two elements: either", json!([{ "from": [shop(), web()] }]), |f| f.from.is_shop() || f.from.is_default_web()),
+        ("an empty list of peers: all", json!([{ "from": [], "ports": [{ "port": 7002 }] }]), |f| f.is_to("tcp", 7002)),
+        ("an empty list of ports: all", json!([{ "from": [web()], "ports": [] }]), |f| f.from.is_default_web()),
+        ("a port without a protocol is TCP", json!([{ "ports": [{ "port": 7001 }] }]), |f| f.is_to("tcp", 7001)),
+        ("a port with the protocol UDP", json!([{ "ports": [{ "protocol": "UDP", "port": 7001 }] }]), |f| f.is_to("udp", 7001)),
+        ("a protocol alone: all its ports", json!([{ "ports": [{ "protocol": "TCP" }] }]), |f| f.protocol == "tcp"),
+        ("a port by name", json!([{ "ports": [{ "port": "web" }] }]), |f| f.is_to("tcp", 7001)),
+        ("two ports: either", json!([{ "ports": [{ "port": 7002 }, { "protocol": "UDP" }] }]), |f| !f.is_to("tcp", 7001)),
+        ("a range of ports", json!([{ "ports": [{ "port": 7002, "endPort": 7009 }] }]), |f| f.is_to("tcp", 7002)),
+        ("peers and ports: both must hold", json!([{ "from": [web()], "ports": [{ "port": 7001 }] }]), |f| f.from.is_default_web() && f.is_to("tcp", 7001)),
+        ("two rules: either", json!([{ "from": [web()] }, { "ports": [{ "port": 7001 }] }]), |f| f.from.is_default_web() || f.is_to("tcp", 7001)),
+        ("a label among values", json!([{ "from": [{ "podSelector": label_expression("role", "In", &["web", "cache"]) }] }]), |f| f.from.is_default_web()),
+        ("a label of other values", json!([{ "from": [{ "podSelector": label_expression("role", "NotIn", &["web"]) }] }]), |f| f.from.is_default_db()),
+        ("a label that is there", json!([{ "from": [{ "podSelector": label_expression("role", "Exists", &[]) }] }]), |f| f.from.is_default()),
+        ("a label that is not there", json!([{ "from": [{ "podSelector": label_expression("role", "DoesNotExist", &[]) }] }]), |_| false),
+        ("labels and expressions: both must hold", json!([{ "from": [{ "podSelector": contradiction }] }]), |_| false),
+        ("a namespace among others", json!([{ "from": [{ "namespaceSelector": label_expression("kubernetes.io/metadata.name", "In", &["shop", "bar"]) }] }]), |f| f.from.is_shop()),
+        ("a range of addresses", json!([{ "from": ip_blocks(&addresses[3]) }]), |f| f.from.name == "c4"),
+        ("a range with an exception", json!([{ "from": ip_blocks_except(&addresses[3]) }]), |f| f.from.name != "c4"),
     ]
 }
 
-/// Where databases may go.
+/// Returns the cases of egress rules, for a policy that selects the databases.
 #[rustfmt::skip]
-fn outgoing(addresses: &[Vec<String>]) -> Vec<Rules> {
+fn egress_rules(addresses: &[Vec<String>]) -> Vec<RuleCase> {
     vec![
         ("no rule allows nothing out", json!([]), |_| false),
         ("an empty rule allows all out", json!([{}]), |_| true),
-        ("out to pods of its namespace", json!([{ "to": [web()] }]), |q| q.to.is_near_web()),
-        ("out to a namespace", json!([{ "to": [shop()] }]), |q| q.to.is_shop()),
-        ("out to either of two", json!([{ "to": [shop(), web()] }]), |q| q.to.is_shop() || q.to.is_near_web()),
-        ("out to a port", json!([{ "ports": [{ "port": 7002 }] }]), |q| q.is_to("tcp", 7002)),
-        ("out to a port by name", json!([{ "ports": [{ "port": "web" }] }]), |q| q.is_to("tcp", 7001)),
-        ("out to a port of some", json!([{ "to": [shop()], "ports": [{ "protocol": "UDP", "port": 7001 }] }]), |q| q.to.is_shop() && q.is_to("udp", 7001)),
-        ("out to an address", json!([{ "to": alone(&addresses[0]) }]), |q| q.to.name == "c1"),
+        ("out to pods of its namespace", json!([{ "to": [web()] }]), |f| f.to.is_default_web()),
+        ("out to a namespace", json!([{ "to": [shop()] }]), |f| f.to.is_shop()),
+        ("out to either of two", json!([{ "to": [shop(), web()] }]), |f| f.to.is_shop() || f.to.is_default_web()),
+        ("out to a port", json!([{ "ports": [{ "port": 7002 }] }]), |f| f.is_to("tcp", 7002)),
+        ("out to a port by name", json!([{ "ports": [{ "port": "web" }] }]), |f| f.is_to("tcp", 7001)),
+        ("out to a port of some", json!([{ "to": [shop()], "ports": [{ "protocol": "UDP", "port": 7001 }] }]), |f| f.to.is_shop() && f.is_to("udp", 7001)),
+        ("out to an address", json!([{ "to": ip_blocks(&addresses[0]) }]), |f| f.to.name == "c1"),
     ]
 }
 
-/// What a policy is about, and which way.
-fn whole() -> Vec<Case> {
-    let case = |words, spec, isolates, allows| Case { words, spec, isolates, allows };
-    let (from_web, to_web) = (json!([{ "from": [web()] }]), json!([{ "to": [web()] }]));
+fn case(words: &'static str, spec: Value, isolates: FlowPredicate, allows: FlowPredicate) -> Case {
+    Case { words, spec, isolates, allows }
+}
+
+/// Returns the cases that test which pods a policy isolates, and in which direction.
+fn isolation_cases() -> Vec<Case> {
+    let from_web = json!([{ "from": [web()] }]);
+    let to_web = json!([{ "to": [web()] }]);
     vec![
         case(
-            "an empty selector is about all pods of the namespace",
+            "an empty selector isolates all pods of the namespace",
             json!({ "podSelector": {} }),
-            |q| q.to.is_near(),
+            |f| f.to.is_default(),
             |_| false,
         ),
         case(
-            "so is one for what goes out",
+            "an empty selector isolates all pods for egress",
             json!({ "podSelector": {}, "policyTypes": ["Egress"] }),
-            |q| q.from.is_near(),
+            |f| f.from.is_default(),
             |_| false,
         ),
         case(
-            "both ways at once",
+            "isolation in both directions",
             json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] }),
-            |q| q.from.is_near() || q.to.is_near(),
+            |f| f.from.is_default() || f.to.is_default(),
             |_| false,
         ),
         case(
-            "rules for what goes out make it about both ways",
+            "egress rules without policy types isolate both directions",
             json!({ "podSelector": db(), "egress": to_web }),
-            |q| q.from.is_near_db() || q.to.is_near_db(),
-            |q| q.to.is_near_web(),
+            |f| f.from.is_default_db() || f.to.is_default_db(),
+            |f| f.to.is_default_web(),
         ),
         case(
             "both ends must allow it",
             json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"], "ingress": from_web, "egress": to_web }),
-            |q| q.from.is_near() || q.to.is_near(),
-            |q| q.from.is_near_web() && q.to.is_near_web(),
+            |f| f.from.is_default() || f.to.is_default(),
+            |f| f.from.is_default_web() && f.to.is_default_web(),
         ),
     ]
 }

@@ -4,17 +4,17 @@ use std::fmt::Display;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Repeats `look` until it succeeds and returns its value. After `within` it panics with the last error.
+/// Repeats `check` until it succeeds and returns its value. After `within` it panics with the last error.
 #[track_caller]
-pub fn eventually<T, E: Display>(what: &str, within: Duration, mut look: impl FnMut() -> Result<T, E>) -> T {
-    let begin = Instant::now();
+pub fn eventually<T, E: Display>(what: &str, within: Duration, mut check: impl FnMut() -> Result<T, E>) -> T {
+    let started = Instant::now();
     loop {
-        match look() {
-            Ok(found) => return found,
-            Err(why) => assert!(begin.elapsed() < within, "not within {within:?}: {what}; at last: {why}"),
+        match check() {
+            Ok(value) => return value,
+            Err(why) => assert!(started.elapsed() < within, "not within {within:?}: {what}; at last: {why}"),
         }
-        // Each look starts programs, which other tests have to share the processors with.
-        thread::sleep((begin.elapsed() / 8).clamp(Duration::from_millis(50), Duration::from_secs(1)));
+        // Each check starts programs, which other tests have to share the processors with.
+        thread::sleep((started.elapsed() / 8).clamp(Duration::from_millis(50), Duration::from_secs(1)));
     }
 }
 

@@ -9,14 +9,14 @@ use tempfile::TempDir;
 use super::Bed;
 use crate::{programs, run, run_within, words};
 
-/// An image of a busybox and nothing else.
+/// The name of the image that contains only busybox.
 pub const BUSYBOX: &str = "busybox";
-/// The image that the project's `Dockerfile` makes.
+/// The name of the image that the project's `Dockerfile` builds.
 pub const ROUTER: &str = "weft";
-/// What that one is made on: a shell, the C library, and the tools of the packet filter.
+/// The name of the base of [`ROUTER`], which has a shell, the C library and iptables.
 const BASE: &str = "weft-base";
 
-/// Puts [`BUSYBOX`] on a host, into `docker` or another engine that is called like it.
+/// Imports [`BUSYBOX`] on a host, into `docker` or another engine with the same command line.
 #[track_caller]
 pub fn load_busybox(bed: &Bed, host: &str, engine: &str) {
     let (_folder, tar) = pack(busybox);
@@ -29,22 +29,23 @@ pub fn load_busybox(bed: &Bed, host: &str, engine: &str) {
 pub fn build_router(bed: &Bed, host: &str) {
     let (_folder, tar) = pack(base);
     bed.ok(host, &["docker", "import", tar.to_str().unwrap(), BASE]);
-    let source = source();
-    let source = source.path().to_str().unwrap();
+    let context = build_context();
     let argument = format!("BASE={BASE}");
     // The classic builder: BuildKit would want a front end from a registry.
     let build = ["env", "DOCKER_BUILDKIT=0", "docker", "build", "--build-arg", &argument];
-    let command = [&build, ["-t", ROUTER, source].as_slice()].concat();
+    let command = [&build, ["-t", ROUTER, context.path().to_str().unwrap()].as_slice()].concat();
     run_within(std::time::Duration::from_secs(120), &mut bed.command(host, &command)).success();
 }
 
-/// A root made by `fill`, as an archive.
+/// Lets `fill` populate a root file system, and returns a tar archive of it with the folder that holds it.
 fn pack(fill: impl FnOnce(&Path)) -> (TempDir, PathBuf) {
     let folder = TempDir::with_prefix("weft-image-").unwrap();
-    let (root, tar) = (folder.path().join("root"), folder.path().join("root.tar"));
+    let root = folder.path().join("root");
+    let tar = folder.path().join("root.tar");
     fs::create_dir(&root).unwrap();
     fill(&root);
-    let (from, to) = (root.to_str().unwrap(), tar.to_str().unwrap());
+    let from = root.to_str().unwrap();
+    let to = tar.to_str().unwrap();
     run(&mut words(&["tar", "-C", from, "-cf", to, "."])).success();
     (folder, tar)
 }
@@ -55,7 +56,7 @@ pub fn busybox(root: &Path) {
         fs::create_dir(root.join(folder)).unwrap();
     }
     fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
-    libraries(root, "/bin/busybox");
+    copy_libraries(root, "/bin/busybox");
     for applet in run(&mut words(&["/bin/busybox", "--list"])).success().lines() {
         if applet != "busybox" {
             symlink("busybox", root.join("bin").join(applet)).unwrap();
@@ -65,17 +66,17 @@ pub fn busybox(root: &Path) {
     fs::write(root.join("etc/group"), "root:x:0:\n").unwrap();
 }
 
-/// What Debian's base would give the router: its libraries, and iptables with its own.
-pub fn base(root: &Path) {
+/// Fills a folder with what Debian's base image would give the router: its libraries, and iptables with its own.
+fn base(root: &Path) {
     busybox(root);
     for program in ["/usr/sbin/xtables-nft-multi", "/usr/sbin/xtables-legacy-multi"] {
         copy(root, program);
-        libraries(root, program);
+        copy_libraries(root, program);
     }
-    libraries(root, programs::built());
-    for module in fs::read_dir(xtables()).unwrap() {
+    copy_libraries(root, programs::built());
+    for module in fs::read_dir(xtables_folder()).unwrap() {
         let module = module.unwrap().path();
-        if module.extension().is_some_and(|end| end == "so") {
+        if module.extension().is_some_and(|extension| extension == "so") {
             copy(root, module.to_str().unwrap());
         }
     }
@@ -89,14 +90,15 @@ pub fn base(root: &Path) {
     }
 }
 
-/// Where iptables has its matches and targets.
-fn xtables() -> PathBuf {
+/// Returns the folder with the matches and targets of iptables.
+fn xtables_folder() -> PathBuf {
     let found = run(&mut words(&["find", "/usr/lib", "-maxdepth", "2", "-name", "xtables"]));
     PathBuf::from(found.success().lines().next().unwrap())
 }
 
-/// Copies the libraries a program is linked with; of one that needs none `ldd` says so, and that it failed.
-fn libraries(root: &Path, program: &str) {
+/// Copies the libraries that a program is linked with. The exit code of `ldd` is ignored, since it fails for a static
+/// program.
+fn copy_libraries(root: &Path, program: &str) {
     for line in run(&mut words(&["ldd", program])).stdout.lines() {
         let path = line.split_whitespace().find(|word| word.starts_with('/'));
         if let Some(path) = path {
@@ -111,8 +113,8 @@ fn copy(root: &Path, path: &str) {
     fs::copy(path, &to).unwrap();
 }
 
-/// The folder `docker build` runs in: the project's `Dockerfile`, and the program where it expects it.
-fn source() -> TempDir {
+/// Creates the context for `docker build`: the project's `Dockerfile`, and the program where that expects it.
+fn build_context() -> TempDir {
     let folder = TempDir::with_prefix("weft-build-").unwrap();
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for file in ["Dockerfile", ".dockerignore"] {
@@ -124,7 +126,7 @@ fn source() -> TempDir {
     folder
 }
 
-/// The program in a folder, without what a debugger reads, which makes most of a test build's size.
+/// Returns a folder with a copy of `weft` without debug information, which is most of a test build's size.
 pub fn stripped() -> TempDir {
     let folder = TempDir::with_prefix("weft-small-").unwrap();
     let program = folder.path().join("weft");

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::{Bed, images};
 use crate::programs::tool;
 
-/// Has a host know `podman`, with the image [`images::BUSYBOX`] and the network `weft`. Its router must run.
+/// Installs `podman` on a host, with the image [`images::BUSYBOX`] and the network `weft`. The host's router must run.
 #[track_caller]
 pub fn install(bed: &Bed, host: &str) {
     let root = tool("WEFT_TEST_PODMAN");
@@ -24,7 +24,8 @@ pub fn install(bed: &Bed, host: &str) {
     bed.sh(host, "weft setup podman && podman network create -d weft weft");
 }
 
-/// Where all is. The kernel has the control groups that podman takes for old, and gives nobody here more than we have.
+/// Returns a `containers.conf` with the paths of the unpacked programs. It suits a kernel with cgroups v1, and asks for
+/// no limits or capabilities that the tests may lack.
 fn configuration(root: &Path) -> String {
     let root = root.display();
     format!(

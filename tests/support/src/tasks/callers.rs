@@ -1,4 +1,4 @@
-//! Tasks: a server that tells callers which address they have, and callers that ask it.
+//! Tasks: a TCP server that replies with each client's source address, and clients that query it.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -7,35 +7,36 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{report, told_to_end};
+use super::{report, stop_flag};
 
-/// Says to each caller which address it has.
+/// Replies to each client with the client's source address, until the task is stopped.
 pub(super) fn serve(port: u16) {
     let listener = TcpListener::bind(("::", port)).unwrap();
-    let end = told_to_end();
+    let stop = stop_flag();
     report("ready");
     thread::spawn(move || {
-        for caller in listener.incoming().flatten() {
-            thread::spawn(move || tell(caller));
+        for client in listener.incoming().flatten() {
+            thread::spawn(move || reply_with_address(client));
         }
     });
-    while !end.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Each byte of the caller's is answered by a line with its address.
-fn tell(mut caller: TcpStream) {
-    let from = caller.peer_addr().unwrap().ip().to_canonical();
-    while caller.read(&mut [0]).is_ok_and(|len| len > 0) {
-        if writeln!(caller, "{from}").is_err() {
+/// Answers each byte from the client with a line that has the client's address.
+fn reply_with_address(mut client: TcpStream) {
+    let from = client.peer_addr().unwrap().ip().to_canonical();
+    while client.read(&mut [0]).is_ok_and(|len| len > 0) {
+        if writeln!(client, "{from}").is_err() {
             return;
         }
     }
 }
 
-fn ask(server: &mut TcpStream) -> Option<IpAddr> {
-    let (mut text, mut buf) = (String::new(), [0; 64]);
+fn query_address(server: &mut TcpStream) -> Option<IpAddr> {
+    let mut text = String::new();
+    let mut buf = [0; 64];
     server.write_all(b"?").ok()?;
     while !text.ends_with('\n') {
         let len = server.read(&mut buf).ok().filter(|len| *len > 0)?;
@@ -44,35 +45,37 @@ fn ask(server: &mut TcpStream) -> Option<IpAddr> {
     text.trim().parse().ok()
 }
 
-/// Opens one connection after another, and reports of each when it began in milliseconds, and the address it had.
-pub(super) fn knock(to: &str, port: &str) {
+/// Opens one connection after another. For each, reports its start in milliseconds and the source address that the
+/// server saw, or `-` if it failed.
+pub(super) fn connect_repeatedly(to: &str, port: &str) {
     let to: SocketAddr = format!("{to}:{port}").parse().unwrap();
-    let end = told_to_end();
+    let stop = stop_flag();
     report("ready");
-    let begin = Instant::now();
-    while !end.load(Ordering::Relaxed) {
-        let began = begin.elapsed().as_millis();
+    let started = Instant::now();
+    while !stop.load(Ordering::Relaxed) {
+        let start_ms = started.elapsed().as_millis();
         let timeout = Duration::from_millis(500);
-        let server = TcpStream::connect_timeout(&to, timeout);
-        let address = server.ok().and_then(|mut server| {
+        let address = TcpStream::connect_timeout(&to, timeout).ok().and_then(|mut server| {
             server.set_read_timeout(Some(timeout)).unwrap();
-            ask(&mut server)
+            query_address(&mut server)
         });
-        let address = address.map_or_else(|| "-".to_owned(), |addr| addr.to_string());
-        report(&format!("{began} {address}"));
+        match address {
+            Some(address) => report(&format!("{start_ms} {address}")),
+            None => report(&format!("{start_ms} -")),
+        }
         thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Keeps one connection, and reports for how many questions it lived.
-pub(super) fn stay(to: &str, port: &str) {
+/// Keeps one connection busy. Reports `broken` as soon as it fails, or `alive` when the task is stopped.
+pub(super) fn keep_connection(to: &str, port: &str) {
     let to: SocketAddr = format!("{to}:{port}").parse().unwrap();
     let mut server = TcpStream::connect(to).unwrap();
-    let end = told_to_end();
+    let stop = stop_flag();
     report("ready");
     server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    while !end.load(Ordering::Relaxed) {
-        if ask(&mut server).is_none() {
+    while !stop.load(Ordering::Relaxed) {
+        if query_address(&mut server).is_none() {
             report("broken");
             return;
         }
@@ -81,7 +84,7 @@ pub(super) fn stay(to: &str, port: &str) {
     report("alive");
 }
 
-/// Reports whether somebody listens at a path.
+/// Reports `open` if a Unix socket accepts a connection, and `shut` otherwise.
 pub(super) fn unix_call(socket: &str) {
     report("ready");
     report(match UnixStream::connect(socket) {

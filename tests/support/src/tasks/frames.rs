@@ -1,21 +1,22 @@
-//! Frames of every kind that containers may send, made byte by byte: tagged or not, TCP and UDP of both
+//! Frames of every kind that containers may send, built byte by byte: tagged or not, TCP and UDP of both
 //! versions as super-frames, alone and as fragments, tunnelled, and bytes of no known protocol.
 //!
-//! As a kernel hands them to a network card that does the rest: checksums of TCP and UDP are left undone.
+//! They are built as a kernel hands them to a network interface with offloads: the checksums of TCP and UDP are
+//! unfinished.
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 use weft_router::frames::offload::{Kind, Partial, Segments, VnetHeader};
 
-/// A frame or super-frame, and what is still to be done to it. Its addresses are all zeroes.
-pub(super) struct Sent {
+/// A frame or super-frame, with the header that describes its pending offloads. Its MAC addresses are all zeroes.
+pub(super) struct TestFrame {
     pub(super) header: VnetHeader,
     pub(super) frame: Vec<u8>,
 }
 
-/// The `number`th frame: kinds and tags come in turn, lengths and bytes as they happen. No frame it stands for has
-/// more than `mtu` bytes behind its Ethernet header and one tag.
-pub(super) fn random(number: usize, mtu: usize, rng: &mut ChaCha20Rng) -> Sent {
+/// Builds test frame `number`: kinds and tags rotate, while lengths and contents are random. After segmentation, no
+/// frame has more than `mtu` bytes behind its Ethernet header and one tag.
+pub(super) fn random(number: usize, mtu: usize, rng: &mut ChaCha20Rng) -> TestFrame {
     let tags = TAGS[number % TAGS.len()];
     let mut frame = vec![0; 12];
     for tag in tags {
@@ -23,9 +24,9 @@ pub(super) fn random(number: usize, mtu: usize, rng: &mut ChaCha20Rng) -> Sent {
         // Priority and number of the VLAN, which may not be 0.
         frame.extend((rng.next_u32() as u16 | 1).to_be_bytes());
     }
-    // A link lets one tag go by.
-    let room = mtu - 4 * tags.len().saturating_sub(1);
-    let packet = Packet { frame, room, id: rng.next_u32() as u16 };
+    // The first tag does not count against the MTU.
+    let capacity = mtu - 4 * tags.len().saturating_sub(1);
+    let packet = Packet { frame, capacity, id: rng.next_u32() as u16 };
     match number / TAGS.len() % 9 {
         0 => packet.opaque(&[0x88, 0xb5], rng),
         1 => packet.tcp(Version::V4, 1, rng),
@@ -39,7 +40,7 @@ pub(super) fn random(number: usize, mtu: usize, rng: &mut ChaCha20Rng) -> Sent {
     }
 }
 
-/// No tag, VLAN, QinQ, and two tags of the plain kind.
+/// The VLAN tags that test frames take in turn: none, 802.1Q, QinQ, and two of 802.1Q.
 const TAGS: [&[u16]; 4] = [&[], &[0x8100], &[0x88a8, 0x8100], &[0x8100, 0x8100]];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,78 +49,78 @@ enum Version {
     V6,
 }
 
-/// A frame in the making: its tags are there, what it carries is not.
+/// A frame under construction, which starts with only its MAC addresses and tags.
 struct Packet {
     frame: Vec<u8>,
-    /// Bytes behind the last tag and the Ethernet type.
-    room: usize,
+    /// The number of bytes that fit behind the last tag and the Ethernet type.
+    capacity: usize,
     id: u16,
 }
 
 impl Packet {
-    fn opaque(mut self, kind: &[u8; 2], rng: &mut ChaCha20Rng) -> Sent {
+    fn opaque(mut self, kind: &[u8; 2], rng: &mut ChaCha20Rng) -> TestFrame {
         self.frame.extend(kind);
-        let len = 46 + below(self.room - 45, rng);
+        let len = 46 + below(self.capacity - 45, rng);
         self.frame.extend(bytes(len, rng));
-        self.done()
+        self.finish()
     }
 
-    /// The first fragment of a UDP datagram that is longer, which looks like a whole one.
-    fn fragment(mut self, rng: &mut ChaCha20Rng) -> Sent {
-        let len = (self.room - V4_LEN) & !7;
-        self.network(Version::V4, UDP, len, MORE_FRAGMENTS);
+    /// Builds the first fragment of a longer UDP datagram, which could be mistaken for a whole one.
+    fn fragment(mut self, rng: &mut ChaCha20Rng) -> TestFrame {
+        let len = (self.capacity - V4_LEN) & !7;
+        self.push_network_header(Version::V4, UDP, len, MORE_FRAGMENTS);
         self.frame.extend(bytes(len, rng));
-        self.done()
+        self.finish()
     }
 
-    /// IPv4 in IPv4.
-    fn tunnelled(mut self, rng: &mut ChaCha20Rng) -> Sent {
-        let len = V4_LEN + below(self.room - 2 * V4_LEN + 1, rng);
-        self.network(Version::V4, IPIP, len, DONT_FRAGMENT);
-        self.header_v4(TCP, len - V4_LEN, DONT_FRAGMENT);
+    /// Builds an IPv4 packet that is tunnelled in IPv4.
+    fn tunnelled(mut self, rng: &mut ChaCha20Rng) -> TestFrame {
+        let len = V4_LEN + below(self.capacity - 2 * V4_LEN + 1, rng);
+        self.push_network_header(Version::V4, IPIP, len, DONT_FRAGMENT);
+        self.push_ipv4_header(TCP, len - V4_LEN, DONT_FRAGMENT);
         self.frame.extend(bytes(len - V4_LEN, rng));
-        self.done()
+        self.finish()
     }
 
-    fn tcp(mut self, version: Version, segments: usize, rng: &mut ChaCha20Rng) -> Sent {
-        let size = self.segment(version, TCP_LEN, segments, rng);
+    fn tcp(mut self, version: Version, segments: usize, rng: &mut ChaCha20Rng) -> TestFrame {
+        let size = self.segment_size(version, TCP_LEN, segments, rng);
         let payload = payload(size, segments, rng);
-        self.network(version, TCP, TCP_LEN + payload, DONT_FRAGMENT);
+        self.push_network_header(version, TCP, TCP_LEN + payload, DONT_FRAGMENT);
         let transport = self.frame.len();
         self.frame.extend(bytes(12, rng));
         // Length of the header; ACK, and PSH now and then; window.
         self.frame.extend([0x50, 0x10 | rng.next_u32() as u8 & 8, 1, 2]);
         let kind = if version == Version::V4 { Kind::Tcp4 } else { Kind::Tcp6 };
-        self.with_checksum(version, (transport, 16), TCP, TCP_LEN + payload);
+        self.push_partial_checksum(version, (transport, 16), TCP, TCP_LEN + payload);
         self.frame.extend([0; 2]);
         self.frame.extend(bytes(payload, rng));
         self.offloaded((transport, 16), (segments > 1).then_some((kind, size, TCP_LEN)))
     }
 
-    fn udp(mut self, version: Version, segments: usize, rng: &mut ChaCha20Rng) -> Sent {
-        let size = self.segment(version, UDP_LEN, segments, rng);
+    fn udp(mut self, version: Version, segments: usize, rng: &mut ChaCha20Rng) -> TestFrame {
+        let size = self.segment_size(version, UDP_LEN, segments, rng);
         let payload = payload(size, segments, rng);
-        self.network(version, UDP, UDP_LEN + payload, DONT_FRAGMENT);
+        self.push_network_header(version, UDP, UDP_LEN + payload, DONT_FRAGMENT);
         let transport = self.frame.len();
         self.frame.extend(bytes(4, rng));
         self.frame.extend(length(UDP_LEN + payload));
-        self.with_checksum(version, (transport, 6), UDP, UDP_LEN + payload);
+        self.push_partial_checksum(version, (transport, 6), UDP, UDP_LEN + payload);
         self.frame.extend(bytes(payload, rng));
         self.offloaded((transport, 6), (segments > 1).then_some((Kind::Udp, size, UDP_LEN)))
     }
 
-    /// Payload of each segment: as much as goes in, or less.
-    fn segment(&self, version: Version, headers: usize, segments: usize, rng: &mut ChaCha20Rng) -> usize {
-        let network = if version == Version::V4 { V4_LEN } else { V6_LEN };
-        let most = (self.room - network - headers).min(60_000 / segments);
-        if rng.next_u32() % 2 == 0 { most } else { 100 + below(most - 99, rng) }
+    /// Chooses the payload size of each segment: the largest that fits, or a random smaller one.
+    fn segment_size(&self, version: Version, headers: usize, segments: usize, rng: &mut ChaCha20Rng) -> usize {
+        let ip_header_len = if version == Version::V4 { V4_LEN } else { V6_LEN };
+        let max_size = (self.capacity - ip_header_len - headers).min(60_000 / segments);
+        if rng.next_u32() % 2 == 0 { max_size } else { 100 + below(max_size - 99, rng) }
     }
 
-    fn network(&mut self, version: Version, protocol: u8, len: usize, flags: u8) {
+    fn push_network_header(&mut self, version: Version, protocol: u8, len: usize, flags: u8) {
         match version {
             Version::V4 => {
                 self.frame.extend([8, 0]);
-                self.header_v4(protocol, len, flags);
+                self.push_ipv4_header(protocol, len, flags);
             }
             Version::V6 => {
                 self.frame.extend([0x86, 0xdd, 0x60, 0, 0, 0]);
@@ -131,7 +132,7 @@ impl Packet {
         }
     }
 
-    fn header_v4(&mut self, protocol: u8, len: usize, flags: u8) {
+    fn push_ipv4_header(&mut self, protocol: u8, len: usize, flags: u8) {
         let [high, low] = self.id.to_be_bytes();
         let [l0, l1] = length(V4_LEN + len);
         let mut header = [0x45, 0, l0, l1, high, low, flags, 0, 64, protocol, 0, 0, 10, 9, 0, 1, 10, 9, 0, 2];
@@ -140,8 +141,14 @@ impl Packet {
         self.frame.extend(header);
     }
 
-    /// Goes on with a checksum that has the pseudo-header's sum only.
-    fn with_checksum(&mut self, version: Version, (transport, offset): (usize, usize), protocol: u8, len: usize) {
+    /// Appends a checksum field that holds only the sum of the pseudo-header.
+    fn push_partial_checksum(
+        &mut self,
+        version: Version,
+        (transport, offset): (usize, usize),
+        protocol: u8,
+        len: usize,
+    ) {
         assert_eq!(self.frame.len(), transport + offset);
         let addresses = if version == Version::V4 { 8 } else { 32 };
         let mut pseudo = self.frame[transport - addresses..transport].to_vec();
@@ -150,11 +157,11 @@ impl Packet {
         self.frame.extend(sum(&pseudo).to_be_bytes());
     }
 
-    fn done(self) -> Sent {
-        Sent { header: VnetHeader::default(), frame: self.frame }
+    fn finish(self) -> TestFrame {
+        TestFrame { header: VnetHeader::default(), frame: self.frame }
     }
 
-    fn offloaded(self, (transport, offset): (usize, u16), segments: Option<(Kind, usize, usize)>) -> Sent {
+    fn offloaded(self, (transport, offset): (usize, u16), segments: Option<(Kind, usize, usize)>) -> TestFrame {
         let header = VnetHeader {
             checksum: Some(Partial { start: transport as u16, offset }),
             segments: segments.map(|(kind, size, headers)| Segments {
@@ -163,11 +170,11 @@ impl Packet {
                 size: size as u16,
             }),
         };
-        Sent { header, frame: self.frame }
+        TestFrame { header, frame: self.frame }
     }
 }
 
-/// Of so many segments, of which the last may be shorter.
+/// Chooses the total payload length for a number of segments, of which the last may be shorter.
 fn payload(size: usize, segments: usize, rng: &mut ChaCha20Rng) -> usize {
     size * segments - below(size, rng)
 }
@@ -186,7 +193,7 @@ fn length(len: usize) -> [u8; 2] {
     u16::try_from(len).unwrap().to_be_bytes()
 }
 
-/// Ones' complement sum of words (RFC 1071).
+/// Returns the ones' complement sum of 16-bit words (RFC 1071).
 fn sum(bytes: &[u8]) -> u16 {
     let words = bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]));
     let sum: u32 = words.sum();

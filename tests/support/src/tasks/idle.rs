@@ -1,4 +1,4 @@
-//! A task: connections that say nothing.
+//! A task that holds idle TCP connections open, to use up a server's connection limit.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read};
@@ -9,36 +9,36 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use super::{report, told_to_end};
+use super::{report, stop_flag};
 
-/// Connections that are held from each address.
-const EACH: usize = 16;
+/// The number of connections that are held from each source address.
+const CONNECTIONS_PER_ADDRESS: usize = 16;
 
-/// Holds as many connections from each of these addresses as the other end lets it, until it is told to end. Reports
-/// `all taken` once each address has lost one.
+/// Holds as many connections from each of these addresses as the server allows, until the task is stopped. Reports `all
+/// taken` once the server has closed a connection of each address.
 pub(super) fn hold(to: &str, port: u16, from: &str) {
     let to = (to, port).to_socket_addrs().unwrap().next().unwrap();
     let from: Vec<Ipv4Addr> = from.split(',').map(|ip| ip.parse().unwrap()).collect();
     report("ready");
-    let told = told_to_end();
+    let stop = stop_flag();
     let mut held: Vec<(Ipv4Addr, TcpStream)> = Vec::new();
-    let mut with_room: BTreeSet<Ipv4Addr> = from.iter().copied().collect();
-    while !told.load(Ordering::Relaxed) {
-        held.retain_mut(|(of, stream)| {
+    let mut below_limit: BTreeSet<Ipv4Addr> = from.iter().copied().collect();
+    while !stop.load(Ordering::Relaxed) {
+        held.retain_mut(|(source, stream)| {
             let is_open = is_open(stream);
-            if !is_open && with_room.remove(of) && with_room.is_empty() {
+            if !is_open && below_limit.remove(source) && below_limit.is_empty() {
                 report("all taken");
             }
             is_open
         });
-        // Until all places are seen to be taken, one more than there is room for.
-        let most = EACH + usize::from(!with_room.is_empty());
+        // One connection too many is tried until every address has hit the server's limit.
+        let wanted = CONNECTIONS_PER_ADDRESS + usize::from(!below_limit.is_empty());
         for ip in &from {
-            if held.iter().filter(|(of, _)| of == ip).count() < most {
+            if held.iter().filter(|(source, _)| source == ip).count() < wanted {
                 held.extend(connect(*ip, to).map(|stream| (*ip, stream)));
             }
         }
-        // Before somebody else finds the places of those that timed out.
+        // The pause is short, so that no other client gets the slots of connections that timed out.
         thread::sleep(Duration::from_millis(10));
     }
 }

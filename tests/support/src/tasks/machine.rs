@@ -1,14 +1,14 @@
-//! A machine on the network that is none of the kernel's: frames go out of a container and come back exactly as
-//! they are, tags and super-frames and all, through a TAP of the test's own that is bridged to the container's
-//! interface. (A packet socket does not show the outer tag of a frame in the frame.)
+//! Tasks: a machine on the network that bypasses the kernel's network stack. Frames leave a container and come back
+//! exactly as they are, with tags and as super-frames, through a TAP device that is bridged to the container's
+//! interface. (A packet socket would strip the outer tag from a frame.)
 //!
-//! One machine sends back whatever another sends to it; the other compares. What it sends is different every
-//! time, of every kind in turn, told by a seed. A super-frame may come back as one or as the frames it
-//! stands for, so both are segmented before they are compared. Anything changed, doubled or out of order is an error;
-//! what is lost is one too unless the test itself cuts the way.
+//! One machine echoes what another sends to it, and the sender compares. The frames are seeded random ones of every
+//! kind in turn. A super-frame may come back whole or segmented, so both sides are segmented before the comparison. A
+//! changed, duplicated or reordered frame is an error, and so is a lost one unless the test itself cuts the path.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -20,25 +20,26 @@ use weft_linux::sockets::tap::{HEADER_LEN, Tap};
 use weft_router::frames::lanes::lane_of;
 use weft_router::frames::offload::{Segmenter, VnetHeader};
 
-use super::frames::{self, Sent};
-use super::{report, told_to_end};
+use super::frames::{self, TestFrame};
+use super::{block_on, report, stop_flag};
 
-/// A test's own device and bridge in the container.
+/// The name of the TAP device that the task creates in the container.
 const DEVICE: &str = "machine";
+/// The name of the bridge between that TAP device and the container's interface.
 const BRIDGE: &str = "between";
-/// Frames and super-frames that are under way together.
+/// The number of frames and super-frames that are in flight together.
 const BATCH: usize = 12;
-/// How long frames may be under way.
+/// The time that a frame may take to come back.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a second copy of a frame would be under way at the most.
-const QUIET: Duration = Duration::from_millis(300);
+/// The time without frames after which no duplicate is expected any more.
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
-/// Sends each frame for it back to where it came from, until standard input ends.
+/// Sends each frame of the calling machine back, until standard input ends.
 pub(super) fn echo() {
     let machine = Machine::attach();
-    let end = told_to_end();
+    let stop = stop_flag();
     report("ready");
-    while !end.load(std::sync::atomic::Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         match machine.next(Duration::from_millis(50)) {
             Some((header, mut frame)) if frame[..12] == addresses(ECHO, CALLER) => {
                 frame[..12].copy_from_slice(&addresses(CALLER, ECHO));
@@ -49,29 +50,35 @@ pub(super) fn echo() {
     }
 }
 
-/// Sends `count` frames and super-frames to the machine that sends back, no frame longer than `mtu` allows, and
-/// reports how many frames came back as they were. If `lossy`, some may be missing.
+/// Sends `count` frames and super-frames that fit `mtu` to the echoing machine, and reports how many frames came back
+/// unchanged. If `lossy`, some may be missing.
 pub(super) fn call(count: &str, mtu: &str, lossy: bool) {
-    let (count, mtu): (usize, usize) = (count.parse().unwrap(), mtu.parse().unwrap());
+    let count: usize = count.parse().unwrap();
+    let mtu: usize = mtu.parse().unwrap();
     let machine = Machine::attach();
     report("ready");
-    machine.says_hello();
+    machine.wait_for_echo();
+
     let mut rng = ChaCha20Rng::seed_from_u64(count as u64);
-    let (mut frames, mut lost, mut left) = (0, 0, count);
-    while left > 0 {
-        let batch = left.min(BATCH);
-        let sent: Vec<Sent> = (0..batch).map(|nth| frames::random(left - nth, mtu, &mut rng)).collect();
-        left -= batch;
-        let mut expected: VecDeque<_> = sent.iter().flat_map(|sent| pieces(sent.header.emit(), &sent.frame)).collect();
+    let mut frames = 0;
+    let mut lost = 0;
+    let mut remaining = count;
+    while remaining > 0 {
+        let batch = remaining.min(BATCH);
+        let sent: Vec<TestFrame> = (0..batch).map(|nth| frames::random(remaining - nth, mtu, &mut rng)).collect();
+        remaining -= batch;
+        let mut expected: VecDeque<_> =
+            sent.iter().flat_map(|sent| segments(sent.header.emit(), &sent.frame)).collect();
         frames += expected.len();
         for sent in &sent {
             let mut frame = sent.frame.clone();
             frame[..12].copy_from_slice(&addresses(ECHO, CALLER));
             machine.tap.send(&sent.header.emit(), &frame).unwrap();
         }
-        lost += machine.gets_back(&mut expected, lossy);
+        lost += machine.compare_echoes(&mut expected, lossy);
     }
-    let late = machine.next_back(QUIET).map(|frame| frame.len());
+
+    let late = machine.next_echo(QUIET_PERIOD).map(|frame| frame.len());
     assert_eq!(late, None, "a frame came a second time");
     assert!(lossy || lost == 0, "{lost} frames lost");
     report(&format!("{} of {frames} frames came back", frames - lost));
@@ -86,9 +93,7 @@ struct Machine {
 impl Machine {
     fn attach() -> Self {
         let tap = Arc::new(Tap::attach(DEVICE).unwrap());
-        let runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = { runtime }.enable_all().build().unwrap();
-        runtime.block_on(async {
+        block_on(async {
             let netlink = Netlink::new().unwrap();
             netlink.add_bridge(BRIDGE).await.unwrap();
             for link in [BRIDGE, DEVICE] {
@@ -107,7 +112,7 @@ impl Machine {
         Self { tap, frames }
     }
 
-    /// The next frame or super-frame off the network.
+    /// Waits for the next frame or super-frame from the network.
     fn next(&self, within: Duration) -> Option<([u8; HEADER_LEN], Vec<u8>)> {
         match self.frames.recv_timeout(within) {
             Ok(frame) => Some(frame),
@@ -116,53 +121,53 @@ impl Machine {
         }
     }
 
-    /// The next that was sent back to us, whole or super.
-    fn next_back(&self, within: Duration) -> Option<Vec<Vec<u8>>> {
-        let begin = Instant::now();
-        while begin.elapsed() < within {
-            let next = self.next(within.saturating_sub(begin.elapsed()));
-            let is_back = |(_, frame): &(_, Vec<u8>)| frame[..12] == addresses(CALLER, ECHO);
-            if let Some((header, frame)) = next.filter(is_back) {
-                return Some(pieces(header, &frame));
+    /// Waits for the next echoed frame or super-frame, and returns its segments.
+    fn next_echo(&self, within: Duration) -> Option<Vec<Vec<u8>>> {
+        let started = Instant::now();
+        while started.elapsed() < within {
+            let (header, frame) = self.next(within.saturating_sub(started.elapsed()))?;
+            if frame[..12] == addresses(CALLER, ECHO) {
+                return Some(segments(header, &frame));
             }
         }
         None
     }
 
-    /// Goes on until the machine that sends back is there; bridges take a moment.
-    fn says_hello(&self) {
-        let begin = Instant::now();
+    /// Sends frames until one is echoed, since new bridges take a moment to forward.
+    fn wait_for_echo(&self) {
+        let started = Instant::now();
         let mut frame = addresses(ECHO, CALLER).to_vec();
         frame.extend([0x88, 0xb5]);
         frame.resize(60, 0);
         loop {
             self.tap.send(&[0; HEADER_LEN], &frame).unwrap();
-            if self.next_back(QUIET).is_some() {
+            if self.next_echo(QUIET_PERIOD).is_some() {
                 break;
             }
-            assert!(begin.elapsed() < FRAME_TIMEOUT, "nobody sends anything back");
+            assert!(started.elapsed() < FRAME_TIMEOUT, "nobody sends anything back");
         }
-        // What else was said before it was there.
-        while self.next_back(QUIET).is_some() {}
+        // Late echoes of the earlier attempts are discarded.
+        while self.next_echo(QUIET_PERIOD).is_some() {}
     }
 
-    /// Takes what comes back and compares; answers how many are missing.
-    fn gets_back(&self, expected: &mut VecDeque<Vec<u8>>, lossy: bool) -> usize {
+    /// Compares the echoed frames with the expected ones, and returns how many are missing.
+    fn compare_echoes(&self, expected: &mut VecDeque<Vec<u8>>, lossy: bool) -> usize {
         let mut lost = 0;
-        let timeout = if lossy { QUIET } else { FRAME_TIMEOUT };
+        let timeout = if lossy { QUIET_PERIOD } else { FRAME_TIMEOUT };
         while !expected.is_empty() {
-            let Some(frames) = self.next_back(timeout) else {
+            let Some(frames) = self.next_echo(timeout) else {
                 assert!(lossy, "{} frames did not come back", expected.len());
                 return lost + expected.len();
             };
-            for came in frames {
-                let at = expected.iter().position(|frame| same(frame, &came));
-                let at = at.unwrap_or_else(|| panic!("changed, or a second time: {came:02x?}"));
+            for received in frames {
+                let Some(position) = expected.iter().position(|frame| is_same_frame(frame, &received)) else {
+                    panic!("a frame was changed or duplicated: {received:02x?}");
+                };
                 // Only frames of other flows, on other lanes, may still be on their way.
-                let mut later = expected.split_off(at);
+                let mut later = expected.split_off(position);
                 later.pop_front();
-                expected.retain(|frame| lane_of(frame) != lane_of(&came));
-                let overtaken = at - expected.len();
+                expected.retain(|frame| lane_of(frame) != lane_of(&received));
+                let overtaken = position - expected.len();
                 assert!(overtaken == 0 || lossy, "frames were lost or reordered");
                 lost += overtaken;
                 expected.append(&mut later);
@@ -183,8 +188,8 @@ fn read(tap: &Tap, frames: &mpsc::SyncSender<([u8; HEADER_LEN], Vec<u8>)>) -> io
     }
 }
 
-/// The frames a super-frame stands for; any other frame is one.
-fn pieces(header: [u8; HEADER_LEN], frame: &[u8]) -> Vec<Vec<u8>> {
+/// Splits a super-frame into its frames. An ordinary frame is returned as it is.
+fn segments(header: [u8; HEADER_LEN], frame: &[u8]) -> Vec<Vec<u8>> {
     let mut segmenter = Segmenter::new(VnetHeader::parse(&header), frame).unwrap();
     let mut frames = Vec::new();
     while let Some(len) = segmenter.next_len() {
@@ -195,9 +200,9 @@ fn pieces(header: [u8; HEADER_LEN], frame: &[u8]) -> Vec<Vec<u8>> {
     frames
 }
 
-/// Whether two frames are the same but for the addresses of Ethernet.
-fn same(one: &[u8], other: &[u8]) -> bool {
-    one[12..] == other[12..]
+/// Returns whether two frames are equal apart from their MAC addresses.
+fn is_same_frame(frame_a: &[u8], frame_b: &[u8]) -> bool {
+    frame_a[12..] == frame_b[12..]
 }
 
 type Mac = [u8; 6];

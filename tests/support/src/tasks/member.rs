@@ -1,4 +1,4 @@
-//! Tasks: peers that do not behave. They are weft's own machines, and say what no router says.
+//! Tasks: misbehaving peers. They use weft's own state machines, but send what no real router would.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -14,48 +14,50 @@ use weft_router::{Config, ConnId, Event, Identity, Psk, Router};
 use weft_wire::control::{PathOptions, Suite};
 use weft_wire::{Nickname, PeerName, PeerUid};
 
-use super::{report, told_to_end};
+use super::{report, stop_flag};
 
 const PORT: u16 = 6783;
-/// How long one try to get in may take.
+/// The time that one attempt to connect to a router may take.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Each task names the host to connect to and a password, `-` for none.
+/// Runs a task of a misbehaving peer. Each names the host to connect to and a password, or `-` for none.
 pub(super) fn perform(task: &[&str]) {
     match task {
-        ["enters", to, password] => enters(to, password),
-        ["knocks", to, password, cluster, pause] => knocks(to, password, cluster, pause),
+        ["enters", to, password] => try_to_join(to, password),
+        ["knocks", to, password, cluster, pause] => retry_joining(to, password, cluster, pause),
         ["lies", to, password, about] => {
-            says(to, password, about.parse().unwrap(), u64::MAX, Vec::new());
+            publish(to, password, about.parse().unwrap(), u64::MAX, Vec::new());
         }
-        ["spoils", to, password] => spoils(to, password),
+        ["spoils", to, password] => publish_extreme_entries(to, password),
         unknown => panic!("no member does this: {unknown:?}"),
     }
 }
 
-/// Reports whether it becomes a peer.
-fn enters(to: &str, password: &str) {
+/// Connects once, and reports whether the router accepts this task as a peer.
+fn try_to_join(to: &str, password: &str) {
     let mut member = Member::new(to, &psks(password, "weft"), "weft");
     report("ready");
-    let (begun, mut is_in) = (Instant::now(), false);
-    while !is_in && begun.elapsed() < JOIN_TIMEOUT {
-        if !member.step(|event| is_in |= matches!(event, Event::Connected { .. })) {
+    let started = Instant::now();
+    let mut has_joined = false;
+    while !has_joined && started.elapsed() < JOIN_TIMEOUT {
+        if !member.step(|event| has_joined |= matches!(event, Event::Connected { .. })) {
             break;
         }
     }
-    report(if is_in { "is a peer" } else { "is none" });
+    report(if has_joined { "is a peer" } else { "is none" });
 }
 
-/// Tries to get in again and again, with so many milliseconds between, until it is told to end.
-fn knocks(to: &str, password: &str, cluster: &str, pause: &str) {
+/// Connects again and again, with `pause` milliseconds in between, until the task is stopped.
+fn retry_joining(to: &str, password: &str, cluster: &str, pause: &str) {
     let psks = psks(password, cluster);
     let pause = Duration::from_millis(pause.parse().unwrap());
-    let end = told_to_end();
+    let stop = stop_flag();
     report("ready");
-    while !end.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let mut member = Member::new(to, &psks, cluster);
-        let (begun, mut is_over) = (Instant::now(), false);
-        while !is_over && begun.elapsed() < JOIN_TIMEOUT {
+        let started = Instant::now();
+        let mut is_over = false;
+        while !is_over && started.elapsed() < JOIN_TIMEOUT {
             let mut is_refused = false;
             let is_open = member.step(|event| is_refused |= matches!(event, Event::Refused { .. }));
             is_over = is_refused || !is_open;
@@ -64,27 +66,26 @@ fn knocks(to: &str, password: &str, cluster: &str, pause: &str) {
     }
 }
 
-/// Tells of a policy as of a time that nothing can follow, and of more passwords than anybody remembers; one of them is
-/// `spoilt`.
-fn spoils(to: &str, password: &str) {
-    let (since, manifest) = (u64::MAX, None);
-    let policy = Revision { signature: None, since, manifest, after: Vec::new() };
+/// Publishes a policy with the latest possible timestamp, and more passwords than a router remembers. One of the
+/// passwords is `spoilt`.
+fn publish_extreme_entries(to: &str, password: &str) {
+    let revision = Revision { signature: None, since: u64::MAX, manifest: None, after: Vec::new() };
     let passwords = (0..40_u8).map(|number| {
         let psk = match number {
             0 => Psk::derive("spoilt", "weft").unwrap(),
             _ => Psk::from_bytes([number; 32].into()),
         };
-        let key = psk.bytes().iter().map(|byte| format!("{byte:02x}"));
-        let key = SecretKey::parse(&key.collect::<String>());
+        let hex: String = psk.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        let key = SecretKey::parse(&hex);
         Entry::Password(psk.id().to_string(), PasswordEntry { key, since: 1 })
     });
-    let policy = Entry::Shared(Kind::Policy, "default/p".to_owned(), policy);
-    let said = passwords.chain([policy]).collect();
-    says(to, password, identity().peer_name(), 1 << 46, said);
+    let policy = Entry::Shared(Kind::Policy, "default/p".to_owned(), revision);
+    let entries = passwords.chain([policy]).collect();
+    publish(to, password, identity().peer_name(), 1 << 46, entries);
 }
 
-/// Says these as a run of a peer, until it is told to end.
-fn says(to: &str, password: &str, who: PeerName, generation: u64, mut said: Vec<Entry>) {
+/// Publishes gossip entries in the name of `publisher` with the given generation, until the task is stopped.
+fn publish(to: &str, password: &str, publisher: PeerName, generation: u64, mut entries: Vec<Entry>) {
     let info = PeerInfo {
         subject: None,
         nickname: Nickname::new("ghost"),
@@ -98,12 +99,13 @@ fn says(to: &str, password: &str, who: PeerName, generation: u64, mut said: Vec<
         node: None,
         ranges: Vec::new(),
     };
-    said.push(Entry::Peer(info));
-    let mut gossip = Gossip::new(who, generation, said, Instant::now()).unwrap();
+    entries.push(Entry::Peer(info));
+
+    let mut gossip = Gossip::new(publisher, generation, entries, Instant::now()).unwrap();
     let mut member = Member::new(to, &psks(password, "weft"), "weft");
-    let end = told_to_end();
+    let stop = stop_flag();
     report("ready");
-    while !end.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let now = Instant::now();
         let is_open = member.step(|event| {
             if let Event::Connected { peer, .. } = event {
@@ -127,12 +129,10 @@ fn identity() -> Identity {
 }
 
 fn psks(password: &str, cluster: &str) -> Vec<Psk> {
-    let password = (password != "-").then_some(password);
-    let psk = password.map(|password| Psk::derive(password, cluster).unwrap());
-    psk.into_iter().collect()
+    if password == "-" { Vec::new() } else { vec![Psk::derive(password, cluster).unwrap()] }
 }
 
-/// One connection, without anything behind it that a host has.
+/// A router's state machine with a single control connection, and no data path or host behind it.
 struct Member {
     router: Router,
     to: SocketAddr,
@@ -167,14 +167,15 @@ impl Member {
         Self { router, to: (to, PORT).to_socket_addrs().unwrap().next().unwrap(), stream: None }
     }
 
-    /// Does what is to be done, and takes what has come; `false` once the connection is closed.
+    /// Handles the router's pending events and reads from the connection once. Returns `false` once the connection is
+    /// closed.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other events are the caller's")]
-    fn step(&mut self, mut other: impl FnMut(Event)) -> bool {
+    fn step(&mut self, mut handle_other: impl FnMut(Event)) -> bool {
         let now = Instant::now();
         self.router.handle_timeout(now);
         while let Some(event) = self.router.poll_event() {
             match event {
-                // It answers no heartbeat, and so is offered a data stream.
+                // This peer answers no heartbeat, so the router also dials a data stream, which is ignored.
                 Event::Dial { .. } if self.stream.is_some() => {}
                 Event::Dial { conn, .. } => {
                     let Ok(stream) = TcpStream::connect_timeout(&self.to, JOIN_TIMEOUT) else {
@@ -191,9 +192,10 @@ impl Member {
                     }
                 }
                 Event::Close { .. } => return false,
-                event => other(event),
+                event => handle_other(event),
             }
         }
+
         let Some((conn, stream)) = &mut self.stream else {
             return true;
         };

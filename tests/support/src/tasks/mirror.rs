@@ -1,4 +1,4 @@
-//! Helper tasks: a UDP server that tells where a datagram arrived and from whom, and a client that keeps one flow going.
+//! Tasks: a UDP server that replies with a datagram's destination and source, and a client that keeps one flow going.
 
 use std::io::stdin;
 use std::net::{SocketAddr, UdpSocket};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::report;
 
-/// The ports of the server.
+/// The UDP ports on which the mirror server listens.
 pub const PORTS: [u16; 2] = [7001, 7002];
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -20,7 +20,7 @@ pub(super) fn perform(task: &[&str]) {
     }
 }
 
-/// Answers `ADDRESS:PORT CLIENT`.
+/// Replies to each datagram with `SERVER_ADDRESS:PORT CLIENT_ADDRESS`.
 fn serve(at: &str) {
     for port in PORTS {
         let socket = UdpSocket::bind((at, port)).unwrap();
@@ -35,20 +35,23 @@ fn serve(at: &str) {
     stdin().lines().for_each(drop);
 }
 
-/// Asks from one port all the time. For each line that it reads it reports the last answer, or `-` if none came.
+/// Sends requests continuously from one port. For each line of input, reports the last answer, or `-` if none came.
 fn ask(to: SocketAddr) {
-    let (socket, last) = (UdpSocket::bind("0.0.0.0:0").unwrap(), Arc::new(Mutex::new("-".to_owned())));
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    let last_answer = Arc::new(Mutex::new("-".to_owned()));
     socket.set_read_timeout(Some(INTERVAL * 4)).unwrap();
-    let heard = last.clone();
+    let shared_last = last_answer.clone();
     thread::spawn(move || {
         loop {
             let mut answer = [0; 100];
-            let length = socket.send_to(b"?", to).and_then(|_| socket.recv(&mut answer));
-            *heard.lock().unwrap() =
-                length.map_or("-".into(), |length| String::from_utf8_lossy(&answer[..length])).into_owned();
+            let text = match socket.send_to(b"?", to).and_then(|_| socket.recv(&mut answer)) {
+                Ok(length) => String::from_utf8_lossy(&answer[..length]).into_owned(),
+                Err(_) => "-".to_owned(),
+            };
+            *shared_last.lock().unwrap() = text;
             thread::sleep(INTERVAL);
         }
     });
     report("ready");
-    stdin().lines().for_each(|_| report(&last.lock().unwrap()));
+    stdin().lines().for_each(|_| report(&last_answer.lock().unwrap()));
 }

@@ -1,4 +1,4 @@
-//! A few open ports in a place of the lab, and who reaches them.
+//! Tasks: servers on the ports of the policy cases, and clients that find out which of them are reachable.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -8,14 +8,13 @@ use std::time::Duration;
 use super::report;
 use crate::policy_cases::PORTS;
 
-/// Far more than an answer takes.
-const ANSWER: Duration = Duration::from_millis(300);
+/// The time after which a port counts as closed. It is far longer than an answer takes.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Answers at all ports of both families, until its process ends.
+/// Echoes on all ports of the policy cases, by IPv4 and IPv6, until the task is stopped.
 pub(super) fn serve() {
-    let any = |port| SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
     for (_, port) in PORTS.iter().filter(|(protocol, _)| *protocol == "tcp") {
-        let listener = TcpListener::bind(any(*port)).unwrap();
+        let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, *port)).unwrap();
         thread::spawn(move || {
             for stream in listener.incoming() {
                 let mut stream = stream.unwrap();
@@ -28,7 +27,7 @@ pub(super) fn serve() {
             }
         });
     }
-    let socket = UdpSocket::bind(any(PORTS[2].1)).unwrap();
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, PORTS[2].1)).unwrap();
     thread::spawn(move || {
         let mut buffer = [0; 16];
         while let Ok((len, from)) = socket.recv_from(&mut buffer) {
@@ -39,7 +38,7 @@ pub(super) fn serve() {
     let _ = std::io::stdin().read(&mut [0]);
 }
 
-/// Tells whoever connects to the first port as whom it is seen, until its process ends.
+/// Sends each client of the first port its source address, until the task is stopped.
 pub(super) fn serve_seen() {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORTS[0].1)).unwrap();
     thread::spawn(move || {
@@ -53,49 +52,49 @@ pub(super) fn serve_seen() {
     let _ = std::io::stdin().read(&mut [0]);
 }
 
-/// Asks that server; tells nothing if there is no answer.
+/// Reports the source address that [`serve_seen`] sees for this client, or nothing if there is no answer.
 pub(super) fn seen_as(to: &str, port: u16) {
     report("ready");
     let to = SocketAddr::new(to.parse().unwrap(), port);
-    let Ok(mut stream) = TcpStream::connect_timeout(&to, ANSWER) else {
+    let Ok(mut stream) = TcpStream::connect_timeout(&to, ANSWER_TIMEOUT) else {
         return;
     };
-    stream.set_read_timeout(Some(ANSWER)).unwrap();
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT)).unwrap();
     let mut seen = String::new();
     if stream.read_to_string(&mut seen).is_ok() {
         report(&seen);
     }
 }
 
-/// Tries all ports of these addresses at once, and tells who answers: `10.32.0.1 tcp 7001`.
+/// Tries all ports of these addresses in parallel, and reports those that answer, in the form `10.32.0.1 tcp 7001`.
 pub(super) fn reach(addresses: &[&str]) {
-    let addresses = addresses.iter().map(|addr| addr.parse().unwrap());
-    let tries = addresses.flat_map(|addr: IpAddr| PORTS.map(move |port| (addr, port)));
-    let tries = tries.map(|(addr, (protocol, port))| {
-        thread::spawn(move || {
-            let answers = match protocol {
-                "tcp" => call((addr, port).into()).is_ok(),
-                _ => ask((addr, port).into()).is_ok(),
-            };
-            answers.then(|| format!("{addr} {protocol} {port}"))
-        })
-    });
-    for one in tries.collect::<Vec<_>>() {
-        one.join().unwrap().iter().for_each(|answer| report(answer));
+    let mut attempts = Vec::new();
+    for address in addresses {
+        let address: IpAddr = address.parse().unwrap();
+        for (protocol, port) in PORTS {
+            let to = SocketAddr::new(address, port);
+            let attempt = thread::spawn(move || if protocol == "tcp" { try_tcp(to) } else { try_udp(to) });
+            attempts.push((format!("{address} {protocol} {port}"), attempt));
+        }
+    }
+    for (target, attempt) in attempts {
+        if attempt.join().unwrap().is_ok() {
+            report(&target);
+        }
     }
 }
 
-fn call(to: SocketAddr) -> std::io::Result<()> {
-    let mut stream = TcpStream::connect_timeout(&to, ANSWER)?;
-    stream.set_read_timeout(Some(ANSWER))?;
+fn try_tcp(to: SocketAddr) -> std::io::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&to, ANSWER_TIMEOUT)?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.write_all(b"?")?;
     stream.read_exact(&mut [0])
 }
 
-fn ask(to: SocketAddr) -> std::io::Result<()> {
+fn try_udp(to: SocketAddr) -> std::io::Result<()> {
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
-    socket.set_read_timeout(Some(ANSWER))?;
+    socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     socket.send_to(b"?", to)?;
     socket.recv(&mut [0]).map(drop)
 }

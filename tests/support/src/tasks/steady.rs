@@ -1,5 +1,5 @@
-//! Helper tasks that do one thing at a steady pace until they are told to end, and then report `TRIED FAILED LONGEST`,
-//! the last in microseconds. A line for each of the first failures follows.
+//! Tasks that repeat one request at a steady pace until they are stopped, and then report `TRIED FAILED LONGEST`, the
+//! last in microseconds. A line for each of the first failures follows.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::services;
-use super::{report, told_to_end};
+use super::{report, stop_flag};
 
-/// After this long an answer counts as lost.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// A task that is no later than this catches up, so that it keeps its pace on a busy machine.
+/// The time after which an answer counts as lost.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest delay that a task catches up on, so that it keeps its pace on a busy machine.
 const MAX_LAG: Duration = Duration::from_millis(20);
 
 pub(super) fn perform(task: &[&str]) {
@@ -40,35 +40,38 @@ struct Tally {
 }
 
 fn repeat(interval: Duration, mut attempt: impl FnMut(u64) -> Result<(), String>) -> Tally {
-    let (end, mut tally, mut due) = (told_to_end(), Tally::default(), Instant::now());
+    let stop = stop_flag();
+    let mut tally = Tally::default();
+    let mut due = Instant::now();
     report("ready");
-    while !end.load(Ordering::Relaxed) {
-        let begun = Instant::now();
+    while !stop.load(Ordering::Relaxed) {
+        let started = Instant::now();
         tally.failures.extend(attempt(tally.tried).err());
-        tally.longest = tally.longest.max(begun.elapsed());
+        tally.longest = tally.longest.max(started.elapsed());
         tally.tried += 1;
-        due = due.max(begun - MAX_LAG) + interval;
+        due = due.max(started - MAX_LAG) + interval;
         thread::sleep(due.saturating_duration_since(Instant::now()));
     }
     tally
 }
 
-/// A thousand echo requests a second, none of which waits for the answer to another.
+/// Sends a thousand echo requests a second, without waiting for the replies in between.
 fn ping(to: IpAddr) -> Tally {
-    // The time that this process waits for a processor is not the network's.
+    // A high priority keeps scheduling delays out of the measured round-trip times.
     let _ = weft_linux::system::priority::raise_highest();
     let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)).unwrap();
     socket.connect(&SocketAddr::new(to, 0).into()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let open = Mutex::new(BTreeMap::<u32, Instant>::new());
+    socket.set_read_timeout(Some(ANSWER_TIMEOUT)).unwrap();
+    let pending = Mutex::new(BTreeMap::<u32, Instant>::new());
     let mut tally = thread::scope(|scope| {
         let receiver = scope.spawn(|| {
-            let (mut longest, mut packet) = (Duration::ZERO, [0; 64]);
+            let mut longest = Duration::ZERO;
+            let mut packet = [0; 64];
             while (&socket).read(&mut packet).is_ok() {
                 let [0, _, _, _, a, b, c, d] = packet[20..28] else {
                     continue;
                 };
-                if let Some(sent) = open.lock().unwrap().remove(&u32::from_be_bytes([a, b, c, d])) {
+                if let Some(sent) = pending.lock().unwrap().remove(&u32::from_be_bytes([a, b, c, d])) {
                     longest = longest.max(sent.elapsed());
                 }
             }
@@ -78,14 +81,14 @@ fn ping(to: IpAddr) -> Tally {
             let number = u32::try_from(number).unwrap();
             let sum = 0x0800 + (number >> 16) + (number & 0xffff);
             let checksum = !((sum & 0xffff) + (sum >> 16)) as u16;
-            open.lock().unwrap().insert(number, Instant::now());
+            pending.lock().unwrap().insert(number, Instant::now());
             let request = [&[8, 0], &checksum.to_be_bytes()[..], &number.to_be_bytes()].concat();
             socket.send(&request).map(drop).map_err(|error| error.to_string())
         });
         let longest = receiver.join().unwrap();
         Tally { longest, ..sent }
     });
-    let lost = open.into_inner().unwrap().into_keys();
+    let lost = pending.into_inner().unwrap().into_keys();
     tally.failures.extend(lost.map(|number| format!("ping {number} is lost")));
     tally
 }
@@ -98,10 +101,13 @@ fn query(name: &str, number: u64) -> Result<(), String> {
         question.extend(label.bytes());
     }
     question.extend([0, 0, 1, 0, 1]);
-    let (socket, mut reply) = (UdpSocket::bind("0.0.0.0:0").unwrap(), [0; 512]);
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let asked = socket.send_to(&question, "169.254.67.83:53");
-    asked.and_then(|_| socket.recv(&mut reply)).map_err(|error| format!("query {number}: {error}"))?;
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    let mut reply = [0; 512];
+    socket.set_read_timeout(Some(ANSWER_TIMEOUT)).unwrap();
+    socket
+        .send_to(&question, "169.254.67.83:53")
+        .and_then(|_| socket.recv(&mut reply))
+        .map_err(|error| format!("query {number}: {error}"))?;
     match (reply[3] & 0xf, reply[7]) {
         (0, 1..) => Ok(()),
         (code, answers) => Err(format!("query {number}: code {code}, {answers} answers")),
