@@ -1,4 +1,4 @@
-//! If two hosts can talk at all, their containers can, by the best way there is.
+//! If two hosts can exchange packets at all, their containers can too, over the best available path.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,8 @@ use support::programs::{built, predecessors};
 use support::{ensure, eventually};
 use weft_api::report::Reach;
 
-use super::handover::{address, end_unharmed, sh, steady, terminations};
+use super::handover::{connection_terminations, resolve, start_steady, stop_without_failures};
+use super::shell::sh;
 
 const PASSWORD: &str = "--password=the-password-of-this-lab";
 const HOSTS: [&str; 2] = ["host1", "host2"];
@@ -19,32 +20,33 @@ fn drop_at_host2(lab: &Lab, matching: &str) {
     lab.ok("host2", &["nft", &rules]);
 }
 
-fn mend(lab: &Lab) {
+fn stop_dropping(lab: &Lab) {
     lab.ok("host2", &["nft", "delete table inet wall"]);
 }
 
-/// Sends so many bytes each way over a new connection.
+/// Sends `bytes` bytes in each direction over a new TCP connection between two containers.
 fn transfer(lab: &Lab, from: &str, to: &str, bytes: &str) {
     let server = lab.helper(to, &["tcp-serve", "0.0.0.0:7001"]);
     assert_eq!(lab.task(from, &["tcp-call", to, "7001", bytes]), server.wait());
 }
 
-fn wait_for_carrier(lab: &Lab, is_tcp: bool) {
-    eventually("both hosts have changed the carrier", SOON * 2, || {
+/// Waits until both hosts send frames to each other over TCP, or over UDP if `is_tcp` is false.
+fn wait_for_transport(lab: &Lab, is_tcp: bool) {
+    eventually("both hosts have changed the transport", SOON * 2, || {
         let reports = HOSTS.map(|host| lab.report(host));
         let all = [connections(&reports[0], "host2"), connections(&reports[1], "host1")].concat();
-        ensure(all.len() == 2 && all.iter().all(|one| one.over_tcp == is_tcp), format!("{all:?}"))
+        ensure(all.len() == 2 && all.iter().all(|connection| connection.over_tcp == is_tcp), format!("{all:?}"))
     });
 }
 
 #[test]
-fn a_connection_survives_the_fall_back_to_tcp_restarts_there_and_the_return_to_udp() {
+fn a_connection_survives_fallback_to_tcp_restarts_and_the_return_to_udp() {
     let lab = Lab::up("fallback", 2, 1, &[PASSWORD]);
-    let c2 = address(&lab, "c2");
+    let c2 = resolve(&lab, "c2");
     let sink = lab.helper("c2", &["flow-serve", "0.0.0.0:7000"]);
     let stream = lab.helper("c1", &["flow", &c2, "7000"]);
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
-    wait_for_carrier(&lab, true);
+    wait_for_transport(&lab, true);
     for command in [&["status"][..], &["host", "list"], &["ping", "c2"], &["check"]] {
         let outcome = lab.exec("host1", &[&["weft"], command].concat());
         assert!(outcome.stdout.contains("open UDP port 6783"), "{command:?}: {outcome:?}");
@@ -53,14 +55,14 @@ fn a_connection_survives_the_fall_back_to_tcp_restarts_there_and_the_return_to_u
     for host in HOSTS.repeat(3) {
         lab.ok(host, &["weft", "restart"]);
     }
-    mend(&lab);
-    wait_for_carrier(&lab, false);
+    stop_dropping(&lab);
+    wait_for_transport(&lab, false);
     eventually("the data stream is closed", SOON * 3, || {
         let open = lab.ok("host1", &["ss", "-Htn", "state", "established", "dst", "198.18.0.2"]);
         ensure(open.lines().count() == 1, open)
     });
     assert_eq!(stream.end(), sink.wait());
-    assert_eq!(HOSTS.map(|host| terminations(&lab, host)), [0; 2]);
+    assert_eq!(HOSTS.map(|host| connection_terminations(&lab, host)), [0; 2]);
 }
 
 #[test]
@@ -72,34 +74,34 @@ fn hosts_that_never_had_udp_lose_no_ping_when_they_restart() {
     }
     sh(&lab, "host2", "weft dns-add --name c2 netns:c2");
     lab.pings("c1", "c2", SOON);
-    let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    let pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     for host in HOSTS.repeat(3) {
         lab.ok(host, &["weft", "restart"]);
     }
-    end_unharmed(vec![pings]);
+    stop_without_failures(vec![pings]);
 }
 
 #[test]
-fn a_lossy_link_gives_way_to_a_detour() {
+fn frames_leave_a_lossy_link_for_a_detour() {
     for trust in [&[][..], &["--trusted-subnets", "198.18.0.0/24"]] {
         let lab = Lab::up("lossy", 3, 1, &[&[PASSWORD], trust].concat());
-        let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+        let pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
         drop_at_host2(&lab, "ip saddr 198.18.0.1 meta l4proto udp numgen random mod 100 < 20");
-        let begin = Instant::now();
+        let started = Instant::now();
         eventually("frames take the detour", Duration::from_secs(90), || {
-            let ways = [reach(&lab.report("host1"), "host2"), reach(&lab.report("host2"), "host1")];
-            ensure(ways.iter().all(|way| matches!(way, Some(Reach::Via(_)))), format!("{ways:?}"))
+            let routes = [reach(&lab.report("host1"), "host2"), reach(&lab.report("host2"), "host1")];
+            ensure(routes.iter().all(|route| matches!(route, Some(Reach::Via(_)))), format!("{routes:?}"))
         });
-        println!("{trust:?}: left after {:?}", begin.elapsed());
-        drop(pings.1.end());
+        println!("{trust:?}: left after {:?}", started.elapsed());
+        drop(pings.helper.end());
         eventually("no ping is lost", SOON * 2, || {
-            let printed = lab.exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"]).stdout;
-            ensure(printed.contains("50/50"), printed)
+            let stdout = lab.exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"]).stdout;
+            ensure(stdout.contains("50/50"), stdout)
         });
-        let printed = lab.ok("host1", &["weft", "ping", "host2"]);
+        let stdout = lab.ok("host1", &["weft", "ping", "host2"]);
         assert!(
-            printed.contains("host3") && (printed.contains("loses packets") || printed.contains("detour")),
-            "{printed}"
+            stdout.contains("host3") && (stdout.contains("loses packets") || stdout.contains("detour")),
+            "{stdout}"
         );
         let paths = sh(&lab, "host1", "weft host paths host2");
         assert!(paths.starts_with("Frames go to host2 by way of host3"), "{paths}");
@@ -107,19 +109,19 @@ fn a_lossy_link_gives_way_to_a_detour() {
 }
 
 #[test]
-fn lossy_udp_is_left_for_tcp_and_named() {
+fn lossy_udp_falls_back_to_tcp_and_check_reports_it() {
     let lab = Lab::up("lossy-udp", 2, 1, &[PASSWORD]);
-    let _pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    let _pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp numgen random mod 100 < 40");
-    wait_for_carrier(&lab, true);
+    wait_for_transport(&lab, true);
     eventually("the check names the loss", SOON * 2, || {
         let checked = lab.exec("host1", &["weft", "check"]).stdout;
         ensure(checked.contains("UDP loses packets"), checked)
     });
 }
 
-/// Gives both hosts a second card, of which nobody tells weft.
-fn add_second_cards(lab: &Lab) {
+/// Gives both hosts a second network interface, and waits until weft has discovered its address by itself.
+fn add_second_interfaces(lab: &Lab) {
     for (host, n) in HOSTS.into_iter().zip(1..) {
         let add = "ip link add side0 link eth0 up type macvlan mode bridge";
         sh(lab, host, &format!("{add}; ip addr add 192.0.2.{n}/24 dev side0"));
@@ -130,18 +132,19 @@ fn add_second_cards(lab: &Lab) {
     });
 }
 
-fn wait_for_address(lab: &Lab, address: &str, patience: Duration) {
-    eventually(&format!("frames go to {address}"), patience, || {
+/// Waits until host2 sends its frames for host1 to `address`.
+fn wait_for_address(lab: &Lab, address: &str, timeout: Duration) {
+    eventually(&format!("frames go to {address}"), timeout, || {
         let listed = sh(lab, "host2", "weft host list");
         ensure(listed.lines().any(|line| line.starts_with("host1") && line.contains(address)), listed)
     });
 }
 
 #[test]
-fn a_second_card_takes_over_without_a_new_connection_and_gives_way_again() {
+fn a_link_fails_over_to_a_second_interface_and_back_without_reconnecting() {
     let lab = Lab::up("second-link", 2, 1, &[PASSWORD]);
-    add_second_cards(&lab);
-    let _pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    add_second_interfaces(&lab);
+    let _pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     drop_at_host2(&lab, "ip saddr 198.18.0.1");
     wait_for_address(&lab, "192.0.2.1", SOON);
     sh(&lab, "host1", "weft dns add --name later netns:c1");
@@ -150,16 +153,17 @@ fn a_second_card_takes_over_without_a_new_connection_and_gives_way_again() {
         let checked = lab.exec("host2", &["weft", "check"]).stdout;
         ensure(checked.contains("does not answer any more, so frames take another address"), checked)
     });
-    mend(&lab);
+    stop_dropping(&lab);
     wait_for_address(&lab, "198.18.0.1", SOON * 4);
-    assert_eq!(HOSTS.map(|host| terminations(&lab, host)), [0; 2]);
+    assert_eq!(HOSTS.map(|host| connection_terminations(&lab, host)), [0; 2]);
 }
 
+/// Returns the number of established TCP connections from host1 to host2.
 fn control_connections(lab: &Lab) -> usize {
     lab.ok("host1", &["ss", "-Htn", "state", "established", "dst", "198.18.0.2"]).lines().count()
 }
 
-/// Has a firewall answer the routers' TCP with resets, until both have given their control connection up.
+/// Makes a firewall reject TCP between the routers with resets, and waits until their control connection is gone.
 fn reset_control(lab: &Lab) {
     for host in HOSTS {
         let chain = "add chain inet cut in { type filter hook input priority 0; }";
@@ -172,19 +176,19 @@ fn reset_control(lab: &Lab) {
 #[test]
 fn a_reset_of_the_control_connection_loses_no_ping_and_gossip_goes_on() {
     let lab = Lab::up("reset", 2, 1, &[PASSWORD]);
-    let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    let pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     reset_control(&lab);
     for host in HOSTS {
         lab.ok(host, &["weft", "restart"]);
     }
     sh(&lab, "host2", "weft dns add --name later netns:c2");
     lab.pings("c1", "later", SOON);
-    end_unharmed(vec![pings]);
-    assert_eq!(HOSTS.map(|host| terminations(&lab, host)), [0; 2]);
+    stop_without_failures(vec![pings]);
+    assert_eq!(HOSTS.map(|host| connection_terminations(&lab, host)), [0; 2]);
 }
 
 #[test]
-fn a_link_over_tcp_of_the_last_release_is_handed_over_without_loss_and_gains_the_list_of_paths() {
+fn a_tcp_link_of_the_last_release_is_handed_over_without_loss_and_can_change_paths() {
     let released = predecessors().pop().unwrap();
     let lab = Lab::bare("paths-upgrade", 2, 1);
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
@@ -193,17 +197,17 @@ fn a_link_over_tcp_of_the_last_release_is_handed_over_without_loss_and_gains_the
         sh(&lab, host, &format!("{released} launch {PASSWORD} host1; {attach}"));
     }
     lab.pings("c1", "c2", SOON);
-    let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    let pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     for host in HOSTS {
         lab.ok(host, &["weft", "restart"]);
     }
-    mend(&lab);
-    wait_for_carrier(&lab, false);
+    stop_dropping(&lab);
+    wait_for_transport(&lab, false);
     eventually("the data stream is closed", SOON * 3, || ensure(control_connections(&lab) == 1, "it is open"));
     reset_control(&lab);
     sh(&lab, "host2", "weft dns add --name later netns:c2");
     lab.pings("c1", "later", SOON);
-    end_unharmed(vec![pings]);
+    stop_without_failures(vec![pings]);
 }
 
 #[test]
@@ -219,7 +223,7 @@ fn forced_tcp_is_no_fault_and_sends_no_datagram() {
 }
 
 #[test]
-fn an_advertised_name_is_resolved_and_one_without_an_address_is_named() {
+fn an_advertised_host_name_is_resolved_and_an_unresolvable_one_is_reported() {
     let lab = Lab::bare("advertised-name", 2, 1);
     sh(&lab, "host1", &format!("weft launch {PASSWORD} --advertise-address host1:7000"));
     sh(&lab, "host2", &format!("weft launch {PASSWORD} --advertise-address nowhere.invalid host1"));
@@ -245,13 +249,15 @@ fn no_connection_is_made_through_the_overlay_itself() {
     assert!(!sh(&lab, "host1", "weft host paths host2").contains(exposed[1].trim()));
 }
 
-/// The source ports of the long datagrams that reach host 2 while 20 connections each send something.
+/// Returns the number of source ports among the long datagrams that reach host2 during 20 TCP transfers.
 fn source_ports(lab: &Lab) -> usize {
     let rules = "add table inet seen; add set inet seen ports { type inet_service; flags dynamic; }
         add chain inet seen in { type filter hook input priority 10; }
         add rule inet seen in udp dport 6783 udp length > 1000 add @ports { udp sport }";
     lab.ok("host2", &["nft", rules]);
-    (0..20).for_each(|_| transfer(lab, "c1", "c2", "20000"));
+    for _ in 0..20 {
+        transfer(lab, "c1", "c2", "20000");
+    }
     let set = sh(lab, "host2", "nft list set inet seen ports; nft delete table inet seen");
     set.split_once("elements").map_or(0, |(_, ports)| ports.split(',').count())
 }
@@ -263,13 +269,13 @@ fn connections_are_spread_over_lanes_unless_a_firewall_passes_only_one() {
     assert!(source_ports(&lab) >= 4);
     drop_at_host2(&lab, "udp dport 6783 udp sport != 6783");
     assert_eq!(source_ports(&lab), 1);
-    assert_eq!(terminations(&lab, "host1"), 0);
+    assert_eq!(connection_terminations(&lab, "host1"), 0);
 }
 
-/// A router that knows no costs keeps all on routes by hops, and one that knows no lanes gets none.
+/// A router without link costs makes all peers route by hop count, and a router without lanes is sent none.
 #[test]
 fn a_released_router_is_reached_beside_a_link_over_tcp() {
-    // The last release knows costs and lanes, and the one before it does not.
+    // The last release supports link costs and lanes; the one before it does not.
     for program in predecessors().iter().rev().take(2) {
         reach_released_router(program);
     }
@@ -284,9 +290,11 @@ fn reach_released_router(program: &str) {
         );
         sh(&lab, &format!("host{n}"), &script);
     }
-    wait_for_carrier(&lab, true);
+    wait_for_transport(&lab, true);
     for (from, to) in [("c1", "c2"), ("c2", "c3"), ("c3", "c1")] {
         lab.pings(from, to, SOON);
-        (0..3).for_each(|_| transfer(&lab, from, to, "1000000"));
+        for _ in 0..3 {
+            transfer(&lab, from, to, "1000000");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Two hosts from one disk image: the copy is found out before it does harm, and nobody is taken down.
+//! Two hosts from one disk image: the clone is detected before it does harm, and no host is disconnected.
 
 use std::time::SystemTime;
 
@@ -9,12 +9,12 @@ use weft_api::report::Report;
 const STATE: &str = "/var/lib/weft/state.json";
 
 #[test]
-fn a_copied_state_is_set_aside_and_the_host_joins_as_a_new_peer() {
+fn a_copied_state_file_is_set_aside_and_the_host_joins_as_a_new_peer() {
     let lab = Lab::bare("copy", 2, 1);
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("state.json").display().to_string();
-    mark(&lab, "host1", "one", "02:00:00:00:00:01");
-    mark(&lab, "host2", "two", "02:00:00:00:00:02");
+    set_hardware_identity(&lab, "host1", "one", "02:00:00:00:00:01");
+    set_hardware_identity(&lab, "host2", "two", "02:00:00:00:00:02");
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     let original = lab.report("host1");
@@ -28,22 +28,22 @@ fn a_copied_state_is_set_aside_and_the_host_joins_as_a_new_peer() {
     let report = lab.report("host2");
     assert_ne!(report.router.name, original.router.name);
     assert_eq!(report.holders().count(), 0);
-    let kept = report.copied_state.clone().unwrap();
-    assert_eq!(lab.ok("host2", &["cat", &kept]), lab.ok("host2", &["cat", &copy]));
-    let warned = |report: &Report| report.warnings.iter().any(|text| text.contains(&kept));
-    assert!(warned(&report), "{:?}", report.warnings);
+    let set_aside = report.copied_state.clone().unwrap();
+    assert_eq!(lab.ok("host2", &["cat", &set_aside]), lab.ok("host2", &["cat", &copy]));
+    let warns_of_copy = |report: &Report| report.warnings.iter().any(|text| text.contains(&set_aside));
+    assert!(warns_of_copy(&report), "{:?}", report.warnings);
 
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
     lab.pings("c1", "c2", SOON);
 
-    // It is itself from here on, and one mark that changes is no copy.
+    // From now on the host keeps its identity: one changed hardware identifier does not make it a clone.
     lab.ok("host2", &["weft", "stop"]);
-    mark(&lab, "host2", "two", "02:00:00:00:00:03");
+    set_hardware_identity(&lab, "host2", "two", "02:00:00:00:00:03");
     lab.ok("host2", &["weft", "launch", "host1"]);
     let again = lab.report("host2");
     assert_eq!(again.router.name, report.router.name);
     assert_eq!(again.copied_state, None);
-    assert!(!warned(&again), "{:?}", again.warnings);
+    assert!(!warns_of_copy(&again), "{:?}", again.warnings);
     eventually("host2 is connected again", SOON, || {
         let found = connections(&lab.report("host2"), "host1").len();
         ensure(found == 1, format!("{found} connections"))
@@ -51,7 +51,7 @@ fn a_copied_state_is_set_aside_and_the_host_joins_as_a_new_peer() {
 }
 
 #[test]
-fn a_copy_that_runs_beside_the_first_harms_nobody_and_is_mended_by_a_new_identity() {
+fn a_clone_beside_its_original_does_no_harm_and_joins_after_an_identity_reset() {
     let lab = Lab::bare("clash", 3, 1);
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("state.json").display().to_string();
@@ -59,18 +59,21 @@ fn a_copy_that_runs_beside_the_first_harms_nobody_and_is_mended_by_a_new_identit
     lab.ok("host1", &["weft", "launch", "host3"]);
     let launched = unix_seconds();
     for n in [1, 3] {
-        let (host, name, target) = (format!("host{n}"), format!("c{n}"), format!("netns:c{n}"));
+        let host = format!("host{n}");
+        let name = format!("c{n}");
+        let target = format!("netns:c{n}");
         lab.ok(&host, &["weft", "attach", "--name", &name, &target]);
     }
     lab.pings("c3", "c1", SOON);
     let original = lab.report("host1").router.name;
 
-    // No mark of the machine can be read in a lab but one, which is the same everywhere.
+    // The only machine identifier that a router can read in a lab is the same on all hosts.
     lab.ok("host1", &["cp", STATE, &copy]);
     lab.ok("host2", &["mkdir", "-p", "/var/lib/weft"]);
     lab.ok("host2", &["cp", &copy, STATE]);
-    // Who came first is told by whole seconds; in the same one, chance would decide.
-    eventually("it is another second", SOON, || ensure(unix_seconds() > launched, String::new()));
+    // Start times are compared in whole seconds; within the same second, chance would decide which router is the
+    // original.
+    eventually("the next second has begun", SOON, || ensure(unix_seconds() > launched, String::new()));
     lab.ok("host2", &["weft", "launch", "host1", "host3"]);
     assert_eq!(lab.report("host2").router.name, original);
     for host in ["host1", "host2"] {
@@ -95,28 +98,28 @@ fn a_copy_that_runs_beside_the_first_harms_nobody_and_is_mended_by_a_new_identit
 }
 
 #[test]
-fn a_copy_whose_card_comes_late_is_found_out_while_it_runs() {
+fn a_running_clone_is_detected_when_its_network_interface_appears_late() {
     let lab = Lab::bare("late-card", 2, 1);
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("state.json").display().to_string();
-    mark(&lab, "host1", "one", "02:00:00:00:00:01");
+    set_hardware_identity(&lab, "host1", "one", "02:00:00:00:00:01");
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     let original = lab.report("host1").router.name;
     lab.ok("host1", &["cp", STATE, &copy]);
 
-    mark(&lab, "host2", "two", "02:00:00:00:00:02");
-    let card = "/sys/class/net/eth0/device";
-    lab.ok("host2", &["rmdir", card]);
+    set_hardware_identity(&lab, "host2", "two", "02:00:00:00:00:02");
+    let device = "/sys/class/net/eth0/device";
+    lab.ok("host2", &["rmdir", device]);
     lab.ok("host2", &["mkdir", "-p", "/var/lib/weft"]);
     lab.ok("host2", &["cp", &copy, STATE]);
     lab.ok("host2", &["weft", "launch", "--no-resume"]);
     assert_eq!(lab.report("host2").router.name, original);
 
-    lab.ok("host2", &["mkdir", card]);
-    eventually("it is a peer of its own", SOON, || {
+    lab.ok("host2", &["mkdir", device]);
+    eventually("the clone has a name of its own", SOON, || {
         let report = lab.exec("host2", &["weft", "report"]).stdout;
-        let report: Report = serde_json::from_str(&report).map_err(|e| e.to_string())?;
+        let report: Report = serde_json::from_str(&report).map_err(|error| error.to_string())?;
         let is_new = report.router.name != original && report.copied_state.is_some();
         ensure(is_new, report.router.name)
     });
@@ -130,8 +133,8 @@ fn unix_seconds() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
-/// Gives a host hardware of its own, as far as the router can see: UUID and MAC of its physical link.
-fn mark(lab: &Lab, host: &str, uuid: &str, mac: &str) {
+/// Fakes the hardware by which a router recognises its machine: the DMI UUID and the MAC of a physical interface.
+fn set_hardware_identity(lab: &Lab, host: &str, uuid: &str, mac: &str) {
     let script = format!(
         "mountpoint -q /sys/class || mount -t tmpfs tmpfs /sys/class
          mkdir -p /sys/class/dmi/id /sys/class/net/eth0/device

@@ -1,13 +1,14 @@
-//! Connection tracking neither resets a healthy connection nor fills up in silence.
+//! Connection tracking does not reset a healthy connection, and a nearly full table is reported.
 
 use std::fs;
 
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 
-use super::services::calls;
+use super::services::call_service;
 
-/// Gives every second segment with data a sequence number far from its own. TCP then sends it again.
+/// An nftables table that gives every second data segment a sequence number far outside the window. TCP then
+/// retransmits that segment.
 const STRAY_SEGMENTS: &str = "table inet stray { chain out { type filter hook output priority -300;
     tcp sport 8080 tcp flags & psh == psh numgen inc mod 2 0 tcp sequence set 1; }; }";
 
@@ -18,22 +19,22 @@ fn a_segment_outside_the_window_does_not_reset_a_connection_to_a_service() {
     let add = "weft attach --label app=web netns:c2; weft attach --host >/dev/null
         weft service add web --port 80:8080 --label app=web --address 10.32.7.9/12 >/dev/null";
     let backend = lab.ok("host1", &["sh", "-ec", add]);
-    let is_served = |client, count| {
-        let answers = calls(&lab, client, "10.32.7.9:80", count);
+    let check_served = |client, count| {
+        let answers = call_service(&lab, client, "10.32.7.9:80", count);
         ensure(answers.iter().all(|answer| answer.starts_with(backend.trim())), format!("{client}: {answers:?}"))
     };
     for client in ["c1", "host1"] {
-        eventually("the service answers", SOON, || is_served(client, 1));
+        eventually("the service answers", SOON, || check_served(client, 1));
     }
     lab.ok("c2", &["nft", STRAY_SEGMENTS]);
-    // Half of such numbers lie behind the window, where newer kernels let them pass.
+    // Half of these sequence numbers lie before the window, where newer kernels let them pass; hence ten calls.
     for client in ["c1", "host1"] {
-        is_served(client, 10).unwrap();
+        check_served(client, 10).unwrap();
     }
 }
 
 #[test]
-fn a_container_whose_table_is_nearly_full_is_named() {
+fn check_reports_a_container_whose_conntrack_table_is_nearly_full() {
     let lab = Lab::up("tracked", 1, 1, &[]);
     lab.ok("host1", &["weft", "service", "add", "other", "--port", "80", "--label", "app=other"]);
     eventually("the container tracks its flows", SOON, || {

@@ -1,4 +1,4 @@
-//! Putting containers on the network and taking them off, addresses, and names: as the README says.
+//! Attaching and detaching containers, and their addresses and names, as the README describes them.
 
 use std::process::Stdio;
 
@@ -21,13 +21,13 @@ fn containers_are_attached_listed_and_detached() {
     let all = lab.ok("host1", &["weft", "ps"]);
     assert_eq!(all.lines().count(), 3, "the host, c1 and c2: {all}");
 
-    // A second address, then the container is on both.
-    let printed = lab.ok("host1", &["weft", "attach", "ip:10.47.1.1/12", "netns:c1"]);
-    assert!(printed.contains("10.47.1.1"), "{printed}");
+    // With a second address the container answers at both.
+    let stdout = lab.ok("host1", &["weft", "attach", "ip:10.47.1.1/12", "netns:c1"]);
+    assert!(stdout.contains("10.47.1.1"), "{stdout}");
     lab.pings("c3", "10.47.1.1", SOON);
     let (first, _) = address.split_once('/').unwrap();
     lab.ping("c3", first).unwrap();
-    // Attaching what is attached changes nothing.
+    // Attaching the same address again changes nothing.
     let before = lab.ok("host1", &["weft", "ps"]);
     lab.ok("host1", &["weft", "attach", "ip:10.47.1.1/12", "netns:c1"]);
     assert_eq!(lab.ok("host1", &["weft", "ps"]), before);
@@ -48,7 +48,7 @@ fn containers_are_attached_listed_and_detached() {
             ensure(outcome.code == Some(4), format!("{outcome:?}"))
         });
     }
-    // The address is free: somebody else may have it at once.
+    // The freed address can be claimed again at once.
     let again = format!("ip:{address}");
     let attach = ["weft", "attach", "--name", "again", &again, "netns:c1"];
     assert_eq!(lab.ok("host1", &attach).trim(), first);
@@ -56,22 +56,22 @@ fn containers_are_attached_listed_and_detached() {
 }
 
 #[test]
-fn an_address_has_one_prefix_and_leaves_with_it() {
+fn reattaching_an_address_replaces_its_prefix_and_an_overlapping_subnet_is_refused() {
     let lab = Lab::up("prefix", 1, 1, &[]);
     for wrong_then_right in ["10.41.8.5/24", "10.41.8.5/12"] {
         lab.ok("host1", &["weft", "attach", wrong_then_right, "netns:c1"]);
     }
-    let has = || lab.ok("c1", &["ip", "-o", "-4", "addr", "show", "dev", "ethwe"]);
-    assert_eq!(has().matches("10.41.8.5").count(), 1, "{}", has());
+    let shown_addresses = || lab.ok("c1", &["ip", "-o", "-4", "addr", "show", "dev", "ethwe"]);
+    assert_eq!(shown_addresses().matches("10.41.8.5").count(), 1, "{}", shown_addresses());
     lab.ok("host1", &["weft", "detach", "10.41.8.5/12", "netns:c1"]);
-    assert!(!has().contains("10.41.8.5"), "{}", has());
+    assert!(!shown_addresses().contains("10.41.8.5"), "{}", shown_addresses());
 
-    // A container keeps the networks it has beside ours.
+    // An address is refused if it overlaps a subnet of another interface of the container.
     let docker = "ip link add eth0 type bridge; ip link set eth0 up; ip addr add 172.17.0.5/16 dev eth0";
     lab.ok("c1", &["sh", "-ec", docker]);
     let refused = lab.exec("host1", &["weft", "attach", "172.17.0.9/16", "netns:c1"]);
-    let said = refused.failure(1);
-    assert!(said.contains("172.17.0.0/16 through eth0"), "{said}");
+    let stderr = refused.failure(1);
+    assert!(stderr.contains("172.17.0.0/16 through eth0"), "{stderr}");
 }
 
 fn mtu(lab: &Lab, container: &str) -> String {
@@ -84,7 +84,7 @@ fn a_container_has_the_bandwidth_that_was_asked_for_last() {
     let lab = Lab::up("bandwidth", 1, 1, &[]);
     for (rate, shown) in [("50M", "rate 50Mbit"), ("1Gbit", "rate 1Gbit")] {
         lab.ok("host1", &["weft", "attach", "--bandwidth", rate, "netns:c1"]);
-        let queues = ["c1", "host1"].map(|place| lab.ok(place, &["tc", "qdisc"]));
+        let queues = ["c1", "host1"].map(|node| lab.ok(node, &["tc", "qdisc"]));
         assert!(queues.iter().all(|all| all.matches(shown).count() == 1), "{queues:?}");
     }
     let refused = lab.exec("host1", &["weft", "attach", "--bandwidth", "fast", "netns:c1"]);
@@ -92,7 +92,7 @@ fn a_container_has_the_bandwidth_that_was_asked_for_last() {
 }
 
 #[test]
-fn what_cannot_be_attached_is_refused_in_words_that_help() {
+fn invalid_attach_and_detach_requests_fail_with_a_helpful_error() {
     let lab = Lab::up("errors", 2, 1, &[]);
     let held = lab.ok("host1", &["weft", "dns-lookup", "c1"]);
     let taken = format!("ip:{}/12", held.trim());
@@ -110,24 +110,25 @@ fn what_cannot_be_attached_is_refused_in_words_that_help() {
         (&["attach", "net:127.0.0.0/24", "netns:c2"], "127.0.0.0/24"),
         (&["detach", "net:192.0.2.0/24", "netns:c2"], "it holds"),
     ];
-    for (words, told) in cases {
-        let words = [&["weft"], words].concat();
-        let outcome = lab.exec("host2", &words);
-        assert_eq!(outcome.code, Some(1), "{words:?}: {outcome:?}");
-        let said = outcome.stderr;
-        assert!(said.contains(told), "{words:?} says {said}");
-        assert_eq!(said.trim().lines().count(), 1, "{words:?} says {said}");
+    for (arguments, expected) in cases {
+        let arguments = [&["weft"], arguments].concat();
+        let outcome = lab.exec("host2", &arguments);
+        assert_eq!(outcome.code, Some(1), "{arguments:?}: {outcome:?}");
+        let stderr = outcome.stderr;
+        assert!(stderr.contains(expected), "{arguments:?} says {stderr}");
+        assert_eq!(stderr.trim().lines().count(), 1, "{arguments:?} says {stderr}");
     }
-    // What is not even understood is another matter.
-    let said = lab.exec("host2", &["weft", "attach", "ip:10.32.0.300/12", "netns:c2"]);
-    assert!(said.code.is_some_and(|code| code != 0), "{said:?}");
-    assert!(said.stderr.contains("10.32.0.300"), "{said:?}");
+
+    // A malformed argument is a usage error, which may have another exit code and several lines.
+    let malformed = lab.exec("host2", &["weft", "attach", "ip:10.32.0.300/12", "netns:c2"]);
+    assert!(malformed.code.is_some_and(|code| code != 0), "{malformed:?}");
+    assert!(malformed.stderr.contains("10.32.0.300"), "{malformed:?}");
     assert_eq!(lab.ok("host2", &["weft", "ps"]), before, "nothing changed");
     lab.ping("c2", "c1").unwrap();
 }
 
 #[test]
-fn the_host_joins_the_network_and_leaves_it() {
+fn expose_attaches_the_host_and_hide_detaches_it() {
     let lab = Lab::up("expose", 2, 1, &[]);
     let address = lab.ok("host1", &["weft", "expose", "--name", "gate"]);
     let address = address.trim();
@@ -147,7 +148,7 @@ fn the_host_joins_the_network_and_leaves_it() {
 fn names_are_added_looked_up_and_removed() {
     let lab = Lab::up("names", 2, 1, &[]);
     let c2 = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
-    let looked_up = |name: &str, expected: &[&str]| {
+    let wait_for_lookup = |name: &str, expected: &[&str]| {
         eventually(&format!("{name} is {expected:?} on host1"), SOON, || {
             let outcome = lab.exec("host1", &["weft", "dns-lookup", name]);
             let mut found: Vec<_> = outcome.stdout.lines().collect();
@@ -157,68 +158,71 @@ fn names_are_added_looked_up_and_removed() {
         });
     };
     lab.ok("host2", &["weft", "dns-add", "--name", "second", "netns:c2"]);
-    looked_up("second", &[c2.trim()]);
-    looked_up("second.weft.local", &[c2.trim()]);
+    wait_for_lookup("second", &[c2.trim()]);
+    wait_for_lookup("second.weft.local", &[c2.trim()]);
     lab.pings("c1", "second", SOON);
-    // One name, two addresses.
+
+    // A name may have several addresses.
     for address in ["192.0.2.1", "192.0.2.2"] {
         lab.ok("host2", &["weft", "dns-add", address, "--name", "printer"]);
     }
-    looked_up("printer", &["192.0.2.1", "192.0.2.2"]);
+    wait_for_lookup("printer", &["192.0.2.1", "192.0.2.2"]);
     let shown = lab.ok("host1", &["weft", "status", "dns"]);
     assert!(shown.contains("printer"), "{shown}");
     lab.ok("host2", &["weft", "dns-remove", "192.0.2.1", "--name", "printer"]);
-    looked_up("printer", &["192.0.2.2"]);
+    wait_for_lookup("printer", &["192.0.2.2"]);
     lab.ok("host2", &["weft", "dns-remove", "--name", "second", "netns:c2"]);
-    looked_up("second", &[]);
-    looked_up("c2", &[c2.trim()]);
+    wait_for_lookup("second", &[]);
+    wait_for_lookup("c2", &[c2.trim()]);
+
     // A container has its name at each address.
     lab.ok("host2", &["weft", "attach", "10.99.0.5/24", "netns:c2"]);
-    looked_up("c2", &[c2.trim(), "10.99.0.5"]);
+    wait_for_lookup("c2", &[c2.trim(), "10.99.0.5"]);
     let first = format!("{}/12", c2.trim());
     lab.ok("host2", &["weft", "detach", &first, "netns:c2"]);
-    looked_up("c2", &["10.99.0.5"]);
+    wait_for_lookup("c2", &["10.99.0.5"]);
+
     // Names of a host that leaves go with it.
     lab.ok("host2", &["weft", "reset"]);
-    looked_up("printer", &[]);
-    looked_up("c2", &[]);
+    wait_for_lookup("printer", &[]);
+    wait_for_lookup("c2", &[]);
 }
 
 #[test]
-fn what_a_process_held_is_freed_and_a_namespace_that_is_made_anew_has_it_again() {
+fn an_exited_process_frees_its_address_and_a_recreated_namespace_gets_its_own_back() {
     let lab = Lab::up("ended", 1, 1, &[]);
-    let found = |name: &str| lab.exec("host1", &["weft", "dns-lookup", name]).stdout;
-    let is_gone = |name: &str| {
-        eventually(&format!("{name} is no name"), SOON * 4, || {
-            let found = found(name);
+    let lookup = |name: &str| lab.exec("host1", &["weft", "dns-lookup", name]).stdout;
+    let wait_until_gone = |name: &str| {
+        eventually(&format!("{name} no longer resolves"), SOON * 4, || {
+            let found = lookup(name);
             ensure(found.is_empty(), found)
         });
     };
+
     let start = "unshare -n sleep 1000 >/dev/null 2>&1 &
         until grep -qx sleep /proc/$!/comm; do sleep 0.05; done; echo $!";
     let pid = lab.ok("host1", &["sh", "-ec", start]);
     let target = format!("pid:{}", pid.trim());
     let address = lab.ok("host1", &["weft", "attach", "--name", "service", &target]);
-    assert_eq!(found("service"), address);
+    assert_eq!(lookup("service"), address);
     lab.ok("host1", &["sh", "-c", &format!("kill {pid}")]);
-    is_gone("service");
-    let held = lab.report("host1");
-    let mut held = held.holders().map(|holder| holder.cidr.addr().to_string());
-    assert!(!held.any(|addr| addr == address.trim()));
+    wait_until_gone("service");
+    let report = lab.report("host1");
+    assert!(!report.holders().any(|holder| holder.cidr.addr().to_string() == address.trim()));
 
     lab.ok("host1", &["ip", "netns", "add", "own"]);
     let attach = ["weft", "attach", "netns:own"];
     let address = lab.ok("host1", &[&attach[..], &["--name", "own"]].concat());
     lab.ok("host1", &["ip", "netns", "del", "own"]);
-    is_gone("own");
+    wait_until_gone("own");
     lab.ok("host1", &["ip", "netns", "add", "own"]);
     assert_eq!(lab.ok("host1", &attach), address);
-    assert_eq!(found("own"), address);
+    assert_eq!(lookup("own"), address);
     lab.ok("host1", &["ip", "netns", "del", "own"]);
 }
 
 #[test]
-fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
+fn an_attach_waits_on_a_full_range_until_it_is_cancelled_or_an_address_is_freed() {
     // Eight addresses; the first and the last are not given out.
     let lab = Lab::bare("full", 2, 8);
     for (host, peers) in [("host1", &[][..]), ("host2", &["host1"])] {
@@ -232,7 +236,7 @@ fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
     assert_eq!(given, all);
 
     let waiting = start_attach(&lab);
-    eventually("status tells who waits, and what for", SOON, || {
+    eventually("the status shows the pending request and its reason", SOON, || {
         let pending = lab.report("host1").ipam.unwrap().pending;
         let found =
             pending.iter().any(|request| request.container.to_string().contains("c7") && !request.waits_for.is_empty());
@@ -249,9 +253,9 @@ fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
     let links = lab.ok("c7", &["cat", "/proc/net/dev"]);
     assert!(!links.contains("ethwe"), "{links}");
 
-    // Who waits gets what becomes free.
+    // A pending request gets the next address that is freed.
     let waiting = start_attach(&lab);
-    eventually("it waits again", SOON, || {
+    eventually("the request is pending again", SOON, || {
         let pending = lab.report("host1").ipam.unwrap().pending;
         ensure(!pending.is_empty(), "nothing waits")
     });
@@ -259,6 +263,7 @@ fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
     assert_eq!(finish(waiting, "weft attach").success(), freed);
 }
 
+/// Starts `weft attach` for c7 on host1 without waiting for it.
 fn start_attach(lab: &Lab) -> std::process::Child {
     let mut command = lab.command("host1", &["weft", "attach", "netns:c7"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());

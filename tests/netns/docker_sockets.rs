@@ -1,65 +1,67 @@
-//! What Docker and its users find weft by is there whenever it should be, whoever deletes it.
+//! The sockets of the Docker proxy and plugin exist whenever they should, even after somebody deletes them.
 
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 
-/// Where the proxy listens, and where a script for Weave Net has it listen, too.
+/// The default socket of the Docker proxy.
 const PROXY: &str = "/run/weft/docker.sock";
-const FURTHER: &str = "/run/weave/weave.sock";
+/// A second socket of the proxy, at the path that scripts for Weave Net ask for.
+const WEAVE_PROXY: &str = "/run/weave/weave.sock";
 const PLUGIN: &str = "/run/docker/plugins/weft.sock";
 
 #[test]
-fn the_sockets_for_docker_come_back_and_come_late() {
+fn docker_sockets_are_recreated_after_deletion_and_created_when_docker_is_installed_later() {
     let lab = Lab::bare("dockersockets", 1, 1);
-    let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
-    let opens = |socket: &str| {
+    let on_host = |line: &str| lab.ok("host1", &["sh", "-c", line]);
+    let wait_for_listener = |socket: &str| {
         eventually(&format!("somebody listens on {socket}"), SOON, || {
             let found = lab.task("host1", &["unix-call", socket]);
             ensure(found == ["open"], format!("{found:?}"))
         });
     };
-    sh("mkdir /run/weave");
+    on_host("mkdir /run/weave");
     // Docker itself need not be there.
-    let launch = format!("WEFT_NO_PLUGIN=false WEFT_DOCKER_HOST=unix:///run/none.sock weft launch -H unix://{FURTHER}");
-    sh(&launch);
-    for socket in [PROXY, FURTHER] {
-        opens(socket);
-        sh(&format!("rm {socket}"));
-        opens(socket);
+    let launch =
+        format!("WEFT_NO_PLUGIN=false WEFT_DOCKER_HOST=unix:///run/none.sock weft launch -H unix://{WEAVE_PROXY}");
+    on_host(&launch);
+    for socket in [PROXY, WEAVE_PROXY] {
+        wait_for_listener(socket);
+        on_host(&format!("rm {socket}"));
+        wait_for_listener(socket);
     }
-    // One that is killed cannot tidy up, and the next must not take its sockets for somebody else's.
-    let proxy: u32 = sh("cat /run/weft/docker.lock").trim().parse().unwrap();
-    sh(&format!("kill -9 {proxy}"));
-    for socket in [PROXY, FURTHER] {
-        opens(socket);
+    // A killed proxy leaves its sockets behind, and the next proxy must not mistake them for another program's.
+    let proxy: u32 = on_host("cat /run/weft/docker.lock").trim().parse().unwrap();
+    on_host(&format!("kill -9 {proxy}"));
+    for socket in [PROXY, WEAVE_PROXY] {
+        wait_for_listener(socket);
     }
 
-    // Docker is installed. On a machine that has it, the plugin is there already.
-    sh("mkdir -p /run/docker");
-    opens(PLUGIN);
-    sh("weft reset --force");
-    let left = sh("find /run/weave /run/docker /run/weft -name '*.sock*'");
+    // Simulate a later installation of Docker. On a machine that has Docker, the plugin's socket exists already.
+    on_host("mkdir -p /run/docker");
+    wait_for_listener(PLUGIN);
+    on_host("weft reset --force");
+    let left = on_host("find /run/weave /run/docker /run/weft -name '*.sock*'");
     assert_eq!(left, "");
 }
 
 #[test]
 fn the_proxys_port_is_open_only_while_its_router_runs() {
     let lab = Lab::bare("proxyport", 1, 0);
-    let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
-    let is_open = |expected: bool| {
+    let on_host = |line: &str| lab.ok("host1", &["sh", "-c", line]);
+    let wait_for_port = |expected: bool| {
         eventually(&format!("the port is open: {expected}"), SOON, || {
-            let found = sh("ss -Hltn sport = :12375");
+            let found = on_host("ss -Hltn sport = :12375");
             ensure(found.contains("12375") == expected, found)
         });
     };
     let launch = "WEFT_DOCKER_HOST=unix:///run/none.sock weft launch --no-detect-tls -H tcp://127.0.0.1:12375";
-    sh(launch);
-    is_open(true);
-    sh("weft stop");
-    is_open(false);
+    on_host(launch);
+    wait_for_port(true);
+    on_host("weft stop");
+    wait_for_port(false);
     assert_eq!(lab.task("host1", &["unix-call", PROXY]), ["open"]);
-    sh(launch);
-    is_open(true);
+    on_host(launch);
+    wait_for_port(true);
     lab.crash("host1");
-    is_open(false);
+    wait_for_port(false);
 }

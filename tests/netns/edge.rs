@@ -5,18 +5,19 @@
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 
-use super::services::{calls, come_to};
+use super::services::{call_service, wait_for_replies};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/edge/edge.py");
 
+/// Runs `edge.py` on a host whose firewall is `open` or `closed`, and asserts that all its probes pass.
 fn probe_the_edge(firewall: &str) {
     let lab = Lab::bare("edge", 1, 0);
-    let printed = lab.ok("host1", &["/usr/bin/python3", SCRIPT, firewall]);
-    assert!(printed.ends_with("edge: 4 passed, 0 failed\n"), "{printed}");
+    let stdout = lab.ok("host1", &["/usr/bin/python3", SCRIPT, firewall]);
+    assert!(stdout.ends_with("edge: 4 passed, 0 failed\n"), "{stdout}");
 }
 
 #[test]
-fn a_host_that_did_not_forward_forwards_only_what_each_feature_promises() {
+fn a_host_with_forwarding_off_forwards_only_what_each_feature_promises() {
     probe_the_edge("open");
 }
 
@@ -26,9 +27,9 @@ fn a_firewall_that_drops_by_default_admits_only_what_each_feature_promises() {
 }
 
 #[test]
-fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() {
+fn a_published_port_admits_only_listed_clients_and_warns_of_a_program_on_that_port() {
     let lab = Lab::up("taken", 3, 1, &[]);
-    let _servers = ["c1", "host2"].map(|place| lab.helper(place, &["service-serve"]));
+    let _servers = ["c1", "host2"].map(|node| lab.helper(node, &["service-serve"]));
     let backend = lab.ok("host1", &["weft", "attach", "--label", "app=web", "netns:c1"]);
     let add = "weft service add web --port 8080 --label app=web --publish 8080 --publish-from 198.18.0.3/32";
     let added = lab.ok("host1", &["sh", "-c", add]);
@@ -41,15 +42,21 @@ fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() 
     });
 
     eventually("the admitted client reaches the backend", SOON, || {
-        let answers = calls(&lab, "host3", "198.18.0.2:8080", 3);
+        let answers = call_service(&lab, "host3", "198.18.0.2:8080", 3);
         ensure(answers.iter().all(|answer| answer.starts_with(backend.trim())), format!("{answers:?}"))
     });
-    let of_host = ["198.18.0.2 198.18.0.1".to_owned()];
-    come_to(&lab, "another client reaches the host's own program", "host1", "198.18.0.2:8080", &of_host);
+    let from_host_program = ["198.18.0.2 198.18.0.1".to_owned()];
+    wait_for_replies(
+        &lab,
+        "another client reaches the host's own program",
+        "host1",
+        "198.18.0.2:8080",
+        &from_host_program,
+    );
 }
 
 #[test]
-fn an_attached_host_names_the_peer_whose_address_it_routes_to_containers() {
+fn an_attached_host_warns_of_a_peer_whose_address_is_inside_the_container_subnet() {
     let lab = Lab::bare("shadowed", 2, 0);
     lab.ok("host2", &["sh", "-ec", "ip addr add 10.40.7.2/32 dev eth0; weft launch"]);
     let join = "ip route add default via 198.18.0.2; weft launch 10.40.7.2; weft attach --host 10.32.0.9/12";

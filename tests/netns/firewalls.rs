@@ -1,9 +1,9 @@
-//! Hosts that filter what comes in, and what they pass on.
+//! Hosts whose firewalls filter incoming and forwarded packets.
 
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 
-/// A container on Docker's bridge, and the rules dockerd makes for it.
+/// A script that creates a container on Docker's bridge, with the rules that dockerd writes for it.
 const DOCKER: &str = "
 sysctl -qw net.ipv4.ip_forward=1
 ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up
@@ -17,6 +17,14 @@ iptables -A FORWARD -i docker0 ! -o docker0 -j ACCEPT
 iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE
 ";
 
+/// Returns a host's IPv4 address on the LAN, without its prefix length.
+pub(super) fn lan_address(lab: &Lab, host: &str) -> String {
+    let shown = lab.ok(host, &["ip", "-o", "-4", "addr", "show", "dev", "eth0"]);
+    let cidr = shown.split_whitespace().nth(3).unwrap();
+    let (address, _) = cidr.split_once('/').unwrap();
+    address.to_owned()
+}
+
 #[test]
 fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
     let lab = Lab::up("outside", 2, 1, &[]);
@@ -25,28 +33,24 @@ fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
     lab.ok("host1", &["weft", "expose", "10.2.2.101/24"]);
     lab.pings("host1", "10.2.2.34", SOON);
 
-    // Out, under the host's address, where the exposed address is the only way.
-    let outside = lab.ok("host2", &["ip", "-o", "-4", "addr", "show", "dev", "eth0"]);
-    let outside = outside.split_whitespace().nth(3).unwrap();
-    let (outside, _) = outside.split_once('/').unwrap();
-    let way = "ip route replace default via 10.2.2.101";
-    lab.ok("c1", &["sh", "-ec", way]);
+    // Outbound: the container's default route is the exposed address, and the host masquerades.
+    let outside = &lan_address(&lab, "host2");
+    let route = "ip route replace default via 10.2.2.101";
+    lab.ok("c1", &["sh", "-ec", route]);
     lab.pings("c1", outside, SOON);
 
-    // In, by an address of the host that leads to the container.
+    // Inbound: the host translates an address to the container's.
     let publish = "iptables -t nat -A PREROUTING -d 192.0.2.80 -j DNAT --to-destination 10.2.2.34";
     lab.ok("host1", &["sh", "-ec", publish]);
-    let host = lab.ok("host1", &["ip", "-o", "-4", "addr", "show", "dev", "eth0"]);
-    let host = host.split_whitespace().nth(3).unwrap();
-    let (host, _) = host.split_once('/').unwrap();
-    lab.ok("host2", &["ip", "route", "add", "192.0.2.80", "via", host]);
+    let host = lan_address(&lab, "host1");
+    lab.ok("host2", &["ip", "route", "add", "192.0.2.80", "via", &host]);
     lab.pings("host2", "192.0.2.80", SOON);
 
-    // Whom nobody put on the network is not on it.
+    // A container on Docker's bridge reaches the outside, but not the overlay.
     let ping = ["ip", "netns", "exec", "d1", "weft", "lab", "ping"];
     let refused = lab.exec("host1", &[&ping[..], &["10.2.2.34"]].concat());
     assert_ne!(refused.code, Some(0), "{refused:?}");
-    lab.ok("host1", &[&ping[..], &[outside]].concat());
+    lab.ok("host1", &[&ping[..], &[outside.as_str()]].concat());
 
     lab.ok("host1", &["weft", "hide", "10.2.2.101/24"]);
     eventually("no rule for it is left", SOON, || {
@@ -56,9 +60,9 @@ fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
 }
 
 #[test]
-fn a_bridge_whose_settings_cannot_be_written_ignores_routers_all_the_same() {
+fn a_bridge_with_read_only_sysctls_still_drops_router_advertisements() {
     let lab = Lab::bare("sealed", 1, 1);
-    // As Docker's profile for AppArmor has it: what may be read may not be written.
+    // As under Docker's AppArmor profile, the settings can be read but not written.
     let launch = "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys; weft launch";
     lab.ok("host1", &["unshare", "-m", "sh", "-ec", launch]);
     eventually("router advertisements are dropped", SOON, || {
@@ -70,7 +74,8 @@ fn a_bridge_whose_settings_cannot_be_written_ignores_routers_all_the_same() {
     lab.ok("host1", &["weft", "attach", "netns:c1"]);
 }
 
-/// firewalld as it is from version 2 on: its table is its own, and zones are asked for by a command.
+/// A script that imitates firewalld 2 and later: no other program may change its table, and `firewall-cmd` assigns
+/// zones.
 const FIREWALLD: &str = r#"
 sysctl -qw net.bridge.bridge-nf-call-iptables=1
 mkdir -p /run/tools
@@ -90,7 +95,7 @@ until nft list chains | grep -q 'policy drop'; do sleep 0.1; done
 "#;
 
 #[test]
-fn firewalld_that_keeps_others_out_is_asked_to_trust_the_bridge() {
+fn a_firewalld_that_owns_its_table_is_asked_to_trust_the_bridge() {
     let lab = Lab::bare("firewalld", 1, 1);
     let set_up = format!("exec >/dev/null 2>&1\n{FIREWALLD}");
     lab.ok("host1", &["sh", "-ec", &set_up]);

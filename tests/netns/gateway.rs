@@ -1,24 +1,26 @@
-//! Ways out of the network: one address for connections to the outside, whatever host carries it, and what happens when that
-//! host fails.
+//! Gateways: connections to the outside leave from one address, whichever host is active, also after that host fails.
 //!
-//! Host 4 is the world: it has no router, and an address that only a default route leads to.
+//! host4 is the outside world: it has no router, and has an address that only a default route leads to.
 
 use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON};
+use support::lab_with_world::{Lab, SOON};
 use support::{Helper, ensure, eventually, run};
 
+use super::shell::sh;
+
+/// The address of host4 that only a default route leads to.
 pub(crate) const WORLD: &str = "203.0.113.1";
 const PORT: &str = "7000";
 /// The gateway's address on the virtual LAN.
-const OUTER: &str = "198.18.0.77";
-/// New connections have to work again after this long. The issue is a host's death; this machine may be busy.
-const MOST: Duration = Duration::from_secs(10);
+const GATEWAY_ADDRESS: &str = "198.18.0.77";
+/// The longest time for which new connections may fail after the active host dies, with a margin for a busy machine.
+const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
 
-/// Three hosts in a network and the world, with a container on each host.
-pub(crate) fn lab(name: &str, launch: &[&str]) -> (Lab, Helper) {
+/// Creates a lab with routers on host1 to host3 and a server at [`WORLD`] on host4. Returns the lab and that server.
+pub(crate) fn lab_with_world(name: &str, launch: &[&str]) -> (Lab, Helper) {
     let lab = Lab::bare(name, 4, 1);
     lab.ok("host1", &[&["weft", "launch"], launch].concat());
     for host in ["host2", "host3"] {
@@ -30,39 +32,44 @@ pub(crate) fn lab(name: &str, launch: &[&str]) -> (Lab, Helper) {
     }
     let world = format!("ip addr add {WORLD}/32 dev lo");
     lab.ok("host4", &["sh", "-c", &world]);
-    let serving = lab.helper("host4", &["world-serve", PORT]);
-    (lab, serving)
+    let server = lab.helper("host4", &["world-serve", PORT]);
+    (lab, server)
 }
 
-/// What came of new connections: their addresses, and the longest time without one that worked.
-pub(crate) fn outcome(knocks: &[String]) -> (BTreeSet<String>, Duration) {
-    let knocks = knocks.iter().filter_map(|line| line.split_once(' '));
-    let worked = knocks.filter(|(_, address)| *address != "-");
-    let worked: Vec<(u64, &str)> = worked.map(|(at, a)| (at.parse().unwrap(), a)).collect();
-    let gaps = worked.windows(2).map(|pair| pair[1].0 - pair[0].0);
-    let longest = Duration::from_millis(gaps.max().unwrap_or(u64::MAX));
-    (worked.iter().map(|(_, addr)| (*addr).to_owned()).collect(), longest)
+/// Summarises the reports of a `world-knock` task: returns the source addresses that the server saw, and the longest
+/// gap between two successful connections.
+pub(crate) fn summarise_attempts(attempts: &[String]) -> (BTreeSet<String>, Duration) {
+    let successes: Vec<(u64, &str)> = attempts
+        .iter()
+        .filter_map(|line| line.split_once(' '))
+        .filter(|(_, address)| *address != "-")
+        .map(|(millis, address)| (millis.parse().unwrap(), address))
+        .collect();
+    let addresses = successes.iter().map(|(_, address)| (*address).to_owned()).collect();
+    let gaps = successes.windows(2).map(|pair| pair[1].0 - pair[0].0);
+    (addresses, Duration::from_millis(gaps.max().unwrap_or(u64::MAX)))
 }
 
-fn carried_by(lab: &Lab, seen_from: &str, host: &str) {
-    eventually(&format!("{host} carries it"), SOON, || {
+/// Waits until the gateway list on `seen_from` shows `host` as the active host.
+fn wait_for_active_host(lab: &Lab, seen_from: &str, host: &str) {
+    eventually(&format!("{host} is the active host"), SOON, || {
         let listed = lab.ok(seen_from, &["weft", "gateway", "list"]);
         ensure(listed.contains(&format!("carried by {host} ")), listed)
     });
 }
 
-/// Cuts a host off from all others, or mends that.
-pub(crate) fn wires(lab: &Lab, word: &str, host: &str) {
+/// Runs `weft lab cut` or `weft lab mend`, as `action` says, between a host and each other host.
+pub(crate) fn cut_or_mend_wires(lab: &Lab, action: &str, host: &str) {
     for other in ["host1", "host2", "host3", "host4"] {
         if other != host {
-            run(&mut lab.lab(word, &[host, other])).success();
+            run(&mut lab.lab(action, &[host, other])).success();
         }
     }
 }
 
 #[test]
-fn connections_leave_by_one_address_whichever_host_fails() {
-    let (lab, _world) = lab("gateway", &[]);
+fn connections_keep_the_gateway_address_when_the_active_host_fails() {
+    let (lab, _world) = lab_with_world("gateway", &[]);
     let add = "weft gateway add out --address 198.18.0.77 --host host1,host2 --for out=yes";
     let added = lab.exec("host3", &["sh", "-c", add]);
     assert!(added.stderr.contains("no container uses out"), "{added:?}");
@@ -73,54 +80,56 @@ fn connections_leave_by_one_address_whichever_host_fails() {
     }
     lab.ok("host2", &["weft", "attach", "netns:c2"]);
 
-    // The router dies, and its host goes on.
-    let knocking = lab.helper("c3", &["world-knock", WORLD, PORT]);
-    let staying = lab.helper("c3", &["world-stay", WORLD, PORT]);
+    // The router crashes, but its host stays up.
+    let client = lab.helper("c3", &["world-knock", WORLD, PORT]);
+    let open_connection = lab.helper("c3", &["world-stay", WORLD, PORT]);
     thread::sleep(Duration::from_secs(1));
     lab.crash("host1");
-    carried_by(&lab, "host3", "host2");
-    thread::sleep(MOST);
-    let (addresses, router_died) = outcome(&knocking.end());
-    let stayed = staying.end();
-    assert_eq!(addresses, [OUTER.to_owned()].into());
+    wait_for_active_host(&lab, "host3", "host2");
+    thread::sleep(FAILOVER_LIMIT);
+    let (addresses, router_died) = summarise_attempts(&client.end());
+    let open_connection_report = open_connection.end();
+    assert_eq!(addresses, [GATEWAY_ADDRESS.to_owned()].into());
     let left = lab.ok("host1", &["ip", "addr"]);
-    assert!(!left.contains(OUTER), "{left}");
+    assert!(!left.contains(GATEWAY_ADDRESS), "{left}");
 
-    // It is back, and has the gateway again.
+    // The router is relaunched and becomes active again. Then its whole host is cut off.
     lab.ok("host1", &["weft", "launch"]);
-    carried_by(&lab, "host3", "host1");
-    let knocking = lab.helper("c3", &["world-knock", WORLD, PORT]);
+    wait_for_active_host(&lab, "host3", "host1");
+    let client = lab.helper("c3", &["world-knock", WORLD, PORT]);
     thread::sleep(Duration::from_secs(1));
-    wires(&lab, "cut", "host1");
-    carried_by(&lab, "host3", "host2");
-    thread::sleep(MOST);
-    wires(&lab, "mend", "host1");
-    carried_by(&lab, "host2", "host1");
+    cut_or_mend_wires(&lab, "cut", "host1");
+    wait_for_active_host(&lab, "host3", "host2");
+    thread::sleep(FAILOVER_LIMIT);
+    cut_or_mend_wires(&lab, "mend", "host1");
+    wait_for_active_host(&lab, "host2", "host1");
     thread::sleep(Duration::from_secs(3));
-    let (addresses, host_died) = outcome(&knocking.end());
-    assert_eq!(addresses, [OUTER.to_owned()].into());
+    let (addresses, host_died) = summarise_attempts(&client.end());
+    assert_eq!(addresses, [GATEWAY_ADDRESS.to_owned()].into());
     println!(
-        "new connections failed for {router_died:?} when the router died, {host_died:?} when its host did; an open one: {stayed:?}"
+        "new connections failed for {router_died:?} when the router died, {host_died:?} when its host did; an open one: {open_connection_report:?}"
     );
-    assert!(router_died < MOST && host_died < MOST);
+    assert!(router_died < FAILOVER_LIMIT && host_died < FAILOVER_LIMIT);
 
-    // Who is not selected has no way out, and who no longer is neither.
-    let goes = |container: &str| {
+    // A container cannot use the gateway if it is not selected, or if a policy denies its egress.
+    let ping_world = |container: &str| {
         let tried = lab.exec(container, &["weft", "lab", "ping", WORLD]);
         ensure(tried.code == Some(0), format!("{tried:?}"))
     };
-    eventually("c1 gets out by its own host", SOON, || goes("c1"));
-    assert!(goes("c2").is_err());
-    let shut = r#"{ "metadata": { "name": "shut" }, "spec": { "podSelector": { "matchLabels": { "out": "yes" } }, "policyTypes": ["Egress"] } }"#;
-    let apply = format!("echo '{shut}' | weft policy apply -");
+    eventually("c1 gets out by its own host", SOON, || ping_world("c1"));
+    assert!(ping_world("c2").is_err());
+    let deny_egress = r#"{ "metadata": { "name": "shut" }, "spec": { "podSelector": { "matchLabels": { "out": "yes" } }, "policyTypes": ["Egress"] } }"#;
+    let apply = format!("echo '{deny_egress}' | weft policy apply -");
     lab.ok("host1", &["sh", "-c", &apply]);
-    eventually("policies hold", SOON, || ensure(goes("c1").is_err() && goes("c3").is_err(), "they get out"));
+    eventually("policies hold", SOON, || {
+        ensure(ping_world("c1").is_err() && ping_world("c3").is_err(), "they get out")
+    });
     lab.ok("host1", &["weft", "policy", "remove", "shut"]);
-    eventually("c3 gets out again", SOON, || goes("c3"));
+    eventually("c3 gets out again", SOON, || ping_world("c3"));
     lab.ok("host2", &["weft", "gateway", "remove", "out"]);
-    eventually("nobody has it any more", SOON, || {
+    eventually("the gateway's address and rules are gone", SOON, || {
         let left = lab.ok("host1", &["sh", "-c", "ip addr; nft list ruleset"]);
-        ensure(!left.contains(OUTER) && !left.contains("weft_gateway"), left)
+        ensure(!left.contains(GATEWAY_ADDRESS) && !left.contains("weft_gateway"), left)
     });
     eventually("the container's routes are gone", SOON, || {
         let rules = lab.ok("c3", &["ip", "rule"]);
@@ -131,7 +140,7 @@ fn connections_leave_by_one_address_whichever_host_fails() {
 #[test]
 fn subnets_behind_hosts_are_reached_by_either_family() {
     let ranges = "--ipalloc-range=10.32.0.0/16,fd57:1::/64";
-    let (lab, _world) = lab("gateway-office", &[ranges]);
+    let (lab, _world) = lab_with_world("gateway-office", &[ranges]);
     let office =
         "ip addr add 10.9.0.1/32 dev lo; ip addr add fd09::1/128 dev lo; ip addr add fd98::4/64 dev eth0 nodad";
     lab.ok("host4", &["sh", "-c", office]);
@@ -148,42 +157,42 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
         assert!(added.contains("carried by host1"), "{added}");
         assert!(added.contains("1 container"), "{added}");
     }
-    let seen_as = |to: &str, address: &str| {
+    let wait_for_source = |to: &str, address: &str| {
         let what = format!("the office sees c3 as {address}");
         eventually(&what, SOON, || {
-            let knocking = lab.helper("c3", &["world-knock", to, PORT]);
+            let client = lab.helper("c3", &["world-knock", to, PORT]);
             thread::sleep(Duration::from_millis(300));
-            let (addresses, _) = outcome(&knocking.end());
+            let (addresses, _) = summarise_attempts(&client.end());
             ensure(addresses == [address.to_owned()].into(), format!("{addresses:?}"))
         });
     };
-    seen_as("10.9.0.1", "198.18.0.1");
-    seen_as("[fd09::1]", "fd98::1");
+    wait_for_source("10.9.0.1", "198.18.0.1");
+    wait_for_source("[fd09::1]", "fd98::1");
     assert!(lab.ping("c3", WORLD).is_err());
 
-    // A host that has lost its way there makes way, and says so.
-    let knocking = lab.helper("c3", &["world-knock", "10.9.0.1", PORT]);
+    // A host that loses its route to the subnet hands the gateway over, and reports why.
+    let client = lab.helper("c3", &["world-knock", "10.9.0.1", PORT]);
     thread::sleep(Duration::from_secs(1));
     lab.ok("host1", &["ip", "route", "del", "10.9.0.0/16"]);
     lab.ok("host1", &["ip", "route", "del", "default"]);
-    carried_by(&lab, "host3", "host2");
-    seen_as("10.9.0.1", "198.18.0.2");
-    let (_, failed) = outcome(&knocking.end());
-    println!("new connections failed for {failed:?} when the carrier's route was gone");
-    assert!(failed < MOST);
-    seen_as("[fd09::1]", "fd98::1");
+    wait_for_active_host(&lab, "host3", "host2");
+    wait_for_source("10.9.0.1", "198.18.0.2");
+    let (_, failed) = summarise_attempts(&client.end());
+    println!("new connections failed for {failed:?} when the active host's route was gone");
+    assert!(failed < FAILOVER_LIMIT);
+    wait_for_source("[fd09::1]", "fd98::1");
     let status = lab.ok("host1", &["weft", "status"]);
-    let why = "host1 cannot carry it: this host has no route to 10.9.0.0/16";
-    assert!(status.contains(why), "{status}");
+    let reason = "host1 cannot carry it: this host has no route to 10.9.0.0/16";
+    assert!(status.contains(reason), "{status}");
 
-    // Any host in the subnet of its address will do, if no host is named.
+    // If no host is named, any host in the subnet of the gateway's address can be active.
     let any = ["weft", "gateway", "add", "any", "--address=198.18.0.78"];
     let any = lab.ok("host3", &[&any[..], &["--for=all"]].concat());
     assert!(any.contains("carried by host"), "{any}");
-    seen_as(WORLD, "198.18.0.78");
+    wait_for_source(WORLD, "198.18.0.78");
 
-    // What makes no sense is refused, with what to do.
-    for (words, said) in [
+    // Invalid gateways are refused with advice.
+    for (arguments, expected) in [
         (&["out"][..], "--label all"),
         (&["out", "--for=all"], "--host"),
         (&["o t", "--to=10.8.0.0/16", "--host=host1"], "not a valid gateway name"),
@@ -191,28 +200,24 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
         (&["out", "--for=all", "--address=198.18.0.1"], "host1 has"),
         (&["out", "--for=all", "--address=198.18.0.2"], "host2 has"),
     ] {
-        let add = [&["weft", "gateway", "add"], words].concat();
+        let add = [&["weft", "gateway", "add"], arguments].concat();
         let refused = lab.exec("host1", &add);
-        assert!(refused.code != Some(0) && refused.stderr.contains(said), "{refused:?}");
+        assert!(refused.code != Some(0) && refused.stderr.contains(expected), "{refused:?}");
     }
 }
 
-fn sh(lab: &Lab, place: &str, script: &str) -> String {
-    lab.ok(place, &["sh", "-ec", script])
-}
-
-/// Waits until new connections from a place are seen as coming from an address.
+/// Waits until the server at `to` sees new connections from the node `from` as coming from `address`.
 #[track_caller]
-pub(crate) fn seen_as(lab: &Lab, from: &str, (to, port): (&str, &str), address: &str) {
+fn wait_for_source_address(lab: &Lab, from: &str, (to, port): (&str, &str), address: &str) {
     eventually(&format!("{to} sees {from} as {address}"), SOON, || {
-        let knocking = lab.helper(from, &["world-knock", to, port]);
-        let first = knocking.line();
+        let client = lab.helper(from, &["world-knock", to, port]);
+        let first = client.line();
         ensure(first.ends_with(&format!(" {address}")), first)
     });
 }
 
-/// Gives hosts a second link, `side0`, to the world's subnet 10.9.0.0/16. What belongs on it passes no other.
-fn second_link(lab: &Lab, hosts: &[u8]) {
+/// Gives hosts a second link, `side0`, to the world's subnet 10.9.0.0/16. host4 drops that subnet's packets on `eth0`.
+fn add_second_link(lab: &Lab, hosts: &[u8]) {
     let edge = "add table ip edge; add chain ip edge in { type filter hook prerouting priority 0; }
         add rule ip edge in iifname eth0 ip saddr 10.9.0.0/16 drop; add rule ip edge in iifname eth0 ip daddr 10.9.0.0/16 drop";
     let link = "ip link add side0 up type vxlan id 9 dstport 4789";
@@ -223,53 +228,53 @@ fn second_link(lab: &Lab, hosts: &[u8]) {
 }
 
 #[test]
-fn a_host_carries_only_while_packets_would_leave_it_the_right_way() {
-    let (lab, _world) = lab("gateway-able", &[]);
-    second_link(&lab, &[1, 2]);
+fn a_host_is_active_only_while_it_has_a_working_route_to_the_subnet() {
+    let (lab, _world) = lab_with_world("gateway-able", &[]);
+    add_second_link(&lab, &[1, 2]);
     sh(&lab, "host3", "weft attach netns:c3; weft gateway add office --to 10.9.0.0/16 --host host1,host2");
     let office = ("10.9.0.254", PORT);
-    seen_as(&lab, "c3", office, "10.9.0.1");
+    wait_for_source_address(&lab, "c3", office, "10.9.0.1");
     sh(&lab, "host1", "ip link set side0 down");
-    seen_as(&lab, "c3", office, "10.9.0.2");
-    let says = |what: &str| {
-        eventually(what, SOON, || {
+    wait_for_source_address(&lab, "c3", office, "10.9.0.2");
+    let wait_for_listing = |expected: &str| {
+        eventually(expected, SOON, || {
             let listed = sh(&lab, "host3", "weft gateway list");
-            ensure(listed.contains(what), listed)
+            ensure(listed.contains(expected), listed)
         });
     };
-    says("host1 cannot carry it: only its default route");
+    wait_for_listing("host1 cannot carry it: only its default route");
     sh(&lab, "host2", "ip link set side0 down");
-    carried_by(&lab, "host3", "host1");
+    wait_for_active_host(&lab, "host3", "host1");
     assert_eq!(sh(&lab, "host3", "weft gateway list").lines().count(), 1);
     sh(&lab, "host3", "weft gateway add office --to 10.9.0.0/16 --host host1,host2 --interface side0");
-    says("would leave by eth0, and not by side0");
+    wait_for_listing("would leave by eth0, and not by side0");
 
     // The route is in another table, as those of VPNs are.
     let vpn = "ip route add 203.0.113.0/24 via 198.18.0.4 table 52; ip rule add lookup 52; ip route del default";
     sh(&lab, "host1", vpn);
     sh(&lab, "host3", "weft gateway add office --to 203.0.113.0/24 --host host1,host2");
-    seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.1");
-    let knocking = lab.helper("c3", &["world-knock", WORLD, PORT]);
-    knocking.line();
-    let mut knocks = vec![knocking.line()];
+    wait_for_source_address(&lab, "c3", (WORLD, PORT), "198.18.0.1");
+    let client = lab.helper("c3", &["world-knock", WORLD, PORT]);
+    client.line();
+    let mut attempts = vec![client.line()];
     run(&mut lab.lab("cut", &["host1", "host4"])).success();
-    seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.2");
-    says("the next hop to 203.0.113.0/24, 198.18.0.4, does not answer");
+    wait_for_source_address(&lab, "c3", (WORLD, PORT), "198.18.0.2");
+    wait_for_listing("the next hop to 203.0.113.0/24, 198.18.0.4, does not answer");
     thread::sleep(Duration::from_secs(1));
-    knocks.extend(knocking.end());
-    println!("new connections failed for {:?} when the next hop was gone", outcome(&knocks).1);
+    attempts.extend(client.end());
+    println!("new connections failed for {:?} when the next hop was gone", summarise_attempts(&attempts).1);
 }
 
 #[test]
-fn an_address_is_taken_only_if_it_is_free_and_leaves_as_the_host_does_from_it() {
-    let (lab, _world) = lab("gateway-address", &[]);
-    second_link(&lab, &[1, 2]);
+fn a_gateway_address_is_claimed_only_if_free_and_follows_source_routing_rules() {
+    let (lab, _world) = lab_with_world("gateway-address", &[]);
+    add_second_link(&lab, &[1, 2]);
     for host in ["host1", "host2"] {
         sh(&lab, host, "ip route add default via 10.9.0.254 table 100; ip rule add from 10.9.0.0/16 lookup 100");
     }
     let add = "weft gateway add out --for all --host host1,host2 --address";
     sh(&lab, "host3", &format!("weft attach netns:c3; {add} 10.9.0.77"));
-    seen_as(&lab, "c3", (WORLD, PORT), "10.9.0.77");
+    wait_for_source_address(&lab, "c3", (WORLD, PORT), "10.9.0.77");
 
     sh(&lab, "host3", &format!("{add} 10.9.0.254"));
     eventually("both hosts refuse the router's address", SOON * 2, || {
@@ -280,13 +285,13 @@ fn an_address_is_taken_only_if_it_is_free_and_leaves_as_the_host_does_from_it() 
         ensure(listed.matches("another machine answers for 10.9.0.254 on side0").count() == 2, listed)
     });
     sh(&lab, "host3", &format!("{add} 10.9.0.78"));
-    seen_as(&lab, "c3", (WORLD, PORT), "10.9.0.78");
+    wait_for_source_address(&lab, "c3", (WORLD, PORT), "10.9.0.78");
     assert!(!sh(&lab, "host1", "weft reset >&2; ip rule").contains("iif weft"));
 }
 
 #[test]
 fn a_container_of_an_exposed_host_keeps_its_published_port_and_hides_its_address() {
-    let (lab, _world) = lab("gateway-exposed", &[]);
+    let (lab, _world) = lab_with_world("gateway-exposed", &[]);
     let exposed =
         r#"{"cniVersion": "1.0.0", "name": "weft", "type": "weft-cni", "isDefaultGateway": true, "ipMasq": true}"#;
     let attach = format!(
@@ -302,14 +307,14 @@ fn a_container_of_an_exposed_host_keeps_its_published_port_and_hides_its_address
     let count = "add chain ip own in { type filter hook prerouting priority -400; }; add rule ip own in ip saddr 10.32.0.0/12 counter";
     sh(&lab, "host4", &format!("nft 'add table ip own; {count}'"));
     let _server = lab.helper("c3", &["world-serve", PORT]);
-    // A segment that no connection has is not translated.
+    // A segment that belongs to no connection is not translated, so it must not leave with the container's address.
     let stray = format!("nft 'add table ip own; add chain ip own out {{ type filter hook output priority 0; }}; add rule ip own out tcp dport 9 tcp flags set fin'
         timeout 0.3 bash -c ': </dev/tcp/{WORLD}/9' || true");
-    seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.3");
+    wait_for_source_address(&lab, "c3", (WORLD, PORT), "198.18.0.3");
     sh(&lab, "c3", &stray);
-    sh(&lab, "host3", &format!("weft gateway add out --for all --host host1 --address {OUTER}"));
-    seen_as(&lab, "c3", (WORLD, PORT), OUTER);
-    seen_as(&lab, "host4", ("198.18.0.3", "8080"), "198.18.0.4");
+    sh(&lab, "host3", &format!("weft gateway add out --for all --host host1 --address {GATEWAY_ADDRESS}"));
+    wait_for_source_address(&lab, "c3", (WORLD, PORT), GATEWAY_ADDRESS);
+    wait_for_source_address(&lab, "host4", ("198.18.0.3", "8080"), "198.18.0.4");
     sh(&lab, "c3", &stray);
     assert!(sh(&lab, "host4", "nft list chain ip own in").contains("packets 0"));
 }

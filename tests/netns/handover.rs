@@ -1,4 +1,4 @@
-//! A router is replaced while it works, and nobody can tell.
+//! Handover: a router is replaced under traffic, and containers and neighbours notice nothing.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,63 +10,87 @@ use support::tasks::{read_capture, udp_payload};
 use support::{Helper, ensure, eventually};
 use weft_wire::packet::Header;
 
-use super::fast_datapath::{TAKEN, TRUST};
+use super::fast_datapath::{FASTDP_TIMEOUT, TRUST_LAN};
+use super::shell::sh;
 
 const HOSTS: [&str; 3] = ["host1", "host2", "host3"];
 const PASSWORD: &str = "--password=the-password-of-this-lab";
-/// A policy that admits everybody: the rules are there, and must not lapse.
-pub(super) const POLICY: &str =
+/// A policy that admits all traffic. It makes the routers install policy rules, which must survive a handover.
+pub(super) const ALLOW_ALL_POLICY: &str =
     r#"{"kind": "NetworkPolicy", "metadata": {"name": "all"}, "spec": {"podSelector": {}, "ingress": [{}]}}"#;
 
-pub(super) fn sh(lab: &Lab, host: &str, script: &str) -> String {
-    lab.ok(host, &["sh", "-ec", script])
-}
-
-pub(super) fn address(lab: &Lab, name: &str) -> String {
+/// Waits until host1 resolves a name, and returns the address.
+pub(super) fn resolve(lab: &Lab, name: &str) -> String {
     eventually(name, SOON, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", name]).stdout;
         ensure(!found.is_empty(), "no address").map(|()| found.trim().to_owned())
     })
 }
 
-/// Ends tasks of the kind `steady`, of which none may have failed.
-#[track_caller]
-pub(super) fn end_unharmed(tasks: Vec<(String, Helper)>) {
-    let ended = tasks.into_iter().map(|(what, task)| thread::spawn(|| (what, task.end())));
-    let ended: Vec<_> = ended.collect::<Vec<_>>().into_iter().map(|end| end.join().unwrap()).collect();
-    let mut harmed = Vec::new();
-    for (what, lines) in &ended {
-        let numbers: Vec<u64> = lines[0].split(' ').map(|number| number.parse().unwrap()).collect();
-        println!(
-            "{what}: {} tried, {} failed, the longest took {:.1} ms",
-            numbers[0],
-            numbers[1],
-            numbers[2] as f64 / 1e3
-        );
-        harmed.extend((numbers[0] == 0 || numbers[1] > 0).then_some((what, lines)));
+/// A running `steady` task, which repeats a ping, a DNS query or a TCP connection and counts the failures.
+pub(super) struct SteadyTask {
+    description: String,
+    pub(super) helper: Helper,
+}
+
+/// The totals that a `steady` task reports in its first line.
+struct SteadyTotals {
+    tried: u64,
+    failed: u64,
+    slowest_micros: u64,
+}
+
+impl SteadyTotals {
+    fn parse(line: &str) -> Self {
+        let numbers: Vec<u64> = line.split(' ').map(|number| number.parse().unwrap()).collect();
+        Self { tried: numbers[0], failed: numbers[1], slowest_micros: numbers[2] }
     }
-    assert!(harmed.is_empty(), "{harmed:?}");
 }
 
-pub(super) fn steady(lab: &Lab, place: &str, what: &str, to: &str) -> (String, Helper) {
-    (format!("{place}: {what} {to}"), lab.helper(place, &["steady", what, to]))
+/// Starts a `steady` task on a node; `action` is `ping`, `query` or `connect`.
+pub(super) fn start_steady(lab: &Lab, node: &str, action: &str, to: &str) -> SteadyTask {
+    SteadyTask { description: format!("{node}: {action} {to}"), helper: lab.helper(node, &["steady", action, to]) }
 }
 
-/// How many processes of a host have a data plane.
-fn routers(lab: &Lab, host: &str) -> usize {
+/// Stops `steady` tasks in parallel, and asserts that each made at least one attempt and had no failure.
+#[track_caller]
+pub(super) fn stop_without_failures(tasks: Vec<SteadyTask>) {
+    let mut stopping = Vec::new();
+    for SteadyTask { description, helper } in tasks {
+        stopping.push((description, thread::spawn(|| helper.end())));
+    }
+
+    let mut failures = Vec::new();
+    for (description, thread) in stopping {
+        let lines = thread.join().unwrap();
+        let SteadyTotals { tried, failed, slowest_micros } = SteadyTotals::parse(&lines[0]);
+        println!(
+            "{description}: {tried} tried, {failed} failed, the longest took {:.1} ms",
+            slowest_micros as f64 / 1e3
+        );
+        if tried == 0 || failed > 0 {
+            failures.push((description, lines));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:?}");
+}
+
+/// Returns the number of processes on a host that run a data plane.
+fn router_count(lab: &Lab, host: &str) -> usize {
     let found = sh(lab, host, "grep -ls weft-networks /proc/[0-9]*/task/*/comm || true");
     found.lines().count()
 }
 
-fn has_one_router(lab: &Lab, host: &str) {
+fn wait_for_single_router(lab: &Lab, host: &str) {
     eventually("one router runs", SOON * 2, || {
         ensure(lab.exec(host, &["weft", "status"]).code == Some(0), "none answers")?;
-        let count = routers(lab, host);
+        let count = router_count(lab, host);
         ensure(count == 1, count)
     });
 }
 
-pub(super) fn terminations(lab: &Lab, host: &str) -> u64 {
+/// Returns the number of connections to peers that have ended on a host.
+pub(super) fn connection_terminations(lab: &Lab, host: &str) -> u64 {
     metrics(lab, host)["weft_connection_terminations_total"]
 }
 
@@ -83,17 +107,21 @@ fn each_router_is_replaced_twenty_times_and_nothing_fails() {
 fn replace_each_router_under_load(times: usize) {
     let lab = Lab::up("handover", 3, 1, &[PASSWORD]);
     let service = "weft service add web --port 8080 --label app=web";
-    sh(&lab, "host1", &format!("echo '{POLICY}' | weft policy apply -; {service}"));
+    sh(&lab, "host1", &format!("echo '{ALLOW_ALL_POLICY}' | weft policy apply -; {service}"));
     sh(&lab, "host2", "weft attach --label app=web netns:c2");
     let _server = lab.helper("c2", &["service-serve"]);
-    let (web, c2, c3) = (format!("{}:8080", address(&lab, "web")), address(&lab, "c2"), address(&lab, "c3"));
+    let web = format!("{}:8080", resolve(&lab, "web"));
+    let c2 = resolve(&lab, "c2");
+    let c3 = resolve(&lab, "c3");
     eventually("the service answers", SOON, || {
         let answer = lab.task("c3", &["service-call", &web, "1"]).remove(0);
         ensure(answer.starts_with(&c2), answer)
     });
-    let (sink, stream) = (lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]), lab.helper("c2", &["flow", &c3, "7000"]));
-    let pings = [steady(&lab, "c1", "ping", &c2), steady(&lab, "c3", "ping", &address(&lab, "c1"))];
-    let tasks = vec![steady(&lab, "c1", "query", "c3.weft.local"), steady(&lab, "c3", "connect", &web)];
+    let sink = lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]);
+    let stream = lab.helper("c2", &["flow", &c3, "7000"]);
+    let pings = [start_steady(&lab, "c1", "ping", &c2), start_steady(&lab, "c3", "ping", &resolve(&lab, "c1"))];
+    let tasks = vec![start_steady(&lab, "c1", "query", "c3.weft.local"), start_steady(&lab, "c3", "connect", &web)];
+
     let is_done = AtomicBool::new(false);
     let attached = thread::scope(|scope| {
         let attaching = scope.spawn(|| {
@@ -110,20 +138,21 @@ fn replace_each_router_under_load(times: usize) {
         assert!(failed.is_empty(), "{failed:?}");
         attaching.join().unwrap()
     });
-    end_unharmed(tasks);
+    stop_without_failures(tasks);
     // At this rate a queue overflows whenever a busy machine stalls a process, with or without a handover.
-    for (what, pings) in pings {
-        let lines = pings.end();
-        let numbers: Vec<u64> = lines[0].split(' ').map(|n| n.parse().unwrap()).collect();
-        println!("{what}: {} tried, {} lost, the longest took {} ms", numbers[0], numbers[1], numbers[2] / 1000);
-        assert!(numbers[1] * 200 < numbers[0], "{what}: {lines:?}");
+    for SteadyTask { description, helper } in pings {
+        let lines = helper.end();
+        let SteadyTotals { tried, failed, slowest_micros } = SteadyTotals::parse(&lines[0]);
+        println!("{description}: {tried} tried, {failed} lost, the longest took {} ms", slowest_micros / 1000);
+        assert!(failed * 200 < tried, "{description}: {lines:?}");
     }
+
     println!("{} containers attached", attached.len());
     let failed: Vec<_> = attached.iter().filter(|attach| attach.code != Some(0)).collect();
     assert!(failed.is_empty() && attached.len() > HOSTS.len(), "{failed:?}");
     assert_eq!(stream.end(), sink.wait());
     for host in HOSTS {
-        has_one_router(&lab, host);
+        wait_for_single_router(&lab, host);
         let log = sh(&lab, host, "cat /var/lib/weft/weft.log");
         let after = &log[log.find("handed over").unwrap()..];
         assert!(!after.contains("WARN") && !after.contains("ERROR"), "{after}");
@@ -131,11 +160,11 @@ fn replace_each_router_under_load(times: usize) {
 }
 
 #[test]
-fn the_fast_datapath_gateways_and_further_networks_stay_as_they_are() {
+fn a_handover_keeps_the_fast_datapath_gateways_and_further_networks() {
     let lab = Lab::bare("handover-all", 4, 1);
     sh(&lab, "host4", "ip addr add 10.9.0.1 dev lo");
     for host in HOSTS {
-        let launch = format!("weft launch {} host1 host2", TRUST.join(" "));
+        let launch = format!("weft launch {} host1 host2", TRUST_LAN.join(" "));
         sh(&lab, host, &format!("ip route add 10.9.0.0/16 via 198.18.0.4; {launch}"));
     }
     for (n, host) in (1..).zip(HOSTS) {
@@ -148,36 +177,39 @@ fn the_fast_datapath_gateways_and_further_networks_stay_as_they_are() {
     }
     sh(&lab, "host1", "weft gateway add office --to 10.9.0.0/16 --host host2 --host host3");
     lab.pings("c1", "10.9.0.1", SOON);
-    let is_fast = |host| {
+    let check_fastdp = |host| {
         let shown = lab.ok(host, &["weft", "status", "connections"]);
         ensure(shown.matches("unencrypted fastdp").count() == 2, shown)
     };
-    eventually("the kernels carry frames", TAKEN, || HOSTS.into_iter().try_for_each(is_fast));
+    eventually("frames take the fast datapath", FASTDP_TIMEOUT, || HOSTS.into_iter().try_for_each(check_fastdp));
     let blue = "ip netns exec b weft lab ping 10.7.0.3";
     eventually("blue works", SOON, || ensure(lab.exec("host2", &["sh", "-c", blue]).code == Some(0), "no"));
-    let carrier = || sh(&lab, "host1", "weft gateway list --json | grep -o '\"since\": *[0-9]*'");
-    let before = carrier();
-    let tasks = vec![steady(&lab, "c1", "ping", "10.9.0.1"), steady(&lab, "c1", "ping", &address(&lab, "c3"))];
+    let active_since = || sh(&lab, "host1", "weft gateway list --json | grep -o '\"since\": *[0-9]*'");
+    let before = active_since();
+    let tasks =
+        vec![start_steady(&lab, "c1", "ping", "10.9.0.1"), start_steady(&lab, "c1", "ping", &resolve(&lab, "c3"))];
     for host in HOSTS.repeat(3) {
         let pings = format!("{blue} --count 20 >/run/pings & weft restart; wait; cat /run/pings");
-        match host {
-            "host2" => assert!(sh(&lab, host, &pings).contains("20/20")),
-            _ => drop(sh(&lab, host, "weft restart")),
+        if host == "host2" {
+            assert!(sh(&lab, host, &pings).contains("20/20"));
+        } else {
+            sh(&lab, host, "weft restart");
         }
-        HOSTS.into_iter().try_for_each(is_fast).unwrap();
+        HOSTS.into_iter().try_for_each(check_fastdp).unwrap();
     }
-    end_unharmed(tasks);
-    assert_eq!(carrier(), before);
+    stop_without_failures(tasks);
+    assert_eq!(active_since(), before);
 }
 
-/// Each message is held back for a moment, in which one of the two is killed.
+/// `strace` delays each handover message for a second, during which the old or the new router is killed.
 #[test]
-fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_twice() {
+fn killing_either_router_at_any_handover_step_leaves_one_running_and_reuses_no_nonce() {
     let lab = Lab::up("handover-kill", 2, 1, &[]);
     let folder = tempfile::tempdir().unwrap();
     let (captured, file) = shared_file(&folder, "captured");
     let capture = lab.helper("host2", &["capture", "eth0", &file]);
-    let pings = steady(&lab, "c1", "ping", &address(&lab, "c2")).1;
+    let pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2")).helper;
+
     let steps =
         [("new", 1, "POST"), ("old", 1, "Offer"), ("new", 2, "Ready"), ("old", 2, "Sessions"), ("new", 3, "Done")];
     for (sender, number, message) in steps {
@@ -202,20 +234,22 @@ fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_tw
                 new=$(cat /run/new); kill -9 ${victim}; while [ -e /proc/${victim}/exe ]; do sleep 0.02; done"
             );
             sh(&lab, "host1", &script);
-            // The survivor may be about to start over, or to end.
-            eventually("it can be replaced in turn", SOON * 2, || {
+            // The remaining router may be about to restart or to exit.
+            eventually("the remaining router can be replaced", SOON * 2, || {
                 let restart = lab.exec("host1", &["weft", "restart"]);
                 ensure(restart.code == Some(0), restart.stderr)
             });
-            has_one_router(&lab, "host1");
+            wait_for_single_router(&lab, "host1");
             lab.pings("c1", "c2", SOON);
         }
     }
+
     pings.end();
     capture.end();
     let captured = fs::read(captured).unwrap();
-    let datagrams = read_capture(&captured).into_iter().filter_map(|frame| udp_payload(frame, 6783));
-    let nonces: Vec<_> = datagrams
+    let nonces: Vec<_> = read_capture(&captured)
+        .into_iter()
+        .filter_map(|frame| udp_payload(frame, 6783))
         .map(|bytes| Header::parse(bytes).unwrap())
         .map(|header| (header.receiver, header.counter.0))
         .collect();
@@ -226,9 +260,13 @@ fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_tw
 #[test]
 fn a_router_that_cannot_start_harms_nothing_and_says_why() {
     let lab = Lab::up("handover-fail", 2, 1, &[PASSWORD]);
-    let (router, _taken) = (lab.router("host1"), lab.helper("host1", &["world-serve", "7000"]));
-    let tasks = vec![steady(&lab, "c1", "ping", &address(&lab, "c2")), steady(&lab, "c1", "query", "c2.weft.local")];
-    for (wrong, why) in [
+    let router = lab.router("host1");
+    let _port_holder = lab.helper("host1", &["world-serve", "7000"]);
+    let tasks = vec![
+        start_steady(&lab, "c1", "ping", &resolve(&lab, "c2")),
+        start_steady(&lab, "c1", "query", "c2.weft.local"),
+    ];
+    for (flag, expected) in [
         ("--mtu=none", "none is not a"),
         ("--no-such-flag", "--no-such-flag"),
         ("--status-addr=127.0.0.1:7000", "cannot listen for status requests"),
@@ -237,38 +275,40 @@ fn a_router_that_cannot_start_harms_nothing_and_says_why() {
         ("--name=02:00:00:00:00:01", "give the same --name"),
         ("--password-file=/nonexistent", "/nonexistent"),
     ] {
-        let restart = lab.exec("host1", &["weft", "restart", wrong]);
-        assert!(restart.code != Some(0) && restart.stderr.contains(why), "{restart:?}");
+        let restart = lab.exec("host1", &["weft", "restart", flag]);
+        assert!(restart.code != Some(0) && restart.stderr.contains(expected), "{restart:?}");
     }
-    let stranger = "setpriv --reuid=65534 --regid=65534 --clear-groups --inh-caps=+net_admin --ambient-caps=+net_admin";
-    let stranger = format!(
-        "cp {} /run/copy; chmod 666 /run/weft/weft.sock; {stranger} /run/copy launch --foreground --takeover",
+
+    let as_nobody =
+        "setpriv --reuid=65534 --regid=65534 --clear-groups --inh-caps=+net_admin --ambient-caps=+net_admin";
+    let takeover = format!(
+        "cp {} /run/copy; chmod 666 /run/weft/weft.sock; {as_nobody} /run/copy launch --foreground --takeover",
         built()
     );
-    let refused = lab.exec("host1", &["sh", "-c", &stranger]).failure(1);
+    let refused = lab.exec("host1", &["sh", "-c", &takeover]).failure(1);
     assert!(refused.contains("run it as root"), "{refused}");
-    end_unharmed(tasks);
-    assert_eq!((lab.router("host1"), terminations(&lab, "host2")), (router, 0));
+    stop_without_failures(tasks);
+    assert_eq!((lab.router("host1"), connection_terminations(&lab, "host2")), (router, 0));
 }
 
-/// As in a pod, where the resolver has no network namespace of its own.
+/// The router runs without CAP_SYS_ADMIN, as in a pod, so the resolver has no network namespace of its own.
 #[test]
 fn a_resolver_on_the_hosts_bridge_is_handed_over_too() {
     let lab = Lab::up("handover-pod", 1, 1, &[]);
     let weft = "setpriv --bounding-set=-sys_admin weft";
     sh(&lab, "host1", &format!("weft stop; {weft} launch"));
-    let queries = steady(&lab, "c1", "query", "c1.weft.local");
+    let queries = start_steady(&lab, "c1", "query", "c1.weft.local");
     let restarts = format!(
         "ip -4 monitor address >/run/changes & for n in 1 2 3; do {weft} restart; done >&2; kill $!; cat /run/changes"
     );
     assert_eq!(sh(&lab, "host1", &restarts), "");
-    end_unharmed(vec![queries]);
+    stop_without_failures(vec![queries]);
 }
 
 #[test]
 fn a_restart_takes_new_settings_and_keeps_the_others() {
     let lab = Lab::up("handover-flags", 2, 1, &[PASSWORD, "--dns-ttl=7"]);
-    let queries = steady(&lab, "c2", "query", "c1.weft.local");
+    let queries = start_steady(&lab, "c2", "query", "c1.weft.local");
     let tcp_connections = || sh(&lab, "host2", "ss -Hnt state established | awk '{ print $3, $4 }'");
     for (flag, is_reconnected) in [
         ("--nickname=first", false),
@@ -278,95 +318,98 @@ fn a_restart_takes_new_settings_and_keeps_the_others() {
         ("--host=198.18.0.1", true),
         ("--mtu=1300", true),
     ] {
-        let (lost, before) = (terminations(&lab, "host2"), tcp_connections());
+        let terminations_before = connection_terminations(&lab, "host2");
+        let before = tcp_connections();
         lab.ok("host1", &["weft", "restart", flag]);
         lab.pings("c1", "c2", SOON);
         assert_eq!(tcp_connections() != before, is_reconnected, "{flag}");
-        assert!(is_reconnected || terminations(&lab, "host2") == lost, "{flag}");
+        assert!(is_reconnected || connection_terminations(&lab, "host2") == terminations_before, "{flag}");
     }
-    end_unharmed(vec![queries]);
+    stop_without_failures(vec![queries]);
     let settings = sh(&lab, "host1", "weft settings | tr -s ' '");
     for setting in ["dns-ttl 7", "nickname first", "mtu 1300"] {
         assert!(settings.contains(setting), "{settings}");
     }
-    // Nothing that it has learned goes into another network.
+    // With another password the router is in another network, and must not keep the names that it learned.
     lab.ok("host1", &["weft", "restart", "--password=the-password-of-another-lab"]);
     assert_eq!(lab.exec("host1", &["weft", "dns-lookup", "c2"]).stdout, "");
     assert!(lab.ping("c2", "c1").is_err());
 }
 
 #[test]
-fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() {
-    for before in predecessors() {
+fn a_released_router_is_replaced_with_its_settings_and_its_neighbour_stays_connected() {
+    for release in predecessors() {
         let lab = Lab::bare("handover-release", 2, 1);
         for host in ["host1", "host2"] {
-            sh(&lab, host, &format!("{before} launch {PASSWORD} host1 host2"));
+            sh(&lab, host, &format!("{release} launch {PASSWORD} host1 host2"));
         }
         for (n, host) in [(1, "host1"), (2, "host2")] {
-            sh(&lab, host, &format!("{before} attach --name c{n} netns:c{n}"));
+            sh(&lab, host, &format!("{release} attach --name c{n} netns:c{n}"));
         }
         // A release that can hand over is replaced under traffic, and takes over again at the end.
-        let can_hand_over = lab.exec("host1", &[&before, "restart", "--help"]).code == Some(0);
+        let can_hand_over = lab.exec("host1", &[&release, "restart", "--help"]).code == Some(0);
         if !can_hand_over {
             lab.ok("host1", &["weft", "restart"]);
         }
         lab.pings("c1", "c2", SOON);
-        let lost = terminations(&lab, "host2");
-        let tasks =
-            vec![steady(&lab, "c2", "ping", &address(&lab, "c1")), steady(&lab, "c2", "query", "c1.weft.local")];
+        let terminations_before = connection_terminations(&lab, "host2");
+        let tasks = vec![
+            start_steady(&lab, "c2", "ping", &resolve(&lab, "c1")),
+            start_steady(&lab, "c2", "query", "c1.weft.local"),
+        ];
         for _ in 0..5 {
             lab.ok("host1", &["weft", "restart"]);
         }
         assert_eq!(lab.report("host1").version, env!("CARGO_PKG_VERSION"));
         if can_hand_over {
-            lab.ok("host1", &[&before, "restart"]);
+            lab.ok("host1", &[&release, "restart"]);
         }
-        end_unharmed(tasks);
-        assert_eq!(terminations(&lab, "host2"), lost);
+        stop_without_failures(tasks);
+        assert_eq!(connection_terminations(&lab, "host2"), terminations_before);
     }
 }
 
 #[test]
-fn a_supervised_router_stands_by_and_is_back_when_its_successor_ends() {
+fn a_supervised_router_stands_by_and_resumes_when_its_successor_exits() {
     let lab = Lab::bare("standby", 1, 0);
     let launch = "weft launch --foreground --takeover >>/run/log 2>&1 & echo $!";
-    let is_router = |pid: &str| {
-        eventually("it is the router", SOON, || {
+    let wait_until_router = |pid: &str| {
+        eventually("the process is the router", SOON, || {
             let found = lab.exec("host1", &["cat", "/run/weft/weft.pid"]).stdout;
             ensure(found == pid, found)
         });
-        has_one_router(&lab, "host1");
+        wait_for_single_router(&lab, "host1");
     };
     let first = sh(&lab, "host1", launch);
-    is_router(&first);
+    wait_until_router(&first);
     let second = sh(&lab, "host1", launch);
-    is_router(&second);
+    wait_until_router(&second);
     sh(&lab, "host1", &format!("kill {second}"));
-    is_router(&first);
+    wait_until_router(&first);
     let third = sh(&lab, "host1", launch);
-    is_router(&third);
+    wait_until_router(&third);
     sh(&lab, "host1", &format!("kill {0}; while [ -e /proc/{0}/exe ]; do sleep 0.02; done", first.trim()));
-    is_router(&third);
+    wait_until_router(&third);
 }
 
 #[test]
-fn over_a_stop_names_stay_and_a_container_waits_for_the_router() {
+fn across_stop_and_launch_names_still_resolve_and_an_attach_waits_for_the_router() {
     let lab = Lab::up("stop-launch", 2, 1, &[]);
-    let queries = steady(&lab, "c2", "query", "c1.weft.local");
+    let queries = start_steady(&lab, "c2", "query", "c1.weft.local");
     let script = "ip netns add late; weft stop; (sleep 1; weft launch) >/dev/null 2>&1 & weft attach netns:late";
     sh(&lab, "host1", script);
-    end_unharmed(vec![queries]);
+    stop_without_failures(vec![queries]);
 
-    // Its neighbour is slow to tell it the names.
+    // The neighbour is frozen, so the new router learns the names late.
     let neighbour = lab.router("host2");
     sh(&lab, "host2", &format!("kill -STOP {neighbour}"));
     sh(&lab, "host1", "weft stop; weft launch --foreground >/dev/null 2>&1 &");
-    eventually("it runs", SOON, || ensure(lab.exec("host1", &["weft", "status"]).code == Some(0), "no"));
-    let queries = steady(&lab, "c1", "query", "c2.weft.local");
+    eventually("the router runs", SOON, || ensure(lab.exec("host1", &["weft", "status"]).code == Some(0), "no"));
+    let queries = start_steady(&lab, "c1", "query", "c2.weft.local");
     sh(&lab, "host2", &format!("kill -CONT {neighbour}"));
     lab.pings("c1", "c2", SOON);
-    // The first query waits. How long the two take to connect decides what becomes of it and of later ones.
-    let failures = queries.1.end();
-    let is_denied = |line: &String| line.starts_with("query 0: code");
-    assert!(!failures.iter().any(is_denied), "{failures:?}");
+    // The first query must wait instead of getting an error code. Whether it and later ones time out depends on how
+    // fast the routers connect.
+    let failures = queries.helper.end();
+    assert!(!failures.iter().any(|line| line.starts_with("query 0: code")), "{failures:?}");
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use support::{Helper, tasks};
 
-/// Performs the task if this process was started as a helper. Otherwise it tests that a helper starts and ends.
+/// Performs the task if this process was started as a helper. Otherwise tests that a helper starts and stops.
 #[test]
 fn helper() {
     if !tasks::perform_task() {

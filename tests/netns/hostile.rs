@@ -1,4 +1,4 @@
-//! Strangers on the underlay: noise, replays and forgeries do no harm, and are counted.
+//! Attackers on the underlay: noise, replays and forgeries do no harm, and are counted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,59 +10,58 @@ use support::tasks::{read_capture, udp_payload};
 use support::{Helper, ensure, eventually};
 use weft_api::report::{ConnectionState, Known};
 
-use super::policies::apply;
+use super::policies::apply_policy;
 
 #[test]
 fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_over() {
     let lab = Lab::up("steal", 2, 2, &[]);
     let mac = lab.mac("c3");
     lab.pings("c1", "c3", SOON);
-    eventually("host1 knows whose it is", SOON, || {
+    eventually("host1 has the MAC as registered", SOON, || {
         let macs = lab.report("host1").router.macs;
-        let mut known = macs.iter().filter(|known| known.mac == mac);
-        let registered = known.any(|known| known.known == Known::Registered);
+        let registered = macs.iter().any(|entry| entry.mac == mac && entry.known == Known::Registered);
         ensure(registered, format!("{macs:?}"))
     });
     lab.task("c2", &["frames-as", "ethwe", &mac.to_string(), "3", "10"]);
-    let printed = lab.ok("c1", &["weft", "lab", "ping", "--count", "10", "c3"]);
-    assert!(printed.contains("10/10 answers"), "{printed}");
+    let stdout = lab.ok("c1", &["weft", "lab", "ping", "--count", "10", "c3"]);
+    assert!(stdout.contains("10/10 answers"), "{stdout}");
 }
 
 #[test]
-fn a_container_does_not_become_a_peer() {
+fn a_container_cannot_connect_to_its_hosts_router_as_a_peer() {
     let lab = Lab::up("intruder", 2, 1, &[]);
     let exposed = lab.ok("host1", &["weft", "expose"]);
     lab.pings("c1", exposed.trim(), SOON);
-    let enters = |place, to: &str| lab.task(place, &["member", "enters", to, "-"]).concat();
+    let try_to_join = |node, to: &str| lab.task(node, &["member", "enters", to, "-"]).concat();
     for address in ["169.254.67.83", exposed.trim()] {
-        assert_eq!(enters("c1", address), "is none", "{address}");
+        assert_eq!(try_to_join("c1", address), "is none", "{address}");
     }
-    // A host does.
-    assert_eq!(enters("host2", "host1"), "is a peer");
+    // The same attempt from a host succeeds.
+    assert_eq!(try_to_join("host2", "host1"), "is a peer");
 }
 
 #[test]
 fn noise_and_replays_leave_the_router_alive_and_are_counted() {
     let lab = Lab::up("hostile", 3, 1, &["--password", "a-password-for-the-lan"]);
     let folder = tempfile::tempdir().unwrap();
-    let (path, text) = shared_file(&folder, "frames");
-    let capture = lab.helper("lan", &["capture", "host1", &text]);
+    let (path, capture_file) = shared_file(&folder, "frames");
+    let capture = lab.helper("lan", &["capture", "host1", &capture_file]);
     let ping = ["weft", "lab", "ping", "--count", "10", "c1"];
     assert!(lab.ok("c2", &ping).contains("10/10 answers"));
     capture.end();
     let captured = fs::read(path).unwrap();
-    let known = read_capture(&captured).iter().filter(|frame| udp_payload(frame, 6783).is_some()).count();
-    assert!(known >= 20, "only {known} datagrams to replay");
+    let datagrams = read_capture(&captured).iter().filter(|frame| udp_payload(frame, 6783).is_some()).count();
+    assert!(datagrams >= 20, "only {datagrams} datagrams to replay");
     let pid = lab.router("host1");
     let before = drops(&lab);
 
-    // Host 3 plays the stranger as well: only its own socket tells it apart.
+    // host3 is also the attacker: only the source port distinguishes the noise from its router's datagrams.
     let noise = [
         lab.helper("host3", &["udp-noise", "host1", "6783", "20000"]),
-        lab.helper("host3", &["udp-replay", "host1", "6783", &text]),
+        lab.helper("host3", &["udp-replay", "host1", "6783", &capture_file]),
         lab.helper("host3", &["tcp-noise", "host1", "6783", "300"]),
     ];
-    while_it_lasts(&lab, noise);
+    ping_during_noise(&lab, noise);
 
     assert_eq!(lab.router("host1"), pid, "the router was started again");
     let report = lab.report("host1");
@@ -71,33 +70,33 @@ fn noise_and_replays_leave_the_router_alive_and_are_counted() {
         assert!(states.contains(&ConnectionState::Established), "{report:?}");
     }
     let after = drops(&lab);
-    let more = |reason: &str| after[reason] - before[reason];
-    assert!(more("malformed_packet") + more("unknown_receiver") > 10_000, "noise is counted: {after:?}");
-    // Each datagram for host 1 was sent again as it was, and with bytes changed: with a counter not seen
-    // before, only its seal tells it from a true one.
-    assert!(more("replayed") + more("too_old") > 10, "{after:?}");
-    assert!(more("forged") > 10, "{after:?}");
+    let new_drops = |reason: &str| after[reason] - before[reason];
+    assert!(new_drops("malformed_packet") + new_drops("unknown_receiver") > 10_000, "noise is counted: {after:?}");
+    // Each datagram for host1 was replayed unchanged, and again with altered bytes. An altered datagram with a new
+    // counter can be rejected only by its authentication tag.
+    assert!(new_drops("replayed") + new_drops("too_old") > 10, "{after:?}");
+    assert!(new_drops("forged") > 10, "{after:?}");
 }
 
 #[test]
-fn strangers_do_not_fill_the_disk_through_the_log() {
+fn refused_connections_do_not_flood_the_log() {
     let lab = Lab::bare("scribble", 2, 0);
     lab.ok("host1", &["weft", "launch"]);
-    let lines = || {
+    let log_lines = || {
         let count = lab.ok("host1", &["sh", "-c", "wc -l < /var/lib/weft/weft.log"]);
         count.trim().parse::<u64>().unwrap()
     };
-    let before = lines();
+    let before = log_lines();
     let task = ["member", "knocks", "host1", "-", "other", "0"];
-    let stranger = lab.helper("host2", &task);
+    let attacker = lab.helper("host2", &task);
     thread::sleep(Duration::from_secs(10));
-    stranger.end();
-    let more = lines() - before;
-    assert!((1..80).contains(&more), "{more} lines");
+    attacker.end();
+    let new_lines = log_lines() - before;
+    assert!((1..80).contains(&new_lines), "{new_lines} lines");
 }
 
 #[test]
-fn what_a_member_says_of_another_peer_does_not_outlive_it() {
+fn forged_gossip_about_a_peer_does_not_block_its_updates_after_a_restart() {
     let lab = Lab::bare("ghost", 3, 0);
     let password = "WEFT_PASSWORD=a-password-for-the-lan";
     let launch = |host, peer| lab.ok(host, &["env", password, "weft", "launch", peer]);
@@ -111,24 +110,25 @@ fn what_a_member_says_of_another_peer_does_not_outlive_it() {
     launch("host1", "host2");
     let add = ["weft", "dns-add", "10.32.9.9", "--name", "late.weft.local"];
     lab.ok("host1", &add);
-    eventually("host2 hears of it", SOON * 2, || {
+    eventually("host2 learns the new name", SOON * 2, || {
         let found = lab.exec("host2", &["weft", "dns-lookup", "late"]);
         ensure(found.stdout.trim() == "10.32.9.9", format!("{found:?}"))
     });
 }
 
 #[test]
-fn what_a_member_says_keeps_no_later_change_out_nor_the_member_in() {
+fn a_malicious_members_objects_block_neither_later_changes_nor_its_revocation() {
     let lab = Lab::bare("spoiler", 3, 0);
-    let (password, launch) = ("a-password-for-the-lan", "weft launch --password");
+    let password = "a-password-for-the-lan";
+    let launch = "weft launch --password";
     lab.ok("host1", &["sh", "-c", &format!("{launch} {password}")]);
     lab.ok("host2", &["sh", "-c", &format!("{launch} {password} host1")]);
     let member = lab.helper("host3", &["member", "spoils", "host2", password]);
-    eventually("host1 has heard of many passwords", SOON, || {
+    eventually("host1 has received many passwords", SOON, || {
         let passwords = lab.ok("host1", &["weft", "password", "list"]);
         ensure(passwords.lines().count() == 32, passwords)
     });
-    apply(&lab, "host1", &json!({ "podSelector": {} }));
+    apply_policy(&lab, "host1", &json!({ "podSelector": {} }));
     eventually("host2 has the policy", SOON, || {
         let policies = lab.ok("host2", &["weft", "policy", "list"]);
         ensure(policies.contains("default/p"), policies)
@@ -137,19 +137,20 @@ fn what_a_member_says_keeps_no_later_change_out_nor_the_member_in() {
     assert!(refused.failure(1).contains("32 passwords already"));
     lab.ok("host1", &["weft", "revoke", "host2"]);
     drop(member);
-    for known in [password, "spoilt"] {
-        let entered = lab.task("host3", &["member", "enters", "host1", known]);
-        assert_eq!(entered, ["is none"], "{known}");
+    for old_password in [password, "spoilt"] {
+        let entered = lab.task("host3", &["member", "enters", "host1", old_password]);
+        assert_eq!(entered, ["is none"], "{old_password}");
     }
 }
 
-/// Containers talk on while it is noisy; a ping may get lost where the noise fills a socket.
-fn while_it_lasts(lab: &Lab, noise: [Helper; 3]) {
+/// Asserts that containers reach each other during and after the noise. A few pings may be lost while the noise fills a
+/// socket buffer.
+fn ping_during_noise(lab: &Lab, noise: [Helper; 3]) {
     let ping = ["weft", "lab", "ping", "--count", "20", "c1"];
-    let printed = lab.ok("c2", &ping);
-    let answered = printed.split(": ").nth(1).unwrap();
+    let stdout = lab.ok("c2", &ping);
+    let answered = stdout.split(": ").nth(1).unwrap();
     let answered: u32 = answered.split('/').next().unwrap().parse().unwrap();
-    assert!(answered >= 15, "{printed}");
+    assert!(answered >= 15, "{stdout}");
     for helper in noise {
         helper.wait();
     }
@@ -157,7 +158,7 @@ fn while_it_lasts(lab: &Lab, noise: [Helper; 3]) {
     lab.ping("c3", "c1").unwrap();
 }
 
-/// Drops of host 1 by reason, as `/metrics` has them; those of the report agree.
+/// Returns host1's drop counters by reason from `/metrics`, and asserts that those in its report are no lower.
 fn drops(lab: &Lab) -> BTreeMap<String, u64> {
     let metrics = metrics(lab, "host1");
     let drops: BTreeMap<_, _> = metrics

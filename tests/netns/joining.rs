@@ -4,54 +4,55 @@ use serde_json::{Value, json};
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually, run};
 
-use super::certificates::{BACK, comes_to_show};
-use super::handover::sh;
-use super::roster::comes_to_be_well;
+use super::certificates::{RECONNECT_TIMEOUT, wait_for_output};
+use super::roster::wait_until_healthy;
+use super::shell::sh;
 
 const SETTINGS: &str =
     "--ipalloc-range 10.99.0.0/16 --ipalloc-default-subnet 10.99.4.0/24 --mtu 1300 --dns-domain corp.test.";
 
-/// The line that `weft invite` prints.
+/// Runs `weft invite` on a host, and returns the `weft join` command that it prints.
 pub(super) fn invite(lab: &Lab, host: &str, flags: &str) -> String {
     sh(lab, host, &format!("weft invite {flags}")).trim().to_owned()
 }
 
 /// Attaches the container with this number to its host; returns its address.
-pub(super) fn attach(lab: &Lab, n: u16) -> String {
+pub(super) fn attach_container(lab: &Lab, n: u16) -> String {
     sh(lab, &format!("host{n}"), &format!("weft attach --name c{n} netns:c{n}"))
 }
 
+/// Attaches c2 on host2, and asserts that its subnet, MTU and DNS domain are those of [`SETTINGS`].
 #[track_caller]
-fn has_the_settings(lab: &Lab) {
-    let address = attach(lab, 2);
+fn assert_settings_adopted(lab: &Lab) {
+    let address = attach_container(lab, 2);
     assert!(address.starts_with("10.99.4."), "{address}");
     assert_eq!(sh(lab, "c2", "cat /sys/class/net/ethwe/mtu"), "1300\n");
     lab.pings("c2", "c1.corp.test", SOON);
 }
 
 #[test]
-fn a_host_that_is_told_a_peer_and_the_password_adopts_the_settings_and_keeps_them() {
+fn a_host_given_a_peer_and_the_password_adopts_and_keeps_the_networks_settings() {
     let lab = Lab::bare("adopt", 2, 1);
     let launch = "WEFT_PASSWORD=the-password-of-this-lab weft launch";
     sh(&lab, "host1", &format!("{launch} {SETTINGS}"));
-    attach(&lab, 1);
+    attach_container(&lab, 1);
     sh(&lab, "host2", &format!("{launch} host1"));
-    has_the_settings(&lab);
+    assert_settings_adopted(&lab);
     assert_eq!(lab.report("host1").warnings, Vec::<String>::new());
     sh(&lab, "host1", "weft stop");
     sh(&lab, "host2", &format!("weft stop; {launch}"));
     sh(&lab, "host1", &format!("{launch} {SETTINGS}"));
-    has_the_settings(&lab);
+    assert_settings_adopted(&lab);
 }
 
 #[test]
-fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
+fn the_join_command_is_enough_to_join_and_its_token_is_not_stored() {
     let lab = Lab::bare("invite", 3, 1);
     sh(&lab, "host1", &format!("weft launch {SETTINGS} --cluster ours --port 7000"));
-    attach(&lab, 1);
+    attach_container(&lab, 1);
     let line = invite(&lab, "host1", "");
     sh(&lab, "host2", &line);
-    has_the_settings(&lab);
+    assert_settings_adopted(&lab);
     let token = line.strip_prefix("weft join weft1_").unwrap();
     for host in ["host1", "host2"] {
         let all = sh(
@@ -60,7 +61,7 @@ fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
             "cat /var/lib/weft/* /proc/$(cat /run/weft/weft.pid)/cmdline /proc/$(cat /run/weft/weft.pid)/environ 2>&1 | tr -d '\\0'; weft report",
         );
         assert!(all.contains("certificate") && !all.contains(&token[24..60]), "{all}");
-        // After a reboot nothing is given any more.
+        // After a reboot the router is launched without any flags.
         lab.crash(host);
         sh(&lab, host, "weft launch");
     }
@@ -69,50 +70,51 @@ fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
 
     // The network is closed now, also to a host that knows all its settings.
     sh(&lab, "host3", &format!("weft launch {SETTINGS} --cluster ours --port 7000 host1"));
-    eventually("the stranger is refused", SOON, || {
+    eventually("the uninvited host is refused", SOON, || {
         let shown = sh(&lab, "host3", "weft debug connections");
         ensure(shown.contains("failed") && shown.contains("weft invite"), shown)
     });
     sh(&lab, "host3", &invite(&lab, "host1", ""));
-    attach(&lab, 3);
+    attach_container(&lab, 3);
     lab.pings("c3", "c2.corp.test", SOON);
 }
 
 #[test]
-fn an_invitation_that_does_not_serve_is_refused_with_its_reason() {
+fn an_invalid_invitation_is_refused_with_the_reason() {
     let lab = Lab::bare("uninvited", 4, 0);
-    let refused = |line: &str, reason: &str| {
-        let said = lab.exec("host3", &["sh", "-c", line]).failure(1);
-        assert!(said.contains(reason) && !said.contains("weft1_"), "{said}");
+    let assert_refused = |line: &str, reason: &str| {
+        let stderr = lab.exec("host3", &["sh", "-c", line]).failure(1);
+        assert!(stderr.contains(reason) && !stderr.contains("weft1_"), "{stderr}");
     };
     for host in ["host1", "host4"] {
         sh(&lab, host, "weft launch");
     }
-    let [used, good] = [(); 2].map(|()| invite(&lab, "host1", ""));
+    let used = invite(&lab, "host1", "");
+    let good = invite(&lab, "host1", "");
     let expired = invite(&lab, "host1", "--ttl 1s");
     let foreign = invite(&lab, "host4", "--address host1");
     sh(&lab, "host2", &used);
-    eventually("one has expired", SOON, || {
+    eventually("the short-lived invitation has expired", SOON, || {
         let shown = sh(&lab, "host1", "weft admin show");
         ensure(shown.matches("Invitation").count() == 1, shown)
     });
-    for wire in ["cut", "mend"] {
-        run(&mut lab.lab(wire, &["host1", "host2"])).success();
-        refused(&used, "was used already, by host2");
-        refused(&expired, "has expired");
-        refused(&good[..good.len() - 3], "was altered");
-        refused(&foreign, "for another network");
+    for action in ["cut", "mend"] {
+        run(&mut lab.lab(action, &["host1", "host2"])).success();
+        assert_refused(&used, "was used already, by host2");
+        assert_refused(&expired, "has expired");
+        assert_refused(&good[..good.len() - 3], "was altered");
+        assert_refused(&foreign, "for another network");
     }
     sh(&lab, "host1", "weft stop");
     sh(&lab, "host3", &format!("echo '{good}' | weft join - >/run/join.log 2>&1 &"));
-    comes_to_show(&lab, "host3", "cat /run/join.log", "is still good");
+    wait_for_output(&lab, "host3", "cat /run/join.log", "is still good");
     sh(&lab, "host1", "weft launch");
-    comes_to_show(&lab, "host3", "cat /run/join.log", "has joined");
-    comes_to_show(&lab, "host1", "weft host list", "host3");
+    wait_for_output(&lab, "host3", "cat /run/join.log", "has joined");
+    wait_for_output(&lab, "host1", "weft host list", "host3");
 }
 
 #[test]
-fn a_host_of_another_network_brings_no_ring_and_a_clone_gets_a_key_of_its_own() {
+fn joining_from_another_network_discards_the_old_ring_and_a_joining_clone_gets_a_new_key() {
     let lab = Lab::bare("foreign", 4, 1);
     sh(&lab, "host1", "weft launch; weft attach --name c1 10.32.0.9/12 netns:c1");
     let line = invite(&lab, "host1", "--reusable");
@@ -122,43 +124,43 @@ fn a_host_of_another_network_brings_no_ring_and_a_clone_gets_a_key_of_its_own() 
     sh(&lab, "host2", "weft attach --name c2 10.32.0.77/12 netns:c2");
     sh(&lab, "host3", "weft stop");
     sh(&lab, "host2", &format!("weft stop; {line}"));
-    lab.pings("c2", "c1", BACK);
+    lab.pings("c2", "c1", RECONNECT_TIMEOUT);
     let owners = lab.report("host1").ipam.unwrap().owners;
     assert!(owners.iter().all(|owner| owner.reachable), "{owners:?}");
-    comes_to_be_well(&lab, "host2");
+    wait_until_healthy(&lab, "host2");
 
-    // host4 has the state of host2, with the marks of a third machine.
+    // host4 gets the state of host2, with the hardware identifiers of a third machine.
     let mut state: Value = serde_json::from_str(&sh(&lab, "host2", "cat /var/lib/weft/state.json")).unwrap();
     state["machine"] = json!({ "id": "0000", "hardware": "1111", "macs": [] });
     let uuid = "mount -t tmpfs none /sys/class; mkdir -p /sys/class/dmi/id /sys/class/net; echo 2222 >/sys/class/dmi/id/product_uuid";
     sh(&lab, "host4", &format!("{uuid}; mkdir -p /var/lib/weft; echo '{state}' >/var/lib/weft/state.json"));
     assert!(lab.exec("host4", &["weft", "launch"]).failure(1).contains("an invitation of its own"));
     assert!(sh(&lab, "host4", &format!("{line} 2>&1")).contains("gets a new key"));
-    attach(&lab, 4);
-    lab.pings("c4", "c2", BACK);
+    attach_container(&lab, 4);
+    lab.pings("c4", "c2", RECONNECT_TIMEOUT);
     sh(&lab, "host4", "weft reset; [ ! -e /var/lib/weft/cloned-* ]");
 }
 
 #[test]
-fn the_state_file_is_enough_and_a_container_replaces_the_running_router() {
+fn a_joined_host_relaunches_from_its_state_file_and_a_foreground_join_takes_over() {
     let lab = Lab::bare("restored", 2, 1);
     sh(&lab, "host1", &format!("weft launch {SETTINGS} --cluster ours"));
-    attach(&lab, 1);
+    attach_container(&lab, 1);
     let line = invite(&lab, "host1", "");
     let token = line.strip_prefix("weft join ").unwrap();
     assert!(lab.exec("host2", &["weft", "launch", token]).failure(1).contains("weft join"));
     sh(&lab, "host2", &line);
     sh(&lab, "host2", "weft stop; cd /var/lib/weft; rm launched.json neighbours.json; weft launch");
-    has_the_settings(&lab);
+    assert_settings_adopted(&lab);
 
     assert!(sh(&lab, "host2", &format!("{line} --dns-ttl 5 2>&1")).contains("keeps its settings"));
     sh(&lab, "host2", &format!("WEFT_TOKEN={token} setsid weft join --foreground --dns-ttl 7 >/run/join.log 2>&1 &"));
-    comes_to_show(&lab, "host2", "weft settings | grep dns-ttl", "7");
+    wait_for_output(&lab, "host2", "weft settings | grep dns-ttl", "7");
     lab.pings("c2", "c1.corp.test", SOON);
 }
 
 #[test]
-fn flags_and_variables_reach_the_service_which_a_reset_disables() {
+fn launch_and_join_pass_settings_to_the_systemd_service_and_reset_disables_it() {
     let lab = Lab::bare("join-service", 2, 0);
     let systemctl = r#"case $1 in
         is-enabled) [ -e /run/enabled ] && echo enabled ;;

@@ -1,5 +1,4 @@
-//! Kernels and tools that lack something, are slow, or lose what they were given: weft takes the older way, and
-//! goes on.
+//! weft keeps working when the kernel or a tool lacks a feature, is slow, or loses a device or a rule.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,23 +9,25 @@ use support::lab::{Lab, SOON};
 use support::{ensure, eventually, run};
 use weft_api::report::Overlay;
 
-use super::fast_datapath::{TAKEN, TRUST, carried};
-use super::policies::apply;
+use super::fast_datapath::{FASTDP_TIMEOUT, TRUST_LAN, wait_for_overlay};
+use super::policies::{apply_policy, selector};
+use super::shell::sh;
 
 #[test]
-fn a_tap_that_somebody_removed_is_there_again_and_carries_frames() {
+fn a_deleted_tap_is_recreated_and_passes_frames() {
     let lab = Lab::up("notap", 2, 1, &[]);
     lab.pings("c1", "c2", SOON);
     lab.task("host1", &["del-link", "weft-tap"]);
     eventually("there is a TAP again", SOON, || {
-        // The port of the bridge that it was, by whoever comes first.
+        // Plug the new TAP into the bridge, in case the router has not done so yet.
         let plugged = lab.exec("host1", &["ip", "link", "set", "weft-tap", "master", "weft", "up"]);
         ensure(plugged.code == Some(0), format!("{plugged:?}"))
     });
     lab.pings("c1", "c2", SOON);
 }
 
-/// Replaces `nft` in a place by a program that only notes that it was called; the real one stays as `/run/nft`.
+/// A script that replaces `nft` with a program that only logs its calls. The real program stays available as
+/// `/run/nft`.
 const HIDE_NFT: &str = r#"
 real=$(PATH=$PATH:/usr/sbin command -v nft)
 touch /run/nft; mount --bind "$real" /run/nft
@@ -34,73 +35,72 @@ printf '#!/bin/sh\necho "$*" >>/run/nft-calls; exit 127\n' >/run/no-nft; chmod +
 mount --bind /run/no-nft "$real"
 "#;
 
-/// A filter of iptables that sees bridged frames and drops them.
+/// A script that makes iptables filter bridged frames and drop them by default.
 const DROPPING_FILTER: &str = "sysctl -qw net.bridge.bridge-nf-call-iptables=1; iptables-nft -P FORWARD DROP";
 
 #[test]
-fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
+fn no_feature_needs_the_nft_program_and_nft_can_reload_the_rules_that_it_lists() {
     let lab = Lab::bare("no-nft", 3, 1);
-    let sh = |host, script: &str| lab.ok(host, &["sh", "-ec", script]);
     let firewall = "sysctl -qw net.bridge.bridge-nf-call-iptables=1
         nft 'table inet people { chain f { type filter hook forward priority 0; policy drop; }; }'";
-    let launch = format!("weft launch --ipalloc-range=10.32.0.0/16,fd57:1::/64 {}", TRUST.join(" "));
-    sh("host1", &format!("{firewall}{HIDE_NFT}{launch}; ip route add default via 198.18.0.3"));
-    sh("host2", &format!("{firewall}{HIDE_NFT}{launch} host1"));
-    sh("host1", "weft attach --name c1 --label app=client netns:c1");
-    sh("host2", "weft attach --name c2 --label app=web netns:c2");
-    let _servers = ["c2", "host3"].map(|place| lab.helper(place, &["service-serve"]));
-    let answers = |from, to: &str, client: &str| {
+    let launch = format!("weft launch --ipalloc-range=10.32.0.0/16,fd57:1::/64 {}", TRUST_LAN.join(" "));
+    sh(&lab, "host1", &format!("{firewall}{HIDE_NFT}{launch}; ip route add default via 198.18.0.3"));
+    sh(&lab, "host2", &format!("{firewall}{HIDE_NFT}{launch} host1"));
+    sh(&lab, "host1", "weft attach --name c1 --label app=client netns:c1");
+    sh(&lab, "host2", "weft attach --name c2 --label app=web netns:c2");
+    let _servers = ["c2", "host3"].map(|node| lab.helper(node, &["service-serve"]));
+    let wait_for_reply = |from, to: &str, client: &str| {
         eventually(&format!("{from} reaches {to}"), SOON, || {
-            let said = lab.task(from, &["service-call", to, "1"]).concat();
-            ensure(said.contains(&format!(" {client}")), said)
+            let reply = lab.task(from, &["service-call", to, "1"]).concat();
+            ensure(reply.contains(&format!(" {client}")), reply)
         });
     };
 
-    carried(&lab, Overlay::Fastdp, TAKEN);
-    sh("host1", "weft service add web --port 80:8080 --port 80:8080/udp --label app=web --address 10.32.7.7/16");
-    answers("c1", "10.32.7.7:80", "10.32.");
-    sh("host1", "weft gateway add out --address 198.18.0.77 --host host1 --for app=client --to 198.18.0.3/32");
-    answers("c1", "198.18.0.3:8080", "198.18.0.77");
+    wait_for_overlay(&lab, Overlay::Fastdp, FASTDP_TIMEOUT);
+    sh(&lab, "host1", "weft service add web --port 80:8080 --port 80:8080/udp --label app=web --address 10.32.7.7/16");
+    wait_for_reply("c1", "10.32.7.7:80", "10.32.");
+    sh(&lab, "host1", "weft gateway add out --address 198.18.0.77 --host host1 --for app=client --to 198.18.0.3/32");
+    wait_for_reply("c1", "198.18.0.3:8080", "198.18.0.77");
     // The gateway keeps its users from link-local addresses, but not from the resolver.
     lab.pings("c1", "c2", SOON);
-    sh("host1", "weft expose");
-    answers("host1", "10.32.7.7:80", "10.32.");
+    sh(&lab, "host1", "weft expose");
+    wait_for_reply("host1", "10.32.7.7:80", "10.32.");
 
-    let app = |name| json!({ "matchLabels": { "app": name } });
-    let from = json!([{ "podSelector": app("client") }, { "ipBlock": { "cidr": "192.0.2.0/24" } }]);
+    let from = json!([{ "podSelector": selector("app", "client") }, { "ipBlock": { "cidr": "192.0.2.0/24" } }]);
     let ingress = json!([{ "from": from, "ports": [{ "port": 8080, "endPort": 8081 }] }]);
-    apply(&lab, "host1", &json!({ "podSelector": app("web"), "ingress": ingress }));
+    apply_policy(&lab, "host1", &json!({ "podSelector": selector("app", "web"), "ingress": ingress }));
     eventually("a ping is denied", SOON, || {
         let is_dropped = lab.ping("c1", "c2").is_err();
-        let denied = sh("host2", "weft policy denied");
+        let denied = sh(&lab, "host2", "weft policy denied");
         ensure(is_dropped && denied.contains("icmp"), denied)
     });
-    answers("c1", "10.32.7.7:80", "10.32.");
+    wait_for_reply("c1", "10.32.7.7:80", "10.32.");
 
     for host in ["host1", "host2"] {
-        sh(
+        sh(&lab,
             host,
             "{ echo flush ruleset; /run/nft list ruleset; } >/run/saved; /run/nft -f /run/saved; /run/nft flush ruleset; /run/nft -f /run/saved
              /run/nft list table inet people",
         );
-        assert_eq!(sh(host, "cat /run/nft-calls 2>/dev/null || true"), "");
+        assert_eq!(sh(&lab, host, "cat /run/nft-calls 2>/dev/null || true"), "");
     }
 }
 
 #[test]
-fn a_large_rule_set_that_keeps_changing_is_not_listed_without_rest() {
+fn listing_a_slow_and_constantly_changing_rule_set_is_rate_limited() {
     let lab = Lab::bare("churn", 1, 0);
     lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
     let listing = "-w 5 -S FORWARD";
     let tool = Tool::new(&format!("[ \"$*\" = '{listing}' ] && sleep 1"));
     run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
-    let (before, began) = (tool.calls(listing), Instant::now());
+    let before = tool.calls(listing);
+    let started = Instant::now();
     let churn = "for n in $(seq 100); do nft add table ip other$n; sleep 0.1; done";
     lab.ok("host1", &["sh", "-ec", churn]);
     let listings = tool.calls(listing) - before;
-    // Each takes a second and is followed by three of rest.
-    let most = 2 + began.elapsed().as_secs() / 4;
-    assert!((1..=most).contains(&(listings as u64)), "{listings} listings");
+    // Each listing takes a second and is followed by a pause of three.
+    let max_listings = 2 + started.elapsed().as_secs() / 4;
+    assert!((1..=max_listings).contains(&(listings as u64)), "{listings} listings");
 }
 
 #[test]
@@ -118,28 +118,28 @@ fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
 }
 
 #[test]
-fn a_slow_iptables_keeps_nobody_waiting() {
+fn a_slow_iptables_does_not_block_status_requests() {
     let lab = Lab::bare("slowtool", 3, 1);
-    let launch = [&["weft", "launch"], &TRUST[..]].concat();
+    let launch = [&["weft", "launch"], &TRUST_LAN[..]].concat();
     let tool = Tool::with_brake();
     run(&mut tool.before_others(&lab, &launch)).success();
     for host in ["host2", "host3"] {
-        lab.ok(host, &[&["weft", "launch"], &TRUST[..], &["host1"]].concat());
+        lab.ok(host, &[&["weft", "launch"], &TRUST_LAN[..], &["host1"]].concat());
     }
-    carried(&lab, Overlay::Fastdp, TAKEN);
+    wait_for_overlay(&lab, Overlay::Fastdp, FASTDP_TIMEOUT);
     tool.slow(true);
     lab.ok("host3", &["weft", "stop"]);
     let exposed = thread::scope(|scope| {
         let exposed = scope.spawn(|| lab.exec("host1", &["weft", "expose", "10.99.1.1/24"]));
         while !exposed.is_finished() {
-            let asked = Instant::now();
+            let started = Instant::now();
             lab.ok("host1", &["weft", "status"]);
-            let took = asked.elapsed();
+            let took = started.elapsed();
             assert!(took < Duration::from_secs(2), "{took:?}");
         }
         exposed.join().unwrap()
     });
-    // Whoever waits for the rules is told, and does not hold an address that leads nowhere.
+    // A command that needs the rules fails with the reason, and does not keep an unusable address.
     assert_eq!(exposed.code, Some(1), "{exposed:?}");
     assert!(exposed.stderr.contains("packet filter"), "{exposed:?}");
     let listed = lab.ok("host1", &["weft", "ps"]);

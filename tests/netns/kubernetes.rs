@@ -1,4 +1,4 @@
-//! Nodes of a Kubernetes cluster: peers, policies and pods as the API server has them, whatever becomes of that.
+//! Kubernetes nodes take their peers, policies and pods from the API server, and keep working when that server fails.
 
 use std::fs;
 use std::path::Path;
@@ -10,41 +10,45 @@ use support::lab::{Lab, SOON, metrics};
 use support::{Helper, Outcome, ensure, eventually};
 use tempfile::TempDir;
 
-/// The API server is on `host3`, which is no node.
+use super::policies::selector;
+
+/// The address of the API server, which runs on host3. host3 is not a node unless a test adds it.
 const SERVER: &str = "198.18.0.3";
 
-struct Bed {
+/// A lab with a fake Kubernetes API server, which serves the objects in `folder`.
+struct Cluster {
     lab: Lab,
     folder: TempDir,
     server: Option<Helper>,
 }
 
-/// A cluster with the nodes `host1` and `host2`, and two containers for pods on each; no router runs yet.
-fn bed(name: &str) -> Bed {
+/// Creates a cluster with the nodes host1 and host2, and two containers for pods on each. No router runs yet.
+fn create_cluster(name: &str) -> Cluster {
     let lab = Lab::bare(name, 3, 2);
     let folder = tempfile::tempdir().unwrap();
     prepare(folder.path(), &[SERVER]);
-    let bed = Bed { lab, folder, server: None };
-    bed.node(1);
-    bed.node(2);
+    let cluster = Cluster { lab, folder, server: None };
+    cluster.put_node(1);
+    cluster.put_node(2);
     for (name, labels) in [("kube-system", json!({})), ("shop", json!({ "team": "a" })), ("other", json!({}))] {
         let namespace = json!({ "metadata": { "labels": labels } });
-        put(bed.path(), "namespaces", name, &namespace);
+        put(cluster.path(), "namespaces", name, &namespace);
     }
-    Bed { server: Some(bed.serve()), ..bed }
+    Cluster { server: Some(cluster.start_server()), ..cluster }
 }
 
-impl Bed {
+impl Cluster {
     fn path(&self) -> &Path {
         self.folder.path()
     }
 
-    fn serve(&self) -> Helper {
-        let (folder, at) = (self.path().to_str().unwrap(), format!("{SERVER}:6443"));
-        self.lab.helper("host3", &["api-serve", folder, &at])
+    fn start_server(&self) -> Helper {
+        let folder = self.path().to_str().unwrap();
+        let address = format!("{SERVER}:6443");
+        self.lab.helper("host3", &["api-serve", folder, &address])
     }
 
-    fn node(&self, number: u8) {
+    fn put_node(&self, number: u8) {
         let addresses = json!([{ "type": "InternalIP", "address": format!("198.18.0.{number}") }]);
         let node = json!({ "metadata": {}, "status": { "addresses": addresses } });
         put(self.path(), "nodes", &format!("host{number}"), &node);
@@ -58,15 +62,15 @@ impl Bed {
         self.lab.ok(host, &[&variables[..], &launch].concat());
     }
 
-    /// Makes a pod of a container of the lab, or changes its labels.
-    fn pod(&self, name: &str, host: &str, labels: &Value) {
+    /// Creates a pod object in the API server, or replaces its labels. `name` is `NAMESPACE.CONTAINER`.
+    fn put_pod(&self, name: &str, host: &str, labels: &Value) {
         let ports = json!([{ "name": "sql", "containerPort": 7001 }]);
         let spec = json!({ "nodeName": host, "containers": [{ "ports": ports }] });
         let pod = json!({ "metadata": { "labels": labels }, "spec": spec });
         put(self.path(), "pods", name, &pod);
     }
 
-    /// Has the plugin put a pod on the network; `name` is `NAMESPACE.CONTAINER`.
+    /// Runs the CNI plugin's ADD for a pod on a host. `name` is `NAMESPACE.CONTAINER`.
     fn add(&self, name: &str, host: &str) -> Outcome {
         let (namespace, pod) = name.split_once('.').unwrap();
         let call = format!(
@@ -77,8 +81,8 @@ impl Bed {
         self.lab.exec(host, &["sh", "-c", &call])
     }
 
-    /// The same, which must succeed; its address.
-    fn added(&self, name: &str, host: &str) -> String {
+    /// Repeats the CNI plugin's ADD for a pod until it succeeds, and returns the pod's address.
+    fn add_and_wait(&self, name: &str, host: &str) -> String {
         let result = eventually("the pod is on the network", SOON, || {
             let outcome = self.add(name, host);
             ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.stdout)
@@ -88,127 +92,126 @@ impl Bed {
         address.split('/').next().unwrap().to_owned()
     }
 
-    /// At which ports a pod answers to another one.
-    fn reaches(&self, from: &str, to: &str) -> Vec<String> {
-        let reached = self.lab.task(from, &["ports-reach", to]);
-        let reached = reached.iter().map(|line| line.replace(&format!("{to} "), ""));
-        reached.collect()
+    /// Returns the ports of the address `to` that answer the container `from`, such as `tcp 7001`.
+    fn open_ports(&self, from: &str, to: &str) -> Vec<String> {
+        let lines = self.lab.task(from, &["ports-reach", to]);
+        lines.iter().map(|line| line.replace(&format!("{to} "), "")).collect()
     }
 
-    fn reaches_at(&self, from: &str, to: &str, ports: &[&str]) -> Result<(), String> {
-        let reached = self.reaches(from, to);
+    fn check_open_ports(&self, from: &str, to: &str, ports: &[&str]) -> Result<(), String> {
+        let reached = self.open_ports(from, to);
         ensure(reached == ports, format!("{from} reaches {to} at {reached:?}"))
     }
 }
 
-/// Who may reach `db`: pods of the role `web` in namespaces of team a, at the port it calls `sql`.
+/// Returns a policy that admits to `db` only pods of the role `web` in namespaces of team a, at the port named `sql`.
 fn policy() -> Value {
-    let role = |role: &str| json!({ "matchLabels": { "role": role } });
-    let from = json!([{ "namespaceSelector": { "matchLabels": { "team": "a" } }, "podSelector": role("web") }]);
+    let from =
+        json!([{ "namespaceSelector": { "matchLabels": { "team": "a" } }, "podSelector": selector("role", "web") }]);
     json!({ "metadata": { "creationTimestamp": "2026-01-31T12:00:00Z" }, "spec": {
-        "podSelector": role("db"),
+        "podSelector": selector("role", "db"),
         "policyTypes": ["Ingress"],
         "ingress": [{ "from": from, "ports": [{ "protocol": "TCP", "port": "sql" }] }],
     } })
 }
 
 #[test]
-fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
-    let mut bed = bed("kube-policies");
-    put(bed.path(), "networkpolicies", "shop.db", &policy());
-    bed.pod("shop.c1", "host1", &json!({ "role": "web" }));
-    bed.pod("other.c2", "host1", &json!({ "role": "web" }));
-    bed.pod("shop.c3", "host2", &json!({ "role": "db" }));
+fn kubernetes_policies_apply_between_pods_and_survive_an_api_server_outage() {
+    let mut cluster = create_cluster("kube-policies");
+    put(cluster.path(), "networkpolicies", "shop.db", &policy());
+    cluster.put_pod("shop.c1", "host1", &json!({ "role": "web" }));
+    cluster.put_pod("other.c2", "host1", &json!({ "role": "web" }));
+    cluster.put_pod("shop.c3", "host2", &json!({ "role": "db" }));
     for host in ["host1", "host2"] {
-        bed.launch(host);
+        cluster.launch(host);
     }
-    // A peer that is no node hears of no policy.
-    bed.lab.ok("host3", &["weft", "launch", "host1"]);
-    let db = bed.added("shop.c3", "host2");
-    let _ports = bed.lab.helper("c3", &["ports-serve"]);
-    bed.added("shop.c1", "host1");
-    bed.added("other.c2", "host1");
-    eventually("the policy holds", SOON, || bed.reaches_at("c1", &db, &["tcp 7001"]));
-    assert_eq!(bed.reaches("c2", &db), [""; 0]);
+    // A peer that is not a node receives no Kubernetes policy.
+    cluster.lab.ok("host3", &["weft", "launch", "host1"]);
+    let db = cluster.add_and_wait("shop.c3", "host2");
+    let _ports = cluster.lab.helper("c3", &["ports-serve"]);
+    cluster.add_and_wait("shop.c1", "host1");
+    cluster.add_and_wait("other.c2", "host1");
+    eventually("the policy holds", SOON, || cluster.check_open_ports("c1", &db, &["tcp 7001"]));
+    assert_eq!(cluster.open_ports("c2", &db), [""; 0]);
 
-    let listed = bed.lab.ok("host1", &["weft", "policy", "list"]);
+    let listed = cluster.lab.ok("host1", &["weft", "policy", "list"]);
     assert!(listed.contains("shop/db") && listed.contains("of Kubernetes"), "{listed}");
-    let kept = bed.lab.exec("host1", &["weft", "policy", "remove", "shop/db"]).failure(1);
-    assert!(kept.contains("kubectl delete networkpolicy -n shop db"), "{kept}");
-    assert_eq!(bed.lab.report("host3").policies, 0);
+    let text = cluster.lab.exec("host1", &["weft", "policy", "remove", "shop/db"]).failure(1);
+    assert!(text.contains("kubectl delete networkpolicy -n shop db"), "{text}");
+    assert_eq!(cluster.lab.report("host3").policies, 0);
 
     // Changes of a namespace's labels, of a pod's and of the policy.
-    let promptly = |what: &str, from: &str, ports: &[&str]| {
-        let begin = Instant::now();
-        eventually(what, SOON, || bed.reaches_at(from, &db, ports));
-        println!("{what}: {:?}", begin.elapsed());
+    let wait_for_ports = |description: &str, from: &str, ports: &[&str]| {
+        let started = Instant::now();
+        eventually(description, SOON, || cluster.check_open_ports(from, &db, ports));
+        println!("{description}: {:?}", started.elapsed());
     };
     let team = json!({ "metadata": { "labels": { "team": "a" } } });
-    put(bed.path(), "namespaces", "other", &team);
-    promptly("the namespace is selected", "c2", &["tcp 7001"]);
-    bed.pod("other.c2", "host1", &json!({ "role": "guest" }));
-    promptly("the pod is not selected any more", "c2", &[]);
-    remove(bed.path(), "networkpolicies", "shop.db");
-    promptly("all is open", "c2", &["tcp 7001", "tcp 7002", "udp 7001"]);
-    put(bed.path(), "networkpolicies", "shop.db", &policy());
-    promptly("the policy is back", "c2", &[]);
+    put(cluster.path(), "namespaces", "other", &team);
+    wait_for_ports("the namespace is selected", "c2", &["tcp 7001"]);
+    cluster.put_pod("other.c2", "host1", &json!({ "role": "guest" }));
+    wait_for_ports("the pod is not selected any more", "c2", &[]);
+    remove(cluster.path(), "networkpolicies", "shop.db");
+    wait_for_ports("all is open", "c2", &["tcp 7001", "tcp 7002", "udp 7001"]);
+    put(cluster.path(), "networkpolicies", "shop.db", &policy());
+    wait_for_ports("the policy is back", "c2", &[]);
 
-    // Without the server all stays as it is, also for a router that starts anew, and everybody can see why.
-    drop(bed.server.take());
+    // Without the server the rules stay in force, also across a relaunch, and the status reports the outage.
+    drop(cluster.server.take());
     eventually("the fault shows", SOON, || {
-        let status = bed.lab.ok("host2", &["weft", "status"]);
+        let status = cluster.lab.ok("host2", &["weft", "status"]);
         ensure(status.contains("no news of nodes, pods, namespaces, networkpolicies"), status)
     });
-    assert_eq!(metrics(&bed.lab, "host2")["weft_kubernetes_current{kind=\"pods\"}"], 0);
+    assert_eq!(metrics(&cluster.lab, "host2")["weft_kubernetes_current{kind=\"pods\"}"], 0);
     for host in ["host1", "host2"] {
         eventually("the policy is on the disk", SOON, || {
-            let kept = bed.lab.ok(host, &["cat", "/var/lib/weft/kubernetes.json"]);
-            ensure(kept.contains("podSelector"), kept)
+            let text = cluster.lab.ok(host, &["cat", "/var/lib/weft/kubernetes.json"]);
+            ensure(text.contains("podSelector"), text)
         });
-        bed.lab.crash(host);
-        bed.launch(host);
+        cluster.lab.crash(host);
+        cluster.launch(host);
     }
-    eventually("old rules hold", SOON, || bed.reaches_at("c1", &db, &["tcp 7001"]));
-    assert_eq!(bed.reaches("c2", &db), [""; 0]);
-    bed.pod("shop.c4", "host2", &json!({ "role": "db" }));
-    let begin = Instant::now();
-    let refused = bed.add("shop.c4", "host2");
+    eventually("old rules hold", SOON, || cluster.check_open_ports("c1", &db, &["tcp 7001"]));
+    assert_eq!(cluster.open_ports("c2", &db), [""; 0]);
+    cluster.put_pod("shop.c4", "host2", &json!({ "role": "db" }));
+    let started = Instant::now();
+    let refused = cluster.add("shop.c4", "host2");
     assert!(refused.stdout.contains("network policies are about the pod shop/c4"), "{refused:?}");
-    assert!(begin.elapsed() < SOON, "{:?}", begin.elapsed());
+    assert!(started.elapsed() < SOON, "{:?}", started.elapsed());
 
-    // What has changed meanwhile holds when it is back.
-    bed.pod("other.c2", "host1", &json!({ "role": "web" }));
-    bed.server = Some(bed.serve());
-    let late = bed.added("shop.c4", "host2");
-    let _more = bed.lab.helper("c4", &["ports-serve"]);
-    eventually("news come again", SOON, || bed.reaches_at("c2", &db, &["tcp 7001"]));
-    assert_eq!(bed.reaches("c3", &late), [""; 0]);
+    // Changes made during the outage apply when the server is back.
+    cluster.put_pod("other.c2", "host1", &json!({ "role": "web" }));
+    cluster.server = Some(cluster.start_server());
+    let late = cluster.add_and_wait("shop.c4", "host2");
+    let _more = cluster.lab.helper("c4", &["ports-serve"]);
+    eventually("updates arrive again", SOON, || cluster.check_open_ports("c2", &db, &["tcp 7001"]));
+    assert_eq!(cluster.open_ports("c3", &late), [""; 0]);
     eventually("nothing is wrong", SOON, || {
-        let status = bed.lab.ok("host2", &["weft", "status"]);
+        let status = cluster.lab.ok("host2", &["weft", "status"]);
         ensure(!status.contains("no news of"), status)
     });
 }
 
 #[test]
-fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
-    let mut bed = bed("kube-nodes");
-    bed.node(3);
-    drop(bed.server.take());
+fn addresses_of_a_node_are_taken_over_once_it_is_removed_from_the_cluster() {
+    let mut cluster = create_cluster("kube-nodes");
+    cluster.put_node(3);
+    drop(cluster.server.take());
     for host in ["host1", "host2", "host3"] {
-        bed.launch(host);
+        cluster.launch(host);
     }
-    // Who does not know of the others would give out the same addresses as they.
-    bed.pod("shop.c5", "host3", &json!({}));
-    let refused = bed.add("shop.c5", "host3");
+    // A router that does not know the other nodes could allocate the same addresses as they do.
+    cluster.put_pod("shop.c5", "host3", &json!({}));
+    let refused = cluster.add("shop.c5", "host3");
     assert!(refused.stdout.contains("is the API server up"), "{refused:?}");
-    let refused = bed.lab.exec("host3", &["weft", "attach", "--host"]).failure(1);
+    let refused = cluster.lab.exec("host3", &["weft", "attach", "--host"]).failure(1);
     assert!(refused.contains("which nodes the Kubernetes cluster has"), "{refused}");
-    bed.server = Some(bed.serve());
-    bed.added("shop.c5", "host3");
+    cluster.server = Some(cluster.start_server());
+    cluster.add_and_wait("shop.c5", "host3");
     let owned = |host: &str| {
-        let report = bed.lab.report(host);
+        let report = cluster.lab.report(host);
         let owners = report.ipam.unwrap().owners.into_iter();
-        let mut owners: Vec<_> = owners.filter(|o| o.addresses > 0).map(|o| o.nickname).collect();
+        let mut owners: Vec<_> = owners.filter(|owner| owner.addresses > 0).map(|owner| owner.nickname).collect();
         owners.sort();
         owners
     };
@@ -216,23 +219,26 @@ fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
         let owned = owned("host1");
         ensure(owned == ["host1", "host2", "host3"], format!("{owned:?}"))
     });
-    // Time for the others to write down on which node it runs.
-    eventually("its node is kept", SOON * 2, || {
-        let state = bed.lab.ok("host1", &["cat", "/var/lib/weft/state.json"]);
+
+    // Wait until host1 has saved which node each peer runs on.
+    eventually("the nodes of all peers are saved", SOON * 2, || {
+        let state = cluster.lab.ok("host1", &["cat", "/var/lib/weft/state.json"]);
         let nodes = serde_json::from_str::<Value>(&state).unwrap()["kubernetes_nodes"].clone();
         ensure(nodes.as_object().is_some_and(|nodes| nodes.len() == 3), nodes)
     });
-    let server = bed.lab.ok("host3", &["cat", "/run/weft/weft.pid"]);
-    bed.lab.ok("host3", &["kill", "-9", server.trim()]);
-    eventually("it is out of reach", SOON * 3, || {
-        let report = bed.lab.report("host1");
-        ensure(report.ipam.unwrap().owners.iter().any(|o| !o.reachable), "it is not")
+
+    let router = cluster.lab.ok("host3", &["cat", "/run/weft/weft.pid"]);
+    cluster.lab.ok("host3", &["kill", "-9", router.trim()]);
+    eventually("host3 is unreachable", SOON * 3, || {
+        let report = cluster.lab.report("host1");
+        ensure(report.ipam.unwrap().owners.iter().any(|owner| !owner.reachable), "all owners are reachable")
     });
-    // The others start anew, and still know who it was.
-    bed.lab.crash("host1");
-    bed.launch("host1");
+
+    // After a relaunch host1 must still know the node of the dead peer.
+    cluster.lab.crash("host1");
+    cluster.launch("host1");
     assert_eq!(owned("host2").len(), 3);
-    remove(bed.path(), "nodes", "host3");
+    remove(cluster.path(), "nodes", "host3");
     eventually("its addresses are taken over", SOON * 6, || {
         for host in ["host1", "host2"] {
             let owned = owned(host);
@@ -240,41 +246,42 @@ fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
         }
         Ok::<_, String>(())
     });
-    let targets = bed.lab.ok("host1", &["weft", "status", "targets"]);
+    let targets = cluster.lab.ok("host1", &["weft", "status", "targets"]);
     assert_eq!(targets.trim(), "198.18.0.2");
 }
 
-/// `weft setup kubernetes --stay`, as the cluster's own pod runs it.
+/// A runner of `weft setup kubernetes --stay`, the command of weft's own pod on each node.
 struct Installer<'a> {
-    bed: &'a Bed,
-    /// Where the host has plugins and networks, as the pod sees them.
+    cluster: &'a Cluster,
+    /// The directory that stands in for the host's CNI plugin and configuration directories.
     host: TempDir,
 }
 
 impl Installer<'_> {
     fn start(&self) {
-        let (host, account) = (self.host.path().display(), self.bed.path().display());
+        let host = self.host.path().display();
+        let account = self.cluster.path().display();
         let start = format!(
             "export KUBERNETES_SERVICE_HOST={SERVER} KUBERNETES_SERVICE_PORT=6443
              weft setup kubernetes --stay --bin-dir {host}/bin --conf-dir {host}/net.d --kubernetes-account {account} \
              >{host}/log 2>&1 & echo $! >{host}/pid"
         );
-        self.bed.lab.ok("host1", &["sh", "-ec", &start]);
+        self.cluster.lab.ok("host1", &["sh", "-ec", &start]);
     }
 
     fn log(&self) -> String {
         fs::read_to_string(self.host.path().join("log")).unwrap_or_default()
     }
 
-    fn says(&self, what: &str) {
-        eventually(&format!("it says {what:?}"), SOON, || ensure(self.log().contains(what), self.log()));
+    fn wait_for_log(&self, text: &str) {
+        eventually(&format!("the installer logs {text:?}"), SOON, || ensure(self.log().contains(text), self.log()));
     }
 
-    /// Ends it, and answers whether the network is there then.
-    fn ends(&self) -> bool {
+    /// Stops the installer, and returns whether the CNI network configuration still exists.
+    fn stop_leaves_network(&self) -> bool {
         let host = self.host.path().display();
         let end = format!("kill $(cat {host}/pid); while kill -0 $(cat {host}/pid); do sleep 0.05; done 2>/dev/null");
-        self.bed.lab.ok("host1", &["sh", "-c", &end]);
+        self.cluster.lab.ok("host1", &["sh", "-c", &end]);
         self.network().is_some()
     }
 
@@ -285,17 +292,17 @@ impl Installer<'_> {
 }
 
 #[test]
-fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
-    let bed = bed("kube-setup");
-    let installer = Installer { bed: &bed, host: tempfile::tempdir().unwrap() };
+fn the_cni_network_is_installed_after_the_router_starts_and_removed_with_weft() {
+    let cluster = create_cluster("kube-setup");
+    let installer = Installer { cluster: &cluster, host: tempfile::tempdir().unwrap() };
     installer.start();
-    installer.says("waiting for the router");
+    installer.wait_for_log("waiting for the router");
     assert_eq!(installer.network(), None);
-    bed.launch("host1");
-    bed.launch("host2");
-    installer.says("are in place");
+    cluster.launch("host1");
+    cluster.launch("host2");
+    installer.wait_for_log("are in place");
     let network = installer.network().unwrap();
-    // An engine calls what the network names, with the network's settings.
+    // Call the plugin as a container runtime would: with the name and version of the network added.
     let mut plugin = network["plugins"][0].clone();
     plugin["name"] = network["name"].clone();
     plugin["cniVersion"] = network["cniVersion"].clone();
@@ -305,52 +312,57 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
          CNI_PATH=/opt/cni/bin {}",
         program.display()
     );
-    let result = bed.lab.ok("host1", &["sh", "-c", &call]);
+    let result = cluster.lab.ok("host1", &["sh", "-c", &call]);
     let result: Value = serde_json::from_str(&result).unwrap();
     let gateway = result["routes"][0]["gw"].as_str().unwrap();
-    assert!(bed.lab.ok("host1", &["weft", "ps"]).contains(gateway));
+    assert!(cluster.lab.ok("host1", &["weft", "ps"]).contains(gateway));
 
-    // It names `portmap` through a plugin of its own, which speaks the version that every `portmap` knows.
+    // The network calls `portmap` through weft's wrapper, which passes on a CNI version that every `portmap` supports.
     let bin = installer.host.path().join("bin");
     let call = format!(
         r#"cd {}; printf '#!/bin/sh\ntee asked' >portmap; chmod +x portmap
         echo '{{"cniVersion":"1.1.0"}}' | env CNI_COMMAND=ADD CNI_PATH=. ./weft-portmap; cat asked"#,
         bin.display()
     );
-    assert_eq!(bed.lab.ok("host1", &["sh", "-ec", &call]), r#"{"cniVersion":"1.1.0"}{"cniVersion":"1.0.0"}"#);
+    assert_eq!(cluster.lab.ok("host1", &["sh", "-ec", &call]), r#"{"cniVersion":"1.1.0"}{"cniVersion":"1.0.0"}"#);
 
     fs::remove_dir_all(installer.host.path().join("net.d")).unwrap();
     eventually("the network is put back", SOON, || ensure(installer.network().is_some(), installer.log()));
 
-    // An upgrade, or a host that restarts.
-    assert!(installer.ends());
+    // An ordinary stop, as for an upgrade or a reboot, leaves the network in place.
+    assert!(installer.stop_leaves_network());
     installer.start();
-    installer.says("are in place");
-    fs::write(bed.path().join("fault"), "403").unwrap();
-    bed.lab.ok("host1", &["weft", "stop"]);
-    assert!(!installer.ends());
+    installer.wait_for_log("are in place");
+    fs::write(cluster.path().join("fault"), "403").unwrap();
+    cluster.lab.ok("host1", &["weft", "stop"]);
+    assert!(!installer.stop_leaves_network());
     assert!(program.exists(), "pods cannot end without it");
     assert!(installer.log().contains("was removed from the cluster"));
 }
 
-#[test]
-fn a_router_is_not_ready_before_it_knows_the_nodes() {
-    let mut bed = bed("kube-ready");
-    bed.server.take().unwrap().end();
-    bed.launch("host1");
-    let is_ready = |bed: &Bed| metrics(&bed.lab, "host1")["weft_ready"] == 1;
-    assert!(!is_ready(&bed));
-    bed.server = Some(bed.serve());
-    bed.launch("host2");
-    eventually("it is ready", SOON * 2, || ensure(is_ready(&bed), "no"));
+/// Returns whether the metrics of host1 show it as ready.
+fn is_ready(cluster: &Cluster) -> bool {
+    metrics(&cluster.lab, "host1")["weft_ready"] == 1
 }
 
 #[test]
-fn a_node_does_not_start_without_the_password_of_the_secret() {
+fn a_router_is_not_ready_before_it_knows_the_nodes() {
+    let mut cluster = create_cluster("kube-ready");
+    cluster.server.take().unwrap().end();
+    cluster.launch("host1");
+
+    assert!(!is_ready(&cluster));
+    cluster.server = Some(cluster.start_server());
+    cluster.launch("host2");
+    eventually("the router is ready", SOON * 2, || ensure(is_ready(&cluster), "no"));
+}
+
+#[test]
+fn a_kubernetes_node_refuses_to_start_with_an_empty_password() {
     let manifest = include_str!("../../dist/kubernetes.yaml");
     assert!(manifest.contains(r#"{"secretKeyRef":{"key":"password","name":"weft"}}"#));
     let lab = Lab::bare("nosecret", 1, 0);
     let launch = ["env", "WEFT_PASSWORD=", "weft", "launch", "--kubernetes"];
-    let said = lab.exec("host1", &launch).failure(1);
-    assert!(said.contains("WEFT_PASSWORD is empty"), "{said}");
+    let stderr = lab.exec("host1", &launch).failure(1);
+    assert!(stderr.contains("WEFT_PASSWORD is empty"), "{stderr}");
 }

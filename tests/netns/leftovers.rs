@@ -12,66 +12,66 @@ use support::lab::{Lab, SOON, weft};
 use support::{ensure, eventually, finish, run, signal};
 
 /// An environment variable that all processes of one lab inherit, and no others.
-const TRACE: &str = "NETNS_TRACE";
+const MARKER: &str = "NETNS_TRACE";
 
 #[test]
 fn plain_lab_leaves_nothing_behind() {
     let lab = Lab::named("nothing");
-    let before = traces();
+    let before = machine_snapshot();
     let mut command = weft(&["lab", "--name", lab.name()]);
-    command.env(TRACE, lab.name());
+    command.env(MARKER, lab.name());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().unwrap();
-    // Three hosts, three routers, three containers, the LAN: so many are seen while it is up.
+    // A running lab has at least ten processes: three hosts, three routers, three containers and the LAN.
     eventually("the lab's processes are found", SOON, || {
         let found = processes_of(lab.name());
         ensure(found.len() >= 10, format!("{found:?}"))
     });
     finish(child, "weft lab").success();
-    nothing_is_left(lab.name(), &before);
+    assert_nothing_is_left(lab.name(), &before);
 }
 
 #[test]
 fn a_lab_that_is_killed_leaves_nothing_that_blocks_the_next() {
     let lab = Lab::named("killed");
-    let before = traces();
-    let words = ["--hosts", "2"];
-    run(lab.lab("up", &words).env(TRACE, lab.name())).success();
+    let before = machine_snapshot();
+    let arguments = ["--hosts", "2"];
+    run(lab.lab("up", &arguments).env(MARKER, lab.name())).success();
     assert!(processes_of(lab.name()).len() >= 7);
 
     // While it is up, another `up` leaves it alone.
-    let said = run(&mut lab.lab("up", &words)).failure(3);
-    assert!(said.contains("already up"), "{said}");
+    let stderr = run(&mut lab.lab("up", &arguments)).failure(3);
+    assert!(stderr.contains("already up"), "{stderr}");
     lab.ping("c1", "c2").unwrap();
 
     let status = run(&mut lab.lab("status", &["--json"])).success();
     let status: Value = serde_json::from_str(&status).unwrap();
-    let first = u32::try_from(status["pid"].as_u64().unwrap()).unwrap();
-    signal(first, Signal::SIGKILL);
+    let init_pid = u32::try_from(status["pid"].as_u64().unwrap()).unwrap();
+    signal(init_pid, Signal::SIGKILL);
     eventually("all processes of the lab end", SOON, || {
         let found = processes_of(lab.name());
         ensure(found.is_empty(), format!("{found:?}"))
     });
-    // Process 1 is dead, but counts as there until whoever inherited it takes notice.
+    // The lab's init process is dead, but remains a zombie until its new parent reaps it.
     eventually("the lab is known not to be up", SOON, || {
-        let said = lab.exec("host1", &["true"]).failure(125);
-        ensure(said.contains("not up"), said)
+        let stderr = lab.exec("host1", &["true"]).failure(125);
+        ensure(stderr.contains("not up"), stderr)
     });
 
-    run(lab.lab("up", &words).env(TRACE, lab.name())).success();
+    run(lab.lab("up", &arguments).env(MARKER, lab.name())).success();
     lab.ping("c1", "c2").unwrap();
     run(&mut lab.lab("down", &[])).success();
-    nothing_is_left(lab.name(), &before);
-    // Taking down what is not up is no fault.
+    assert_nothing_is_left(lab.name(), &before);
+    // Taking down a lab that is not up is not an error.
     run(&mut lab.lab("down", &[])).success();
 }
 
 #[test]
-fn a_lab_whose_command_is_killed_on_the_way_up_comes_down() {
+fn a_lab_whose_command_is_killed_during_startup_is_torn_down() {
     let lab = Lab::named("midway");
-    let before = traces();
+    let before = machine_snapshot();
     let mut command = weft(&["lab", "--name", lab.name()]);
-    command.env(TRACE, lab.name()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.env(MARKER, lab.name()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     eventually("the first processes of the lab run", SOON, || {
         let found = processes_of(lab.name());
@@ -86,7 +86,7 @@ fn a_lab_whose_command_is_killed_on_the_way_up_comes_down() {
     lab.bring_up(1, 2, &[]).success();
     lab.ping("c1", "c2").unwrap();
     run(&mut lab.lab("down", &[])).success();
-    nothing_is_left(lab.name(), &before);
+    assert_nothing_is_left(lab.name(), &before);
 }
 
 #[test]
@@ -104,15 +104,15 @@ fn the_systems_own_files_cannot_be_removed_from_a_lab() {
     }
 }
 
-/// What a lab could leave on the machine, besides processes.
-fn traces() -> BTreeSet<String> {
+/// Lists the links, files and mounts of this machine among which a lab could leave something behind.
+fn machine_snapshot() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for folder in ["/sys/class/net", "/run", "/run/netns", "/run/weft", "/var/lib", "/var/lib/weft", "/var/log", "/etc"]
     {
         let Ok(entries) = fs::read_dir(folder) else {
             continue;
         };
-        // The folder labs of other tests come and go in.
+        // Labs of other tests create and remove `/run/weft-lab` at any time.
         let names = entries.map(|entry| entry.unwrap().path()).filter(|path| path != Path::new("/run/weft-lab"));
         found.extend(names.map(|path| path.display().to_string()));
     }
@@ -121,27 +121,27 @@ fn traces() -> BTreeSet<String> {
     found
 }
 
-fn nothing_is_left(name: &str, before: &BTreeSet<String>) {
+fn assert_nothing_is_left(name: &str, before: &BTreeSet<String>) {
     let state = Path::new("/run/weft-lab").join(name);
     assert!(!state.exists(), "{} is left", state.display());
     assert_eq!(processes_of(name), [] as [String; 0]);
-    let after = traces();
+    let after = machine_snapshot();
     let left: Vec<_> = after.difference(before).collect();
     let gone: Vec<_> = before.difference(&after).collect();
     assert!(left.is_empty() && gone.is_empty(), "left: {left:?}, gone: {gone:?}");
 }
 
-/// Command lines of all processes that descend from a command with this trace.
+/// Returns the command lines of all processes whose [`MARKER`] variable names this lab.
 fn processes_of(name: &str) -> Vec<String> {
-    let trace = format!("{TRACE}={name}").into_bytes();
+    let marker = format!("{MARKER}={name}").into_bytes();
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap() {
         let path = entry.unwrap().path();
         let mut environment = Vec::new();
-        // Most entries are no processes, and processes come and go.
+        // Reading may fail: most entries are not processes, and a process may exit meanwhile.
         let read = fs::File::open(path.join("environ")).and_then(|mut file| file.read_to_end(&mut environment));
-        let ours = environment.split(|byte| *byte == 0).any(|part| part == trace);
-        if read.is_ok() && ours {
+        let is_marked = environment.split(|byte| *byte == 0).any(|part| part == marker);
+        if read.is_ok() && is_marked {
             let line = fs::read(path.join("cmdline")).unwrap_or_default();
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
             found.push(format!("{} {line}", path.display()));
@@ -153,9 +153,9 @@ fn processes_of(name: &str) -> Vec<String> {
 #[test]
 fn a_lab_that_cannot_be_brought_up_says_why_and_leaves_nothing() {
     let lab = Lab::named("cannot");
-    let before = traces();
+    let before = machine_snapshot();
     let mut up = lab.lab("up", &["--", "--ipalloc-range", "no-range"]);
-    let said = run(up.env(TRACE, lab.name())).failure(1);
-    assert!(said.contains("no-range"), "{said}");
-    nothing_is_left(lab.name(), &before);
+    let stderr = run(up.env(MARKER, lab.name())).failure(1);
+    assert!(stderr.contains("no-range"), "{stderr}");
+    assert_nothing_is_left(lab.name(), &before);
 }

@@ -1,5 +1,5 @@
-//! Where containers are is known before they speak: frames go to the one they are for and to nobody else,
-//! questions who has an address are answered on the spot, and what is known goes when its container does.
+//! Routers know the host of each container before it sends a frame: unicast frames are not flooded, ARP requests and
+//! neighbour solicitations are answered locally, and a MAC is forgotten when its container is gone.
 
 use std::fs;
 use std::net::Ipv6Addr;
@@ -13,48 +13,45 @@ use weft_wire::MacAddr;
 
 use super::traffic::link_local;
 
-/// The MAC of no interface: whoever speaks as it was attached by nobody.
-const STRANGER: &str = "02:00:00:00:12:34";
+/// A MAC that belongs to no attached interface.
+const UNREGISTERED_MAC: &str = "02:00:00:00:12:34";
 
 #[test]
 fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_locally() {
     let lab = Lab::up("alone", 3, 2, &[]);
     // Two on each host: c1 and c2, c3 and c4, c5 and c6.
-    let [from, to] = fresh_addresses(&lab, [("host1", "c1"), ("host2", "c3")]);
-    registered(&lab, "host1", &to, "host2");
-    registered(&lab, "host2", &from, "host1");
+    let [from, to] = attach_with_fresh_addresses(&lab, [("host1", "c1"), ("host2", "c3")]);
+    wait_until_registered(&lab, "host1", &to, "host2");
+    wait_until_registered(&lab, "host2", &from, "host1");
 
     let folder = tempfile::tempdir().unwrap();
     let places = ["c2", "c3", "c4", "c5"];
-    let captures = places.map(|place| {
-        let (path, text) = shared_file(&folder, place);
-        (lab.helper(place, &["capture", "ethwe", &text]), path)
+    let captures = places.map(|container| {
+        let (path, capture_file) = shared_file(&folder, container);
+        (lab.helper(container, &["capture", "ethwe", &capture_file]), path)
     });
     let answered = |host| metrics(&lab, host)["weft_questions_answered_total"];
     let before = ["host1", "host2"].map(answered);
     let ping = ["weft", "lab", "ping", "--count", "5", &to.addr];
-    let printed = lab.ok("c1", &ping);
-    assert!(printed.contains("5/5 answers"), "{printed}");
+    let stdout = lab.ok("c1", &ping);
+    assert!(stdout.contains("5/5 answers"), "{stdout}");
     let seen = captures.map(|(capture, path)| {
         capture.end();
         fs::read(path).unwrap()
     });
-    for (place, seen) in places.into_iter().zip(&seen) {
+    for (container, seen) in places.into_iter().zip(&seen) {
         let frames = read_capture(seen);
-        let between = |frame: &&&[u8]| {
-            let ends = [&frame[..6], &frame[6..12]];
-            ends.contains(&&to.mac.to_bytes()[..]) && ends.contains(&&from.mac.to_bytes()[..])
-        };
-        let questions = frames.iter().filter(|frame| asks_for(frame, &to.addr));
-        let between = frames.iter().filter(between).count();
-        match place {
-            "c3" => assert!(between >= 10, "only {between} frames of five pings"),
-            _ => assert_eq!(between, 0, "{place} saw frames of two others"),
+        let between = frames.iter().filter(|frame| is_between(frame, from.mac, to.mac)).count();
+        if container == "c3" {
+            assert!(between >= 10, "only {between} frames of five pings");
+        } else {
+            assert_eq!(between, 0, "{container} saw frames of two others");
         }
-        match place {
-            // The bridge itself shows a broadcast to all local containers.
-            "c2" => {}
-            _ => assert_eq!(questions.count(), 0, "a question for {} came to {place}", to.addr),
+
+        // c2 shares the bridge of c1, which floods a broadcast to all local containers.
+        if container != "c2" {
+            let arp_requests = frames.iter().filter(|frame| is_arp_request_for(frame, &to.addr));
+            assert_eq!(arp_requests.count(), 0, "an ARP request for {} came to {container}", to.addr);
         }
     }
     for (host, before) in ["host1", "host2"].into_iter().zip(before) {
@@ -63,19 +60,19 @@ fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_locally() 
 }
 
 #[test]
-fn arp_crosses_to_the_owner_where_answers_are_switched_off() {
+fn with_no_arp_answers_an_arp_request_reaches_the_target_container() {
     let lab = Lab::up("noanswers", 2, 1, &["--no-arp-answers"]);
-    let [_, to] = fresh_addresses(&lab, [("host1", "c1"), ("host2", "c2")]);
-    registered(&lab, "host1", &to, "host2");
+    let [_, to] = attach_with_fresh_addresses(&lab, [("host1", "c1"), ("host2", "c2")]);
+    wait_until_registered(&lab, "host1", &to, "host2");
     let folder = tempfile::tempdir().unwrap();
-    let (path, text) = shared_file(&folder, "c2");
-    let capture = lab.helper("c2", &["capture", "ethwe", &text]);
+    let (path, capture_file) = shared_file(&folder, "c2");
+    let capture = lab.helper("c2", &["capture", "ethwe", &capture_file]);
     lab.ping("c1", &to.addr).unwrap();
     capture.end();
     let seen = fs::read(path).unwrap();
     let frames = read_capture(&seen);
-    let questions = frames.iter().filter(|frame| asks_for(frame, &to.addr));
-    assert!(questions.count() >= 1, "no question came");
+    let arp_requests = frames.iter().filter(|frame| is_arp_request_for(frame, &to.addr));
+    assert!(arp_requests.count() >= 1, "no ARP request came");
     assert_eq!(metrics(&lab, "host1")["weft_questions_answered_total"], 0);
 }
 
@@ -85,41 +82,37 @@ fn neighbour_solicitations_for_a_registered_address_are_answered_locally() {
     link_local(&lab, "c1");
     let to = link_local(&lab, "c2");
     let addr: Ipv6Addr = to.split('%').next().unwrap().parse().unwrap();
-    let c2 = Container::with(&lab, "c2", &addr.to_string());
+    let c2 = Container::new(&lab, "c2", &addr.to_string());
     let bind = ["bind", "c2", &c2.mac.to_string(), "any", &c2.addr];
     lab.task("host2", &bind);
-    registered(&lab, "host1", &c2, "host2");
+    wait_until_registered(&lab, "host1", &c2, "host2");
 
     let folder = tempfile::tempdir().unwrap();
-    let (path, text) = shared_file(&folder, "c2");
-    let capture = lab.helper("c2", &["capture", "ethwe", &text]);
+    let (path, capture_file) = shared_file(&folder, "c2");
+    let capture = lab.helper("c2", &["capture", "ethwe", &capture_file]);
     let server = lab.helper("c2", &["tcp-serve", "[::]:7000"]);
     assert_eq!(lab.task("c1", &["tcp-call", &to, "7000", "10"]), ["10 bytes"]);
     server.wait();
     capture.end();
     let seen = fs::read(path).unwrap();
-    let solicits = |frame: &&&[u8]| {
-        let to_all = frame.first() == Some(&0x33) && frame.get(12..14) == Some(&[0x86, 0xdd]);
-        to_all && frame.get(54) == Some(&135) && frame.get(62..78) == Some(&addr.octets())
-    };
-    let solicitations = read_capture(&seen).iter().filter(solicits).count();
+    let solicitations = read_capture(&seen).iter().filter(|frame| is_solicitation_for(frame, addr)).count();
     assert_eq!(solicitations, 0, "{addr} was asked for");
     assert!(metrics(&lab, "host1")["weft_questions_answered_total"] >= 1);
 }
 
 #[test]
-fn bridge_entries_of_an_earlier_run_serve_on_and_go_unless_they_are_confirmed() {
+fn bridge_entries_of_an_earlier_run_stay_if_confirmed_and_are_removed_otherwise() {
     let lab = Lab::up("entries", 2, 1, &[]);
     let addr = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
-    let c2 = Container::with(&lab, "c2", addr.trim());
-    registered(&lab, "host1", &c2, "host2");
+    let c2 = Container::new(&lab, "c2", addr.trim());
+    wait_until_registered(&lab, "host1", &c2, "host2");
     lab.crash("host1");
-    lab.task("host1", &["bridge-entry", STRANGER]);
+    lab.task("host1", &["bridge-entry", UNREGISTERED_MAC]);
     lab.ok("host1", &["weft", "launch"]);
-    eventually("what nobody confirms goes", SOON * 3, || {
+    eventually("the unconfirmed entry is removed", SOON * 3, || {
         let entries = lab.task("host1", &["bridge-entries"]);
         assert!(entries.contains(&c2.mac.to_string()), "{entries:?}");
-        ensure(!entries.contains(&STRANGER.to_owned()), format!("{entries:?}"))
+        ensure(!entries.contains(&UNREGISTERED_MAC.to_owned()), format!("{entries:?}"))
     });
 }
 
@@ -137,170 +130,187 @@ fn without_mac_gossip_a_peer_learns_from_frames_alone() {
 #[test]
 fn a_container_that_moves_is_found_at_once_and_one_that_is_gone_is_forgotten() {
     let lab = Lab::up("moves", 3, 1, &[]);
-    let [_, old] = fresh_addresses(&lab, [("host1", "c1"), ("host2", "c2")]);
-    registered(&lab, "host1", &old, "host2");
+    let [_, old] = attach_with_fresh_addresses(&lab, [("host1", "c1"), ("host2", "c2")]);
+    wait_until_registered(&lab, "host1", &old, "host2");
     lab.pings("c1", &old.addr, SOON);
     let detach = ["weft", "detach", "10.99.0.2/24", "net:default", "netns:c2"];
     lab.ok("host2", &detach);
     lab.ok("host3", &["weft", "attach", "10.99.0.2/24", "netns:c3"]);
     lab.pings("c1", &old.addr, Duration::from_secs(3));
-    let new = Container::with(&lab, "c3", &old.addr);
-    registered(&lab, "host1", &new, "host3");
-    gone(&lab, "host1", old.mac);
+    let new = Container::new(&lab, "c3", &old.addr);
+    wait_until_registered(&lab, "host1", &new, "host3");
+    wait_until_forgotten(&lab, "host1", old.mac);
 
-    // Nobody says that this one ends. A namespace that outlives its interface would get it back.
+    // This container is deleted without a detach. Its whole namespace goes, because the router would restore a lone
+    // deleted interface.
     lab.ok("host3", &["ip", "netns", "add", "brief"]);
     lab.ok("host3", &["weft", "attach", "10.99.0.3/24", "netns:brief"]);
-    let ask = "ip netns exec brief cat /sys/class/net/ethwe/address";
-    let brief =
-        Container { mac: lab.ok("host3", &["sh", "-c", ask]).trim().parse().unwrap(), addr: "10.99.0.3".to_owned() };
-    registered(&lab, "host1", &brief, "host3");
+    let read_mac = "ip netns exec brief cat /sys/class/net/ethwe/address";
+    let brief = Container {
+        mac: lab.ok("host3", &["sh", "-c", read_mac]).trim().parse().unwrap(),
+        addr: "10.99.0.3".to_owned(),
+    };
+    wait_until_registered(&lab, "host1", &brief, "host3");
     lab.ok("host3", &["ip", "netns", "del", "brief"]);
-    gone(&lab, "host1", brief.mac);
+    wait_until_forgotten(&lab, "host1", brief.mac);
 }
 
 #[test]
-fn what_was_registered_is_said_again_by_a_router_that_starts_anew() {
+fn registered_macs_are_announced_again_after_a_router_crash() {
     let lab = Lab::up("again", 2, 1, &[]);
     lab.ok("host2", &["weft", "expose", "net:default"]);
     let addr = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
-    let c2 = Container::with(&lab, "c2", addr.trim());
-    registered(&lab, "host1", &c2, "host2");
+    let c2 = Container::new(&lab, "c2", addr.trim());
+    wait_until_registered(&lab, "host1", &c2, "host2");
     let host = eventually("host1 knows where host2 itself is", SOON, || {
         let name = lab.report("host2").router.name.to_string();
         let macs = macs(&lab, "host1");
-        let entry = macs.iter().find(|mac| mac.mac.to_string() == name);
-        let entry = entry.filter(|mac| mac.known == Known::Registered);
-        entry.cloned().ok_or(format!("{macs:?}"))
+        macs.iter()
+            .find(|entry| entry.mac.to_string() == name)
+            .filter(|entry| entry.known == Known::Registered)
+            .cloned()
+            .ok_or(format!("{macs:?}"))
     });
     lab.crash("host2");
     lab.ok("host2", &["weft", "launch"]);
-    // Its own table, so nothing has been heard from the containers.
-    registered(&lab, "host2", &c2, "host2");
+    // host2 restores the entry from its own state, without any frame from the container.
+    wait_until_registered(&lab, "host2", &c2, "host2");
     eventually("host1 is connected again", SOON, || {
         let links = lab.report("host1").router.connections;
         let up = links.iter().any(|link| link.mtu.is_some());
         ensure(up, format!("{links:?}"))
     });
-    registered(&lab, "host1", &c2, "host2");
-    let again = macs(&lab, "host1");
-    let again = again.iter().find(|mac| mac.mac == host.mac);
-    assert_eq!(again.map(|mac| &mac.addresses), Some(&host.addresses));
+    wait_until_registered(&lab, "host1", &c2, "host2");
+    let restored = macs(&lab, "host1").into_iter().find(|entry| entry.mac == host.mac);
+    assert_eq!(restored.map(|entry| entry.addresses), Some(host.addresses));
+
     // Entries that the bridge kept meanwhile are confirmed, not lost.
     lab.pings("c1", &c2.addr, SOON);
     lab.ok("host2", &["weft", "stop"]);
-    gone(&lab, "host1", c2.mac);
+    wait_until_forgotten(&lab, "host1", c2.mac);
 }
 
 #[test]
-fn a_mac_that_nobody_registered_is_told_when_it_has_lived_for_a_while() {
+fn an_unregistered_mac_is_gossiped_after_it_has_been_active_for_a_while() {
     let lab = Lab::up("told", 2, 1, &[]);
-    let speaker = lab.helper("c2", &["frames-as", "ethwe", STRANGER, "200", "50"]);
-    knows(&lab, "host1", STRANGER, |mac| mac.known == Known::Told);
-    speaker.wait();
+    let sender = lab.helper("c2", &["frames-as", "ethwe", UNREGISTERED_MAC, "200", "50"]);
+    wait_for_mac(&lab, "host1", UNREGISTERED_MAC, |mac| mac.known == Known::Told);
+    sender.wait();
 }
 
 #[test]
-fn a_router_that_ends_while_frames_come_leaves_no_mac_behind() {
+fn a_router_stopped_under_traffic_leaves_no_mac_at_its_peers() {
     let lab = Lab::up("last", 2, 1, &[]);
-    let speaker = lab.helper("c2", &["frames-as", "ethwe", STRANGER, "20000", "1"]);
-    knows(&lab, "host1", STRANGER, |_| true);
+    let sender = lab.helper("c2", &["frames-as", "ethwe", UNREGISTERED_MAC, "20000", "1"]);
+    wait_for_mac(&lab, "host1", UNREGISTERED_MAC, |_| true);
     lab.ok("host2", &["weft", "stop"]);
-    gone(&lab, "host1", STRANGER.parse().unwrap());
-    drop(speaker);
+    wait_until_forgotten(&lab, "host1", UNREGISTERED_MAC.parse().unwrap());
+    drop(sender);
 }
 
 #[test]
 fn a_mac_that_is_used_on_two_hosts_at_once_does_not_flood_the_log() {
     let lab = Lab::up("twice", 3, 1, &[]);
-    let say = ["frames-as", "ethwe", STRANGER, "400", "5"];
-    let speakers = ["c2", "c3"].map(|place| lab.helper(place, &say));
-    for speaker in speakers {
-        speaker.wait();
+    let send = ["frames-as", "ethwe", UNREGISTERED_MAC, "400", "5"];
+    let senders = ["c2", "c3"].map(|container| lab.helper(container, &send));
+    for sender in senders {
+        sender.wait();
     }
     let log = lab.ok("host1", &["cat", "/var/lib/weft/weft.log"]);
-    let about = log.lines().filter(|line| line.contains(STRANGER)).count();
-    assert!(about >= 1, "it was not seen to move:\n{log}");
-    assert!(about <= 30, "{about} lines of 800 frames:\n{log}");
+    let mentions = log.lines().filter(|line| line.contains(UNREGISTERED_MAC)).count();
+    assert!(mentions >= 1, "it was not seen to move:\n{log}");
+    assert!(mentions <= 30, "{mentions} lines of 800 frames:\n{log}");
 }
 
 #[test]
-fn who_gives_one_mac_to_containers_of_two_hosts_is_told() {
+fn a_mac_registered_on_two_hosts_is_reported_in_the_log_and_the_status() {
     let lab = Lab::up("given", 3, 1, &[]);
     for (host, container, addr) in [("host2", "c2", "10.99.0.2"), ("host3", "c3", "10.99.0.3")] {
-        lab.task(host, &["bind", container, STRANGER, "any", addr]);
+        lab.task(host, &["bind", container, UNREGISTERED_MAC, "any", addr]);
     }
-    let both = |line: &str| ["host2", "host3", STRANGER].iter().all(|word| line.contains(word));
+    let expected = ["host2", "host3", UNREGISTERED_MAC];
     for command in [["cat", "/var/lib/weft/weft.log"], ["weft", "status"]] {
         eventually(&format!("{command:?} names both"), SOON * 2, || {
             let shown = lab.ok("host1", &command);
-            ensure(shown.lines().any(both), &shown)
+            ensure(shown.lines().any(|line| expected.iter().all(|word| line.contains(word))), &shown)
         });
     }
 }
 
-/// A container as it is attached.
+/// The MAC and IP address of an attached container.
 struct Container {
     mac: MacAddr,
     addr: String,
 }
 
 impl Container {
-    fn with(lab: &Lab, place: &str, addr: &str) -> Self {
-        Self { mac: lab.mac(place), addr: addr.to_owned() }
+    fn new(lab: &Lab, container: &str, addr: &str) -> Self {
+        Self { mac: lab.mac(container), addr: addr.to_owned() }
     }
 }
 
-/// Gives two containers addresses that nobody has asked for yet, outside of the range, so that any host
-/// may have them.
+/// Gives two containers addresses that no ARP cache has yet. The addresses lie outside the allocation range, so any
+/// host may use them.
 #[track_caller]
-fn fresh_addresses(lab: &Lab, places: [(&str, &str); 2]) -> [Container; 2] {
+fn attach_with_fresh_addresses(lab: &Lab, places: [(&str, &str); 2]) -> [Container; 2] {
     let mut number = 0;
-    places.map(|(host, place)| {
+    places.map(|(host, container)| {
         number += 1;
         let addr = format!("10.99.0.{number}");
-        let target = format!("netns:{place}");
+        let target = format!("netns:{container}");
         lab.ok(host, &["weft", "attach", &format!("{addr}/24"), &target]);
-        Container::with(lab, place, &addr)
+        Container::new(lab, container, &addr)
     })
 }
 
-/// All that a host knows of MACs.
+/// Returns the MAC table of a host's router.
 fn macs(lab: &Lab, host: &str) -> Vec<Mac> {
     lab.report(host).router.macs
 }
 
-/// Waits until a host knows of a container with its address, by its being attached.
+/// Waits until `host` lists a container's MAC and address as registered on the host `at`.
 #[track_caller]
-fn registered(lab: &Lab, host: &str, container: &Container, at: &str) {
-    knows(lab, host, &container.mac.to_string(), |mac| {
+fn wait_until_registered(lab: &Lab, host: &str, container: &Container, at: &str) {
+    wait_for_mac(lab, host, &container.mac.to_string(), |mac| {
         let mut addresses = mac.addresses.iter();
         mac.nickname == at && mac.known == Known::Registered && addresses.any(|addr| addr.to_string() == container.addr)
     });
 }
 
-/// Waits until a host knows of a MAC, as it should.
+/// Waits until a host has an entry for `mac` that satisfies `is_expected`.
 #[track_caller]
-fn knows(lab: &Lab, host: &str, mac: &str, as_wanted: impl Fn(&Mac) -> bool) {
+fn wait_for_mac(lab: &Lab, host: &str, mac: &str, is_expected: impl Fn(&Mac) -> bool) {
     eventually(&format!("{host} knows {mac}"), SOON, || {
         let macs = macs(lab, host);
         let mut found = macs.iter().filter(|entry| entry.mac.to_string() == mac);
-        ensure(found.any(&as_wanted), format!("{macs:?}"))
+        ensure(found.any(&is_expected), format!("{macs:?}"))
     });
 }
 
-/// Waits until a host knows nothing of a MAC any more; a container whose port is not there is looked for
-/// now and then, and may be being attached for a while.
+/// Waits until a host has no entry for a MAC. The timeout is long because a router checks for missing ports only
+/// periodically, and allows time for an attach in progress.
 #[track_caller]
-fn gone(lab: &Lab, host: &str, mac: MacAddr) {
+fn wait_until_forgotten(lab: &Lab, host: &str, mac: MacAddr) {
     eventually(&format!("{host} forgets {mac}"), SOON * 4, || {
         let macs = macs(lab, host);
         ensure(macs.iter().all(|entry| entry.mac != mac), format!("{macs:?}"))
     });
 }
 
-/// Whether a frame is an ARP request for this address.
-fn asks_for(frame: &[u8], addr: &str) -> bool {
+/// Returns whether a frame goes from one of two MACs to the other.
+fn is_between(frame: &[u8], first: MacAddr, second: MacAddr) -> bool {
+    let ends = [&frame[..6], &frame[6..12]];
+    ends.contains(&&first.to_bytes()[..]) && ends.contains(&&second.to_bytes()[..])
+}
+
+/// Returns whether a frame is a multicast neighbour solicitation for this address.
+fn is_solicitation_for(frame: &[u8], addr: Ipv6Addr) -> bool {
+    let is_ipv6_multicast = frame.first() == Some(&0x33) && frame.get(12..14) == Some(&[0x86, 0xdd]);
+    is_ipv6_multicast && frame.get(54) == Some(&135) && frame.get(62..78) == Some(&addr.octets())
+}
+
+/// Returns whether a frame is an ARP request for this address, other than a gratuitous one.
+fn is_arp_request_for(frame: &[u8], addr: &str) -> bool {
     let addr: std::net::Ipv4Addr = addr.parse().unwrap();
     frame.get(12..14) == Some(&[8, 6])
         && frame.get(20..22) == Some(&[0, 1])
@@ -312,10 +322,10 @@ fn asks_for(frame: &[u8], addr: &str) -> bool {
 fn a_bridge_does_not_forget_a_container_that_is_silent() {
     let lab = Lab::up("silent", 1, 1, &[]);
     let mac = lab.mac("c1").to_string();
-    // As it is with one that an earlier release attached.
+    // Delete the static entry, which containers attached by an earlier release do not have.
     let forget = "port=$(basename /sys/class/net/weftpl*); bridge fdb del $0 dev $port master";
     lab.ok("host1", &["sh", "-ec", forget, &mac]);
-    eventually("it is kept at its port", SOON * 2, || {
+    eventually("the MAC has a static entry at its port", SOON * 2, || {
         let shown = lab.ok("host1", &["bridge", "fdb", "show", "br", "weft"]);
         let mut entries = shown.lines().filter(|line| line.starts_with(&mac));
         let is_kept = entries.any(|line| line.contains("weftpl") && line.contains("static"));

@@ -1,14 +1,15 @@
-//! The whole product in real namespaces, through `weft lab`: routers, containers and a virtual LAN
-//! as on many machines, with nothing in between replaced.
+//! Tests of the whole product in real network namespaces, through `weft lab`: routers, containers and a virtual LAN
+//! behave as on separate machines, and nothing is mocked.
 //!
-//! Every test brings up labs of its own, so tests may run at once and one that fails leaves the others alone. What must
-//! run *inside* a lab (to send odd frames, to listen on the LAN) is this very program again, see [`helper`].
+//! Every test brings up its own labs, so tests may run in parallel and a failure does not affect the others. Tasks that
+//! must run *inside* a lab (sending unusual frames, capturing on the LAN) are performed by this same test program, see
+//! [`helper`].
 //!
 //! Tests of traffic send `WEFT_TEST_VOLUME` times as much, if that is set.
 //!
 //! Labs need root, so this target is not part of a plain `cargo test`. `cargo xtask test` runs it.
 #![forbid(unsafe_code)]
-// The whole file is a test, which clippy knows of functions with the attribute only.
+// Clippy's exceptions for tests apply only to `#[test]` functions, but the helper functions here are test code too.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod abuse;
@@ -71,6 +72,7 @@ mod scopes;
 mod service_reach;
 mod services;
 mod settings;
+mod shell;
 mod state_file;
 mod trace;
 mod tracked_flows;

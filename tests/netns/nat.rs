@@ -1,62 +1,64 @@
-//! Two hosts behind NATs, which nobody can dial, and one that everybody reaches: frames go over that one until
-//! a way is opened right through, and again when it is shut.
+//! Two hosts behind NATs, which nobody can dial, and one public host: frames are relayed by the public host until hole
+//! punching opens a direct path, and again when that path is blocked.
 
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, metrics, reach};
+use support::lab::{Lab, SOON, reach};
 use support::{ensure, eventually};
 use weft_api::report::Reach;
 
-use super::handover::{address, end_unharmed, steady};
+use super::handover::{resolve, start_steady, stop_without_failures};
+use super::relay::{relayed_frames, wait_for_route};
 
-/// A dial that is not answered, an attempt over others, and what lies between.
-const FOUND: Duration = Duration::from_secs(60);
+/// The longest wait for a verdict on the direct path: an unanswered dial, a relayed attempt, and the delays between
+/// them.
+const HOLE_PUNCHING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Each host behind a NAT, and the host that is the NAT.
-const BEHIND: [(&str, &str); 2] = [("host4", "host2"), ("host5", "host3")];
-const ENDS: [(&str, &str); 2] = [("host4", "host5"), ("host5", "host4")];
+const HOSTS_AND_NATS: [(&str, &str); 2] = [("host4", "host2"), ("host5", "host3")];
+const DIRECTIONS: [(&str, &str); 2] = [("host4", "host5"), ("host5", "host4")];
 
 #[test]
-fn hosts_behind_two_nats_find_a_direct_way_and_fall_back_when_it_is_shut() {
+fn hosts_behind_two_nats_punch_a_direct_path_and_fall_back_to_the_relay_when_it_is_blocked() {
     let lab = behind_nats("punch", "masquerade");
-    // At once, over the one that both reach.
+    // Pings work at once, relayed by the public host.
     lab.pings("c4", "c5", SOON);
-    goes(&lab, "directly", |reach| reach == Some(Reach::Direct));
-    let before = relayed(&lab);
+    wait_for_routes(&lab, "directly", |reach| reach == Some(Reach::Direct));
+    let before = relayed_frames(&lab, "host1");
     let ping = ["weft", "lab", "ping", "--count", "20", "c5"];
     assert!(lab.ok("c4", &ping).contains("20/20 answers"));
-    let more = relayed(&lab) - before;
+    let more = relayed_frames(&lab, "host1") - before;
     assert!(more < 10, "{more} frames still went over host1");
 
-    shut(&lab, true);
-    goes(&lab, "over host1", |reach| matches!(reach, Some(Reach::Via(_))));
+    block_direct_path(&lab);
+    wait_for_routes(&lab, "over host1", |reach| matches!(reach, Some(Reach::Via(_))));
     lab.pings("c4", "c5", SOON);
-    shut(&lab, false);
-    goes(&lab, "directly again", |reach| reach == Some(Reach::Direct));
+    unblock_direct_path(&lab);
+    wait_for_routes(&lab, "directly again", |reach| reach == Some(Reach::Direct));
     lab.pings("c5", "c4", SOON);
 }
 
 #[test]
-fn a_punched_path_carries_frames_and_names_without_the_public_host() {
+fn a_punched_path_passes_frames_and_gossip_after_the_public_host_stops() {
     let lab = behind_nats("punch-alone", "masquerade");
-    goes(&lab, "directly", |reach| reach == Some(Reach::Direct));
-    let pings = steady(&lab, "c4", "ping", &address(&lab, "c5"));
+    wait_for_routes(&lab, "directly", |reach| reach == Some(Reach::Direct));
+    let pings = start_steady(&lab, "c4", "ping", &resolve(&lab, "c5"));
     lab.ok("host1", &["weft", "stop"]);
-    eventually("the public host is given up", FOUND, || {
-        let found = ENDS.map(|(host, _)| reach(&lab.report(host), "host1"));
+    eventually("the public host is given up", HOLE_PUNCHING_TIMEOUT, || {
+        let found = DIRECTIONS.map(|(host, _)| reach(&lab.report(host), "host1"));
         ensure(found.iter().all(|reach| matches!(reach, None | Some(Reach::Unreachable))), format!("{found:?}"))
     });
     lab.ok("host5", &["weft", "restart"]);
     lab.ok("host5", &["weft", "dns", "add", "--name", "later", "netns:c5"]);
     lab.pings("c4", "later", SOON);
-    end_unharmed(vec![pings]);
+    stop_without_failures(vec![pings]);
 }
 
 #[test]
-fn where_both_nats_give_each_destination_a_port_of_its_own_frames_stay_relayed() {
+fn frames_stay_relayed_between_two_symmetric_nats() {
     let lab = behind_nats("symmetric", "masquerade fully-random");
     lab.pings("c4", "c5", SOON);
-    for (here, there) in ENDS {
-        eventually("the status says why", FOUND, || {
+    for (here, there) in DIRECTIONS {
+        eventually("the status says why", HOLE_PUNCHING_TIMEOUT, || {
             let shown = lab.ok(here, &["weft", "status", "connections"]);
             ensure(shown.contains("a port of its own"), shown)
         });
@@ -66,12 +68,13 @@ fn where_both_nats_give_each_destination_a_port_of_its_own_frames_stay_relayed()
     lab.pings("c5", "c4", SOON);
 }
 
-/// host1 is public; host4 and host5 are each behind a NAT, which lets in answers only.
+/// Creates a lab in which host1 is public, and host4 and host5 are each behind a NAT that admits only replies.
 fn behind_nats(name: &str, masquerade: &str) -> Lab {
     let lab = Lab::bare(name, 5, 1);
-    for (n, (inside, nat)) in (4..).zip(BEHIND) {
-        let (net, lan) = (format!("10.0.{n}"), format!("198.18.0.{n}/24"));
-        // All are on one wire, but those inside have addresses that nobody else can reach.
+    for (n, (inside, nat)) in (4..).zip(HOSTS_AND_NATS) {
+        let net = format!("10.0.{n}");
+        let lan = format!("198.18.0.{n}/24");
+        // All hosts share one LAN, but the inner hosts have addresses that only their NAT can reach.
         let script = format!(
             "ip addr add {net}.1/24 dev eth0
              echo 1 > /proc/sys/net/ipv4/ip_forward
@@ -105,19 +108,18 @@ E"
         lab.ok(inside, &["sh", "-ec", &script]);
     }
     lab.ok("host1", &["weft", "launch"]);
-    for (n, (host, _)) in (4..).zip(BEHIND) {
+    for (n, (host, _)) in (4..).zip(HOSTS_AND_NATS) {
         lab.ok(host, &["weft", "launch", "198.18.0.1"]);
-        let (name, container) = (format!("c{n}"), format!("netns:c{n}"));
+        let name = format!("c{n}");
+        let container = format!("netns:c{n}");
         lab.ok(host, &["weft", "attach", "--name", &name, &container]);
     }
     lab
 }
 
-/// Lets nothing pass between the two NATs, or lets it pass again.
-fn shut(lab: &Lab, shut: bool) {
-    let script = match shut {
-        true => {
-            "nft -f - <<E
+/// Drops all packets between the two NATs.
+fn block_direct_path(lab: &Lab) {
+    let script = "nft -f - <<E
 table ip shut {
   chain through {
     type filter hook forward priority 10;
@@ -125,24 +127,17 @@ table ip shut {
     ip daddr 198.18.0.3 drop
   }
 }
-E"
-        }
-        false => "nft delete table ip shut",
-    };
+E";
     lab.ok("host2", &["sh", "-ec", script]);
 }
 
-fn goes(lab: &Lab, how: &str, wanted: impl Fn(Option<Reach>) -> bool) {
-    for (here, there) in ENDS {
-        eventually(&format!("{here} reaches {there} {how}"), FOUND, || {
-            let report = lab.report(here);
-            let found = reach(&report, there);
-            ensure(wanted(found), format!("{found:?}; {:?}", report.router.connections))
-        });
-    }
+fn unblock_direct_path(lab: &Lab) {
+    lab.ok("host2", &["sh", "-ec", "nft delete table ip shut"]);
 }
 
-/// Frames that the host in between has passed on.
-fn relayed(lab: &Lab) -> u64 {
-    metrics(lab, "host1")["weft_frames_relayed_total"]
+/// Waits until the routes between the two hosts behind NATs satisfy `is_expected` in both directions.
+fn wait_for_routes(lab: &Lab, how: &str, is_expected: impl Fn(Option<Reach>) -> bool) {
+    for (here, there) in DIRECTIONS {
+        wait_for_route(lab, here, there, how, &is_expected);
+    }
 }

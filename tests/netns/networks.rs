@@ -1,5 +1,5 @@
-//! Several networks on the same hosts: all of an Ethernet each, and nothing from one to another, though
-//! their containers are in the same subnet.
+//! Several networks on the same hosts: each is a complete Ethernet segment, and no frame crosses between them, although
+//! their containers share a subnet.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,33 +8,33 @@ use support::lab::{Lab, SOON, shared_file};
 use support::tasks::read_capture;
 use support::{ensure, eventually};
 
-/// In one subnet, so that it is not the addresses that keep the two apart.
+/// The subnet of both networks. Sharing it shows that addresses are not what separates them.
 const SUBNET: &str = "net:10.50.0.0/16";
-/// Where the blue containers are, one on each host.
+/// The hosts and containers of the blue network, one container on each host.
 const BLUE: [(&str, &str); 3] = [("host1", "c1"), ("host2", "c3"), ("host3", "c5")];
 const RED: [(&str, &str); 3] = [("host1", "c2"), ("host2", "c4"), ("host3", "c6")];
 
 #[test]
-fn two_networks_with_one_subnet_share_three_hosts_and_nothing_else() {
+fn two_networks_with_one_subnet_on_the_same_hosts_are_isolated() {
     let lab = Lab::bare("networks", 3, 2);
     launch(&lab);
     let blue = attach_all(&lab, "blue", &BLUE);
     let red = attach_all(&lab, "red", &RED);
     for network in [&blue, &red] {
-        everybody_reaches_everybody(&lab, network);
+        assert_all_reach_each_other(&lab, network);
     }
-    nobody_reaches(&lab, "c1", &red);
-    nobody_reaches(&lab, "c4", &blue);
-    no_frame_crosses(&lab, &blue, &red);
-    floods_reach_all_of_one_network(&lab);
-    one_container_may_be_on_both(&lab, &red);
+    assert_none_reachable(&lab, "c1", &red);
+    assert_none_reachable(&lab, "c4", &blue);
+    assert_no_frame_crosses(&lab, &blue, &red);
+    assert_floods_stay_in_their_network(&lab);
+    assert_one_container_can_join_both(&lab, &red);
 
-    // All of it is there again with the router, before anybody asks.
+    // A relaunched router restores both networks by itself.
     lab.crash("host2");
     lab.ok("host2", &["weft", "launch", "host1"]);
-    everybody_reaches_everybody(&lab, &blue);
-    nobody_reaches(&lab, "c1", &red);
-    networks_end_with_their_last_container(&lab, &red);
+    assert_all_reach_each_other(&lab, &blue);
+    assert_none_reachable(&lab, "c1", &red);
+    assert_bridges_go_with_their_last_container(&lab, &red);
 }
 
 fn launch(lab: &Lab) {
@@ -50,55 +50,56 @@ fn launch(lab: &Lab) {
     }
 }
 
-/// Each container's address in the network, by the container.
+/// The address of each container of a network, by container name.
 type Addresses = BTreeMap<&'static str, String>;
 
-fn attach_all(lab: &Lab, network: &str, places: &[(&'static str, &'static str)]) -> Addresses {
+fn attach_all(lab: &Lab, network: &str, containers: &[(&'static str, &'static str)]) -> Addresses {
     let mut addresses = BTreeMap::new();
-    for (host, name) in places {
-        let (target, called) = (format!("netns:{name}"), format!("{network}-{name}"));
-        let attach = ["weft", "attach", "--network", network, "--name", &called];
-        let printed = lab.ok(host, &[&attach[..], &[SUBNET, &target]].concat());
-        addresses.insert(*name, printed.trim().to_owned());
+    for (host, name) in containers {
+        let target = format!("netns:{name}");
+        let dns_name = format!("{network}-{name}");
+        let attach = ["weft", "attach", "--network", network, "--name", &dns_name];
+        let stdout = lab.ok(host, &[&attach[..], &[SUBNET, &target]].concat());
+        addresses.insert(*name, stdout.trim().to_owned());
     }
     addresses
 }
 
-fn everybody_reaches_everybody(lab: &Lab, network: &Addresses) {
+fn assert_all_reach_each_other(lab: &Lab, network: &Addresses) {
     for from in network.keys() {
         for (to, address) in network.iter().filter(|(to, _)| *to != from) {
             lab.pings(from, address, SOON * 3);
             // The resolver answers on each network's own bridge.
-            let known_by = ["blue", "red"].map(|color| format!("{color}-{to}.weft.local"));
+            let names = ["blue", "red"].map(|colour| format!("{colour}-{to}.weft.local"));
             // Names come by gossip, which frames do not wait for.
             eventually(&format!("{from} reaches {to} by name"), SOON, || {
-                let reached = known_by.iter().any(|name| lab.ping(from, name).is_ok());
+                let reached = names.iter().any(|name| lab.ping(from, name).is_ok());
                 ensure(reached, "it does not")
             });
         }
     }
 }
 
-fn nobody_reaches(lab: &Lab, from: &str, network: &Addresses) {
+fn assert_none_reachable(lab: &Lab, from: &str, network: &Addresses) {
     for (to, address) in network {
         let reached = lab.ping(from, address).is_ok();
         assert!(!reached, "{from} reaches {to} on another network");
     }
 }
 
-/// What blue containers send while red ones are listened at: unicast, questions, broadcast, multicast, and
-/// a type of frame that nobody knows.
-fn no_frame_crosses(lab: &Lab, blue: &Addresses, red: &Addresses) {
+/// Captures in the red containers while a blue one sends unicast, ARP, broadcast, multicast and an unknown ethertype,
+/// and asserts that none of it arrives.
+fn assert_no_frame_crosses(lab: &Lab, blue: &Addresses, red: &Addresses) {
     let folder = tempfile::tempdir().unwrap();
     let captures = RED.map(|(_, name)| {
-        let (path, text) = shared_file(&folder, name);
-        (name, path, lab.helper(name, &["capture", "ethwe-red", &text]))
+        let (path, capture_file) = shared_file(&folder, name);
+        (name, path, lab.helper(name, &["capture", "ethwe-red", &capture_file]))
     });
     lab.task("c1", &["frames-say", "ethwe-blue", "50", "1"]);
     lab.task("c1", &["udp-say", "10.50.255.255", "7003", "to-all"]);
     lab.task("c1", &["udp-say", "224.0.0.77", "7003", "to-a-group"]);
     lab.ping("c1", &blue["c5"]).unwrap();
-    // Nobody has it, so it is asked for everywhere.
+    // Nobody has this address, so the ARP request is flooded.
     assert!(lab.ping("c1", "10.50.99.99").is_err());
     lab.ping("c2", &red["c6"]).unwrap();
     lab.task("c2", &["frames-say", "ethwe-red", "1", "1"]);
@@ -115,45 +116,45 @@ fn no_frame_crosses(lab: &Lab, blue: &Addresses, red: &Addresses) {
     }
 }
 
-fn mac(lab: &Lab, place: &str, link: &str) -> Vec<u8> {
-    let text = lab.ok(place, &["cat", &format!("/sys/class/net/{link}/address")]);
+fn mac(lab: &Lab, container: &str, link: &str) -> Vec<u8> {
+    let text = lab.ok(container, &["cat", &format!("/sys/class/net/{link}/address")]);
     let digits = text.trim().split(':');
     digits.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
 }
 
-fn floods_reach_all_of_one_network(lab: &Lab) {
+fn assert_floods_stay_in_their_network(lab: &Lab) {
     for (group, to) in [("-", "10.50.255.255"), ("224.0.0.78", "224.0.0.78")] {
-        let hear = |name| lab.helper(name, &["udp-hear", group, "7004"]);
-        let same = ["c3", "c5"].map(hear);
-        let others = ["c2", "c4", "c6"].map(hear);
+        let listen = |name| lab.helper(name, &["udp-hear", group, "7004"]);
+        let same = ["c3", "c5"].map(listen);
+        let others = ["c2", "c4", "c6"].map(listen);
         lab.task("c1", &["udp-say", to, "7004", "for-blue"]);
-        for hearer in same {
-            assert_eq!(hearer.line(), "for-blue", "{to}");
-            hearer.end();
+        for listener in same {
+            assert_eq!(listener.line(), "for-blue", "{to}");
+            listener.end();
         }
-        // What red containers hear comes after what did not reach them.
+        // A leaked blue datagram would arrive before this red one.
         lab.task("c2", &["udp-say", to, "7004", "for-red"]);
-        for hearer in others.into_iter().skip(1) {
-            assert_eq!(hearer.line(), "for-red", "{to}");
-            assert_eq!(hearer.end(), [] as [String; 0], "{to}");
+        for listener in others.into_iter().skip(1) {
+            assert_eq!(listener.line(), "for-red", "{to}");
+            assert_eq!(listener.end(), [] as [String; 0], "{to}");
         }
     }
 }
 
-fn one_container_may_be_on_both(lab: &Lab, red: &Addresses) {
+fn assert_one_container_can_join_both(lab: &Lab, red: &Addresses) {
     let attach = ["weft", "attach", "--network", "red"];
     let same = [&attach[..], &[SUBNET, "netns:c3"]].concat();
-    let said = lab.exec("host2", &same).failure(1);
-    assert!(said.contains("ethwe-blue"), "{said}");
+    let stderr = lab.exec("host2", &same).failure(1);
+    assert!(stderr.contains("ethwe-blue"), "{stderr}");
     lab.ok("host3", &["weft", "attach", "--network", "red", "10.60.0.6/16", "netns:c6"]);
     lab.ok("host2", &["weft", "attach", "--network", "red", "10.60.0.3/16", "netns:c3"]);
     lab.pings("c3", "10.60.0.6", SOON);
     lab.pings("c3", "blue-c5.weft.local", SOON);
-    // Between its two networks it is no bridge.
-    nobody_reaches(lab, "c1", red);
+    // The container does not bridge its two networks.
+    assert_none_reachable(lab, "c1", red);
 }
 
-fn networks_end_with_their_last_container(lab: &Lab, red: &Addresses) {
+fn assert_bridges_go_with_their_last_container(lab: &Lab, red: &Addresses) {
     let links = |host: &str| lab.ok(host, &["ls", "/sys/class/net"]);
     let bridges = |host: &str| {
         let found = links(host);

@@ -1,10 +1,10 @@
-//! Commands that change the whole network, when hosts are apart or a disk is full, and commands that only try.
+//! Commands that change objects of the whole network: during a partition, on a full disk, and as a dry run.
 
 use serde_json::json;
 use support::lab::{Lab, SOON};
 use support::{Outcome, ensure, eventually, run};
 
-/// A policy that selects `role=NAME` and admits nothing, or everything.
+/// Returns the manifest of a policy that selects `role=NAME` and admits everything if `is_open`, or else nothing.
 fn policy(name: &str, is_open: bool) -> String {
     let ingress = if is_open { json!([{}]) } else { json!([]) };
     let spec = json!({ "podSelector": { "matchLabels": { "role": name } }, "ingress": ingress });
@@ -16,42 +16,42 @@ fn apply(lab: &Lab, host: &str, manifests: &str, flags: &str) -> Outcome {
     lab.exec(host, &["sh", "-c", &command])
 }
 
-/// Waits until what a command prints on both hosts has this text, or lacks it.
-fn both_show(lab: &Lab, command: &[&str], text: &str, is_there: bool) {
+/// Waits until the stdout of a command on both hosts contains `text`, or lacks it if `is_present` is false.
+fn wait_on_both_hosts(lab: &Lab, command: &[&str], text: &str, is_present: bool) {
     for host in ["host1", "host2"] {
-        eventually(&format!("{host}: {text} is {is_there}"), SOON * 2, || {
+        eventually(&format!("{host} shows {text}: {is_present}"), SOON * 2, || {
             let shown = lab.exec(host, command).stdout;
-            ensure(shown.contains(text) == is_there, shown)
+            ensure(shown.contains(text) == is_present, shown)
         });
     }
 }
 
-const POLICIES: &[&str] = &["weft", "policy", "list"];
+const LIST_POLICIES: &[&str] = &["weft", "policy", "list"];
 
 #[test]
-fn after_a_partition_no_change_is_lost_in_silence() {
+fn after_a_partition_changes_merge_and_a_lost_one_is_reported() {
     let lab = Lab::up("apart", 2, 1, &["--password", "the-password-of-the-lab"]);
     let labelled = ["weft", "attach", "--label=role=db", "netns:c1"];
     lab.ok("host1", &labelled);
     for name in ["db", "old", "web"] {
         apply(&lab, "host1", &policy(name, true), "").success();
     }
-    both_show(&lab, POLICIES, "default/web", true);
+    wait_on_both_hosts(&lab, LIST_POLICIES, "default/web", true);
     run(&mut lab.lab("cut", &["host1", "host2"])).success();
 
     apply(&lab, "host1", &policy("db", false), "").success();
     lab.ok("host1", &["weft", "policy", "remove", "old"]);
     apply(&lab, "host1", &policy("web", false), "").success();
-    // Configuration management repeats what is so already; a person makes another change.
+    // On host2, configuration management reapplies unchanged policies, and a person makes a conflicting change.
     for name in ["db", "old"] {
         apply(&lab, "host2", &policy(name, true), "").success();
     }
     lab.ok("host2", &["weft", "policy", "remove", "web"]);
     run(&mut lab.lab("mend", &["host1", "host2"])).success();
 
-    both_show(&lab, POLICIES, "default/old", false);
-    both_show(&lab, POLICIES, "default/web", false);
-    both_show(&lab, &["weft", "policy", "test", "c2", "c1:80"], "denied", true);
+    wait_on_both_hosts(&lab, LIST_POLICIES, "default/old", false);
+    wait_on_both_hosts(&lab, LIST_POLICIES, "default/web", false);
+    wait_on_both_hosts(&lab, &["weft", "policy", "test", "c2", "c1:80"], "denied", true);
     let lost = "a change of the policy default/web is lost";
     let warnings = || lab.report("host1").warnings;
     assert!(matches!(&warnings()[..], [only] if only.starts_with(lost)), "{:?}", warnings());
@@ -71,9 +71,9 @@ fn a_command_that_cannot_save_its_change_makes_none() {
     lab.ok("host2", &["env", password, "weft", "launch", "host1"]);
     lab.ok("host1", &["weft", "attach", "netns:c1"]);
     apply(&lab, "host1", &policy("db", false), "").success();
-    both_show(&lab, POLICIES, "default/db", true);
-    let all = "for kind in policy service gateway password; do weft $kind list; done | cut -d' ' -f1";
-    let lists = || ["host1", "host2"].map(|host| lab.ok(host, &["sh", "-c", all]));
+    wait_on_both_hosts(&lab, LIST_POLICIES, "default/db", true);
+    let list_all = "for kind in policy service gateway password; do weft $kind list; done | cut -d' ' -f1";
+    let lists = || ["host1", "host2"].map(|host| lab.ok(host, &["sh", "-c", list_all]));
     let before = lists();
 
     lab.exec("host1", &["sh", "-c", "cat /dev/zero > /run/small/filler"]);
@@ -84,16 +84,16 @@ fn a_command_that_cannot_save_its_change_makes_none() {
         "weft gateway add office --to 10.9.0.0/16 --host host1",
         "weft password add",
     ] {
-        let said = lab.exec("host1", &["sh", "-c", command]).failure(1);
-        assert!(said.contains("cannot be written"), "{command}: {said}");
+        let stderr = lab.exec("host1", &["sh", "-c", command]).failure(1);
+        assert!(stderr.contains("cannot be written"), "{command}: {stderr}");
     }
 
-    // Whatever had been left behind would be saved and sent with this change.
+    // Any remnant of the failed changes would be saved and gossiped with this change.
     lab.ok("host1", &["rm", "/run/small/filler"]);
     apply(&lab, "host1", &policy("last", false), "").success();
-    both_show(&lab, POLICIES, "default/last", true);
+    wait_on_both_hosts(&lab, LIST_POLICIES, "default/last", true);
     lab.ok("host1", &["weft", "policy", "remove", "last"]);
-    both_show(&lab, POLICIES, "default/last", false);
+    wait_on_both_hosts(&lab, LIST_POLICIES, "default/last", false);
     assert_eq!(lists(), before);
 }
 
@@ -103,12 +103,12 @@ fn a_dry_run_counts_the_containers_of_all_hosts_and_leaves_no_trace() {
     lab.ok("host1", &["weft", "attach", "--label=role=web", "netns:c1"]);
     lab.ok("host2", &["weft", "attach", "--label=role=db", "netns:c2"]);
     let manifests = ["db", "web", "nobody"].map(|name| policy(name, false));
-    let tried = apply(&lab, "host1", &manifests.join("\n---\n"), "--dry-run").success();
-    let counts = tried.lines().filter_map(|line| line.split("selects ").nth(1));
-    let counts: Vec<&str> = counts.map(|count| &count[..1]).collect();
-    assert_eq!(counts, ["1", "1", "0"], "{tried}");
+    let stdout = apply(&lab, "host1", &manifests.join("\n---\n"), "--dry-run").success();
+    let counts: Vec<&str> =
+        stdout.lines().filter_map(|line| line.split("selects ").nth(1)).map(|count| &count[..1]).collect();
+    assert_eq!(counts, ["1", "1", "0"], "{stdout}");
     for host in ["host1", "host2"] {
-        let kept = lab.ok(host, &["sh", "-c", "cd /var/lib/weft; cat state.json weft.log"]);
-        assert!(!kept.contains("default/"), "{kept}");
+        let files = lab.ok(host, &["sh", "-c", "cd /var/lib/weft; cat state.json weft.log"]);
+        assert!(!files.contains("default/"), "{files}");
     }
 }

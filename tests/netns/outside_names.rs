@@ -1,5 +1,5 @@
-//! Names that lead out of a container's network: into the rest of the world, as its host resolves them, and
-//! into other networks, which it does not reach.
+//! Names outside a container's network: public names, which resolve as on its host, and names in other weft networks,
+//! which it cannot reach.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -11,50 +11,53 @@ use nix::sys::signal::Signal;
 use support::lab::{Lab, SOON};
 use support::{eventually, signal};
 
-/// The environment variable that makes [`server`] one: where, and the address that answers have, or none.
+/// The environment variable that makes [`server`] run as a DNS server. Its value is the listen address and the address
+/// to answer with, or `none` for SERVFAIL.
 const SERVER: &str = "NETNS_DNS_SERVER";
 const READY: &str = "the server is ready";
-/// The first label, as a query has it, of names that servers never answer for.
+/// The first label, in wire format, of the names that the server never answers.
 const SILENT: &[u8] = b"\x06silent";
 
 #[test]
 fn a_container_resolves_what_its_host_resolves() {
     let lab = Lab::up("outside", 3, 1, &[]);
     let target = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
-    let resolves = |file: &str| {
-        let write = format!("printf '{file}' > /etc/resolv.conf");
+    let resolve_with = |resolv_conf: &str| {
+        let write = format!("printf '{resolv_conf}' > /etc/resolv.conf");
         lab.ok("host1", &["sh", "-c", &write]);
         eventually("an outside name is found", SOON * 2, || lab.ping("c1", "www.example.com"));
     };
-    // The first is not there, the second fails, the third has the answer.
-    let _fails = Server::start(&lab, "host2", "198.18.0.2:53 none");
-    let knows = Server::start(&lab, "host3", &format!("198.18.0.3:53 {target}"));
-    resolves("nameserver 198.18.0.99\\nnameserver 198.18.0.2\\nnameserver 198.18.0.3\\n");
-    drop(knows);
-    // What a file without any server means, and only the host itself reaches.
+    // The first name server does not exist, the second fails, and the third has the answer.
+    let _failing = Server::start(&lab, "host2", "198.18.0.2:53 none");
+    let answering = Server::start(&lab, "host3", &format!("198.18.0.3:53 {target}"));
+    resolve_with("nameserver 198.18.0.99\\nnameserver 198.18.0.2\\nnameserver 198.18.0.3\\n");
+    drop(answering);
+    // A `resolv.conf` without name servers means 127.0.0.1, which only the host itself can reach.
     let _own = Server::start(&lab, "host1", &format!("127.0.0.1:53 {target}"));
-    resolves("options edns0\\r\\n");
+    resolve_with("options edns0\\r\\n");
 }
 
 #[test]
-fn a_container_that_asks_for_what_never_comes_leaves_forwarding_to_others() {
+fn unanswered_dns_queries_of_one_container_do_not_block_forwarding_for_others() {
     let lab = Lab::up("greedy", 1, 2, &[]);
     let target = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
-    let _knows = Server::start(&lab, "host1", &format!("127.0.0.1:53 {target}"));
+    let _answering = Server::start(&lab, "host1", &format!("127.0.0.1:53 {target}"));
     lab.ok("host1", &["sh", "-c", "echo 'nameserver 127.0.0.1' > /etc/resolv.conf"]);
     lab.pings("c2", "www.example.com", SOON);
-    // From two addresses, as a container of Docker's has.
+    // Flood from two addresses, as a Docker container with two networks could.
     lab.ok("c1", &["ip", "address", "add", "10.32.99.99/12", "dev", "ethwe"]);
-    let asks = ["", "10.32.99.99"].map(|from| lab.helper("c1", &["flood", "asks", "169.254.67.83", "100", from]));
+    let floods = ["", "10.32.99.99"].map(|from| lab.helper("c1", &["flood", "asks", "169.254.67.83", "100", from]));
     thread::sleep(Duration::from_secs(2));
     for _ in 0..10 {
         lab.ping("c2", "www.example.com").unwrap();
     }
-    asks.into_iter().for_each(|asking| drop(asking.end()));
+    for flood in floods {
+        flood.end();
+    }
 }
 
 #[test]
-fn a_name_in_two_networks_leads_to_the_one_that_the_asker_is_on() {
+fn a_name_in_two_networks_resolves_to_the_address_in_the_clients_network() {
     let lab = Lab::up("shared", 2, 2, &[]);
     let host = "host2";
     lab.ok(host, &["weft", "dns-add", "--name", "shared", "netns:c3"]);
@@ -66,7 +69,7 @@ fn a_name_in_two_networks_leads_to_the_one_that_the_asker_is_on() {
     }
 }
 
-/// A DNS server if it is told to be one, and else a test of its replies.
+/// Runs a DNS server if [`SERVER`] is set. Otherwise tests the replies that this server builds.
 #[test]
 fn server() {
     let Ok(task) = env::var(SERVER) else {
@@ -79,7 +82,7 @@ fn server() {
     let (at, answer) = task.trim().split_once(' ').unwrap();
     let socket = UdpSocket::bind(at.parse::<SocketAddr>().unwrap()).unwrap();
     println!("\n{READY}");
-    // It ends with the test that started it.
+    // The server exits when the test that started it closes its stdin.
     thread::spawn(|| {
         let _ = io::stdin().read_to_end(&mut Vec::new());
         process::exit(0);
@@ -95,21 +98,22 @@ fn server() {
     }
 }
 
-/// The address for questions of type A, nothing for others; without one, that the server failed.
+/// Builds the reply to a query: `answer` for type A, no records for other types, and SERVFAIL if `answer` is `None`.
 fn reply(query: &[u8], answer: Option<Ipv4Addr>) -> Vec<u8> {
-    let name = query[12..].iter().position(|byte| *byte == 0).unwrap();
-    let question = &query[12..12 + name + 5];
-    let answer_bytes = answer.filter(|_| question[name + 2] == 1).map(|addr| {
-        let record = b"\xc0\x0c\0\x01\0\x01\0\0\0\0\0\x04";
-        [&record[..], &addr.octets()].concat()
-    });
+    let name_len = query[12..].iter().position(|byte| *byte == 0).unwrap();
+    let question = &query[12..12 + name_len + 5];
+    let is_type_a = question[name_len + 2] == 1;
+    let record = match answer {
+        Some(addr) if is_type_a => [&b"\xc0\x0c\0\x01\0\x01\0\0\0\0\0\x04"[..], &addr.octets()].concat(),
+        _ => Vec::new(),
+    };
     let code = if answer.is_some() { 0x80 } else { 0x82 };
-    let count = u8::from(answer_bytes.is_some());
-    let head = [query[0], query[1], 0x81, code, 0, 1, 0, count, 0, 0, 0, 0];
-    [&head[..], question, &answer_bytes.unwrap_or_default()].concat()
+    let count = u8::from(!record.is_empty());
+    let header = [query[0], query[1], 0x81, code, 0, 1, 0, count, 0, 0, 0, 0];
+    [&header[..], question, &record].concat()
 }
 
-/// A DNS server on a host of a lab; it ends with this value.
+/// A DNS server process on a host of a lab, which is stopped on drop.
 struct Server(Child);
 
 impl Server {
@@ -118,9 +122,8 @@ impl Server {
         let program = env::current_exe().unwrap();
         let name = "outside_names::server";
         let words = [program.to_str().unwrap(), "--exact", name, "--nocapture"];
-        let mut command = lab.command(host, &words);
-        let command = command.env(SERVER, task).stdin(Stdio::piped());
-        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut child =
+            lab.command(host, &words).env(SERVER, task).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let mut lines = output.lines().map_while(Result::ok);
         assert!(lines.any(|line| line == READY), "{task} does not start");

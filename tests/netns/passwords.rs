@@ -1,26 +1,37 @@
 //! The password of a network is replaced while it runs, and nobody is cut off.
 
-use std::process::Stdio;
-use std::time::Duration;
+use std::process::{Child, Stdio};
 
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 
+use super::certificates::RECONNECT_TIMEOUT;
 use super::load::{HOSTS, Load};
 
-const OLD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
-/// How long a host may take to find its way back with the other password.
-const BACK: Duration = Duration::from_secs(30);
+const OLD_PASSWORD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
+
+/// Starts 60 pings from c1 to c2 in the background, for [`assert_no_ping_lost`].
+pub(super) fn start_pings(lab: &Lab) -> Child {
+    let script = "for n in $(seq 60); do weft lab ping c2 || echo lost; sleep 0.1; done";
+    lab.command("c1", &["sh", "-c", script]).stdout(Stdio::piped()).spawn().unwrap()
+}
+
+/// Waits for the pings of [`start_pings`], and asserts that all were answered.
+#[track_caller]
+pub(super) fn assert_no_ping_lost(pings: Child) {
+    let stdout = String::from_utf8(pings.wait_with_output().unwrap().stdout).unwrap();
+    assert!(!stdout.contains("lost"), "{stdout}");
+}
 
 #[test]
 fn a_password_is_rotated_under_traffic() {
     let lab = Lab::bare("rotated", HOSTS, 1);
     for n in 1..=HOSTS {
-        lab.ok(&format!("host{n}"), &["env", OLD, "weft", "launch", "host1"]);
+        lab.ok(&format!("host{n}"), &["env", OLD_PASSWORD, "weft", "launch", "host1"]);
     }
     let load = Load::start(&lab, "weft");
     let list = |host: &str| lab.ok(host, &["weft", "password", "list"]);
-    let all_accept = |count: usize| {
+    let wait_until_all_accept = |count: usize| {
         for n in 1..=HOSTS {
             eventually("all hosts accept the same passwords", SOON, || {
                 let listed = list(&format!("host{n}"));
@@ -29,31 +40,29 @@ fn a_password_is_rotated_under_traffic() {
             });
         }
     };
-    all_accept(1);
+    wait_until_all_accept(1);
     let old = list("host1").split(' ').next().unwrap().to_owned();
     lab.ok("host2", &["weft", "password", "add"]);
-    all_accept(2);
+    wait_until_all_accept(2);
     lab.ok("host4", &["weft", "password", "remove", &old]);
-    all_accept(1);
+    wait_until_all_accept(1);
     assert!(!list("host5").contains(&old));
-    load.ends_unharmed();
+    load.stop_and_verify();
 }
 
 #[test]
 fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
     let lab = Lab::bare("rotation", 3, 1);
-    lab.ok("host1", &["env", OLD, "weft", "launch"]);
+    lab.ok("host1", &["env", OLD_PASSWORD, "weft", "launch"]);
     for host in ["host2", "host3"] {
-        lab.ok(host, &["env", OLD, "weft", "launch", "host1"]);
+        lab.ok(host, &["env", OLD_PASSWORD, "weft", "launch", "host1"]);
     }
     for (host, container) in [("host1", "c1"), ("host2", "c2"), ("host3", "c3")] {
         let target = format!("netns:{container}");
         lab.ok(host, &["weft", "attach", "--name", container, &target]);
     }
     lab.pings("c1", "c2", SOON);
-    let pings = "for n in $(seq 60); do weft lab ping c2 || echo lost; sleep 0.1; done";
-    let mut pings = lab.command("c1", &["sh", "-c", pings]);
-    let pings = pings.stdout(Stdio::piped()).spawn().unwrap();
+    let pings = start_pings(&lab);
 
     lab.ok("host3", &["weft", "stop"]);
     let new = lab.ok("host2", &["weft", "password", "add"]);
@@ -63,32 +72,28 @@ fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
         let all = listed.lines().filter(|line| line.ends_with("accepted by 2 of 3 hosts; host3 is down"));
         ensure(all.count() == 2, listed)
     });
-    // It knows the old one only, and hears of the new one when it is back.
-    lab.ok("host3", &["env", OLD, "weft", "launch"]);
-    lab.pings("c1", "c3", BACK);
+    // host3 knows only the old password, and learns the new one when it reconnects.
+    lab.ok("host3", &["env", OLD_PASSWORD, "weft", "launch"]);
+    lab.pings("c1", "c3", RECONNECT_TIMEOUT);
     let listed = eventually("the third one knows both", SOON, || {
         let listed = lab.ok("host3", &["weft", "password", "list"]);
         ensure(listed.lines().count() == 2, &listed)?;
         Ok::<_, String>(listed)
     });
-    let ids = || listed.lines().filter_map(|line| line.split(' ').next());
 
-    let old = ids().find(|id| {
-        let removed = lab.exec("host1", &["weft", "password", "remove", id]);
-        assert_eq!(removed.code, Some(0), "{removed:?}");
-        true
-    });
-    let left = ids().find(|id| Some(*id) != old).unwrap();
+    let mut ids = listed.lines().filter_map(|line| line.split(' ').next());
+    let first = ids.next().unwrap();
+    let removed = lab.exec("host1", &["weft", "password", "remove", first]);
+    assert_eq!(removed.code, Some(0), "{removed:?}");
+    let left = ids.find(|id| *id != first).unwrap();
     let only = lab.exec("host1", &["weft", "password", "remove", left]).failure(1);
     assert!(only.contains("it is the only one"), "{only}");
-    let printed = pings.wait_with_output().unwrap();
-    let printed = String::from_utf8(printed.stdout).unwrap();
-    assert!(!printed.contains("lost"), "{printed}");
+    assert_no_ping_lost(pings);
 
-    // Whichever was removed, a host that is launched with it as before uses the other.
-    for password in [OLD, &new] {
+    // Whichever password was removed, a host that is launched with it uses the remaining one.
+    for password in [OLD_PASSWORD, &new] {
         lab.ok("host2", &["weft", "stop"]);
         lab.ok("host2", &["env", password, "weft", "launch"]);
-        lab.pings("c1", "c2", BACK);
+        lab.pings("c1", "c2", RECONNECT_TIMEOUT);
     }
 }

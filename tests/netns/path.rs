@@ -1,5 +1,4 @@
-//! Paths that are narrower than their links: what is too long goes in pieces, and where long packets are
-//! swallowed without a word that is found out.
+//! Paths with a smaller MTU than their links: long frames are fragmented, and an MTU black hole is detected.
 
 use std::time::{Duration, Instant};
 
@@ -7,85 +6,84 @@ use support::lab::{Lab, SOON, connections, metrics, reach};
 use support::{ensure, eventually};
 use weft_api::report::Reach;
 
-/// How long a path that begins to swallow long packets may keep the containers from each other.
-const FOUND_OUT: Duration = Duration::from_secs(35);
-/// How long a path that is cut may be used on: five seconds, and one for the machine the test runs on.
-const LEFT: Duration = Duration::from_secs(6);
+/// The longest wait until long frames pass again on a path that has started to drop long packets.
+const BLACK_HOLE_TIMEOUT: Duration = Duration::from_secs(35);
+/// The longest wait until frames leave a path that is cut: five seconds, plus one for a busy machine.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(6);
 const HOSTS: [&str; 2] = ["host1", "host2"];
 
 #[test]
-fn a_path_that_swallows_long_packets_carries_all_traffic_again_soon() {
+fn traffic_recovers_soon_on_a_path_that_silently_drops_long_packets() {
     let lab = narrow_lab("swallow");
-    // From the first frame on all goes unsplit, over a path that carries it.
+    // No frame is fragmented at the start, while the path passes full-sized datagrams.
     for host in HOSTS {
-        assert_eq!(mtu(&lab, host), Some(1376), "{host}");
+        assert_eq!(path_mtu(&lab, host), Some(1376), "{host}");
         assert_eq!(metrics(&lab, host)["weft_frames_split_total"], 0, "{host}");
     }
     lab.ok("c1", &["weft", "lab", "ping", "--size", "1348", "c2"]);
 
-    swallow(&lab);
-    let begin = Instant::now();
+    drop_long_packets(&lab);
+    let started = Instant::now();
     let ping = ["weft", "lab", "ping", "--size", "1348", "c2"];
-    eventually("a full packet passes", FOUND_OUT, || {
+    eventually("a full packet passes", BLACK_HOLE_TIMEOUT, || {
         let outcome = lab.exec("c1", &ping);
         ensure(outcome.code == Some(0), format!("{outcome:?}"))
     });
-    println!("found out after {:?}", begin.elapsed());
-    // Echoes pass as soon as pieces do; that they are as long as they can be takes a moment more.
+    println!("found out after {:?}", started.elapsed());
+    // Pings pass as soon as fragments do; finding the largest fragment size takes a moment longer.
     eventually("the size that passes is found", SOON, || {
-        let found = HOSTS.map(|host| mtu(&lab, host));
-        let good = |mtu: &Option<u16>| mtu.is_some_and(|mtu| (600..=609).contains(&mtu));
-        ensure(found.iter().all(good), format!("{found:?}"))
+        let found = HOSTS.map(|host| path_mtu(&lab, host));
+        ensure(found.iter().all(|mtu| matches!(mtu, Some(600..=609))), format!("{found:?}"))
     });
     for host in HOSTS {
         let metrics = metrics(&lab, host);
         assert!(metrics["weft_frames_split_total"] > 0, "{host}");
         assert!(metrics["weft_frames_joined_total"] > 0, "{host}");
     }
-    transfers(&lab);
+    assert_transfer(&lab);
     assert!(HOSTS.iter().all(|host| lab.report(host).router.connections.len() == 1));
 
-    // With the path as it was, all goes unsplit again.
+    // Once the path is repaired, the full MTU is discovered again.
     lab.ok("lan", &["nft", "delete", "table", "bridge", "narrow"]);
     eventually("long packets are tried again", Duration::from_secs(50), || {
-        let found = HOSTS.map(|host| mtu(&lab, host));
+        let found = HOSTS.map(|host| path_mtu(&lab, host));
         ensure(found == [Some(1376); 2], format!("{found:?}"))
     });
 }
 
 #[test]
-fn over_a_narrow_path_everything_comes_as_it_was_sent() {
+fn datagrams_and_streams_arrive_intact_over_a_narrow_path() {
     let lab = narrow_lab("narrow");
-    swallow(&lab);
+    drop_long_packets(&lab);
     let ping = ["weft", "lab", "ping", "--size", "10000", "c2"];
-    eventually("large packets pass", FOUND_OUT, || {
+    eventually("large packets pass", BLACK_HOLE_TIMEOUT, || {
         let outcome = lab.exec("c1", &ping);
         ensure(outcome.code == Some(0), format!("{outcome:?}"))
     });
     let echo = lab.helper("c2", &["udp-echo", "0.0.0.0:7002"]);
-    let came = lab.task("c1", &["udp-lengths", "c2", "7002", "61"]);
-    assert_eq!(came, ["all came back"]);
+    let reports = lab.task("c1", &["udp-lengths", "c2", "7002", "61"]);
+    assert_eq!(reports, ["all came back"]);
     assert_eq!(echo.end(), [] as [String; 0]);
-    transfers(&lab);
+    assert_transfer(&lab);
 }
 
 #[test]
 fn frames_larger_than_the_links_between_the_hosts_pass() {
     let lab = Lab::up("jumbo", 2, 1, &["--mtu", "9000"]);
-    // Each link carries 1500 bytes, of which 1409 are left for a packet.
+    // The links have an MTU of 1500 bytes, of which 1409 are left for a container's packet.
     for host in HOSTS {
-        let found = eventually("what the links carry is found", SOON, || {
-            let found = mtu(&lab, host);
+        let found = eventually("the path MTU is discovered", SOON, || {
+            let found = path_mtu(&lab, host);
             ensure(found.is_some_and(|mtu| mtu > 1400), format!("{found:?}")).map(|()| found)
         });
         assert!(found.is_some_and(|mtu| mtu <= 1409), "{host}: {found:?}");
     }
     for size in ["1500", "8972", "30000"] {
         let ping = ["weft", "lab", "ping", "--size", size, "c2"];
-        let printed = lab.ok("c1", &ping);
-        assert!(printed.contains("1/1 answers"), "{printed}");
+        let stdout = lab.ok("c1", &ping);
+        assert!(stdout.contains("1/1 answers"), "{stdout}");
     }
-    transfers(&lab);
+    assert_transfer(&lab);
     let metrics = metrics(&lab, "host1");
     assert!(metrics["weft_frames_split_total"] > 0);
     assert_eq!(metrics.get("weft_drops_total{reason=\"datagram_too_long\"}"), Some(&0));
@@ -94,40 +92,40 @@ fn frames_larger_than_the_links_between_the_hosts_pass() {
 #[test]
 fn a_path_that_is_cut_under_traffic_is_left_within_seconds() {
     let lab = Lab::up("left", 3, 1, &[]);
-    // First datagrams alone, which the control connection does not see; then everything.
-    for what in ["udp dport 6783", "meta length > 0"] {
+    // First drop only the datagrams, which leaves the control connection intact; then drop everything.
+    for matching in ["udp dport 6783", "meta length > 0"] {
         lab.pings("c1", "c2", SOON);
         let rules = format!(
             "nft -f - <<E
 add table bridge narrow
 add chain bridge narrow forward {{ type filter hook forward priority 0; }}
-add rule bridge narrow forward iifname host1 oifname host2 {what} drop
-add rule bridge narrow forward iifname host2 oifname host1 {what} drop
+add rule bridge narrow forward iifname host1 oifname host2 {matching} drop
+add rule bridge narrow forward iifname host2 oifname host1 {matching} drop
 E"
         );
         lab.ok("lan", &["sh", "-c", &rules]);
-        let begin = Instant::now();
+        let started = Instant::now();
         let ping = ["weft", "lab", "ping", "--timeout", "200", "c2"];
-        eventually("the third host is asked to help", LEFT, || {
+        eventually("the third host relays the frames", FAILOVER_TIMEOUT, || {
             let outcome = lab.exec("c1", &ping);
             ensure(outcome.code == Some(0), format!("{outcome:?}"))
         });
-        println!("{what}: left after {:?}", begin.elapsed());
+        println!("{matching}: left after {:?}", started.elapsed());
         assert!(matches!(reach(&lab.report("host1"), "host2"), Some(Reach::Via(_))));
         lab.ok("lan", &["nft", "delete", "table", "bridge", "narrow"]);
         eventually("the path is taken again", SOON * 3, || {
-            let found = HOSTS.map(|host| reach(&lab.report(host), other(host)));
+            let found = HOSTS.map(|host| reach(&lab.report(host), other_host(host)));
             ensure(found == [Some(Reach::Direct); 2], format!("{found:?}"))
         });
     }
 }
 
 #[test]
-fn datagrams_go_back_to_where_they_came_from_though_a_host_has_two_addresses() {
+fn a_host_with_two_addresses_replies_from_the_one_that_was_dialled() {
     let lab = Lab::bare("pairs", 2, 1);
     let second = "198.18.0.77";
     lab.ok("host1", &["ip", "address", "add", &format!("{second}/24"), "dev", "eth0"]);
-    // Host 2 lets answers in, and nothing else.
+    // host2 admits only UDP replies.
     let rules = "nft -f - <<E
 add table inet strict
 add chain inet strict input { type filter hook input priority 0; }
@@ -144,8 +142,8 @@ E";
     }
 }
 
-/// A lab whose hosts send no packet that is longer than their link, as real ones do: segmented by the kernel on
-/// the far side of the rule that drops, none would be.
+/// Creates a lab whose hosts have segmentation offload switched off, so that packets cross the LAN at their size on a
+/// real wire. Otherwise a rule on packet length would see them unsegmented.
 fn narrow_lab(name: &str) -> Lab {
     let lab = Lab::up(name, 2, 1, &[]);
     for host in HOSTS {
@@ -155,8 +153,8 @@ fn narrow_lab(name: &str) -> Lab {
     lab
 }
 
-/// Packets of more than 700 bytes do not cross the LAN any more, whatever they are.
-fn swallow(lab: &Lab) {
+/// Makes the LAN drop all packets of more than 700 bytes.
+fn drop_long_packets(lab: &Lab) {
     let rules = "nft -f - <<E
 add table bridge narrow
 add chain bridge narrow forward { type filter hook forward priority 0; }
@@ -165,22 +163,21 @@ E";
     lab.ok("lan", &["sh", "-c", rules]);
 }
 
-/// What a host says of its way to the other.
-fn mtu(lab: &Lab, host: &str) -> Option<u16> {
+/// Returns the MTU that host1 or host2 reports for its connection to the other one.
+fn path_mtu(lab: &Lab, host: &str) -> Option<u16> {
     let report = lab.report(host);
-    let mut all = connections(&report, other(host)).into_iter();
-    all.find_map(|connection| connection.mtu)
+    connections(&report, other_host(host)).into_iter().find_map(|connection| connection.mtu)
 }
 
-fn other(host: &str) -> &'static str {
+fn other_host(host: &str) -> &'static str {
     if host == "host1" { "host2" } else { "host1" }
 }
 
-/// A megabyte there and back, compared byte by byte at both ends.
-fn transfers(lab: &Lab) {
+/// Sends a megabyte from c1 to c2 and back over TCP; both ends compare every byte.
+fn assert_transfer(lab: &Lab) {
     let bytes = (1 << 20).to_string();
     let server = lab.helper("c2", &["tcp-serve", "0.0.0.0:7000"]);
-    let came = lab.task("c1", &["tcp-call", "c2", "7000", &bytes]);
-    assert_eq!(came, [format!("{bytes} bytes")]);
+    let reports = lab.task("c1", &["tcp-call", "c2", "7000", &bytes]);
+    assert_eq!(reports, [format!("{bytes} bytes")]);
     assert_eq!(server.wait(), [format!("{bytes} bytes")]);
 }

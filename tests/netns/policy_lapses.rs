@@ -1,17 +1,17 @@
 //! A policy holds at all times: for flows that are open already, on a host that returns, and over a firewall reload.
 
 use serde_json::{Value, json};
-use support::lab::{Lab, SOON};
+use support::client_and_server::{Lab, SOON};
 use support::{Helper, ensure, eventually};
 
-use super::policies::apply;
+use super::policies::apply_policy;
 
 const RANGE: &str = "--ipalloc-range=10.99.0.0/24";
 const CLIENT: &str = "10.99.0.1";
 const SERVER: &str = "10.99.0.2";
 
-/// The client c1 on host1 and the server c2 on host2.
-fn lab(name: &str) -> Lab {
+/// Creates a lab with the client c1 on host1 and the server c2 on host2.
+fn client_and_server(name: &str) -> Lab {
     let lab = Lab::bare(name, 2, 1);
     lab.ok("host1", &["weft", "launch", RANGE]);
     lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
@@ -25,7 +25,7 @@ fn lab(name: &str) -> Lab {
     lab
 }
 
-/// Isolates a role in one direction, with these rules.
+/// Returns the spec of a policy that isolates a role in one direction, with these rules.
 fn isolate(role: &str, direction: &str, rules: &Value) -> Value {
     let selector = json!({ "matchLabels": { "role": role } });
     json!({ "podSelector": selector, "policyTypes": [direction], direction.to_lowercase(): rules })
@@ -38,18 +38,18 @@ impl Stream {
     fn open(lab: &Lab) -> Self {
         let server = lab.helper("c2", &["probe", "stream"]);
         let mut stream = Self([server, lab.helper("c1", &["probe", "stream", SERVER])]);
-        stream.becomes(true);
+        stream.wait_for_state(true);
         stream
     }
 
-    /// Whether datagrams arrive, at the server and at the client.
+    /// Returns whether datagrams arrive at the server, and whether they arrive at the client.
     fn arrives(&mut self) -> [bool; 2] {
         self.0.iter_mut().for_each(Helper::go_on);
         self.0.each_ref().map(|end| end.line() != "0")
     }
 
     #[track_caller]
-    fn becomes(&mut self, is_open: bool) {
+    fn wait_for_state(&mut self, is_open: bool) {
         eventually(&format!("the flow is open: {is_open}"), SOON, || {
             let arrives = self.arrives();
             ensure(arrives == [is_open; 2], format!("{arrives:?}"))
@@ -58,25 +58,25 @@ impl Stream {
 }
 
 #[test]
-fn a_udp_flow_in_which_both_ends_keep_sending_is_cut_both_ways() {
+fn a_policy_cuts_an_active_udp_flow_in_both_directions() {
     let udp = json!([{ "ports": [{ "protocol": "UDP", "port": 7001 }] }]);
     for (role, direction) in [("server", "Ingress"), ("client", "Egress")] {
-        let lab = lab("policy-udp");
+        let lab = client_and_server("policy-udp");
         let mut stream = Stream::open(&lab);
         // The flow is older than the first policy.
         for (rules, is_open) in [(&json!([]), false), (&udp, true), (&json!([]), false)] {
-            apply(&lab, "host1", &isolate(role, direction, rules));
-            stream.becomes(is_open);
+            apply_policy(&lab, "host1", &isolate(role, direction, rules));
+            stream.wait_for_state(is_open);
         }
     }
 }
 
 #[test]
 fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
-    let lab = lab("policy-return");
+    let lab = client_and_server("policy-return");
     let _server = lab.helper("c2", &["probe", "serve"]);
-    // It leaves with a policy that allows all, and then with none.
-    apply(&lab, "host2", &isolate("server", "Ingress", &json!([{}])));
+    // host2 stops first under a policy that allows everything, and then under no policy.
+    apply_policy(&lab, "host2", &isolate("server", "Ingress", &json!([{}])));
     for _ in 0..2 {
         lab.pings("c1", SERVER, SOON);
         lab.ok("host2", &["weft", "stop"]);
@@ -87,14 +87,14 @@ fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
         let client = lab.helper("c1", &["probe", "knock", SERVER]);
         lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
         lab.pings("c2", CLIENT, SOON);
-        is_denying(&lab);
+        wait_for_denial(&lab);
         assert_eq!(client.end(), [""; 0]);
         lab.ok("host2", &["weft", "policy", "remove", "p"]);
     }
 }
 
 /// Waits until host2 has denied a connection under its present table.
-fn is_denying(lab: &Lab) {
+fn wait_for_denial(lab: &Lab) {
     eventually("a connection is denied", SOON, || {
         let denied = lab.ok("host2", &["weft", "policy", "denied"]);
         ensure(denied.contains("7001/tcp"), denied)
@@ -103,15 +103,15 @@ fn is_denying(lab: &Lab) {
 
 #[test]
 fn a_firewall_reload_lets_no_denied_client_in() {
-    let lab = lab("policy-reload");
+    let lab = client_and_server("policy-reload");
     let _server = lab.helper("c2", &["probe", "serve"]);
-    apply(&lab, "host2", &isolate("server", "Ingress", &json!([])));
+    apply_policy(&lab, "host2", &isolate("server", "Ingress", &json!([])));
     let client = lab.helper("c1", &["probe", "knock", SERVER]);
     for _ in 0..3 {
-        is_denying(&lab);
+        wait_for_denial(&lab);
         lab.ok("host2", &["nft", "flush", "ruleset"]);
     }
-    is_denying(&lab);
+    wait_for_denial(&lab);
     assert_eq!(client.end(), [""; 0]);
     lab.pings("c2", CLIENT, SOON);
     let status = lab.ok("host2", &["weft", "status"]);
@@ -121,7 +121,7 @@ fn a_firewall_reload_lets_no_denied_client_in() {
 }
 
 #[test]
-fn a_container_reaches_its_own_host_at_every_address_and_no_service_there() {
+fn an_isolated_container_reaches_its_hosts_addresses_but_not_an_ipvs_service_address() {
     let lab = Lab::bare("policy-host", 1, 1);
     let host = "ip addr add 198.19.0.1/24 dev eth0
                 ip link add kube-ipvs0 type bridge; ip addr add 10.96.0.1/32 dev kube-ipvs0
@@ -130,7 +130,7 @@ fn a_container_reaches_its_own_host_at_every_address_and_no_service_there() {
     lab.ok("c1", &["sh", "-c", "ip route replace default via 10.99.0.100"]);
     lab.pings("c1", "10.96.0.1", SOON);
     let all = json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] });
-    apply(&lab, "host1", &all);
+    apply_policy(&lab, "host1", &all);
     for addr in ["10.99.0.100", "198.19.0.1"] {
         lab.pings("c1", addr, SOON);
         lab.ok("host1", &["weft", "policy", "test", CLIENT, addr]);

@@ -1,8 +1,10 @@
-//! Several address pools: given to every router, made while routers run, and passed on by a router
-//! that gives out no addresses.
+//! Several address pools: given at launch, created while routers run, and used by a router that has no range of its
+//! own.
 
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
+
+use super::firewalls::lan_address;
 
 #[test]
 fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
@@ -10,7 +12,7 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
     let ranges = "--ipalloc-range=10.32.0.0/16,172.30.0.0/24";
     lab.ok("host1", &["weft", "launch", ranges]);
     lab.ok("host2", &["weft", "launch", ranges, "host1"]);
-    // A router without a range of its own is no obstacle between the others.
+    // A router without a range of its own uses the pools of the others.
     lab.ok("host3", &["weft", "launch", "--ipalloc-range=", "host1", "host2"]);
     for (host, name) in [("host1", "c1"), ("host2", "c2"), ("host3", "c3")] {
         let target = format!("netns:{name}");
@@ -22,9 +24,9 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
         lab.pings(from, to, SOON);
     }
 
-    // Made at one router, known to all.
-    let made = lab.task("host2", &["add-pool", "192.168.70.0/24"]);
-    assert_eq!(made, ["192.168.70.0/24"]);
+    // A pool that is created on one router becomes known to all.
+    let created = lab.task("host2", &["add-pool", "192.168.70.0/24"]);
+    assert_eq!(created, ["192.168.70.0/24"]);
     let inside = lab.task("host2", &["add-pool", "172.30.0.64/26"]);
     assert_eq!(inside, ["172.30.0.0/24"]);
     let around = lab.task("host2", &["add-pool", "192.168.0.0/16"]);
@@ -39,7 +41,7 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
         assert!(address.starts_with("192.168.70."), "{address}");
     }
 
-    // All of it is found again.
+    // The addresses survive a relaunch.
     let holders = |host: &str| {
         let report = lab.report(host);
         let held = report.holders().map(|holder| holder.cidr.to_string());
@@ -58,7 +60,7 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
 }
 
 #[test]
-fn hosts_with_different_default_ranges_warn_unless_that_is_meant() {
+fn hosts_with_different_default_ranges_warn_unless_both_ranges_are_configured() {
     let lab = Lab::bare("differ", 2, 0);
     lab.ok("host1", &["weft", "launch"]);
     let warning = "default range is 10.32.0.0/12 on host1 and 10.48.0.0/12 here";
@@ -66,8 +68,8 @@ fn hosts_with_different_default_ranges_warn_unless_that_is_meant() {
     eventually("the launch warns", SOON, || {
         lab.exec("host2", &["weft", "stop"]);
         let launch = ["weft", "launch", "--ipalloc-range=10.48.0.0/12", "host1"];
-        let said = lab.exec("host2", &launch).stderr;
-        ensure(said.contains(warning), said)
+        let stderr = lab.exec("host2", &launch).stderr;
+        ensure(stderr.contains(warning), stderr)
     });
     eventually("the other host warns too", SOON, || {
         let shown = lab.ok("host1", &["weft", "status"]);
@@ -80,20 +82,19 @@ fn hosts_with_different_default_ranges_warn_unless_that_is_meant() {
         let report = lab.report("host2");
         let peers = report.router.peers.iter();
         let known = peers.filter(|peer| peer.version.is_some()).count();
-        let warns = report.warnings.iter().any(|w| w.contains("default range"));
+        let warns = report.warnings.iter().any(|text| text.contains("default range"));
         ensure(known == 2 && !warns, format!("{:?}", report.warnings))
     });
 }
 
 #[test]
-fn a_host_that_cannot_reach_its_own_names_counts_itself_once() {
+fn a_host_whose_targets_are_its_own_unreachable_addresses_bootstraps_alone() {
     let lab = Lab::bare("itself", 1, 1);
-    let host = lab.ok("host1", &["ip", "-o", "-4", "addr", "show", "dev", "eth0"]);
-    let host = host.split_whitespace().nth(3).unwrap();
-    let (host, _) = host.split_once('/').unwrap();
-    // Its name leads to a loopback address, and nobody leads its packets back from the outer one.
+    let host = lan_address(&lab, "host1");
+    // Neither target reaches the router: `localhost` is a loopback address, and nothing routes the public address back
+    // to the host.
     let public = "203.0.113.9";
-    let launch = ["weft", "launch", "--host", host, "--advertise-address", public];
+    let launch = ["weft", "launch", "--host", &host, "--advertise-address", public];
     lab.ok("host1", &[&launch[..], &["localhost", public]].concat());
     lab.ok("host1", &["weft", "attach", "--timeout", "20s", "netns:c1"]);
 }
@@ -108,27 +109,29 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     let unknown = lab.exec("host2", &remove);
     assert!(unknown.stderr.contains("weft network ranges"), "{unknown:?}");
     lab.ok("host1", &["weft", "attach", "net:10.66.0.0/16", "netns:c1"]);
-    let has_it = |host: &str| lab.ok(host, &["weft", "status"]).contains("10.66.0.0/16");
-    eventually("host2 knows the range, which is in its way", SOON, || {
+    let has_range = |host: &str| lab.ok(host, &["weft", "status"]).contains("10.66.0.0/16");
+    eventually("host2 warns that the range overlaps its route", SOON, || {
         let shown = lab.ok("host2", &["weft", "status"]);
         ensure(shown.contains("10.66.0.0/16 overlaps"), shown)
     });
     for host in ["host1", "host2"] {
         let refused = lab.exec(host, &remove);
         assert_ne!(refused.code, Some(0), "{refused:?}");
-        assert!(has_it("host1") && has_it("host2"));
+        assert!(has_range("host1") && has_range("host2"));
     }
     lab.ok("host1", &["weft", "detach", "net:10.66.0.0/16", "netns:c1"]);
     lab.ok("host2", &remove);
-    eventually("the range is gone, and its warning", SOON, || ensure(!has_it("host1") && !has_it("host2"), "not yet"));
+    eventually("the range is gone, and its warning", SOON, || {
+        ensure(!has_range("host1") && !has_range("host2"), "not yet")
+    });
 }
 
 #[test]
 fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
     let lab = Lab::bare("inway", 1, 0);
     let warning = "10.32.0.0/12 overlaps the host's route";
-    let said = lab.exec("host1", &["weft", "launch"]).stderr;
-    assert!(!said.contains(warning), "{said}");
+    let stderr = lab.exec("host1", &["weft", "launch"]).stderr;
+    assert!(!stderr.contains(warning), "{stderr}");
     lab.ok("host1", &["ip", "addr", "add", "10.40.0.5/16", "dev", "eth0"]);
     eventually("the status warns", SOON * 4, || {
         let shown = lab.ok("host1", &["weft", "status"]);
@@ -137,8 +140,8 @@ fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
     // A launch does not wait until the routes are read.
     eventually("a launch warns", SOON, || {
         lab.ok("host1", &["weft", "stop"]);
-        let said = lab.exec("host1", &["weft", "launch"]).stderr;
-        ensure(said.contains(warning), said)
+        let stderr = lab.exec("host1", &["weft", "launch"]).stderr;
+        ensure(stderr.contains(warning), stderr)
     });
 }
 
@@ -150,7 +153,7 @@ fn after_a_power_cut_the_first_host_back_gives_its_containers_their_addresses_ag
         lab.ok(host, &["weft", "launch", "host1", "host2", "host3"]);
     }
     let before = lab.ok("host1", &["weft", "attach", "netns:c1"]);
-    // The others know of it, so the pool has three electors.
+    // All three hosts allocate, so the pool has three electors.
     for (host, target) in [("host2", "netns:c2"), ("host3", "netns:c3")] {
         lab.ok(host, &["weft", "attach", target]);
     }
@@ -158,7 +161,7 @@ fn after_a_power_cut_the_first_host_back_gives_its_containers_their_addresses_ag
         lab.crash(host);
     }
     lab.ok("host1", &["weft", "launch", "host2", "host3"]);
-    // As Docker does with the containers of its networks: it gives the address back and asks for one.
+    // Release the address and request one again, as Docker does for its containers after a reboot.
     lab.ok("host1", &["weft", "detach", "netns:c1"]);
     let again = lab.ok("host1", &["weft", "attach", "netns:c1"]);
     assert_eq!(again, before);

@@ -1,67 +1,71 @@
-//! What somebody on the way between two hosts sees: sealed bytes, and nothing of what is in them.
+//! An eavesdropper between two hosts sees only encrypted bytes; a password file that all users can read is warned of.
 
 use std::fs;
 
 use support::lab::{Lab, SOON, shared_file};
 use support::tasks::{read_capture, udp_payload};
 
-/// Long enough not to come up by chance, and not a word of the program.
+/// A payload that is too long to appear by chance, and that weft itself never sends.
 const PAYLOAD: &str = "PAYLOAD-that-nobody-on-the-way-may-read";
 const CONTAINER: &str = "container-whose-name-is-nobodys-business";
 const NICKNAME: &str = "nickname-whose-name-is-nobodys-business";
 
 #[test]
 fn nothing_but_sealed_bytes_crosses_the_lan() {
-    // Without a password too: who may join is then not checked, but all is sealed.
+    // Traffic is sealed without a password too, although anybody may then join.
     for launch in [&[][..], &["--password", "a-password-for-the-lan"]] {
         let lab = Lab::bare("capture", 2, 1);
         let folder = tempfile::tempdir().unwrap();
-        let (path, text) = shared_file(&folder, "frames");
-        let capture = lab.helper("lan", &["capture", "host1", &text]);
-        bring_to_life(&lab, launch);
-        let hearer = lab.helper("c2", &["udp-hear", "-", "7001"]);
+        let (path, capture_file) = shared_file(&folder, "frames");
+        let capture = lab.helper("lan", &["capture", "host1", &capture_file]);
+        launch_and_attach(&lab, launch);
+        let listener = lab.helper("c2", &["udp-hear", "-", "7001"]);
         for _ in 0..20 {
             lab.task("c1", &["udp-say", CONTAINER, "7001", PAYLOAD]);
         }
-        assert_eq!(hearer.line(), PAYLOAD, "the payload did cross");
-        hearer.end();
+        assert_eq!(listener.line(), PAYLOAD, "the payload did cross");
+        listener.end();
         capture.end();
-        nothing_shows(&fs::read(path).unwrap());
+        assert_no_plaintext(&fs::read(path).unwrap());
     }
 }
 
-/// Routers are launched while the capture runs, so that all they ever say to each other is in it.
-fn bring_to_life(lab: &Lab, launch: &[&str]) {
+/// Launches both routers and attaches their containers. The capture must already run, so that it has the whole
+/// conversation.
+fn launch_and_attach(lab: &Lab, launch: &[&str]) {
     let words = [&["weft", "launch"], launch].concat();
     lab.ok("host1", &[&words[..], &["--nickname", NICKNAME]].concat());
     lab.ok("host2", &[&words[..], &["host1"]].concat());
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     lab.ok("host2", &["weft", "attach", "--name", CONTAINER, "netns:c2"]);
-    // By name: so the name was gossiped.
+    // A ping by name shows that the name was gossiped.
     lab.pings("c1", CONTAINER, SOON);
     let peers = lab.ok("host2", &["weft", "status", "peers"]);
     assert!(peers.contains(NICKNAME), "{peers}");
 }
 
-fn nothing_shows(capture: &[u8]) {
+/// Returns whether `bytes` occur anywhere in a frame.
+pub(super) fn contains_bytes(frame: &[u8], bytes: &[u8]) -> bool {
+    frame.windows(bytes.len()).any(|part| part == bytes)
+}
+
+/// Asserts that a capture has sealed datagrams, and no payload, name or container address in clear.
+fn assert_no_plaintext(capture: &[u8]) {
     let frames = read_capture(capture);
-    let sealed = frames.iter().filter(|frame| udp_payload(frame, 6783).is_some());
-    let sealed = sealed.count();
+    let sealed = frames.iter().filter(|frame| udp_payload(frame, 6783).is_some()).count();
     assert!(sealed >= 20, "only {sealed} datagrams in the capture");
     let words = [PAYLOAD, CONTAINER, NICKNAME, "weft.local", "weft\u{5}local", "host1", "host2", "netns", "0.1.0"];
     for word in words {
         let word = word.as_bytes();
-        let shows = |frame: &&&[u8]| frame.windows(word.len()).any(|part| part == word);
-        let found = frames.iter().find(shows);
+        let found = frames.iter().find(|frame| contains_bytes(frame, word));
         assert!(found.is_none(), "{} shows in {found:?}", String::from_utf8_lossy(word));
     }
-    // The resolver's address and the containers' are inside, never outside.
+    // No outer IPv4 header has a container's address, in 10.0.0.0/8.
     for frame in &frames {
         let outer = frame.get(26..34).unwrap_or_default();
-        assert!(
-            !(frame.get(12..14) == Some(&[8, 0]) && (outer.starts_with(&[10]) || outer.get(4) == Some(&10))),
-            "a container's address on the LAN: {frame:?}"
-        );
+        let is_ipv4 = frame.get(12..14) == Some(&[8, 0]);
+        let has_container_address = outer.starts_with(&[10]) || outer.get(4) == Some(&10);
+        assert!(!(is_ipv4 && has_container_address), "a container's address on the LAN: {frame:?}");
     }
 }
 
@@ -77,9 +81,9 @@ fn a_password_that_every_user_can_read_is_warned_of() {
         for (mode, is_open) in [("644", true), ("600", false)] {
             let write = format!("touch /run/weft.toml; echo '{text}' > {file}; chmod {mode} {file}");
             lab.ok("host1", &["sh", "-c", &write]);
-            let said = lab.ok("host1", &["sh", "-c", &launch]);
-            let warned = said.contains(&format!("`chmod 600 {file}`"));
-            assert_eq!(warned, is_open, "{mode}: {said}");
+            let output = lab.ok("host1", &["sh", "-c", &launch]);
+            let warned = output.contains(&format!("`chmod 600 {file}`"));
+            assert_eq!(warned, is_open, "{mode}: {output}");
         }
     }
 }

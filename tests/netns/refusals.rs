@@ -1,17 +1,19 @@
 //! Peers that do not belong together: refused, with the reason at both ends, and nobody else is harmed.
 
-use support::lab::{Lab, SOON, connections};
+use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 use weft_api::report::{ConnectionState, Encryption};
 
-const RIGHT: &str = "WEFT_PASSWORD=a-password-of-the-right-kind";
-const WRONG: &str = "WEFT_PASSWORD=a-password-of-the-wrong-kind";
+use super::underlay::check_established;
+
+const RIGHT_PASSWORD: &str = "WEFT_PASSWORD=a-password-of-the-right-kind";
+const WRONG_PASSWORD: &str = "WEFT_PASSWORD=a-password-of-the-wrong-kind";
 
 #[test]
-fn a_peer_that_does_not_belong_is_refused_and_both_ends_say_why() {
+fn a_peer_with_incompatible_settings_is_refused_and_both_ends_show_the_reason() {
     let lab = Lab::bare("refuse", 3, 1);
-    lab.ok("host1", &["env", RIGHT, "weft", "launch"]);
-    lab.ok("host2", &["env", RIGHT, "weft", "launch", "host1"]);
+    lab.ok("host1", &["env", RIGHT_PASSWORD, "weft", "launch"]);
+    lab.ok("host2", &["env", RIGHT_PASSWORD, "weft", "launch", "host1"]);
     for host in ["host1", "host2"] {
         let container = format!("netns:c{}", &host[4..]);
         let name = format!("c{}", &host[4..]);
@@ -20,61 +22,52 @@ fn a_peer_that_does_not_belong_is_refused_and_both_ends_say_why() {
     lab.pings("c1", "c2", SOON);
     let host2 = lab.report("host2").router.name.to_string();
     let cases: [(&str, &[&str], &str); 5] = [
-        (WRONG, &[], "wrong password"),
+        (WRONG_PASSWORD, &[], "wrong password"),
         ("WEFT_PASSWORD=", &["--no-resume"], "password on one side only: this host has"),
-        (RIGHT, &["--cluster", "other"], "other cluster"),
-        (RIGHT, &["--ipalloc-range", "10.40.0.0/16"], "address ranges differ"),
-        (RIGHT, &["--name", &host2], "name clash"),
+        (RIGHT_PASSWORD, &["--cluster", "other"], "other cluster"),
+        (RIGHT_PASSWORD, &["--ipalloc-range", "10.40.0.0/16"], "address ranges differ"),
+        (RIGHT_PASSWORD, &["--name", &host2], "name clash"),
     ];
     for (password, flags, reason) in cases {
-        is_refused(&lab, password, flags, reason);
-        stays_up(&lab);
+        assert_refused(&lab, password, flags, reason);
+        assert_others_unharmed(&lab);
     }
-    // Whoever upgrades by hand may forget what was given at the first launch.
+    // A launch that omits the password of the last launch fails, as may happen in a manual upgrade.
     let forgetful = lab.exec("host3", &["weft", "launch"]);
     assert!(forgetful.failure(1).contains("WEFT_PASSWORD"));
-    // The same host with the right words is welcome.
-    lab.ok("host3", &["env", RIGHT, "weft", "launch", "host1"]);
-    eventually("host3 is let in", SOON * 4, || established(&lab, "host3"));
+    // The same host is admitted with the right settings.
+    lab.ok("host3", &["env", RIGHT_PASSWORD, "weft", "launch", "host1"]);
+    eventually("host3 is let in", SOON * 4, || check_established(&lab, "host1", "host3"));
 }
 
-/// Host 3 dials host 1 with these flags; both ends' status comes to show the reason.
-fn is_refused(lab: &Lab, password: &str, flags: &[&str], reason: &str) {
+/// Launches host3 towards host1 with this password and these flags, and asserts that both ends show `reason` and no
+/// connection is established.
+fn assert_refused(lab: &Lab, password: &str, flags: &[&str], reason: &str) {
     let launch = ["env", password, "weft", "launch"];
     lab.ok("host3", &[launch.as_slice(), flags, &["host1"]].concat());
     for host in ["host1", "host3"] {
         eventually(&format!("{host} shows {reason:?}"), SOON, || {
             let shown = lab.ok(host, &["weft", "status", "connections"]);
-            let refused = |line: &str| line.contains("failed") && line.contains(reason);
-            ensure(shown.lines().any(refused), shown)
+            ensure(shown.lines().any(|line| line.contains("failed") && line.contains(reason)), shown)
         });
     }
-    let none_up = |report: &weft_api::report::Report| {
-        let connections = &report.router.connections;
-        connections.iter().all(|connection| connection.state != ConnectionState::Established)
-    };
-    assert!(none_up(&lab.report("host3")), "{reason}: let in all the same");
+    let connections = lab.report("host3").router.connections;
+    let is_none_established = connections.iter().all(|connection| connection.state != ConnectionState::Established);
+    assert!(is_none_established, "{reason}: let in all the same");
     lab.ok("host3", &["weft", "stop"]);
 }
 
-fn stays_up(lab: &Lab) {
-    established(lab, "host2").unwrap();
+fn assert_others_unharmed(lab: &Lab) {
+    check_established(lab, "host1", "host2").unwrap();
     lab.ping("c1", "c2").unwrap();
 }
 
-fn established(lab: &Lab, nickname: &str) -> Result<(), String> {
-    let report = lab.report("host1");
-    let found = connections(&report, nickname);
-    let is_up = found.iter().any(|connection| connection.state == ConnectionState::Established);
-    ensure(is_up, format!("{:?}", report.router.connections))
-}
-
 #[test]
-fn a_password_is_not_to_be_seen_in_the_list_of_processes() {
+fn the_password_appears_in_no_command_line_state_file_or_log() {
     let lab = Lab::bare("hidden", 1, 0);
-    // The one who types it shows it while that command runs; what stays must not.
+    // The launch command shows the password while it runs, but the router that it leaves behind must not.
     lab.ok("host1", &["weft", "launch", "--password", "seen-by-everybody"]);
-    // Some of them end meanwhile.
+    // Some processes exit between the listing and the read.
     let all = "cat /proc/[0-9]*/cmdline || true";
     let processes = lab.ok("host1", &["sh", "-c", all]);
     assert!(processes.contains("launch"), "no router in {processes}");

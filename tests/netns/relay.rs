@@ -1,67 +1,75 @@
-//! Hosts that cannot reach each other: those in between pass frames on, for as long as it takes.
+//! Hosts that cannot reach each other directly: peers in between relay their frames for as long as necessary.
 
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, reach};
+use support::lab::{Lab, SOON, metrics, reach};
 use support::{ensure, eventually, run};
 use weft_api::report::Reach;
 
-/// How long a peer may take to find that a wire is dead, or that it carries again.
-const NOTICED: Duration = Duration::from_secs(60);
+/// The longest wait until a router changes between a direct and a relayed route.
+const REROUTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn the_ends_of_a_line_reach_each_other_through_the_middle_and_directly_once_they_can() {
+fn two_hosts_without_a_direct_path_use_a_relay_until_the_path_is_repaired() {
     let lab = Lab::bare("line", 3, 1);
     run(&mut lab.lab("cut", &["host1", "host3"])).success();
     for (host, peers) in [("host1", &[][..]), ("host2", &["host1"]), ("host3", &["host2"])] {
         lab.ok(host, &[&["weft", "launch"], peers].concat());
     }
     for number in ["1", "2", "3"] {
-        let (host, container) = (format!("host{number}"), format!("netns:c{number}"));
+        let host = format!("host{number}");
+        let container = format!("netns:c{number}");
         let name = format!("c{number}");
         lab.ok(&host, &["weft", "attach", "--name", &name, &container]);
     }
     lab.pings("c1", "c3", SOON);
     lab.pings("c3", "c1", SOON);
     for (here, there) in [("host1", "host3"), ("host3", "host1")] {
-        goes(&lab, here, there, "through the middle", |reach| matches!(reach, Some(Reach::Via(_))));
+        wait_for_route(&lab, here, there, "through the middle", |reach| matches!(reach, Some(Reach::Via(_))));
     }
     let shown = lab.ok("host1", &["weft", "status", "peers"]);
     assert!(shown.contains("via"), "{shown}");
-    // Large frames pass on, too.
-    let printed = lab.ok("c1", &["weft", "lab", "ping", "--size", "10000", "c3"]);
-    assert!(printed.contains("1/1 answers"), "{printed}");
+    // Large frames are relayed too.
+    let stdout = lab.ok("c1", &["weft", "lab", "ping", "--size", "10000", "c3"]);
+    assert!(stdout.contains("1/1 answers"), "{stdout}");
 
     run(&mut lab.lab("mend", &["host1", "host3"])).success();
     for (here, there) in [("host1", "host3"), ("host3", "host1")] {
-        goes(&lab, here, there, "directly", |reach| reach == Some(Reach::Direct));
+        wait_for_route(&lab, here, there, "directly", |reach| reach == Some(Reach::Direct));
     }
-    let relayed = relayed(&lab);
+    let before = relayed_frames(&lab, "host2");
     let ping = ["weft", "lab", "ping", "--count", "10", "c3"];
     assert!(lab.ok("c1", &ping).contains("10/10 answers"));
-    let more = self::relayed(&lab) - relayed;
+    let more = relayed_frames(&lab, "host2") - before;
     assert!(more < 10, "{more} frames still went through the middle for 20 that should not");
 }
 
 #[test]
-fn a_wire_that_breaks_under_traffic_is_gone_round() {
+fn frames_are_relayed_around_a_link_that_breaks() {
     let lab = Lab::up("break", 3, 1, &[]);
     run(&mut lab.lab("cut", &["host1", "host2"])).success();
-    lab.pings("c1", "c2", NOTICED);
+    lab.pings("c1", "c2", REROUTE_TIMEOUT);
     lab.pings("c2", "c1", SOON);
     assert!(matches!(reach(&lab.report("host1"), "host2"), Some(Reach::Via(_))));
 }
 
-fn goes(lab: &Lab, here: &str, there: &str, how: &str, wanted: impl Fn(Option<Reach>) -> bool) {
-    eventually(&format!("{here} reaches {there} {how}"), NOTICED, || {
+/// Waits until the route from `here` to `there` satisfies `is_expected`; `how` describes that route for the failure
+/// message.
+pub(super) fn wait_for_route(
+    lab: &Lab,
+    here: &str,
+    there: &str,
+    how: &str,
+    is_expected: impl Fn(Option<Reach>) -> bool,
+) {
+    eventually(&format!("{here} reaches {there} {how}"), REROUTE_TIMEOUT, || {
         let report = lab.report(here);
         let found = reach(&report, there);
-        ensure(wanted(found), format!("{found:?}; {:?}", report.router.connections))
+        ensure(is_expected(found), format!("{found:?}; {:?}", report.router.connections))
     });
 }
 
-/// Frames the middle has passed on.
-fn relayed(lab: &Lab) -> u64 {
-    let metrics = support::lab::metrics(lab, "host2");
-    metrics["weft_frames_relayed_total"]
+/// Returns the number of frames that a host has relayed.
+pub(super) fn relayed_frames(lab: &Lab, host: &str) -> u64 {
+    metrics(lab, host)["weft_frames_relayed_total"]
 }

@@ -12,55 +12,64 @@ use support::{Outcome, ensure, eventually, run};
 
 const LIST: &str = include_str!("released_commands.txt");
 
-/// Commands, each with its flags; one that has a variable is `--flag=VARIABLE`.
+/// The flags of each command. A flag with an environment variable also appears as `--flag=VARIABLE`.
 type Surface = BTreeMap<String, BTreeSet<String>>;
 
+/// Parses `released_commands.txt`.
 fn listed() -> Surface {
-    let command = |line: &str| {
+    let mut surface = Surface::new();
+    for line in LIST.lines() {
         let (command, flags) = line.split_once(':').unwrap();
-        (command.to_owned(), flags.split_whitespace().map(str::to_owned).collect())
-    };
-    LIST.lines().map(command).collect()
+        surface.insert(command.to_owned(), flags.split_whitespace().map(str::to_owned).collect());
+    }
+    surface
 }
 
-/// Runs `weft COMMAND [FLAG] --help`, which parses all before it and does nothing.
+/// Runs `weft COMMAND [FLAG] --help`, which parses the arguments before `--help` and does nothing else.
 fn help(program: &str, command: &str, flag: Option<&str>) -> Outcome {
     let words = command.split(' ').skip(1).chain(flag).chain(["--help"]);
-    // `dns-args` takes even that for an argument, and must find no router then.
+    // `dns-args` takes even `--help` as an argument and runs, so it must not find a router.
     let nowhere = tempfile::tempdir().unwrap();
     let socket = nowhere.path().join("weft.sock");
     run(Command::new(program).env_clear().env("WEFT_SOCKET", socket).args(words))
 }
 
-/// The flags that a help text describes.
+/// Returns the flags that a help text describes, with their variables.
 fn flags_in(help: &str) -> BTreeSet<String> {
-    let (mut flags, mut last) = (BTreeSet::new(), "");
+    let mut flags = BTreeSet::new();
+    let mut last_flag = "";
     for line in help.lines() {
         if line.starts_with("  -") || line.starts_with("      --") {
             for flag in line.split([' ', ',']).filter(|word| !word.is_empty()).take_while(|word| word.starts_with('-'))
             {
                 flags.insert(flag.to_owned());
-                last = flag;
+                last_flag = flag;
             }
         }
         let variable = line.split([' ', '=', ']']).find(|word| word.starts_with("WEFT_"));
-        if let Some(variable) = variable
-            .filter(|name| line.trim_start().starts_with(&format!("{name}=")) || line.contains(&format!("env: {name}")))
-        {
-            flags.insert(format!("{last}={variable}"));
+        let Some(variable) = variable else {
+            continue;
+        };
+        if line.trim_start().starts_with(&format!("{variable}=")) || line.contains(&format!("env: {variable}")) {
+            flags.insert(format!("{last_flag}={variable}"));
         }
     }
     flags
 }
 
-/// Adds a command of a program and all below it. What its help hides, its shell completion has.
+/// Adds a program's command and all its subcommands to `found`. Commands and flags that the help hides are taken from
+/// the bash completion.
 fn explore(program: &str, completion: &str, command: &str, found: &mut Surface) {
     let text = help(program, command, None).success();
-    let offered = completion.split_once(&case_of(command)).and_then(|(_, rest)| rest.split('"').nth(1));
-    let offered = offered.unwrap_or_default().split_whitespace();
+    let offered = completion
+        .split_once(&case_of(command))
+        .and_then(|(_, rest)| rest.split('"').nth(1))
+        .unwrap_or_default()
+        .split_whitespace();
     let flags = found.entry(command.to_owned()).or_default();
     flags.extend(flags_in(&text));
     flags.extend(offered.clone().filter(|word| word.starts_with('-')).map(str::to_owned));
+
     let (_, listed) = text.split_once("\nCommands:\n").unwrap_or_default();
     let lines = listed.lines().take_while(|line| !line.is_empty());
     let shown = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
@@ -72,24 +81,27 @@ fn explore(program: &str, completion: &str, command: &str, found: &mut Surface) 
     }
 }
 
-/// The line with which bash's completion begins the case of a command.
+/// Returns the line that starts a command's `case` branch in the bash completion.
 fn case_of(command: &str) -> String {
     format!(" {})\n", command.replace([' ', '-'], "__subcmd__"))
 }
 
 #[test]
 #[ignore = "needs a release"]
-fn the_list_has_all_that_the_released_programs_take() {
+fn the_list_has_all_commands_and_flags_of_the_released_programs() {
     assert!(!released().is_empty(), "WEFT_RELEASED names no release");
-    let (mut found, listed) = (Surface::new(), listed());
+    let mut found = Surface::new();
+    let listed = listed();
     for program in released() {
         let completion = run(Command::new(&program).args(["completion", "bash"])).stdout;
         explore(&program, &completion, "weft", &mut found);
     }
     found.retain(|command, flags| !listed.get(command).is_some_and(|all| all.is_superset(flags)));
-    let line =
-        |(command, flags): (String, BTreeSet<String>)| format!("{command}: {}\n", Vec::from_iter(flags).join(" "));
-    assert!(found.is_empty(), "not listed:\n{}", found.into_iter().map(line).collect::<String>());
+    let mut missing = String::new();
+    for (command, flags) in found {
+        missing += &format!("{command}: {}\n", Vec::from_iter(flags).join(" "));
+    }
+    assert!(missing.is_empty(), "not listed:\n{missing}");
 }
 
 #[test]
@@ -110,10 +122,15 @@ fn every_released_command_takes_its_flags_and_variables() {
     }
 }
 
+/// Returns a command's exit code and its stdout without digits, since times differ from one run to the next.
+fn without_digits(outcome: &Outcome) -> (Option<i32>, String) {
+    (outcome.code, outcome.stdout.replace(|c: char| c.is_ascii_digit(), ""))
+}
+
 #[test]
-fn released_spellings_act_and_print_as_they_did() {
+fn released_command_spellings_keep_their_exit_codes_and_output() {
     let lab = Lab::up("spellings", 2, 1, &[]);
-    let typed = |program: &str, line: &str| lab.exec("host1", &["sh", "-c", &format!("{program} {line}")]);
+    let run_line = |program: &str, line: &str| lab.exec("host1", &["sh", "-c", &format!("{program} {line}")]);
     for (line, code) in [
         ("prime", 0),
         ("connect host2", 0),
@@ -130,10 +147,10 @@ fn released_spellings_act_and_print_as_they_did() {
         ("rmrange 10.99.0.0/16", 4),
         ("revoke host2", 1),
     ] {
-        let outcome = typed("weft", line);
+        let outcome = run_line("weft", line);
         assert_eq!(outcome.code, Some(code), "{line}: {outcome:?}");
     }
-    let readers = [
+    let read_only_commands = [
         "status",
         "status --check",
         "status peers",
@@ -162,19 +179,18 @@ fn released_spellings_act_and_print_as_they_did() {
         "report -f {{router.name}}",
         "check",
     ];
-    // Times differ from one run to the next.
-    let form = |outcome: &Outcome| (outcome.code, outcome.stdout.replace(|c: char| c.is_ascii_digit(), ""));
+
     // The first release printed less than the last.
     let last = released().into_iter().find(|program| help(program, "weft service", None).code == Some(0));
-    for line in readers {
+    for line in read_only_commands {
         eventually(line, SOON * 2, || {
-            let now = typed("weft", line);
-            let then = last.as_ref().map(|program| typed(program, line));
-            let is_same = then.as_ref().is_none_or(|then| form(then) == form(&now));
+            let now = run_line("weft", line);
+            let then = last.as_ref().map(|program| run_line(program, line));
+            let is_same = then.as_ref().is_none_or(|then| without_digits(then) == without_digits(&now));
             ensure(now.code == Some(0) && is_same, format!("{now:?}, and before: {then:?}"))
         });
     }
     for line in ["dns-remove 192.0.2.7", "hide", "forget host2", "detach netns:c1", "stop"] {
-        typed("weft", line).success();
+        run_line("weft", line).success();
     }
 }

@@ -7,8 +7,11 @@ use support::tasks::read_capture;
 use support::{ensure, eventually};
 use weft_wire::MacAddr;
 
-/// Asks for the address of c2.weft.local, by bash alone, and prints the reply's code and how many answers it has.
-const ASK: &str = r#"
+use super::privacy::contains_bytes;
+use super::shell::sh;
+
+/// A bash script that queries `ADDRESS` for c2.weft.local, and prints the reply's code and number of answers.
+const QUERY_SCRIPT: &str = r#"
 exec 3<>/dev/udp/ADDRESS
 printf '\x12\x34\1\0\0\1\0\0\0\0\0\0\2c2\4weft\5local\0\0\1\0\1' >&3
 set -- $(timeout 2 dd bs=512 count=1 <&3 2>/dev/null | od -An -v -tu1 -w512)
@@ -17,32 +20,28 @@ test "$1 $2" = "18 52" && echo "code $(($4 & 15)), $8 answers"
 const ANSWERED: &str = "code 0, 1 answers";
 const RESOLVER: &str = "169.254.67.83/53";
 
-fn ask_at(lab: &Lab, place: &str, address: &str) -> Result<(), String> {
-    let script = ASK.replace("ADDRESS", address);
-    let outcome = lab.exec(place, &["bash", "-c", &script]);
-    ensure(format!("{outcome:?}").contains(ANSWERED), format!("{place}, {address}: {outcome:?}"))
+/// Queries the DNS server at `address`, written `IP/PORT`, from a node. Succeeds if the reply has one answer.
+fn query_at(lab: &Lab, node: &str, address: &str) -> Result<(), String> {
+    let script = QUERY_SCRIPT.replace("ADDRESS", address);
+    let outcome = lab.exec(node, &["bash", "-c", &script]);
+    ensure(format!("{outcome:?}").contains(ANSWERED), format!("{node}, {address}: {outcome:?}"))
 }
 
-fn ask(lab: &Lab, place: &str) -> Result<(), String> {
-    ask_at(lab, place, RESOLVER)
+fn query(lab: &Lab, node: &str) -> Result<(), String> {
+    query_at(lab, node, RESOLVER)
 }
 
-fn sh(lab: &Lab, place: &str, script: &str) -> String {
-    lab.ok(place, &["sh", "-ec", script])
-}
-
-/// What a container remembers of the resolver.
-fn mac(lab: &Lab, place: &str) -> String {
-    let known = sh(lab, place, "ip neigh show 169.254.67.83");
+/// Returns the resolver's MAC from a container's neighbour table, or an empty string.
+fn cached_resolver_mac(lab: &Lab, node: &str) -> String {
+    let known = sh(lab, node, "ip neigh show 169.254.67.83");
     let mut words = known.split_whitespace().skip_while(|word| *word != "lladdr");
     words.nth(1).unwrap_or_default().to_owned()
 }
 
 #[test]
-fn names_resolve_on_a_host_that_lets_nothing_in() {
+fn names_resolve_on_a_host_whose_firewall_drops_incoming_packets() {
     let lab = Lab::up("deaf", 2, 1, &[]);
-    // What is needed from other hosts is all that passes, ARP is answered to nobody, and all addresses of the
-    // bridge are gone.
+    // The firewall admits only weft's port, the host answers no ARP request, and the bridge has no addresses.
     sh(
         &lab,
         "host1",
@@ -54,29 +53,29 @@ fn names_resolve_on_a_host_that_lets_nothing_in() {
          echo 8 > /proc/sys/net/ipv4/conf/weft/arp_ignore
          ip addr flush dev weft",
     );
-    // There is nothing to be repaired, so names are never gone.
-    ask(&lab, "c1").unwrap();
+    // The resolver depends on none of this, so names resolve at once, without a repair.
+    query(&lab, "c1").unwrap();
     lab.ping("c1", "c2").unwrap();
-    ask(&lab, "host1").unwrap();
+    query(&lab, "host1").unwrap();
 }
 
 #[test]
-fn names_resolve_on_a_host_that_translates_what_leaves_its_containers() {
+fn names_resolve_on_a_host_that_masquerades_container_traffic() {
     let lab = Lab::up("translates", 2, 1, &[]);
     lab.ok("host1", &["weft", "expose"]);
-    ask(&lab, "c1").unwrap();
-    // Somebody has all rules made anew, and one of his own among them.
+    query(&lab, "c1").unwrap();
+    // Somebody flushes all rules and adds a masquerading rule.
     let rules = "nft flush ruleset
          nft add table ip nat
          nft 'add chain ip nat out { type nat hook postrouting priority 90; }'
          nft add rule ip nat out ip daddr != 10.0.0.0/8 masquerade";
     sh(&lab, "host1", rules);
-    eventually("weft has seen it", SOON, || ask(&lab, "c1"));
-    ask(&lab, "host1").unwrap();
+    eventually("names resolve again", SOON, || query(&lab, "c1"));
+    query(&lab, "host1").unwrap();
 }
 
 #[test]
-fn a_dns_server_of_the_host_and_weft_are_there_together_whichever_comes_first() {
+fn the_resolver_coexists_with_a_dns_server_on_the_host_whichever_starts_first() {
     let lab = Lab::bare("twice", 2, 1);
     let first = lab.helper("host1", &["udp-echo", "0.0.0.0:53"]);
     lab.ok("host1", &["weft", "launch"]);
@@ -84,8 +83,8 @@ fn a_dns_server_of_the_host_and_weft_are_there_together_whichever_comes_first() 
     let second = lab.helper("host2", &["udp-echo", "0.0.0.0:53"]);
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
-    for place in ["c1", "c2", "host1", "host2"] {
-        eventually("c2 is known", SOON, || ask(&lab, place));
+    for node in ["c1", "c2", "host1", "host2"] {
+        eventually("c2 is known", SOON, || query(&lab, node));
     }
     for server in [first, second] {
         server.end();
@@ -93,10 +92,10 @@ fn a_dns_server_of_the_host_and_weft_are_there_together_whichever_comes_first() 
 }
 
 #[test]
-fn the_resolver_is_reached_again_whatever_happens_to_its_links() {
+fn the_resolver_recovers_from_damage_to_its_links_and_keeps_its_mac() {
     let lab = Lab::up("cut", 2, 1, &[]);
-    ask(&lab, "c1").unwrap();
-    let before = mac(&lab, "c1");
+    query(&lab, "c1").unwrap();
+    let before = cached_resolver_mac(&lab, "c1");
     assert_eq!(before.len(), 17, "{before}");
     for damage in [
         "ip link del $port",
@@ -110,25 +109,25 @@ fn the_resolver_is_reached_again_whatever_happens_to_its_links() {
         let find = "port=$(ip -br link show master weft | grep -o '^weftdns[0-9]*')
                     beside=$(ip route show 169.254.67.83 | grep -o 'weftdns[0-9]*')";
         sh(&lab, "host1", &format!("{find}\n{damage}"));
-        for place in ["c1", "host1"] {
-            eventually(damage, SOON, || ask(&lab, place));
+        for node in ["c1", "host1"] {
+            eventually(damage, SOON, || query(&lab, node));
         }
     }
-    // Containers remember it, so it is the same after restarts, too.
+    // Containers cache the resolver's MAC, so it must stay the same across restarts.
     lab.crash("host1");
     lab.ok("host1", &["weft", "launch"]);
-    eventually("a new router answers", SOON, || ask(&lab, "c1"));
-    assert_eq!(mac(&lab, "c1"), before);
-    eventually("nothing is left of links before", SOON, || {
+    eventually("a new router answers", SOON, || query(&lab, "c1"));
+    assert_eq!(cached_resolver_mac(&lab, "c1"), before);
+    eventually("no link of the earlier run is left", SOON, || {
         let left = sh(&lab, "host1", "ip -br link | grep -c '^weftdns'");
         ensure(left.trim() == "2", left)
     });
 }
 
 #[test]
-fn containers_on_another_bridge_of_the_host_ask_there_too() {
+fn containers_on_another_bridge_of_the_host_can_use_the_resolver() {
     let lab = Lab::up("beside", 2, 1, &[]);
-    // As on Docker's own bridge: c3 is a container that weft knows nothing of.
+    // c1 gets a second interface on a bridge like Docker's, and reaches the resolver through that.
     sh(
         &lab,
         "host1",
@@ -147,70 +146,70 @@ fn containers_on_another_bridge_of_the_host_ask_there_too() {
          ip link set eth9 up
          ip route replace 169.254.67.83 via 172.17.0.1 src 172.17.0.2",
     );
-    ask(&lab, "c1").unwrap();
+    query(&lab, "c1").unwrap();
     let masquerade = "nft add table ip nat
          nft 'add chain ip nat out { type nat hook postrouting priority 100; }'
          nft add rule ip nat out ip saddr 172.17.0.0/16 oifname != docker0 masquerade";
     sh(&lab, "host1", masquerade);
-    ask(&lab, "c1").unwrap();
+    query(&lab, "c1").unwrap();
 }
 
 #[test]
-fn neighbours_are_served_only_where_the_host_forwards_what_they_send() {
+fn lan_neighbours_can_use_the_resolver_only_while_the_host_forwards() {
     let lab = Lab::bare("strangers", 2, 0);
     sh(&lab, "host1", "weft launch; weft dns-add 10.32.9.9 --name c2");
     sh(&lab, "host2", "ip route add 169.254.67.83 via 198.18.0.1");
     let forward = "/proc/sys/net/ipv4/ip_forward";
     sh(&lab, "host1", &format!("echo 1 > {forward}"));
-    eventually("it is passed on", SOON, || ask(&lab, "host2"));
+    eventually("the query is forwarded", SOON, || query(&lab, "host2"));
     sh(&lab, "host1", &format!("echo 0 > {forward}"));
-    ask(&lab, "host2").unwrap_err();
+    query(&lab, "host2").unwrap_err();
 }
 
 #[test]
 fn no_frame_of_the_resolver_leaves_its_host() {
     let lab = Lab::up("discreet", 2, 1, &[]);
     let folder = tempfile::tempdir().unwrap();
-    let (path, text) = shared_file(&folder, "frames");
-    let capture = lab.helper("c2", &["capture", "ethwe", &text]);
+    let (path, capture_file) = shared_file(&folder, "frames");
+    let capture = lab.helper("c2", &["capture", "ethwe", &capture_file]);
     // Both ends ask for each other's MAC.
-    ask(&lab, "c1").unwrap();
-    ask(&lab, "c2").unwrap();
+    query(&lab, "c1").unwrap();
+    query(&lab, "c2").unwrap();
     let claims = lab.helper("c1", &["flood", "claims", "ethwe", "169.254.67.83"]);
     for _ in 0..5 {
         lab.ping("c1", "c2").unwrap();
     }
     claims.end();
     capture.end();
-    let has = |frame: &[u8], bytes: &[u8]| frame.windows(bytes.len()).any(|part| part == bytes);
-    let resolver = mac(&lab, "c1").parse::<MacAddr>().unwrap().to_bytes();
+
+    let resolver = cached_resolver_mac(&lab, "c1").parse::<MacAddr>().unwrap().to_bytes();
     let c1 = lab.mac("c1").to_bytes();
     let captured = fs::read(path).unwrap();
     let mut frames = read_capture(&captured);
-    assert_eq!(frames.iter().find(|frame| has(frame, &resolver)), None);
+    assert_eq!(frames.iter().find(|frame| contains_bytes(frame, &resolver)), None);
     // The resolver of c2's own host has the same address, and may talk to it.
     frames.retain(|frame| frame[6..12] == c1);
     assert!(!frames.is_empty(), "nothing was heard of c1");
-    let claim = frames.iter().find(|frame| has(frame, &[169, 254, 67, 83]));
+    let claim = frames.iter().find(|frame| contains_bytes(frame, &[169, 254, 67, 83]));
     assert_eq!(claim, None, "a container says who the resolver is");
 }
 
 #[test]
-fn an_address_that_somebody_chose_is_served_as_ever() {
+fn the_resolver_answers_at_a_configured_listen_address() {
     let lab = Lab::bare("chosen", 2, 1);
     let launch = ["weft", "launch", "--dns-listen-address"];
     // The host's own address, so that its neighbours may ask.
     let own = [&launch[..], &["198.18.0.1:5353"]].concat();
     lab.ok("host1", &own);
-    // Another port, for a DNS server of the host that passes questions on.
+    // Another port, as for a DNS server on the host that forwards queries to weft.
     let port = [&launch[..], &["169.254.67.83:5353", "host1"]].concat();
     lab.ok("host2", &port);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
-    eventually("a neighbour is answered", SOON, || ask_at(&lab, "host2", "198.18.0.1/5353"));
-    ask_at(&lab, "host2", "169.254.67.83/5353").unwrap();
+    eventually("a neighbour is answered", SOON, || query_at(&lab, "host2", "198.18.0.1/5353"));
+    query_at(&lab, "host2", "169.254.67.83/5353").unwrap();
     // Containers cannot name a port.
-    ask(&lab, "c2").unwrap();
-    // As systemd-networkd does with rules that it did not make.
+    query(&lab, "c2").unwrap();
+    // Delete the routing rule, as systemd-networkd does with rules that it did not create.
     lab.ok("host1", &["ip", "rule", "del", "priority", "6783"]);
     eventually("the rule for the answers is back", SOON, || {
         let rules = lab.ok("host1", &["ip", "rule"]);
@@ -219,7 +218,7 @@ fn an_address_that_somebody_chose_is_served_as_ever() {
 }
 
 #[test]
-fn names_resolve_where_weave_nets_containers_ask_behind_a_firewall() {
+fn the_resolver_answers_on_dockers_bridge_address_behind_a_firewall() {
     let lab = Lab::bare("moved", 1, 1);
     sh(
         &lab,
@@ -236,13 +235,13 @@ fn names_resolve_where_weave_nets_containers_ask_behind_a_firewall() {
     );
     lab.ok("host1", &["weft", "launch", "--dns-also-listen", "172.17.0.1"]);
     lab.ok("host1", &["weft", "attach", "--name", "c2", "netns:c1"]);
-    let script = ASK.replace("ADDRESS", "172.17.0.1/53");
-    let ask = ["ip", "netns", "exec", "d1", "bash", "-c", &script];
+    let script = QUERY_SCRIPT.replace("ADDRESS", "172.17.0.1/53");
+    let query_in_container = ["ip", "netns", "exec", "d1", "bash", "-c", &script];
     eventually("the container has an answer", SOON, || {
-        let outcome = lab.exec("host1", &ask);
+        let outcome = lab.exec("host1", &query_in_container);
         ensure(outcome.stdout.contains(ANSWERED), format!("{outcome:?}"))
     });
-    ask_at(&lab, "host1", "172.17.0.1/53").unwrap();
+    query_at(&lab, "host1", "172.17.0.1/53").unwrap();
     // Another server may have the address afterwards.
     lab.ok("host1", &["weft", "stop"]);
     assert!(!sh(&lab, "host1", "nft list ruleset").contains("weft_asked"));

@@ -1,4 +1,4 @@
-//! A router may die at any moment: its host's containers go on, and it takes up where it was.
+//! A router may crash at any moment: the containers of its host keep running, and the next run resumes from its state.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 use support::lab::{Lab, SOON, connections};
 use support::{ensure, eventually};
 
-/// How long it may take from the relaunch of a router to pings by name, all ways.
-const BACK_WITHIN: Duration = Duration::from_secs(5);
+/// The longest allowed time from the relaunch of a router until pings by name work in all directions.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(5);
 
 #[test]
-fn containers_of_a_host_keep_talking_while_its_router_is_dead_and_all_is_back_after_relaunch() {
+fn local_traffic_survives_a_router_crash_and_a_relaunch_restores_the_rest() {
     let lab = Lab::up("crash", 3, 2, &[]);
     let addresses = lab.ok("host2", &["weft", "ps"]);
     let names = lab.ok("host1", &["weft", "status", "dns"]);
     let targets = lab.report("host2").router.targets;
     assert_eq!(targets, ["host1"]);
-    // c3 and c4 are on host2. By address: who answers for names is dead, too.
+    // c3 and c4 are on host2. They ping by address, because the resolver dies with the router.
     let c4 = lab.ok("host2", &["weft", "dns-lookup", "c4"]);
     let mut answered = 0;
     lab.crash("host2");
@@ -32,7 +32,7 @@ fn containers_of_a_host_keep_talking_while_its_router_is_dead_and_all_is_back_af
         lab.pings(from, to, SOON);
     }
     let took = relaunched.elapsed();
-    assert!(took < BACK_WITHIN, "cross-host pings returned after {took:?}");
+    assert!(took < RECOVERY_LIMIT, "cross-host pings returned after {took:?}");
     assert_eq!(lab.ok("host2", &["weft", "ps"]), addresses);
     assert_eq!(lab.report("host2").router.targets, targets);
     eventually("host1 has the same names again", SOON, || {
@@ -44,14 +44,14 @@ fn containers_of_a_host_keep_talking_while_its_router_is_dead_and_all_is_back_af
 #[test]
 fn a_router_is_launched_once_and_resumes_unless_told_otherwise() {
     let lab = Lab::up("resume", 2, 1, &[]);
-    let said = lab.exec("host2", &["weft", "launch"]).failure(3);
-    assert_eq!(said.trim().lines().count(), 1, "{said}");
-    assert!(said.contains("already"), "{said}");
+    let stderr = lab.exec("host2", &["weft", "launch"]).failure(3);
+    assert_eq!(stderr.trim().lines().count(), 1, "{stderr}");
+    assert!(stderr.contains("already"), "{stderr}");
 
     let name = lab.report("host2").router.name;
     lab.ok("host2", &["weft", "stop"]);
-    let said = lab.exec("host2", &["weft", "status"]);
-    assert_ne!(said.code, Some(0), "{said:?}");
+    let status = lab.exec("host2", &["weft", "status"]);
+    assert_ne!(status.code, Some(0), "{status:?}");
     lab.ok("host2", &["weft", "launch"]);
     lab.pings("c2", "c1", SOON);
     lab.pings("c1", "c2", SOON);
@@ -66,39 +66,39 @@ fn a_router_is_launched_once_and_resumes_unless_told_otherwise() {
 }
 
 #[test]
-fn a_launch_names_what_the_last_one_had() {
+fn a_launch_names_the_flags_of_the_last_launch_that_it_lacks() {
     let lab = Lab::bare("forgetful", 1, 0);
     let range = ["--ipalloc-range", "10.40.0.0/16"];
-    let launch = |more: &[&str]| {
-        let said = lab.exec("host1", &[&["weft", "launch"], more].concat()).stderr;
+    let launch = |flags: &[&str]| {
+        let stderr = lab.exec("host1", &[&["weft", "launch"], flags].concat()).stderr;
         lab.ok("host1", &["weft", "stop"]);
-        said
+        stderr
     };
     assert!(!launch(&range).contains("last time"));
     assert!(!launch(&range).contains("last time"));
-    let said = launch(&[]);
-    assert!(said.contains("--ipalloc-range 10.40.0.0/16"), "{said}");
+    let stderr = launch(&[]);
+    assert!(stderr.contains("--ipalloc-range 10.40.0.0/16"), "{stderr}");
     assert!(!launch(&[]).contains("last time"));
 }
 
 #[test]
-fn a_router_is_launched_while_the_kernel_takes_back_what_a_killed_one_held() {
+fn a_launch_waits_briefly_for_the_state_lock_of_an_exiting_router() {
     let lab = Lab::up("busy", 2, 1, &[]);
     lab.crash("host2");
-    // The lock is the first of it; somebody else keeps it for a moment here, as an ending process may.
+    // Another process holds the state lock for a second, as an exiting router may.
     let launch = "exec 9>/var/lib/weft/lock; flock 9; sleep 1 & exec 9>&-; exec weft launch";
     lab.ok("host2", &["sh", "-c", launch]);
     lab.pings("c1", "c2", SOON);
 
-    // Who keeps it is another router.
+    // A process that holds the lock for longer is taken for a running router.
     lab.crash("host2");
     let launch = "exec 9>/var/lib/weft/lock; flock 9; sleep 8 & exec 9>&-; exec weft launch";
-    let said = lab.exec("host2", &["sh", "-c", launch]).failure(3);
-    assert!(said.contains("already"), "{said}");
+    let stderr = lab.exec("host2", &["sh", "-c", launch]).failure(3);
+    assert!(stderr.contains("already"), "{stderr}");
 }
 
 #[test]
-fn containers_follow_to_a_bridge_of_another_name() {
+fn containers_move_to_the_new_bridge_when_it_is_renamed() {
     let lab = Lab::up("renamed", 2, 1, &[]);
     lab.ok("host2", &["weft", "stop"]);
     let names = ["--bridge", "other", "--tap", "other-tap"];
@@ -107,23 +107,23 @@ fn containers_follow_to_a_bridge_of_another_name() {
 }
 
 #[test]
-fn names_of_a_host_whose_router_restarts_within_seconds_are_known_all_the_while() {
+fn names_of_a_host_keep_resolving_while_its_router_restarts_within_seconds() {
     let lab = Lab::up("blink", 3, 1, &[]);
-    let known = |lab: &Lab| lab.ok("host1", &["weft", "dns-lookup", "c2"]);
-    let address = known(&lab);
+    let lookup = || lab.ok("host1", &["weft", "dns-lookup", "c2"]);
+    let address = lookup();
     lab.crash("host2");
     let crashed = Instant::now();
     while crashed.elapsed() < Duration::from_secs(3) {
-        assert_eq!(known(&lab), address, "while it is away");
+        assert_eq!(lookup(), address, "while it is away");
     }
     lab.ok("host2", &["weft", "launch"]);
     let launched = Instant::now();
     while launched.elapsed() < Duration::from_secs(10) {
-        assert_eq!(known(&lab), address, "when it is back");
+        assert_eq!(lookup(), address, "when it is back");
     }
     lab.pings("c1", "c2", SOON);
 
-    // After the grace period the names go; and come back with the router, in a mesh where nothing else is wrong.
+    // The names expire after the grace period, and return when the router is relaunched.
     lab.ok("host2", &["weft", "stop"]);
     eventually("the name is gone", SOON * 2, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", "c2"]);
@@ -158,10 +158,10 @@ fn every_process_is_called_weft_however_it_was_started() {
         let processes = eventually("the plugin and the proxy run", SOON, || {
             let processes = lab.ok("host1", &["sh", "-c", list]);
             let roles = [" launch", " plugin", " proxy"];
-            let is_whole = roles.iter().all(|role| processes.contains(role));
-            // A process has the kernel's name for it until its first instruction.
+            let all_run = roles.iter().all(|role| processes.contains(role));
+            // A new process keeps the name that the kernel gave it until it renames itself at its start.
             let are_named = processes.lines().all(|line| line.starts_with("weft: "));
-            ensure(is_whole && are_named, &processes).map(|()| processes)
+            ensure(all_run && are_named, &processes).map(|()| processes)
         });
         let router = format!("/proc/{}/comm", lab.router("host1"));
         assert_eq!(lab.ok("host1", &["cat", &router]), "weft\n", "{processes}");

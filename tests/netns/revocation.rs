@@ -1,32 +1,29 @@
-//! A host that knows the password is shut out for good, and the others lose nothing.
-
-use std::process::Stdio;
-use std::time::Duration;
+//! A host that knows the password is revoked for good, and the other hosts lose nothing.
 
 use support::lab::{Lab, SOON};
 use support::{Outcome, ensure, eventually};
 
-const OLD: &str = "WEFT_PASSWORD=the-password-that-everybody-knows";
-/// How long a host may take to find its way back.
-const BACK: Duration = Duration::from_secs(30);
+use super::certificates::RECONNECT_TIMEOUT;
+use super::passwords::{assert_no_ping_lost, start_pings};
+
+const OLD_PASSWORD: &str = "WEFT_PASSWORD=the-password-that-everybody-knows";
 
 #[test]
 fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
     let lab = Lab::bare("revocation", 4, 1);
-    lab.ok("host1", &["env", OLD, "weft", "launch"]);
+    lab.ok("host1", &["env", OLD_PASSWORD, "weft", "launch"]);
     for host in ["host2", "host3", "host4"] {
-        lab.ok(host, &["env", OLD, "weft", "launch", "host1"]);
+        lab.ok(host, &["env", OLD_PASSWORD, "weft", "launch", "host1"]);
     }
     for n in 1..=4 {
-        let (host, name) = (format!("host{n}"), format!("c{n}"));
+        let host = format!("host{n}");
+        let name = format!("c{n}");
         let target = format!("netns:{name}");
         lab.ok(&host, &["weft", "attach", "--name", &name, &target]);
     }
     lab.pings("c1", "c2", SOON);
     lab.pings("c4", "c2", SOON);
-    let pings = "for n in $(seq 60); do weft lab ping c2 || echo lost; sleep 0.1; done";
-    let mut pings = lab.command("c1", &["sh", "-c", pings]);
-    let pings = pings.stdout(Stdio::piped()).spawn().unwrap();
+    let pings = start_pings(&lab);
 
     let nobody = lab.exec("host1", &["weft", "revoke", "host9"]);
     assert!(nobody.failure(4).contains("no peer is called"));
@@ -37,53 +34,52 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
     let new = stdout.trim().to_owned();
     assert_eq!(new.len(), 26, "{stdout}");
     assert!(stderr.contains("the 3 hosts that stay have the new password"), "{stderr}");
-    // The command waits for what its own host knows.
+    // The command waits only until its own host sees the new password everywhere; host2 may learn that later.
     eventually("host2 knows that all have the new one alone", SOON, || {
         let listed = lab.ok("host2", &["weft", "password", "list"]);
         let by_all = listed.ends_with("accepted by 3 of 3 hosts\n");
         ensure(by_all && listed.lines().count() == 1, listed)
     });
-    let printed = String::from_utf8(pings.wait_with_output().unwrap().stdout).unwrap();
-    assert!(!printed.contains("lost"), "{printed}");
+    assert_no_ping_lost(pings);
 
-    // Not after a restart, and not as another host either.
+    // The revoked host is refused after a restart, and also under a new name.
     lab.ok("host4", &["weft", "stop"]);
     for reset in [false, true] {
         if reset {
             lab.ok("host4", &["weft", "reset", "--force"]);
         }
-        lab.ok("host4", &["env", OLD, "weft", "launch", "host1", "host2", "host3"]);
-        eventually("it is told why", SOON, || {
-            let tried = lab.ok("host4", &["weft", "status", "connections"]);
-            ensure(tried.contains("wrong password"), tried)
+        lab.ok("host4", &["env", OLD_PASSWORD, "weft", "launch", "host1", "host2", "host3"]);
+        eventually("the revoked host shows the reason", SOON, || {
+            let shown = lab.ok("host4", &["weft", "status", "connections"]);
+            ensure(shown.contains("wrong password"), shown)
         });
         let peers = lab.ok("host4", &["weft", "status", "peers"]);
         assert!(!peers.contains("host1"), "{peers}");
         lab.ok("host4", &["weft", "stop"]);
     }
 
-    // Those that stay come back with what they were launched with, or with the new one.
+    // The remaining hosts reconnect when launched with either the old or the new password.
     let new = format!("WEFT_PASSWORD={new}");
-    for password in [OLD, &new] {
+    for password in [OLD_PASSWORD, &new] {
         lab.ok("host2", &["weft", "stop"]);
         lab.ok("host2", &["env", password, "weft", "launch"]);
-        lab.pings("c1", "c2", BACK);
+        lab.pings("c1", "c2", RECONNECT_TIMEOUT);
     }
 }
 
-/// A lab whose hosts all know each other, own addresses, and have the policy `db`.
-fn network(name: &str, hosts: u16) -> Lab {
+/// Creates a lab whose hosts are all connected, own addresses, and have the policy `db`.
+fn lab_with_policy(name: &str, hosts: u16) -> Lab {
     let lab = Lab::bare(name, hosts, 1);
-    let all = || (1..=hosts).map(|n| (format!("host{n}"), format!("netns:c{n}")));
-    for (host, _) in all() {
-        launch(&lab, &host, OLD);
+    for n in 1..=hosts {
+        launch(&lab, &format!("host{n}"), OLD_PASSWORD);
     }
-    for (host, container) in all() {
-        lab.ok(&host, &["weft", "attach", &container]);
+    for n in 1..=hosts {
+        lab.ok(&format!("host{n}"), &["weft", "attach", &format!("netns:c{n}")]);
     }
     apply(&lab, "host1", "db");
-    for (host, _) in all() {
-        has_policies(&lab, &host, &["db"]);
+    for n in 1..=hosts {
+        let host = format!("host{n}");
+        wait_for_policies(&lab, &host, &["db"]);
         eventually("all hosts are connected", SOON, || {
             let shown = lab.ok(&host, &["weft", "status", "connections"]);
             let others = usize::from(hosts - 1);
@@ -105,16 +101,15 @@ fn apply(lab: &Lab, host: &str, name: &str) {
 }
 
 #[track_caller]
-fn has_policies(lab: &Lab, host: &str, names: &[&str]) {
-    eventually(&format!("{host} has the policies {names:?}"), BACK, || {
+fn wait_for_policies(lab: &Lab, host: &str, names: &[&str]) {
+    eventually(&format!("{host} has the policies {names:?}"), RECONNECT_TIMEOUT, || {
         let listed = lab.ok(host, &["weft", "policy", "list"]);
-        let found = listed.split_whitespace();
-        let found = found.filter_map(|word| word.strip_prefix("default/"));
+        let found = listed.split_whitespace().filter_map(|word| word.strip_prefix("default/"));
         ensure(found.eq(names.iter().copied()), &listed)
     });
 }
 
-/// Changes all that can be changed, on the revoked host3.
+/// Changes policies, services and passwords on the revoked host3.
 fn tamper(lab: &Lab) {
     lab.ok("host3", &["weft", "policy", "remove", "db"]);
     apply(lab, "host3", "foreign");
@@ -123,11 +118,11 @@ fn tamper(lab: &Lab) {
     lab.ok("host3", &["weft", "password", "add"]);
 }
 
-/// Nothing that [`tamper`] did has reached these hosts.
+/// Asserts that these hosts have exactly `policies`, and none of the changes of [`tamper`].
 #[track_caller]
-fn is_untouched(lab: &Lab, hosts: &[&str], policies: &[&str]) {
+fn assert_untouched(lab: &Lab, hosts: &[&str], policies: &[&str]) {
     for host in hosts {
-        has_policies(lab, host, policies);
+        wait_for_policies(lab, host, policies);
         let services = lab.ok(host, &["weft", "service", "list"]);
         assert!(!services.contains("foreign"), "{host}: {services}");
         let passwords = lab.ok(host, &["weft", "password", "list"]);
@@ -136,28 +131,28 @@ fn is_untouched(lab: &Lab, hosts: &[&str], policies: &[&str]) {
 }
 
 #[test]
-fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_host() {
-    let lab = network("missed", 5);
-    let away = ["host4", "host5"];
-    for host in away {
+fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_revoked_host() {
+    let lab = lab_with_policy("missed", 5);
+    let stopped_hosts = ["host4", "host5"];
+    for host in stopped_hosts {
         lab.ok(host, &["weft", "stop"]);
     }
     let first = lab.report("host1").router.name.to_string();
     let new = lab.ok("host1", &["weft", "revoke", "host3"]);
     let new = new.trim();
-    for host in away {
-        launch(&lab, host, OLD);
+    for host in stopped_hosts {
+        launch(&lab, host, OLD_PASSWORD);
     }
     apply(&lab, "host4", "own");
-    has_policies(&lab, "host3", &["db", "own"]);
+    wait_for_policies(&lab, "host3", &["db", "own"]);
     lab.ok("host3", &["weft", "policy", "remove", "own"]);
     tamper(&lab);
     lab.ok("host3", &["weft", "attach", "net:10.50.0.0/16", "netns:c3"]);
     lab.ok("host3", &["weft", "rmpeer", &first]);
     let ipam = |host: &str| lab.ok(host, &["weft", "status", "ipam"]);
-    for host in away {
-        has_policies(&lab, host, &["foreign"]);
-        eventually("it has the revoked host's ranges", SOON, || {
+    for host in stopped_hosts {
+        wait_for_policies(&lab, host, &["foreign"]);
+        eventually("the host has the revoked host's ranges", SOON, || {
             let shown = ipam(host);
             ensure(shown.contains("10.50.0.0/16"), shown)
         });
@@ -165,31 +160,31 @@ fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_hos
 
     for command in ["password add", "revoke host5"] {
         let hand_over = format!("echo $0 | weft {command} --password-file /dev/stdin");
-        let said = lab.exec("host4", &["sh", "-c", &hand_over, new]).failure(1);
-        assert!(said.contains("revocation") && said.contains("launch"), "{said}");
+        let stderr = lab.exec("host4", &["sh", "-c", &hand_over, new]).failure(1);
+        assert!(stderr.contains("revocation") && stderr.contains("launch"), "{stderr}");
     }
     lab.ok("host3", &["weft", "revoke", "host5"]);
 
-    // The two meet each other before they meet the network.
+    // host4 and host5 connect to each other before they reach the rest of the network.
     let new = format!("WEFT_PASSWORD={new}");
-    let signal_staying = |signal: &str| {
+    let signal_connected_hosts = |signal: &str| {
         for host in ["host1", "host2"] {
             let kill = format!("kill -{signal} {}", lab.router(host));
             lab.ok(host, &["sh", "-c", &kill]);
         }
     };
-    for host in away {
+    for host in stopped_hosts {
         lab.ok(host, &["weft", "stop"]);
     }
-    signal_staying("STOP");
+    signal_connected_hosts("STOP");
     launch(&lab, "host4", &new);
     lab.ok("host5", &["env", &new, "weft", "launch", "--no-resume", "host4"]);
     apply(&lab, "host5", "later");
-    has_policies(&lab, "host4", &["foreign", "later"]);
-    signal_staying("CONT");
+    wait_for_policies(&lab, "host4", &["foreign", "later"]);
+    signal_connected_hosts("CONT");
 
     let all = ["host4", "host5", "host1", "host2"];
-    is_untouched(&lab, &all, &["db", "later", "own"]);
+    assert_untouched(&lab, &all, &["db", "later", "own"]);
     for host in all {
         let shown = ipam(host);
         assert!(shown.contains(&first) && !shown.contains("10.50."), "{host}: {shown}");
@@ -201,40 +196,40 @@ fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_hos
         lab.pings(container, address.trim(), SOON);
     }
 
-    // A mistyped password loses no other.
-    for password in ["WEFT_PASSWORD=the-password-that-nobody-knows", OLD] {
+    // A launch with a mistyped password does not discard the saved ones.
+    for password in ["WEFT_PASSWORD=the-password-that-nobody-knows", OLD_PASSWORD] {
         lab.ok("host4", &["weft", "stop"]);
         launch(&lab, "host4", password);
     }
-    lab.pings("c4", address.trim(), BACK);
+    lab.pings("c4", address.trim(), RECONNECT_TIMEOUT);
 }
 
 #[test]
-fn a_host_that_hears_late_of_a_revocation_passes_nothing_on_and_the_password_is_printed() {
-    let lab = network("late", 3);
-    let lose = "add table inet late; add chain inet late in { type filter hook input priority 0; }; \
+fn a_host_that_learns_late_of_a_revocation_spreads_no_change_of_the_revoked_host() {
+    let lab = lab_with_policy("late", 3);
+    let drop_control = "add table inet late; add chain inet late in { type filter hook input priority 0; }; \
                 add rule inet late in ip saddr 198.18.0.1 meta l4proto tcp drop";
-    lab.ok("host2", &["nft", lose]);
+    lab.ok("host2", &["nft", drop_control]);
     let revoke = ["timeout", "-s", "KILL", "2", "weft", "revoke", "host3"];
     assert_eq!(lab.exec("host1", &revoke).stdout.trim().len(), 26);
     tamper(&lab);
-    has_policies(&lab, "host2", &["foreign"]);
+    wait_for_policies(&lab, "host2", &["foreign"]);
     apply(&lab, "host2", "own");
     lab.ok("host2", &["nft", "delete table inet late"]);
-    is_untouched(&lab, &["host2", "host1"], &["db", "own"]);
+    assert_untouched(&lab, &["host2", "host1"], &["db", "own"]);
 }
 
 #[test]
 fn no_change_is_lost_when_all_hosts_are_launched_with_a_new_password() {
-    let lab = network("relaunched", 3);
+    let lab = lab_with_policy("relaunched", 3);
     lab.ok("host1", &["weft", "stop"]);
     apply(&lab, "host2", "late");
-    has_policies(&lab, "host3", &["db", "late"]);
+    wait_for_policies(&lab, "host3", &["db", "late"]);
     for host in ["host2", "host3"] {
         lab.ok(host, &["weft", "stop"]);
     }
     for host in ["host1", "host3"] {
         launch(&lab, host, "WEFT_PASSWORD=the-password-that-comes-next");
     }
-    has_policies(&lab, "host1", &["db", "late"]);
+    wait_for_policies(&lab, "host1", &["db", "late"]);
 }

@@ -1,24 +1,25 @@
-//! The network knows its hosts, and their certificates end.
+//! The roster lists the hosts of a network; certificates are revoked, or end with a reset.
 
 use support::lab::{Lab, SOON, metrics};
 use support::{ensure, eventually};
 
-use super::certificates::{BACK, comes_to_show, invited};
-use super::handover::sh;
-use super::joining::{attach, invite};
+use super::certificates::{RECONNECT_TIMEOUT, launch_and_invite, wait_for_output};
+use super::joining::{attach_container, invite};
+use super::shell::sh;
 
-/// The name, state, role, key and invitation of each host that host1 lists.
-const LISTED: &str = "weft host list | awk '/^host/ { print $1, $2, $(NF-2), $(NF-1), $NF }'";
+/// A script that prints the name, state, role, key and invitation of each listed host.
+const LIST_HOSTS: &str = "weft host list | awk '/^host/ { print $1, $2, $(NF-2), $(NF-1), $NF }'";
 
-/// Waits until `weft check` finds nothing, on all hosts or on this one alone.
+/// Waits until both `weft check` and `weft check --local` succeed on a host.
 #[track_caller]
-pub(super) fn comes_to_be_well(lab: &Lab, host: &str) {
-    eventually(&format!("all is well on {host}"), BACK, || {
+pub(super) fn wait_until_healthy(lab: &Lab, host: &str) {
+    eventually(&format!("all is well on {host}"), RECONNECT_TIMEOUT, || {
         let outcome = lab.exec(host, &["sh", "-c", "weft check && weft check --local"]);
         ensure(outcome.code == Some(0), outcome.stdout)
     });
 }
 
+/// Returns the id of the open invitation that host1 lists.
 fn open_invitation(lab: &Lab) -> String {
     sh(lab, "host1", "weft admin show | awk '/^Invitation/ { print $2 }'").trim().to_owned()
 }
@@ -26,74 +27,74 @@ fn open_invitation(lab: &Lab) -> String {
 #[test]
 fn a_removed_host_stays_listed_and_its_revocation_can_be_repeated_and_lifted() {
     let lab = Lab::bare("roster", 3, 1);
-    invited(&lab, 3);
+    launch_and_invite(&lab, 3);
     let id = open_invitation(&lab);
     lab.crash("host3");
-    comes_to_show(&lab, "host1", "weft host remove host3 2>&1 || true", "still counts");
+    wait_for_output(&lab, "host1", "weft host remove host3 2>&1 || true", "still counts");
     sh(&lab, "host1", "weft stop; weft launch");
     let expected = format!("host1 self admin yes -\nhost2 up member - {id}\nhost3 down member - {id}\n");
-    comes_to_show(&lab, "host1", LISTED, &expected);
+    wait_for_output(&lab, "host1", LIST_HOSTS, &expected);
     assert_eq!(metrics(&lab, "host1")[r#"weft_roster_hosts{role="member"}"#], 2);
 
     for command in ["host revoke host3", "admin add host2", "admin init", "admin lock"] {
         sh(&lab, "host1", &format!("weft {command}; weft {command}"));
     }
-    comes_to_show(&lab, "host2", "weft admin show | grep This", "admin");
+    wait_for_output(&lab, "host2", "weft admin show | grep This", "admin");
     assert!(lab.exec("host2", &["weft", "host", "revoke", "host1"]).failure(1).contains("needs the network key"));
     assert!(sh(&lab, "host1", "weft host revoke 02:00:00:00:00:09 2>&1").contains("does not list"));
     sh(&lab, "host3", "weft launch");
-    comes_to_show(&lab, "host3", "weft debug connections", "was revoked");
-    assert!(!sh(&lab, "host1", LISTED).contains("host3"));
+    wait_for_output(&lab, "host3", "weft debug connections", "was revoked");
+    assert!(!sh(&lab, "host1", LIST_HOSTS).contains("host3"));
 
     sh(&lab, "host1", "weft admin remove host2; weft admin remove host2; weft host revoke --undo host3");
-    comes_to_show(&lab, "host2", "weft admin show | grep This", "member");
+    wait_for_output(&lab, "host2", "weft admin show | grep This", "member");
     sh(&lab, "host3", "weft host connect host1");
-    lab.pings("c3", "c2", BACK);
+    lab.pings("c3", "c2", RECONNECT_TIMEOUT);
 }
 
 #[test]
-fn a_leaked_token_is_undone_with_the_hosts_that_used_it() {
+fn cancelling_a_leaked_invitation_revokes_the_hosts_that_used_it() {
     let lab = Lab::bare("leak", 4, 1);
     sh(&lab, "host1", "weft launch");
     sh(&lab, "host2", &invite(&lab, "host1", ""));
     let leaked = invite(&lab, "host1", "--reusable");
     sh(&lab, "host3", &leaked);
-    attach(&lab, 2);
-    attach(&lab, 3);
+    attach_container(&lab, 2);
+    attach_container(&lab, 3);
     lab.pings("c3", "c2", SOON);
     let cancel = format!("weft invite --cancel {} --revoke 2>&1", open_invitation(&lab));
     assert!(sh(&lab, "host1", &cancel).contains("revoked: host3"));
     sh(&lab, "host1", &cancel);
     assert!(lab.exec("host4", &["sh", "-c", &leaked]).failure(1).contains("was cancelled"));
-    comes_to_be_well(&lab, "host2");
+    wait_until_healthy(&lab, "host2");
     assert!(lab.ping("c3", "c2").is_err());
 }
 
 #[test]
-fn a_reset_ends_the_certificate_and_loses_no_key() {
+fn a_reset_ends_the_hosts_certificate_but_keeps_the_network_key() {
     let lab = Lab::bare("retire", 4, 1);
-    invited(&lab, 4);
-    let said = sh(&lab, "host4", "cp /var/lib/weft/state.json /run/backup; weft reset 2>&1");
-    assert!(said.contains("certificate has ended"), "{said}");
-    comes_to_be_well(&lab, "host1");
+    launch_and_invite(&lab, 4);
+    let output = sh(&lab, "host4", "cp /var/lib/weft/state.json /run/backup; weft reset 2>&1");
+    assert!(output.contains("certificate has ended"), "{output}");
+    wait_until_healthy(&lab, "host1");
     sh(&lab, "host4", "mkdir -m 700 /var/lib/weft; cp /run/backup /var/lib/weft/state.json; weft launch");
-    comes_to_show(&lab, "host4", "weft debug connections", "was revoked");
+    wait_for_output(&lab, "host4", "weft debug connections", "was revoked");
     sh(&lab, "host4", "weft stop");
 
-    let said = sh(&lab, "host1", "weft reset 2>&1");
-    assert!(said.contains("certificate has ended") && said.contains("/var/lib/weft/network.key"), "{said}");
-    comes_to_show(&lab, "host2", "weft check || true", "no admin host is left");
+    let output = sh(&lab, "host1", "weft reset 2>&1");
+    assert!(output.contains("certificate has ended") && output.contains("/var/lib/weft/network.key"), "{output}");
+    wait_for_output(&lab, "host2", "weft check || true", "no admin host is left");
     let key = sh(&lab, "host1", "[ $(stat -c %a /var/lib/weft/network.key) = 600 ] && cat /var/lib/weft/network.key");
     sh(&lab, "host2", &format!("printf '# ours\\n\"{}\"' | weft admin unlock --keep -", key.trim()));
-    // No warning is left of the host that both were invited by.
-    comes_to_be_well(&lab, "host3");
+    // No warning remains about host1, which invited both remaining hosts.
+    wait_until_healthy(&lab, "host3");
     sh(&lab, "host1", &invite(&lab, "host2", ""));
-    attach(&lab, 1);
-    lab.pings("c1", "c3", BACK);
+    attach_container(&lab, 1);
+    lab.pings("c1", "c3", RECONNECT_TIMEOUT);
 }
 
 #[test]
-fn ephemeral_hosts_do_not_vote_and_are_not_missed() {
+fn ephemeral_hosts_are_not_electors_and_their_loss_is_no_fault() {
     let lab = Lab::bare("ephemeral", 5, 1);
     sh(&lab, "host1", "weft launch");
     let line = invite(&lab, "host1", "--reusable --ephemeral");
@@ -101,17 +102,17 @@ fn ephemeral_hosts_do_not_vote_and_are_not_missed() {
         sh(&lab, &format!("host{n}"), &line);
     }
     for n in 1..=4 {
-        attach(&lab, n);
+        attach_container(&lab, n);
     }
-    lab.pings("c2", "c4", BACK);
+    lab.pings("c2", "c4", RECONNECT_TIMEOUT);
     lab.crash("host2");
     lab.crash("host3");
     sh(&lab, "host4", "weft reset; [ ! -e /run/weft/weft.invitation ]");
     sh(&lab, "host5", &line);
-    attach(&lab, 5);
-    lab.pings("c5", "c1", BACK);
+    attach_container(&lab, 5);
+    lab.pings("c5", "c1", RECONNECT_TIMEOUT);
     assert_eq!(lab.report("host5").ipam.unwrap().electors.len(), 1);
-    comes_to_be_well(&lab, "host1");
+    wait_until_healthy(&lab, "host1");
     let hosts = "weft host list | awk '/^host/ { printf \"%s %s, \", $1, $(NF-2) }'";
-    comes_to_show(&lab, "host1", hosts, "host1 admin, host2 ephemeral, host3 ephemeral, host5 ephemeral, ");
+    wait_for_output(&lab, "host1", hosts, "host1 admin, host2 ephemeral, host3 ephemeral, host5 ephemeral, ");
 }

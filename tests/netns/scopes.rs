@@ -1,31 +1,30 @@
-//! A stolen host stays in its corner: its scope binds its containers, and it cannot speak for those of others.
+//! A compromised host is confined: its containers are bound by its scope, and it cannot send as the containers of other
+//! hosts.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use serde_json::json;
 use support::lab::{Lab, SOON, metrics};
-use support::programs::released;
-use support::{ensure, eventually, run};
+use support::{ensure, eventually};
 use weft_wire::MacAddr;
 
-use super::certificates::{comes_to_show, invited};
-use super::handover::sh;
+use super::certificates::{last_release_with_certificates, launch_and_invite, wait_for_output};
 use super::joining::invite;
-use super::policy_spoofing::{Identity, KINDS, addresses, frames};
-use super::roster::comes_to_be_well;
+use super::policy_spoofing::{FRAME_KINDS, Identity, claiming_frames, container_addresses};
+use super::roster::wait_until_healthy;
+use super::shell::sh;
 
-const DROPPED: &str = r#"weft_drops_total{reason="foreign_source"}"#;
+const FOREIGN_SOURCE_DROPS: &str = r#"weft_drops_total{reason="foreign_source"}"#;
 
-/// Attaches container `n` to host `n` at addresses of its own choice, with the `weft` of that host.
+/// Attaches container `n` to host `n` at fixed addresses, using the program `weft`.
 fn attach(lab: &Lab, weft: &str, n: u8, flags: &str) -> Identity {
-    let (v4, v6) = addresses(n);
+    let (v4, v6) = container_addresses(n);
     sh(lab, &format!("host{n}"), &format!("{weft} attach --name c{n} {flags} {v4}/24 {v6}/64 netns:c{n}"));
     Identity { mac: lab.mac(&format!("c{n}")), v4, v6 }
 }
 
 fn detach(lab: &Lab, weft: &str, n: u8) {
-    let (v4, v6) = addresses(n);
+    let (v4, v6) = container_addresses(n);
     sh(lab, &format!("host{n}"), &format!("{weft} detach {v4}/24 {v6}/64 netns:c{n}"));
 }
 
@@ -37,33 +36,35 @@ fn isolate_prod(lab: &Lab) {
 }
 
 #[track_caller]
-fn comes_to_resolve(lab: &Lab, host: &str, name: &str, expected: &[String]) {
+fn wait_for_lookup(lab: &Lab, host: &str, name: &str, expected: &[String]) {
     eventually(&format!("{name} is {expected:?} on {host}"), SOON, || {
         let found = lab.exec(host, &["weft", "dns", "lookup", name]).stdout;
         ensure(found.lines().collect::<BTreeSet<_>>() == expected.iter().map(String::as_str).collect(), found)
     });
 }
 
-/// Host 3 sends to c1 in the name of c2, past all checks of its own, and then from floating addresses.
-fn only_floating_addresses_pass(lab: &Lab, [server, client, thief]: [Identity; 3]) {
-    let hearer = lab.helper("c1", &["probe", "hear"]);
-    let before = metrics(lab, "host1").get(DROPPED).copied().unwrap_or(0);
-    let (v4, v6) = addresses(200);
+/// Sends frames from host3 to c1, bypassing host3's own checks, and asserts that those with c2's addresses are dropped
+/// while those with unregistered addresses arrive.
+fn assert_only_unregistered_sources_pass(lab: &Lab, [server, client, thief]: [Identity; 3]) {
+    let listener = lab.helper("c1", &["probe", "hear"]);
+    let before = metrics(lab, "host1").get(FOREIGN_SOURCE_DROPS).copied().unwrap_or(0);
+    let (v4, v6) = container_addresses(200);
     let floating = Identity { mac: MacAddr::from_bytes([2, 0, 0, 0, 1, 200]), v4, v6 };
-    let forged = frames(thief, client, server, "forged");
-    // The frames of one sender arrive in order, so forged ones would precede those that are waited for.
-    let all = [forged.clone(), frames(thief, floating, server, "floating")].concat();
+    let forged = claiming_frames(thief, client, server, "forged");
+    // The frames of one sender arrive in order, so a forged frame that passed would precede the expected ones.
+    let all = [forged.clone(), claiming_frames(thief, floating, server, "floating")].concat();
     lab.task("host3", &["probe", "send", &all.join(" ")]);
-    let heard: BTreeSet<String> = KINDS.iter().map(|_| hearer.line()).collect();
-    assert_eq!(heard, KINDS.map(|kind| format!("floating {kind}")).into());
+    let received: BTreeSet<String> = FRAME_KINDS.iter().map(|_| listener.line()).collect();
+    assert_eq!(received, FRAME_KINDS.map(|kind| format!("floating {kind}")).into());
     eventually("the drops are counted", SOON, || {
-        let dropped = metrics(lab, "host1")[DROPPED] - before;
+        let dropped = metrics(lab, "host1")[FOREIGN_SOURCE_DROPS] - before;
         ensure(dropped == forged.len() as u64, dropped.to_string())
     });
 }
 
-/// Host 3 has the scope `test` and runs this `weft`. It tries the namespace, the name and the addresses of others.
-fn stays_in_its_corner(lab: &Lab, weft: &str) {
+/// Joins host3 with the scope `test`, running the program `weft`, and asserts that it cannot use the namespace, name or
+/// addresses of other hosts' containers.
+fn assert_confined_to_scope(lab: &Lab, weft: &str) {
     sh(lab, "host1", "weft launch");
     sh(lab, "host2", &invite(lab, "host1", ""));
     sh(lab, "host3", &invite(lab, "host1", "--reusable --namespace test").replacen("weft", weft, 1));
@@ -72,72 +73,79 @@ fn stays_in_its_corner(lab: &Lab, weft: &str) {
     let thief = attach(lab, weft, 3, prod);
     lab.pings("c2", "c1", SOON);
     lab.pings("c3", &server.v4.to_string(), SOON);
-    only_floating_addresses_pass(lab, [server, client, thief]);
+    assert_only_unregistered_sources_pass(lab, [server, client, thief]);
 
     isolate_prod(lab);
     sh(lab, "host1", "weft service add web --port 80 --label app=web --address 10.99.0.100/24");
-    comes_to_show(lab, "host1", "weft check || true", "is in the namespace \"prod\", outside that host's scope (test)");
+    wait_for_output(
+        lab,
+        "host1",
+        "weft check || true",
+        "is in the namespace \"prod\", outside that host's scope (test)",
+    );
     lab.pings("c2", "c1", SOON);
     assert!(lab.ping("c3", &server.v4.to_string()).is_err());
-    comes_to_resolve(lab, "host2", "c3", &[]);
-    comes_to_show(lab, "host2", "weft service show web", &server.v4.to_string());
+    wait_for_lookup(lab, "host2", "c3", &[]);
+    wait_for_output(lab, "host2", "weft service show web", &server.v4.to_string());
     assert!(!sh(lab, "host2", "weft service show web").contains(&thief.v4.to_string()));
 
-    // Inside its scope it has names, but not those of others.
+    // Inside its scope host3 may register names, but not names that other hosts have.
     detach(lab, weft, 3);
     attach(lab, weft, 3, "");
     sh(lab, "host3", &format!("{weft} dns add --name c1 netns:c3"));
-    comes_to_resolve(lab, "host2", "c3", &[thief.v4.to_string(), thief.v6.to_string()]);
-    comes_to_show(lab, "host1", "weft check || true", "host3 does not get the name \"c1.weft.local.\"");
-    comes_to_resolve(lab, "host2", "c1", &[server.v4.to_string(), server.v6.to_string()]);
+    wait_for_lookup(lab, "host2", "c3", &[thief.v4.to_string(), thief.v6.to_string()]);
+    wait_for_output(lab, "host1", "weft check || true", "host3 does not get the name \"c1.weft.local.\"");
+    wait_for_lookup(lab, "host2", "c1", &[server.v4.to_string(), server.v6.to_string()]);
 }
 
 #[test]
 fn a_scoped_host_gets_no_namespace_name_or_address_of_another() {
-    stays_in_its_corner(&Lab::bare("corner", 3, 1), "weft");
+    assert_confined_to_scope(&Lab::bare("corner", 3, 1), "weft");
 }
 
 #[test]
 #[ignore = "needs a release"]
-fn a_released_router_knows_no_scope_and_is_bound_by_it_all_the_same() {
-    let has_certificates = |program: &String| run(Command::new(program).args(["invite", "--help"])).code == Some(0);
-    let before = released().into_iter().rfind(has_certificates).expect("WEFT_RELEASED names no release that invites");
+fn a_released_router_without_scope_support_is_still_confined_to_its_scope() {
+    let release = last_release_with_certificates();
     let lab = Lab::bare("old-corner", 3, 1);
-    stays_in_its_corner(&lab, &before);
+    assert_confined_to_scope(&lab, &release);
     let changed = lab.exec("host1", &["weft", "admin", "scope", "host3", "test,web"]);
     assert!(changed.stderr.contains("too old to enforce scopes") && changed.stderr.contains("host3"), "{changed:?}");
-    comes_to_show(&lab, "host1", "weft host list", "test,web");
+    wait_for_output(&lab, "host1", "weft host list", "test,web");
 }
 
 #[test]
-fn the_tools_name_a_container_outside_its_scope_until_an_admin_widens_that() {
+fn a_container_outside_its_hosts_scope_is_reported_until_an_admin_widens_the_scope() {
     let lab = Lab::bare("scoped", 2, 1);
     sh(&lab, "host1", "weft launch; weft attach --name c1 netns:c1");
     sh(&lab, "host2", &invite(&lab, "host1", "--namespace web,test"));
-    comes_to_show(&lab, "host2", "weft host list", "web,test");
+    wait_for_output(&lab, "host2", "weft host list", "web,test");
     let attached = lab.exec("host2", &["weft", "attach", "--name", "c2", "--label", "weft.namespace=prod", "netns:c2"]);
     assert!(
         attached.code == Some(0) && attached.stderr.contains("outside that host's scope (web,test)"),
         "{attached:?}"
     );
     for (host, trace) in [("host1", "c1 c2"), ("host1", "c2"), ("host2", "netns:c2 c1")] {
-        comes_to_show(&lab, host, &format!("weft trace {trace} 2>&1 || true"), "outside that host's scope");
+        wait_for_output(&lab, host, &format!("weft trace {trace} 2>&1 || true"), "outside that host's scope");
     }
-    comes_to_show(&lab, "host1", "weft check || true", "weft admin scope host2");
+    wait_for_output(&lab, "host1", "weft check || true", "weft admin scope host2");
 
-    for (host, scope, code, why) in
+    for (host, scope, code, expected) in
         [("host1", "web", 1, "is an admin"), ("host2", "Web", 1, "\"Web\""), ("host9", "web", 4, "host9")]
     {
-        assert!(lab.exec("host1", &["weft", "admin", "scope", host, scope]).failure(code).contains(why), "{why}");
+        assert!(
+            lab.exec("host1", &["weft", "admin", "scope", host, scope]).failure(code).contains(expected),
+            "{expected}"
+        );
     }
     assert!(lab.exec("host2", &["weft", "admin", "scope", "host2", "prod"]).failure(1).contains("no admin"));
     assert!(lab.exec("host1", &["weft", "admin", "add", "host2"]).failure(1).contains("--none"));
     sh(&lab, "host1", "weft admin scope host2 web,prod; weft admin scope host2 web,prod");
     lab.pings("c1", "c2", SOON);
-    comes_to_be_well(&lab, "host1");
+    wait_until_healthy(&lab, "host1");
 
     sh(&lab, "host2", "weft stop; weft launch --nickname host1");
-    comes_to_show(&lab, "host1", "weft check || true", "host2 has a scope, and does not get the nickname \"host1\"");
+    wait_for_output(&lab, "host1", "weft check || true", "host2 has a scope, and does not get the nickname \"host1\"");
     sh(&lab, "host1", "weft admin scope host2 --none");
     eventually("the scope has ended", SOON, || {
         let listed = sh(&lab, "host1", "weft host list");
@@ -146,7 +154,7 @@ fn the_tools_name_a_container_outside_its_scope_until_an_admin_widens_that() {
 }
 
 #[test]
-fn no_host_speaks_for_another_while_containers_route_and_move() {
+fn a_host_cannot_spoof_another_but_containers_can_route_and_addresses_can_move() {
     let lab = Lab::bare("sources", 3, 1);
     sh(&lab, "host1", "weft launch");
     let line = invite(&lab, "host1", "--reusable");
@@ -157,7 +165,7 @@ fn no_host_speaks_for_another_while_containers_route_and_move() {
     for other in ["c2", "c3"] {
         lab.pings("c1", other, SOON);
     }
-    only_floating_addresses_pass(&lab, [server, client, thief]);
+    assert_only_unregistered_sources_pass(&lab, [server, client, thief]);
 
     sh(
         &lab,
@@ -168,23 +176,23 @@ fn no_host_speaks_for_another_while_containers_route_and_move() {
     sh(&lab, "c2", &format!("ip route add {} via {}", server.v4, thief.v4));
     lab.pings("c2", &server.v4.to_string(), SOON);
 
-    // The address moves to host 3, and counts there once host 2 has given it up.
+    // The address moves to host3, where it is accepted once host2 has released it.
     sh(&lab, "c1", &format!("ip route del {}", client.v4));
     detach(&lab, "weft", 3);
     sh(&lab, "host3", &format!("weft attach {}/24 netns:c3", client.v4));
-    comes_to_show(&lab, "host1", "weft check || true", &format!("host3 has {}, which belongs to host2", client.v4));
+    wait_for_output(&lab, "host1", "weft check || true", &format!("host3 has {}, which belongs to host2", client.v4));
     detach(&lab, "weft", 2);
     lab.pings("c3", &server.v4.to_string(), SOON);
-    comes_to_be_well(&lab, "host1");
+    wait_until_healthy(&lab, "host1");
 }
 
 #[test]
 fn a_declared_service_hides_no_container_of_another_host() {
     let lab = Lab::bare("hiding", 2, 1);
-    invited(&lab, 2);
+    launch_and_invite(&lab, 2);
     let own = sh(&lab, "host1", "weft dns lookup c1").trim().to_owned();
     sh(&lab, "host2", "weft attach --label weft.service=c1 --label weft.service.ports=5432 netns:c2");
-    comes_to_show(&lab, "host1", "weft check --local || true", "a container on host2 declares the service \"c1\"");
+    wait_for_output(&lab, "host1", "weft check --local || true", "a container on host2 declares the service \"c1\"");
     for host in ["host1", "host2"] {
         eventually("the name leads to the service and to the container", SOON, || {
             let found = sh(&lab, host, "weft dns lookup c1");

@@ -13,37 +13,37 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     lab.ok("host1", &["weft", "launch", trusted]);
     lab.ok("host2", &["weft", "launch"]);
     let set = |words: &[&str]| lab.exec("host2", &[&["weft", "set"], words].concat());
-    let becomes = |fast: bool| {
+    let wait_for_datapath = |is_fast: bool| {
         eventually("the frames take the other datapath", SOON, || {
             let report = lab.report("host2");
             let mut overlays = connections(&report, "host1").into_iter().filter_map(|link| link.overlay);
-            let is_so = overlays.any(|overlay| (overlay == Overlay::Fastdp) == fast);
-            ensure(is_so, format!("{:?}", report.router.connections))
+            let is_expected = overlays.any(|overlay| (overlay == Overlay::Fastdp) == is_fast);
+            ensure(is_expected, format!("{:?}", report.router.connections))
         });
     };
     set(&["peers", "host1"]).success();
-    becomes(false);
+    wait_for_datapath(false);
     set(&["trusted-subnets", "10.1.0.0/16", "198.18.0.0/24"]).success();
-    becomes(true);
+    wait_for_datapath(true);
     set(&["conn_limit", " 7"]).success();
-    for (words, why) in [
+    for (words, expected) in [
         (["trusted-subnets", "10.0.0.0/33"], "/0 to /32"),
         (["conn-limit", "many"], "many is not a number"),
         (["log-level", "loud"], "debug"),
         (["mtu", "1300"], "mtu cannot change while the router runs"),
         (["colour", "red"], "there is no setting colour"),
     ] {
-        let said = set(&words).failure(1);
-        assert!(said.contains(why), "{said}");
+        let stderr = set(&words).failure(1);
+        assert!(stderr.contains(expected), "{stderr}");
     }
-    let settings = lab.ok("host2", &["weft", "settings"]);
-    let settings = settings.split_whitespace().collect::<Vec<_>>().join(" ");
+
+    let settings = lab.ok("host2", &["weft", "settings"]).split_whitespace().collect::<Vec<_>>().join(" ");
     for line in ["peers host1 weft set", "conn-limit 7 weft set", "trusted-subnets 10.1.0.0/16,198.18.0.0/24 weft set"]
     {
         assert!(settings.contains(line), "{settings}");
     }
     set(&["trusted-subnets"]).success();
-    becomes(false);
+    wait_for_datapath(false);
 
     // The new list replaces the one that was set last, not the one of the launch.
     let targets = || lab.ok("host2", &["weft", "status", "targets"]);
@@ -53,14 +53,13 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
 }
 
 #[test]
-fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
+fn the_configuration_file_is_validated_at_launch_and_reloaded_on_sighup() {
     let lab = Lab::bare("settings", 2, 0);
     let write = |text: &str| {
         let line = format!("printf '{text}' > {FILE}");
         lab.ok("host2", &["sh", "-c", &line]);
     };
-    let launch = ["env", "WEFT_CONFIG=/run/weft.toml", "WEFT_DNS_TTL=7"];
-    let launch = [launch.as_slice(), &["weft", "launch", "--foreground=false"]].concat();
+    let launch = ["env", "WEFT_CONFIG=/run/weft.toml", "WEFT_DNS_TTL=7", "weft", "launch", "--foreground=false"];
     lab.ok("host1", &["weft", "launch", "--trusted-subnets", "198.18.0.0/24"]);
 
     write("nickname = \"two\"\ncolour = \"red\"\n");
@@ -101,26 +100,26 @@ fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
 
     write("nickname = \"two\"\npeers = [\"host1\"]\ntrusted-subnets = \"198.18.0.0/24\"\n");
     lab.ok("host2", &["sh", "-c", &format!("kill -HUP {router}")]);
-    eventually("the kernel carries frames", SOON, || {
+    eventually("frames take the fast datapath", SOON, || {
         let report = lab.report("host2");
         let mut links = connections(&report, "host1").into_iter();
         ensure(links.any(|link| link.overlay == Some(Overlay::Fastdp)), format!("{:?}", report.router.connections))
     });
 }
 
-/// Launches host1 as its service would, with this file of variables, which `printf` writes.
+/// Launches host1 as its service would, with an environment file that `printf` writes from `text`.
 fn launch_with_variables(lab: &Lab, text: &str) -> Outcome {
     let script = r#"printf "$0" >/run/variables; weft launch --env-file=/run/variables --takeover"#;
     lab.exec("host1", &["sh", "-ec", script, text])
 }
 
-/// The ids of the passwords that host1 accepts.
+/// Returns the ids of the passwords that host1 accepts.
 fn passwords(lab: &Lab) -> String {
     lab.ok("host1", &["sh", "-c", "weft password list | cut -d' ' -f1"])
 }
 
 #[test]
-fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
+fn an_environment_file_supplies_the_password_and_its_errors_name_the_line() {
     let lab = Lab::bare("variables", 1, 0);
     for (text, line) in [
         (r"\nWEFT_PASSWD=hunter2-hunter2", 2),
@@ -133,9 +132,9 @@ fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
         (r"\n\nWEFT_PASSWORD_FILE=/run/none", 3),
     ] {
         let outcome = launch_with_variables(&lab, text);
-        let place = format!("weft: error: /run/variables:{line}: ");
+        let prefix = format!("weft: error: /run/variables:{line}: ");
         assert_ne!(outcome.code, Some(0), "{text}");
-        assert!(outcome.stderr.contains(&place), "{text}: {outcome:?}");
+        assert!(outcome.stderr.contains(&prefix), "{text}: {outcome:?}");
         assert!(!outcome.stderr.contains("hunter2"), "{text}: {outcome:?}");
     }
 
@@ -152,14 +151,14 @@ fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
 }
 
 #[test]
-fn a_host_whose_backslash_was_dropped_keeps_its_password_and_is_warned() {
+fn a_password_whose_backslash_systemd_dropped_is_kept_with_a_warning() {
     let lab = Lab::bare("backslash", 1, 0);
     let text = r"WEFT_PASSWORD=hunter2\\-hunter2";
     lab.ok("host1", &["weft", "launch", "--password=hunter2-hunter2"]);
     let expected = passwords(&lab);
     launch_with_variables(&lab, text).failure(1);
 
-    // The record of the last launch, as releases write it whose service had the file read by systemd.
+    // Imitate the launch record of a release whose service let systemd read the file, which drops backslashes.
     let record = r#"echo '{"password": true}' >/var/lib/weft/launched.json"#;
     lab.ok("host1", &["sh", "-c", record]);
     for _ in 0..2 {

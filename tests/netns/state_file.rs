@@ -1,12 +1,14 @@
-//! The state file is read and mended as `docs/state.md` says.
+//! The state file can be read and repaired as `docs/state.md` describes.
 
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually};
 
+use super::shell::sh;
+
 const STATE: &str = "/var/lib/weft/state.json";
 
 #[test]
-fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
+fn the_state_file_can_be_shown_and_edited_and_invalid_edits_are_refused() {
     let lab = Lab::up("state", 2, 1, &["--password", "open sesame"]);
     let edit = |editor: &str, answers: &str| {
         let editor = format!("EDITOR={editor}");
@@ -21,12 +23,12 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
     assert!(shown.contains(&format!("{{ \"addr\": \"{address}\", ")), "{shown}");
     assert!(shown.contains("(host2)\", \"stamp\": "), "{shown}");
     assert!(shown.contains("\"secret\": \"(hidden)\""), "{shown}");
-    let said = edit("false", "").failure(1);
-    assert!(said.contains("stop it with `weft stop`"), "{said}");
+    let stderr = edit("false", "").failure(1);
+    assert!(stderr.contains("stop it with `weft stop`"), "{stderr}");
 
     lab.ok("host1", &["weft", "stop"]);
     let before = file();
-    for (editor, answers, says) in [
+    for (editor, answers, expected) in [
         ("true", "", "nothing was changed"),
         ("false", "", "the state stays as it was"),
         ("sed -i s/\\\"container\\\"/container/", "n\\n", "key must be a string at line "),
@@ -37,19 +39,18 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
         ),
     ] {
         let outcome = edit(editor, answers);
-        assert!(outcome.stderr.contains(says), "{outcome:?}");
+        assert!(outcome.stderr.contains(expected), "{outcome:?}");
         assert_eq!(file(), before);
     }
 
-    // Somebody corrects what they did wrong at first.
+    // The first edit writes an invalid name, and the second corrects it.
     let editor = "sed -i -e s/c1.weft.local./web/ -e t -e s/\\\"web\\\"/\\\"web.weft.local.\\\"/";
-    let said = edit(editor, "y\\n");
-    assert!(said.stderr.contains("\"web\" is not a fully qualified name"), "{said:?}");
-    let said = said.success();
-    assert_eq!(said, "");
+    let edited = edit(editor, "y\\n");
+    assert!(edited.stderr.contains("\"web\" is not a fully qualified name"), "{edited:?}");
+    assert_eq!(edited.success(), "");
     assert!(file().contains("\"saved\": \"57524e47"), "the release before cannot read it");
-    let kept = lab.ok("host1", &["sh", "-c", "cat /var/lib/weft/before-edit-*.json"]);
-    assert_eq!(kept, before);
+    let backup = lab.ok("host1", &["sh", "-c", "cat /var/lib/weft/before-edit-*.json"]);
+    assert_eq!(backup, before);
 
     lab.ok("host1", &["weft", "launch", "host2", "--password", "open sesame"]);
     for host in ["host1", "host2"] {
@@ -62,12 +63,12 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
 }
 
 #[test]
-fn a_damaged_state_file_is_mended_as_the_message_says() {
+fn a_damaged_state_file_is_repaired_with_the_command_that_the_error_names() {
     let lab = Lab::up("mend", 1, 1, &[]);
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["sed", "-i", "s/\"targets\"/targets/", STATE]);
-    let said = lab.exec("host1", &["weft", "launch"]).failure(1);
-    assert!(said.contains("`weft debug state edit`"), "{said}");
+    let stderr = lab.exec("host1", &["weft", "launch"]).failure(1);
+    assert!(stderr.contains("`weft debug state edit`"), "{stderr}");
     let edit = ["env", "EDITOR=sed -i s/targets/\\\"targets\\\"/", "weft", "state", "edit"];
     lab.ok("host1", &edit);
     lab.ok("host1", &["weft", "launch"]);
@@ -75,36 +76,41 @@ fn a_damaged_state_file_is_mended_as_the_message_says() {
 }
 
 #[test]
-fn running_containers_are_known_whatever_state_the_router_starts_from() {
+fn running_containers_are_recovered_from_an_outdated_or_missing_state_file() {
     let ranges = ["--ipalloc-range", "10.32.0.0/24,fd57:1::/64"];
     let lab = Lab::up("restored", 1, 3, &ranges);
-    let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     let policy = r#"{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "db"},
         "spec": {"podSelector": {"matchLabels": {"role": "db"}}}}"#;
     // In the backup, c2's address is c3's, and neither the policy nor the network exists.
-    sh(&format!(
-        "weft detach netns:c2; weft detach netns:c3; weft attach 10.32.0.77/24 netns:c3
+    sh(
+        &lab,
+        "host1",
+        &format!(
+            "weft detach netns:c2; weft detach netns:c3; weft attach 10.32.0.77/24 netns:c3
         cp {STATE} /var/lib/old.json; weft detach netns:c3; ip netns add more
         weft attach --name db.weft.local --label role=db 10.32.0.77/24 fd57:1::77/64 netns:c2
         weft attach --network blue net:10.50.0.0/16 netns:c3; weft expose
         echo '{policy}' > /run/db.json; weft policy apply /run/db.json"
-    ));
-    let known = || {
+        ),
+    );
+    let inventory = || {
         let report = lab.report("host1");
-        let held = report.holders().map(|h| format!("{} {}", h.container, h.cidr));
-        let mut known: Vec<String> = held.collect();
-        known.extend(report.networks.iter().map(|n| format!("{} {:?} {:?}", n.key, n.bridge, n.users)));
-        known.sort();
-        known
+        let held = report.holders().map(|holder| format!("{} {}", holder.container, holder.cidr));
+        let mut inventory: Vec<String> = held.collect();
+        inventory.extend(
+            report.networks.iter().map(|network| format!("{} {:?} {:?}", network.key, network.bridge, network.users)),
+        );
+        inventory.sort();
+        inventory
     };
-    let before = known();
+    let before = inventory();
     let verdict = || {
         let outcome = lab.exec("host1", &["weft", "policy", "test", "10.32.0.200", "10.32.0.77:80"]);
         outcome.stdout + &outcome.stderr
     };
     let restart = |change: &str| {
-        sh(&format!("weft stop; {change}; weft launch {}", ranges.join(" ")));
-        assert_eq!(known(), before, "{change}");
+        sh(&lab, "host1", &format!("weft stop; {change}; weft launch {}", ranges.join(" ")));
+        assert_eq!(inventory(), before, "{change}");
         for taken in ["10.32.0.77/24", "fd57:1::77/64"] {
             let refused = lab.exec("host1", &["weft", "attach", taken, "netns:more"]);
             assert!(refused.failure(1).contains("has it"), "{change}: {taken}");
@@ -113,16 +119,17 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
     };
     for change in [format!("cp /var/lib/old.json {STATE}"), format!("rm {STATE}")] {
         restart(&change);
-        assert_eq!(sh("weft dns-lookup db").lines().next(), Some("10.32.0.77"));
+        assert_eq!(sh(&lab, "host1", "weft dns-lookup db").lines().next(), Some("10.32.0.77"));
         assert!(lab.report("host1").unlabelled.is_empty());
     }
 
-    // Without the last run's copy the kernel tells all but the labels, also at the start after that.
-    sh(&format!("weft stop; cp /var/lib/old.json {STATE}; rm /run/weft/weft.containers"));
-    sh(&format!("weft launch {}; weft policy apply /run/db.json", ranges.join(" ")));
+    // Without the last run's copy of the records, the router recovers all but the labels from the kernel, also at the
+    // following start.
+    sh(&lab, "host1", &format!("weft stop; cp /var/lib/old.json {STATE}; rm /run/weft/weft.containers"));
+    sh(&lab, "host1", &format!("weft launch {}; weft policy apply /run/db.json", ranges.join(" ")));
     restart("true");
     assert!(lab.report("host1").warnings.concat().contains("labels that are unknown"));
-    sh("weft attach --label role=web 10.32.0.77/24 netns:c2");
+    sh(&lab, "host1", "weft attach --label role=web 10.32.0.77/24 netns:c2");
     assert!(verdict().contains("allowed"), "{}", verdict());
 }
 
@@ -137,11 +144,11 @@ fn on_a_full_disk_commands_for_an_attached_container_fail_and_change_nothing() {
         weft service add new --port 80 --label role=new
         ! cat /dev/zero >/run/small/filler";
     lab.ok("host1", &["sh", "-ec", prepare]);
-    let look = ["sh", "-ec", "weft ps; weft service list"];
-    let before = lab.ok("host1", &look);
+    let list_state = ["sh", "-ec", "weft ps; weft service list"];
+    let before = lab.ok("host1", &list_state);
     assert!(before.contains("role=old  1 container"), "{before}");
 
-    // The router learns of the full disk by the first of these, and knows of it for the others.
+    // The first command makes the router discover the full disk; the others run when it already knows.
     for command in [
         "weft attach --label role=new netns:c1",
         "weft attach --label role=new netns:c1",
@@ -150,9 +157,9 @@ fn on_a_full_disk_commands_for_an_attached_container_fail_and_change_nothing() {
         "weft debug report --bundle /run/small/bundle",
     ] {
         let script = format!("timeout 30 {command}");
-        let said = lab.exec("host1", &["sh", "-c", &script]).failure(1);
-        assert!(said.contains("No space left"), "{command}: {said}");
-        assert_eq!(lab.ok("host1", &look), before, "{command}");
+        let stderr = lab.exec("host1", &["sh", "-c", &script]).failure(1);
+        assert!(stderr.contains("No space left"), "{command}: {stderr}");
+        assert_eq!(lab.ok("host1", &list_state), before, "{command}");
     }
 
     let recover = "rm /run/small/filler; test ! -e /run/small/bundle

@@ -1,4 +1,4 @@
-//! The lab without root, as somebody runs it who may open `/dev/net/tun` and make user namespaces.
+//! The lab without root, for a user who may open `/dev/net/tun` and create user namespaces.
 //!
 //! The machine's own `/dev` stays as it is: a node anybody may open is mounted over it for one thread
 //! and its children only.
@@ -18,18 +18,18 @@ use support::programs::built;
 use support::run;
 
 const TUN: &str = "/dev/net/tun";
-/// Major and minor number of that node (the kernel's devices.txt).
+/// The major and minor number of the TUN device, from the kernel's devices.txt.
 const TUN_NUMBER: (u64, u64) = (10, 200);
-/// Whom everybody takes for nobody.
+/// The conventional user and group id of `nobody`.
 const NOBODY: u32 = 65534;
 
 #[test]
-fn the_lab_needs_no_root_where_the_system_lets_everybody_make_namespaces() {
+fn the_lab_runs_without_root_where_user_namespaces_are_allowed() {
     let before = fs::metadata(TUN).unwrap().mode();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_owned();
     let name = Lab::named("nobody").name().to_owned();
-    // Namespaces are a thread's own affair, so only this one is in the new one.
+    // Namespaces belong to a thread, so only this new thread enters the new mount namespace.
     let lab = thread::spawn(move || {
         open_tun_for_all(&path);
         run(&mut lab_of_nobody(&path, &name))
@@ -41,7 +41,7 @@ fn the_lab_needs_no_root_where_the_system_lets_everybody_make_namespaces() {
     assert_eq!(fs::metadata(TUN).unwrap().mode(), before, "{TUN} has changed");
 }
 
-/// In a mount namespace of this thread's own.
+/// Moves this thread into a new mount namespace, in which every user may open the TUN device.
 fn open_tun_for_all(folder: &Path) {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     let none = None::<&str>;
@@ -55,11 +55,12 @@ fn open_tun_for_all(folder: &Path) {
     mount(Some(&node), TUN, none, MsFlags::MS_BIND, none).unwrap();
 }
 
-/// The program is copied to where nobody can reach it, whatever folder it was built in.
+/// Returns the command that runs a lab as `nobody`. It runs a copy of weft in `folder`, because that user may not be
+/// able to read the build directory.
 fn lab_of_nobody(folder: &Path, name: &str) -> Command {
     let program = folder.join("weft");
-    // By another process: a program that this one has open for writing is "busy" as long as a child that
-    // another test has just forked has it open too.
+    // Another process makes the copy. If this one opened the file for writing, a child that another test has just
+    // forked would inherit it, and running the copy would fail with ETXTBSY.
     let mut copy = Command::new("install");
     run(copy.args(["-m", "755", built()]).arg(&program)).success();
     let mut command = Command::new(program);

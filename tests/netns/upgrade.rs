@@ -1,4 +1,4 @@
-//! Hosts are upgraded one after the other, as `docs/install.md` says, and taken back again, under traffic.
+//! Hosts are upgraded one by one as `docs/install.md` describes, and downgraded again, under traffic.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use support::{Helper, ensure, eventually, run};
 use super::load::{HOSTS, Load};
 
 #[test]
-fn the_version_names_the_commit_of_a_clone() {
+fn the_version_includes_the_commit_when_built_from_a_git_clone() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let head = Command::new("git").current_dir(root).args(["rev-parse", "--short=8", "HEAD"]).output();
     let mut expected = concat!("weft ", env!("CARGO_PKG_VERSION")).to_owned();
@@ -37,38 +37,38 @@ fn a_router_that_is_slow_to_exit_keeps_its_state_locked_as_long_as_its_tap() {
 }
 
 #[test]
-fn hosts_are_upgraded_and_taken_back_one_by_one_under_traffic() {
-    for before in predecessors() {
-        println!("from and to {before}");
-        upgrade_and_take_back(&before);
+fn hosts_are_upgraded_and_downgraded_one_by_one_under_traffic() {
+    for release in predecessors() {
+        println!("from and to {release}");
+        upgrade_and_downgrade(&release);
     }
 }
 
-fn upgrade_and_take_back(before: &str) {
+fn upgrade_and_downgrade(release: &str) {
     let lab = Lab::bare("upgrade", HOSTS, 1);
     for n in 1..=HOSTS {
-        lab.ok(&format!("host{n}"), &[before, "launch", "host1", "host2"]);
+        lab.ok(&format!("host{n}"), &[release, "launch", "host1", "host2"]);
     }
-    let load = Load::start(&lab, before);
-    for program in [built(), before] {
+    let load = Load::start(&lab, release);
+    for program in [built(), release] {
         for n in 1..=HOSTS {
             let host = format!("host{n}");
             lab.ok(&host, &[program, "stop"]);
             // The last host's TAP changes between one queue and several.
             let threads = format!("WEFT_THREADS={}", if n == HOSTS { 2 } else { 1 });
             if n == HOSTS && program != built() {
-                // As CHANGELOG.md says: now and then release 0.1.0 fails to replace it.
+                // As CHANGELOG.md notes, release 0.1.0 sometimes fails to replace a TAP with several queues.
                 lab.ok(&host, &["ip", "link", "delete", "weft-tap"]);
             }
             lab.ok(&host, &["env", &threads, program, "launch", "host1", "host2"]);
             eventually("all its connections are established", SOON * 2, || {
                 let shown = lab.ok(&host, &[program, "status", "connections"]);
-                let there = shown.matches("established").count();
-                ensure(there == usize::from(HOSTS - 1), shown)
+                let established = shown.matches("established").count();
+                ensure(established == usize::from(HOSTS - 1), shown)
             });
         }
     }
-    load.ends_unharmed();
+    load.stop_and_verify();
 }
 
 /// The manifest of a policy that lets only `role=client` reach `app=web`.
@@ -81,33 +81,33 @@ fn objects_and_their_connections_outlast_an_upgrade() {
     let mut programs = predecessors();
     programs.retain(|program| run(Command::new(program).args(["service", "--help"])).code == Some(0));
     assert!(!programs.is_empty(), "WEFT_RELEASED names no release that has objects");
-    for before in programs {
-        println!("from {before}");
-        upgrade_with_objects(before);
+    for release in programs {
+        println!("from {release}");
+        upgrade_with_objects(release);
     }
 }
 
-fn upgrade_with_objects(before: String) {
+fn upgrade_with_objects(release: String) {
     let lab = Lab::bare("upgrade-objects", 4, 1);
-    let script =
+    let run_with =
         |host: &str, program: &str, script: &str| lab.ok(host, &["sh", "-ec", &script.replace("weft", program)]);
     let launch = "WEFT_PASSWORD=the-password-of-the-first-day weft launch host1 host2";
     let hosts = ["host1", "host2", "host3"];
     lab.ok("host4", &["ip", "addr", "add", OFFICE, "dev", "lo"]);
     for host in hosts {
-        script(host, &before, "ip route add 10.9.0.0/16 via 198.18.0.4");
-        script(host, &before, launch);
+        run_with(host, &release, "ip route add 10.9.0.0/16 via 198.18.0.4");
+        run_with(host, &release, launch);
     }
-    script("host1", &before, "weft attach --label role=client netns:c1");
-    script("host2", &before, "weft attach --label app=web netns:c2");
-    script("host3", &before, "weft attach netns:c3");
+    run_with("host1", &release, "weft attach --label role=client netns:c1");
+    run_with("host2", &release, "weft attach --label app=web netns:c2");
+    run_with("host3", &release, "weft attach netns:c3");
     let add = format!(
         "echo '{POLICY}' | weft policy apply -
         weft service add web --port 8080 --port 7000 --label app=web
         weft gateway add office --to 10.9.0.0/16 --host host3
         weft password add"
     );
-    script("host1", &before, &add);
+    run_with("host1", &release, &add);
     let _servers = [
         lab.helper("c2", &["service-serve"]),
         lab.helper("c2", &["world-serve", "7000"]),
@@ -116,33 +116,34 @@ fn upgrade_with_objects(before: String) {
 
     let list = "for kind in policy service gateway password; do weft $kind list; done | sed 's/ for [^ ]*s / /'";
     let objects = eventually("all is in force", SOON, || {
-        let listed = script("host1", &before, list);
-        let signs = ["1 address", "1 container", "host3  3 containers", "3 of 3", "3 of 3"];
-        let lines = listed.lines().zip(signs).filter(|(line, sign)| line.contains(sign));
-        ensure(lines.count() == signs.len(), &listed).map(|()| listed)
+        let listed = run_with("host1", &release, list);
+        let expected = ["1 address", "1 container", "host3  3 containers", "3 of 3", "3 of 3"];
+        let lines = listed.lines().zip(expected).filter(|(line, text)| line.contains(text));
+        ensure(lines.count() == expected.len(), &listed).map(|()| listed)
     });
-    let web = script("host1", &before, "weft dns-lookup web");
-    let (web, to) = (web.trim(), format!("{}:8080", web.trim()));
-    let is_served = |client: &str| {
+    let web = run_with("host1", &release, "weft dns-lookup web");
+    let web = web.trim();
+    let to = format!("{web}:8080");
+    let check_served = |client: &str| {
         let answer = lab.task(client, &["service-call", &to, "1"]).remove(0);
         ensure(answer.starts_with("10."), answer)
     };
-    eventually("the service answers", SOON, || is_served("c1"));
+    eventually("the service answers", SOON, || check_served("c1"));
     lab.pings("c1", OFFICE, SOON);
     let connections = [web, OFFICE].map(|to| lab.helper("c1", &["world-stay", to, "7000"]));
 
     for (upgraded, host) in hosts.into_iter().enumerate() {
-        script(host, built(), &format!("weft stop; {launch}"));
+        run_with(host, built(), &format!("weft stop; {launch}"));
         for (n, other) in hosts.into_iter().enumerate() {
-            let program = if n <= upgraded { built() } else { &before };
+            let program = if n <= upgraded { built() } else { &release };
             eventually(&format!("{other} has all after {host}"), SOON * 2, || {
-                let listed = script(other, program, list);
+                let listed = run_with(other, program, list);
                 ensure(listed == objects, format!("{listed}is not\n{objects}"))
             });
         }
-        eventually("the service answers", SOON, || is_served("c1"));
+        eventually("the service answers", SOON, || check_served("c1"));
         lab.pings("c1", OFFICE, SOON);
-        assert!(is_served("c3").is_err(), "the policy is gone after {host}");
+        assert!(check_served("c3").is_err(), "the policy is gone after {host}");
     }
     assert_eq!(connections.map(Helper::end), [["alive"], ["alive"]]);
 }

@@ -1,19 +1,19 @@
-//! Flags, variables and files as people and their editors write them.
+//! Tolerant and safe parsing of flags, variables and files, as people and their editors write them.
 
 use std::fs;
 
 use support::lab::{Lab, SOON, connections};
 use support::{ensure, eventually};
 
-/// Everything of `launch` that a variable can say and whose empty value has no meaning of its own.
+/// The variables of `weft launch`, without their `WEFT_` prefix, for which an empty value means the same as no value.
 const SETTINGS: &str = "FOREGROUND NO_RESUME LOG_LEVEL NAME NICKNAME CLUSTER PASSWORD PASSWORD_FILE HOST PORT \
     ADVERTISE_ADDRESS NO_DISCOVERY CONN_LIMIT TRUSTED_SUBNETS NO_FASTDP FASTDP_PORT MTU IPALLOC_DEFAULT_SUBNET \
     IPALLOC_INIT NO_DNS DNS_DOMAIN DNS_LISTEN_ADDRESS BRIDGE TAP VXLAN THREADS STATE_DIR PLUGIN_SOCKET SOCKET";
 
 #[test]
-fn variables_without_a_value_and_variables_written_freely_are_understood() {
+fn empty_and_loosely_formatted_environment_variables_are_accepted() {
     let lab = Lab::bare("written", 1, 0);
-    let empty: Vec<String> = SETTINGS.split_whitespace().map(|v| format!("WEFT_{v}=")).collect();
+    let empty: Vec<String> = SETTINGS.split_whitespace().map(|name| format!("WEFT_{name}=")).collect();
     let empty: Vec<&str> = empty.iter().map(String::as_str).collect();
     lab.ok("host1", &[&["env"], empty.as_slice(), &["weft", "launch"]].concat());
     let report = lab.report("host1");
@@ -40,19 +40,19 @@ fn variables_without_a_value_and_variables_written_freely_are_understood() {
     assert_eq!(trusted.collect::<Vec<_>>(), ["10.77.0.0/24", "fd00::/64"]);
     lab.ok("host1", &["weft", "stop"]);
 
-    for (wrong, said) in [
+    for (wrong, expected) in [
         ("WEFT_MTU=wide", "WEFT_MTU"),
         ("WEFT_DNS_DOMAIN=a..b", "WEFT_DNS_DOMAIN"),
         ("WEFT_IPALLOC_RANGE=10.0.0.0/31", "WEFT_IPALLOC_RANGE"),
     ] {
         let outcome = lab.exec("host1", &["env", wrong, "weft", "launch"]);
-        assert!(outcome.stderr.contains(said), "{wrong}: {outcome:?}");
+        assert!(outcome.stderr.contains(expected), "{wrong}: {outcome:?}");
         assert!(!outcome.stderr.replace("'--help'", "").contains("--"), "{wrong} was no flag: {outcome:?}");
     }
 }
 
 #[test]
-fn one_password_file_gives_one_password_whoever_saved_it() {
+fn a_password_is_the_same_whatever_its_files_encoding_and_line_ending() {
     let lab = Lab::bare("editors", 2, 0);
     let text = "Xa8kq0Zp-7Tr";
     let wide = format!("\u{feff}{text}\r\n");
@@ -86,7 +86,7 @@ fn a_peer_is_reached_by_its_link_local_address() {
     let address = shown.split_whitespace().find(|word| word.starts_with("fe80")).unwrap();
     let target = format!("[{}%eth0]", address.split('/').next().unwrap());
     lab.ok("host2", &["weft", "launch", "--no-discovery", &target]);
-    // Its own link-local address is of use a second after it has it.
+    // A new link-local address is usable only after duplicate address detection, about a second later.
     eventually("the hosts are connected", SOON, || {
         let report = lab.report("host2");
         let found = format!("{:?}", report.router.connections);
@@ -98,7 +98,7 @@ fn a_peer_is_reached_by_its_link_local_address() {
 fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
     let lab = Lab::up("endless", 1, 0, &[]);
     let too_long = "is longer than";
-    for (command, why) in [
+    for (command, expected) in [
         ("weft launch --password-file /dev/zero", too_long),
         ("WEFT_CONFIG=/dev/zero weft launch", too_long),
         ("weft password add --password-file /dev/zero", too_long),
@@ -112,12 +112,12 @@ fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
         let script = format!("ulimit -d 200000; {command}");
         let outcome = lab.exec("host1", &["sh", "-c", &script]);
         assert!(matches!(outcome.code, Some(1 | 2)), "{command}: {outcome:?}");
-        assert!(outcome.stderr.contains(why), "{command}: {outcome:?}");
+        assert!(outcome.stderr.contains(expected), "{command}: {outcome:?}");
     }
 }
 
 #[test]
-fn a_line_end_in_a_users_text_begins_no_line_of_any_output() {
+fn a_newline_in_user_input_is_escaped_in_all_output() {
     let lab = Lab::bare("line-end", 1, 1);
     let script = r#"
         text=$(printf 'one\nFORGED\033[31m')
@@ -138,13 +138,13 @@ fn a_line_end_in_a_users_text_begins_no_line_of_any_output() {
         cat /run/one*/weft.log
     "#;
     let script = format!("exec 2>&1; {script}");
-    let printed = lab.ok("host1", &["sh", "-c", &script]);
-    assert!(!printed.contains("\nFORGED"), "{printed}");
-    assert!(!printed.contains('\x1b'), "{printed}");
-    for begin in ["error: ", "weft: error: ", "nickname ", "status: "] {
-        let mut lines = printed.lines().filter(|line| line.starts_with(begin));
+    let output = lab.ok("host1", &["sh", "-c", &script]);
+    assert!(!output.contains("\nFORGED"), "{output}");
+    assert!(!output.contains('\x1b'), "{output}");
+    for prefix in ["error: ", "weft: error: ", "nickname ", "status: "] {
+        let mut lines = output.lines().filter(|line| line.starts_with(prefix));
         let is_escaped = lines.any(|line| line.contains(r"one\nFORGED"));
-        assert!(is_escaped, "{begin}: {printed}");
+        assert!(is_escaped, "{prefix}: {output}");
     }
     let settings = lab.ok("host1", &["weft", "settings", "--json"]);
     assert!(settings.contains(r#""one\nFORGED"#), "{settings}");

@@ -16,25 +16,28 @@ use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
-use support::lab::{Lab, SOON};
+use support::create_lab::{Lab, SOON};
 use support::tasks::probes::PORTS;
 use support::{Helper, ensure, eventually};
 use weft_desired::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
 use weft_linux::firewall::nftables;
 use weft_linux::net::netns::{NetNs, run_in};
 
-use self::model::{ClusterPolicy, Dice, End, Pod, Policy, allows};
+use self::model::{ClusterPolicy, Endpoint, Generator, Pod, Policy, allows};
+
+use super::shell::sh;
 
 const PODS: usize = 6;
 /// The number of the outside host, after those of the pods.
 const OUTSIDE: usize = PODS;
+/// The number of namespaced policies in a scenario, and the most cluster-wide ones.
 const POLICIES: usize = 3;
 
-fn setting(name: &str, default: u64) -> u64 {
+fn number_from_env(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
-/// An address of each family.
+/// An IPv4 address and an IPv6 address, in that order.
 type Addresses = [IpAddr; 2];
 
 fn parse(v4: &str, v6: &str) -> Addresses {
@@ -45,7 +48,7 @@ fn host_of(pod: usize) -> usize {
     1 + pod / 3
 }
 
-/// The addresses of a pod, or of the outside host.
+/// Returns the addresses of pod `n`, or of the outside host.
 fn addresses(n: usize) -> Addresses {
     match n {
         OUTSIDE => on_lan(3),
@@ -53,12 +56,12 @@ fn addresses(n: usize) -> Addresses {
     }
 }
 
-/// The addresses that both hosts translate to those.
-fn service(n: usize) -> Addresses {
+/// Returns the service addresses that both hosts translate to the addresses of pod `n`, or of the outside host.
+fn service_addresses(n: usize) -> Addresses {
     parse(&format!("10.96.0.{}", n + 1), &format!("fd96::{}", n + 1))
 }
 
-/// A host's addresses among the pods.
+/// Returns the addresses that a host has in the pods' subnets.
 fn exposed(host: usize) -> Addresses {
     parse(&format!("10.99.0.10{host}"), &format!("fd99::10{host}"))
 }
@@ -67,58 +70,66 @@ fn on_lan(host: usize) -> Addresses {
     parse(&format!("198.19.0.{host}"), &format!("fd98::{host}"))
 }
 
-/// The pods and policies at one time.
+/// The pods and policies at one step of a test.
 #[derive(Debug)]
 struct World {
     pods: Vec<Pod>,
     policies: Vec<Policy>,
-    of_cluster: Vec<ClusterPolicy>,
+    cluster_policies: Vec<ClusterPolicy>,
 }
 
 impl World {
-    fn random(seed: u64) -> (Self, Dice) {
-        let mut dice = Dice::new(seed, (0..=OUTSIDE).flat_map(addresses).collect());
+    fn random(seed: u64) -> (Self, Generator) {
+        let mut generator = Generator::new(seed, (0..=OUTSIDE).flat_map(addresses).collect());
         let world = Self {
-            pods: (0..PODS).map(|_| dice.pod()).collect(),
-            policies: (0..POLICIES).map(|_| dice.policy()).collect(),
-            of_cluster: Vec::new(),
+            pods: (0..PODS).map(|_| generator.pod()).collect(),
+            policies: (0..POLICIES).map(|_| generator.policy()).collect(),
+            cluster_policies: Vec::new(),
         };
-        (world, dice)
+        (world, generator)
     }
 
     /// Adds a cluster-wide policy, or changes one once there are enough.
-    fn change_cluster(&mut self, dice: &mut Dice) {
-        match self.of_cluster.len() {
-            POLICIES => {
-                let changed = dice.below(POLICIES);
-                self.of_cluster[changed] = dice.cluster_policy(changed);
-            }
-            count => self.of_cluster.push(dice.cluster_policy(count)),
+    fn change_cluster(&mut self, generator: &mut Generator) {
+        let count = self.cluster_policies.len();
+        if count == POLICIES {
+            let changed = generator.below(POLICIES);
+            self.cluster_policies[changed] = generator.cluster_policy(changed);
+        } else {
+            self.cluster_policies.push(generator.cluster_policy(count));
         }
     }
 
     fn manifests(&self) -> impl Iterator<Item = Value> {
         let of_namespaces = self.policies.iter().enumerate().map(|(n, policy)| policy.manifest(&format!("p{n}")));
-        of_namespaces.chain(self.of_cluster.iter().enumerate().map(|(n, policy)| policy.manifest(&format!("p{n}"))))
+        of_namespaces
+            .chain(self.cluster_policies.iter().enumerate().map(|(n, policy)| policy.manifest(&format!("p{n}"))))
     }
 
-    fn end(&self, n: usize, family: usize) -> End<'_> {
-        let (pod, addr) = (self.pods.get(n), addresses(n)[family]);
-        End { pod, addr }
+    fn endpoint(&self, n: usize, family: usize) -> Endpoint<'_> {
+        let pod = self.pods.get(n);
+        let addr = addresses(n)[family];
+        Endpoint { pod, addr }
     }
 
-    /// What the prober of `from` must report.
+    /// Returns the connections that the prober of `from` must report as open, according to the model.
     fn expected(&self, from: usize) -> BTreeSet<String> {
         let mut open = BTreeSet::new();
         for (to, family, dialled) in targets(from) {
-            let mut client = self.end(from, family);
+            let mut client = self.endpoint(from, family);
             if from == OUTSIDE {
                 // The pod sees the address of its host, which masquerades.
                 client.addr = exposed(host_of(to))[family];
             }
             for (kind, protocol) in [("tcp", "TCP"), ("udp", "UDP"), ("lasting", "UDP")] {
                 for port in PORTS {
-                    if allows(&self.policies, &self.of_cluster, client, self.end(to, family), (protocol, port)) {
+                    if allows(
+                        &self.policies,
+                        &self.cluster_policies,
+                        client,
+                        self.endpoint(to, family),
+                        (protocol, port),
+                    ) {
                         open.insert(format!("{} {kind}", SocketAddr::new(dialled, port)));
                     }
                 }
@@ -128,12 +139,12 @@ impl World {
     }
 }
 
-/// Whom `from` tries, in which family, and by which address.
+/// Returns what the prober of `from` dials: each target's number, the index of the family, and the address.
 fn targets(from: usize) -> Vec<(usize, usize, IpAddr)> {
     let mut targets = Vec::new();
     for to in (0..=OUTSIDE).filter(|to| *to != from) {
         for family in 0..2 {
-            targets.push((to, family, service(to)[family]));
+            targets.push((to, family, service_addresses(to)[family]));
             if from != OUTSIDE {
                 targets.push((to, family, addresses(to)[family]));
             }
@@ -144,23 +155,31 @@ fn targets(from: usize) -> Vec<(usize, usize, IpAddr)> {
 
 #[test]
 fn the_compiler_gives_the_verdicts_of_the_model() {
-    let first = setting("WEFT_TEST_SEED", 1);
+    let first = number_from_env("WEFT_TEST_SEED", 1);
     for seed in first..first + 1000 {
-        let (mut world, mut dice) = World::random(seed);
-        (0..seed % 4).for_each(|_| world.change_cluster(&mut dice));
+        let (mut world, mut generator) = World::random(seed);
+        for _ in 0..seed % 4 {
+            world.change_cluster(&mut generator);
+        }
         let policies: Vec<_> =
             world.manifests().map(|manifest| weft_desired::policy::Policy::new(manifest).unwrap()).collect();
-        let container = |(n, pod): (usize, &Pod)| Container {
-            labels: Some(pod.labels()),
-            addresses: addresses(n).into(),
-            port: Some(format!("port{n}")),
-        };
-        let containers: Vec<_> = world.pods.iter().enumerate().map(container).collect();
+        let containers: Vec<_> = world
+            .pods
+            .iter()
+            .enumerate()
+            .map(|(n, pod)| Container {
+                labels: Some(pod.labels()),
+                addresses: addresses(n).into(),
+                port: Some(format!("port{n}")),
+            })
+            .collect();
         let verdicts = compile(&policies, &containers, &Namespaces::new());
+
         let pairs = (0..=OUTSIDE).flat_map(|from| (0..=OUTSIDE).map(move |to| (from, to)));
         for ((from, to), family) in pairs.flat_map(|pair| [(pair, 0), (pair, 1)]) {
-            let (from, to) = (world.end(from, family), world.end(to, family));
-            for (protocol, port) in PORTS.iter().flat_map(|&p| [("TCP", p), ("UDP", p)]) {
+            let from = world.endpoint(from, family);
+            let to = world.endpoint(to, family);
+            for (protocol, port) in PORTS.iter().flat_map(|&port| [("TCP", port), ("UDP", port)]) {
                 let packet = Packet {
                     from: from.addr,
                     to: to.addr,
@@ -168,7 +187,7 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
                 };
                 assert_eq!(
                     verdicts.judge(&packet) == Verdict::Allowed,
-                    allows(&world.policies, &world.of_cluster, from, to, (protocol, port)),
+                    allows(&world.policies, &world.cluster_policies, from, to, (protocol, port)),
                     "seed {seed}: {packet:?} in {world:?}"
                 );
             }
@@ -177,51 +196,41 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
 }
 
 #[test]
-fn the_kernel_gives_the_verdicts_of_the_model() {
-    let seed = setting("WEFT_TEST_SEED", 1);
-    let (mut world, mut dice) = World::random(seed);
-    let lab = lab(&world.pods);
-    let place = |n| match n {
-        OUTSIDE => "host3".to_owned(),
-        _ => format!("c{}", n + 1),
-    };
-    let serve = |n| lab.helper(&place(n), &["probe", "serve"]);
-    let _servers: Vec<Helper> = (0..=OUTSIDE).map(serve).collect();
-    let follow = |n| {
-        let targets = targets(n).into_iter().map(|(_, _, addr)| addr.to_string());
-        let targets = targets.collect::<Vec<_>>().join(" ");
-        lab.helper(&place(n), &["probe", "follow", &targets])
-    };
-    let mut probers: Vec<Helper> = (0..=OUTSIDE).map(follow).collect();
+fn the_kernel_enforces_random_policies_as_the_model_predicts() {
+    let seed = number_from_env("WEFT_TEST_SEED", 1);
+    let (mut world, mut generator) = World::random(seed);
+    let lab = create_lab(&world.pods);
+    let _servers: Vec<Helper> = (0..=OUTSIDE).map(|n| lab.helper(&node_name(n), &["probe", "serve"])).collect();
+    let mut probers: Vec<Helper> = (0..=OUTSIDE).map(|n| start_prober(&lab, n)).collect();
 
     let first = std::mem::take(&mut world.policies);
-    agree(&world, &mut probers, "without policies");
+    wait_for_model(&world, &mut probers, "without policies");
     world.policies = first;
-    for step in 0..setting("WEFT_TEST_STEPS", 12) {
-        let host = format!("host{}", 1 + dice.below(2));
+    for step in 0..number_from_env("WEFT_TEST_STEPS", 12) {
+        let host = format!("host{}", 1 + generator.below(2));
         // A policy stays in its namespace, so that it replaces the one of its name.
-        let changed = dice.below(POLICIES);
+        let changed = generator.below(POLICIES);
         let namespace = world.policies[changed].namespace;
-        world.policies[changed] = dice.policy();
+        world.policies[changed] = generator.policy();
         world.policies[changed].namespace = namespace;
-        // The first steps are without them.
+        // The first four steps have no cluster-wide policies.
         if step >= 4 {
-            world.change_cluster(&mut dice);
+            world.change_cluster(&mut generator);
         }
         apply(&lab, &host, &world);
-        let changed = dice.below(PODS);
-        world.pods[changed] = dice.pod();
+        let changed = generator.below(PODS);
+        world.pods[changed] = generator.pod();
         attach(&lab, changed, &world.pods[changed]);
-        agree(&world, &mut probers, &format!("seed {seed}, step {step}"));
+        wait_for_model(&world, &mut probers, &format!("seed {seed}, step {step}"));
     }
 
-    let names = lab.ok("host1", &["weft", "policy", "list"]);
-    let names = names.lines().filter_map(|line| line.split(' ').next());
-    sh(&lab, "host1", &format!("weft policy remove {}", Vec::from_iter(names).join(" ")));
-    world.of_cluster.clear();
+    let listed = lab.ok("host1", &["weft", "policy", "list"]);
+    let names: Vec<_> = listed.lines().filter_map(|line| line.split(' ').next()).collect();
+    sh(&lab, "host1", &format!("weft policy remove {}", names.join(" ")));
+    world.cluster_policies.clear();
     world.policies = Policy::largest(addresses(0), |policy| admit([&policy.manifest("p0")]).is_ok());
     apply(&lab, "host1", &world);
-    agree(&world, &mut probers, "with the largest policies");
+    wait_for_model(&world, &mut probers, "with the largest policies");
 }
 
 #[test]
@@ -229,7 +238,8 @@ fn the_largest_services_and_gateways_fit_the_kernel() {
     let lab = Lab::up("largest", 1, 2, &[]);
     let _server = lab.helper("c2", &["service-serve"]);
     let backend = lab.ok("host1", &["weft", "attach", "--label", "app=web", "netns:c2"]);
-    let (service, gateway) = ("s".repeat(63), "g".repeat(40));
+    let service = "s".repeat(63);
+    let gateway = "g".repeat(40);
     add_largest(&lab, |size| {
         let ports = (1..=size).map(|port| format!(" --port {port}:8080 --publish {port}"));
         format!("weft service add {service} --label app=web --address 10.32.7.9/12{}", String::from_iter(ports))
@@ -289,8 +299,22 @@ fn apply(lab: &Lab, host: &str, world: &World) {
     sh(lab, host, &format!("echo '{list}' | weft policy apply -"));
 }
 
-/// Waits until every prober reports what the model says.
-fn agree(world: &World, probers: &mut [Helper], when: &str) {
+/// Returns the name in the lab of pod `n`, or of the outside host.
+fn node_name(n: usize) -> String {
+    match n {
+        OUTSIDE => "host3".to_owned(),
+        _ => format!("c{}", n + 1),
+    }
+}
+
+/// Starts the task that dials all [`targets`] of `from` in each round.
+fn start_prober(lab: &Lab, from: usize) -> Helper {
+    let addresses: Vec<_> = targets(from).into_iter().map(|(_, _, addr)| addr.to_string()).collect();
+    lab.helper(&node_name(from), &["probe", "follow", &addresses.join(" ")])
+}
+
+/// Waits until every prober reports exactly the connections that the model allows.
+fn wait_for_model(world: &World, probers: &mut [Helper], when: &str) {
     eventually(when, SOON * 2, || {
         probers.iter_mut().for_each(Helper::go_on);
         let mut wrong = Vec::new();
@@ -304,31 +328,29 @@ fn agree(world: &World, probers: &mut [Helper], when: &str) {
     });
 }
 
-fn sh(lab: &Lab, place: &str, script: &str) {
-    lab.ok(place, &["sh", "-ec", script]);
-}
-
 fn attach(lab: &Lab, n: usize, pod: &Pod) {
-    let labels = pod.labels().into_iter();
-    let labels: Vec<_> = labels.map(|(k, v)| format!("--label {k}={v}")).collect();
-    let (labels, [v4, v6]) = (labels.join(" "), addresses(n));
+    let flags: Vec<_> = pod.labels().into_iter().map(|(key, value)| format!("--label {key}={value}")).collect();
+    let labels = flags.join(" ");
+    let [v4, v6] = addresses(n);
     let attach = format!("weft attach {labels} {v4}/24 {v6}/64 netns:c{}", n + 1);
     sh(lab, &format!("host{}", host_of(n)), &attach);
 }
 
-/// Two hosts that route and translate for their pods, as nodes of Kubernetes do, and one outside.
-fn lab(pods: &[Pod]) -> Lab {
+/// Creates a lab of two hosts that route and translate for their pods, as Kubernetes nodes do, and one outside host.
+fn create_lab(pods: &[Pod]) -> Lab {
     let lab = Lab::bare("policy-model", 3, 3);
     for host in 1..=3 {
         let [v4, v6] = on_lan(host);
         let join = format!("ip addr add {v4}/24 dev eth0; ip addr add {v6}/64 dev eth0 nodad");
         sh(&lab, &format!("host{host}"), &join);
     }
-    let translate = |n| {
-        let ([from4, from6], [to4, to6]) = (service(n), addresses(n));
-        format!("ip daddr {from4} dnat ip to {to4}; ip6 daddr {from6} dnat ip6 to {to6};")
-    };
-    let rules: String = (0..=OUTSIDE).map(translate).collect();
+
+    let mut rules = String::new();
+    for n in 0..=OUTSIDE {
+        let [from4, from6] = service_addresses(n);
+        let [to4, to6] = addresses(n);
+        rules += &format!("ip daddr {from4} dnat ip to {to4}; ip6 daddr {from6} dnat ip6 to {to6};");
+    }
     for (host, peer) in [(1, ""), (2, "host1")] {
         let [v4, v6] = exposed(host);
         let script = format!(
@@ -338,9 +360,11 @@ fn lab(pods: &[Pod]) -> Lab {
         );
         sh(&lab, &format!("host{host}"), &script);
     }
+
     for (n, pod) in pods.iter().enumerate() {
         attach(&lab, n, pod);
-        let ([v4, v6], [service4, service6]) = (exposed(host_of(n)), service(n));
+        let [v4, v6] = exposed(host_of(n));
+        let [service4, service6] = service_addresses(n);
         let routes = format!("ip route replace default via {v4}; ip route replace default via {v6}");
         sh(&lab, &format!("c{}", n + 1), &routes);
         let [v4, v6] = on_lan(host_of(n));

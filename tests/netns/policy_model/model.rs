@@ -1,5 +1,5 @@
-//! Network policies as the Kubernetes API describes them, as plainly as possible, and random ones. Nothing here uses
-//! weft's code.
+//! A plain model of network policies as the Kubernetes API describes them, and a generator of random ones. Nothing here
+//! uses weft's code.
 
 mod cluster;
 mod largest;
@@ -32,9 +32,9 @@ pub(super) struct Pod {
     named_port: (&'static str, u16),
 }
 
-/// One end of a connection; no pod if it is outside.
+/// One end of a connection. `pod` is `None` for the outside host.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct End<'a> {
+pub(super) struct Endpoint<'a> {
     pub(super) pod: Option<&'a Pod>,
     pub(super) addr: IpAddr,
 }
@@ -43,7 +43,7 @@ pub(super) struct End<'a> {
 pub(super) struct Policy {
     pub(super) namespace: &'static str,
     selector: Selector,
-    /// For ingress and egress: whether `policyTypes` names it.
+    /// For ingress and for egress, true if `policyTypes` names that direction.
     types: [bool; 2],
     rules: [Vec<Rule>; 2],
 }
@@ -71,54 +71,69 @@ enum Port {
 #[derive(Debug, Clone)]
 struct Selector {
     labels: Labels,
-    /// Key, operator and value.
+    /// The match expressions, each as key, operator and value.
     expressions: Vec<(&'static str, &'static str, &'static str)>,
 }
 
+/// An address block: its first address and its number of host bits.
 #[derive(Debug, Clone, Copy)]
 struct Cidr(IpAddr, u32);
 
 const INGRESS: usize = 0;
 const EGRESS: usize = 1;
 
-/// Whether `from` may open a connection to a port of `to`.
-pub(super) fn allows(policies: &[Policy], of_cluster: &[ClusterPolicy], from: End, to: End, port: (&str, u16)) -> bool {
-    let side = |direction: usize, own: End, other: End| {
+/// Returns whether `from` may open a connection to a port of `to`.
+pub(super) fn allows(
+    policies: &[Policy],
+    cluster_policies: &[ClusterPolicy],
+    from: Endpoint,
+    to: Endpoint,
+    port: (&str, u16),
+) -> bool {
+    let side_allows = |direction: usize, own: Endpoint, other: Endpoint| {
         let Some(pod) = own.pod else {
             return true;
         };
+        let matches = |rule: &Rule, namespace: &str| rule.has_peer(namespace, other) && rule.has_port(to, port);
+
+        if let Some(is_accepted) = verdict(cluster_policies, ADMIN, pod, direction, |rule| matches(rule, "")) {
+            return is_accepted;
+        }
+
         let isolating: Vec<&Policy> = policies
             .iter()
             .filter(|policy| policy.namespace == pod.namespace && policy.isolates(direction))
             .filter(|policy| policy.selector.matches(&pod.labels))
             .collect();
-        let allows = |policy: &&Policy| {
-            let mut rules = policy.rules[direction].iter();
-            rules.any(|rule| rule.has_peer(policy.namespace, other) && rule.has_port(to, port))
-        };
-        let of_tier = |tier| {
-            verdict(of_cluster, tier, pod, direction, |rule| rule.has_peer("", other) && rule.has_port(to, port))
-        };
-        let of_namespace = (!isolating.is_empty()).then(|| isolating.iter().any(allows));
-        of_tier(ADMIN).or(of_namespace).or_else(|| of_tier(BASELINE)).unwrap_or(true)
+        if !isolating.is_empty() {
+            return isolating
+                .iter()
+                .any(|policy| policy.rules[direction].iter().any(|rule| matches(rule, policy.namespace)));
+        }
+
+        verdict(cluster_policies, BASELINE, pod, direction, |rule| matches(rule, "")).unwrap_or(true)
     };
-    side(EGRESS, from, to) && side(INGRESS, to, from)
+    side_allows(EGRESS, from, to) && side_allows(INGRESS, to, from)
 }
 
 impl Pod {
-    /// Its labels, and those by which weft is told the rest.
+    /// Returns the pod's labels, plus the `weft.` labels that give weft its namespace and named port.
     pub(super) fn labels(&self) -> BTreeMap<String, String> {
         let (protocol, port) = self.named_port;
         let named = format!("{PORT_NAME}={port}/{}", protocol.to_lowercase());
-        let more = [("weft.namespace", self.namespace), ("weft.ports", &named)];
-        let all = self.labels.iter().map(|(key, value)| (*key, *value));
-        let all = all.chain(more);
-        all.map(|(key, value)| (key.into(), value.into())).collect()
+        let weft_labels = [("weft.namespace", self.namespace), ("weft.ports", &named)];
+        self.labels
+            .iter()
+            .map(|(key, value)| (*key, *value))
+            .chain(weft_labels)
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect()
     }
 }
 
 impl Policy {
-    /// Without `policyTypes` a policy isolates for ingress, and for egress if it has such rules.
+    /// Returns whether the policy isolates in a direction. Without `policyTypes` it isolates for ingress, and for
+    /// egress if it has egress rules.
     fn isolates(&self, direction: usize) -> bool {
         if self.types.contains(&true) {
             self.types[direction]
@@ -128,11 +143,14 @@ impl Policy {
     }
 
     pub(super) fn manifest(&self, name: &str) -> Value {
-        let types = ["Ingress", "Egress"].into_iter().zip(self.types);
-        let types: Vec<_> = types.filter(|(_, is)| *is).map(|(name, _)| name).collect();
-        let rules = |direction: usize, peers: &str| -> Value {
-            let rules = self.rules[direction].iter();
-            rules.map(|rule| rule.manifest(peers)).collect()
+        let types: Vec<_> = ["Ingress", "Egress"]
+            .into_iter()
+            .zip(self.types)
+            .filter(|(_, is_named)| *is_named)
+            .map(|(name, _)| name)
+            .collect();
+        let rules = |direction: usize, peers_key: &str| -> Value {
+            self.rules[direction].iter().map(|rule| rule.manifest(peers_key)).collect()
         };
         json!({
             "apiVersion": "networking.k8s.io/v1",
@@ -148,40 +166,54 @@ impl Policy {
     }
 }
 
-impl Rule {
-    fn has_peer(&self, own_namespace: &str, other: End) -> bool {
-        let is_meant = |peer: &Peer| match peer {
-            Peer::Pods { namespaces, pods } => other.pod.is_some_and(|pod| {
+impl Peer {
+    /// Returns whether this peer of a rule in `own_namespace` selects the endpoint `other`.
+    fn selects(&self, own_namespace: &str, other: Endpoint) -> bool {
+        match self {
+            Self::Pods { namespaces, pods } => other.pod.is_some_and(|pod| {
                 let in_namespace = match namespaces {
                     Some(selector) => selector.matches(&[(NAMESPACE_NAME, pod.namespace)].into()),
                     None => pod.namespace == own_namespace,
                 };
                 in_namespace && pods.iter().all(|selector| selector.matches(&pod.labels))
             }),
-            Peer::Block { cidr, except } => {
+            Self::Block { cidr, except } => {
                 cidr.contains(other.addr) && !except.iter().any(|cidr| cidr.contains(other.addr))
             }
-        };
-        self.peers.is_empty() || self.peers.iter().any(is_meant)
+        }
+    }
+}
+
+impl Port {
+    /// Returns whether this port of a rule selects the port `number` of `server`.
+    fn selects(self, server: Endpoint, (protocol, number): (&str, u16)) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Number(only) => number == only,
+            Self::Range(first, last) => (first..=last).contains(&number),
+            Self::Named => server.pod.map(|pod| pod.named_port) == Some((protocol, number)),
+        }
+    }
+}
+
+impl Rule {
+    fn has_peer(&self, own_namespace: &str, other: Endpoint) -> bool {
+        self.peers.is_empty() || self.peers.iter().any(|peer| peer.selects(own_namespace, other))
     }
 
-    fn has_port(&self, server: End, (protocol, number): (&str, u16)) -> bool {
-        let is_meant = |port: Port| match port {
-            Port::Any => true,
-            Port::Number(only) => number == only,
-            Port::Range(first, last) => (first..=last).contains(&number),
-            Port::Named => server.pod.map(|pod| pod.named_port) == Some((protocol, number)),
-        };
-        let mut ports = self.ports.iter();
-        self.ports.is_empty() || ports.any(|(of, port)| *of == protocol && is_meant(*port))
+    fn has_port(&self, server: Endpoint, (protocol, number): (&str, u16)) -> bool {
+        self.ports.is_empty()
+            || self
+                .ports
+                .iter()
+                .any(|(rule_protocol, port)| *rule_protocol == protocol && port.selects(server, (protocol, number)))
     }
 
     fn manifest(&self, peers_key: &str) -> Value {
         let peers = self.peers.iter().map(|peer| match peer {
             Peer::Pods { namespaces, pods } => {
                 let selectors = [("namespaceSelector", namespaces), ("podSelector", pods)];
-                let given = selectors.into_iter();
-                given.filter_map(|(key, selector)| Some((key, selector.as_ref()?.manifest()))).collect()
+                selectors.into_iter().filter_map(|(key, selector)| Some((key, selector.as_ref()?.manifest()))).collect()
             }
             Peer::Block { cidr, except } => {
                 let except: Vec<String> = except.iter().map(Cidr::text).collect();
@@ -202,18 +234,18 @@ impl Rule {
 impl Selector {
     fn matches(&self, labels: &Labels) -> bool {
         let has = |key: &str, value: &str| labels.get(key) == Some(&value);
-        let holds = |&(key, operator, value): &(&str, &str, &str)| match operator {
+        let expressions_hold = self.expressions.iter().all(|&(key, operator, value)| match operator {
             "In" => has(key, value),
             "NotIn" => !has(key, value),
             "Exists" => labels.contains_key(key),
             _ => !labels.contains_key(key),
-        };
-        self.labels.iter().all(|(key, value)| has(key, value)) && self.expressions.iter().all(holds)
+        });
+        expressions_hold && self.labels.iter().all(|(key, value)| has(key, value))
     }
 
     fn manifest(&self) -> Value {
         let expressions = self.expressions.iter().map(|(key, operator, value)| {
-            let values = Vec::from_iter(operator.ends_with("In").then_some(value));
+            let values = if operator.ends_with("In") { vec![value] } else { Vec::new() };
             json!({ "key": key, "operator": operator, "values": values })
         });
         json!({ "matchLabels": self.labels, "matchExpressions": expressions.collect::<Value>() })
@@ -221,7 +253,7 @@ impl Selector {
 }
 
 impl Cidr {
-    /// The block around an address that has this many bits for hosts.
+    /// Returns the block that contains `addr` and has `host_bits` host bits.
     fn around(addr: IpAddr, host_bits: u32) -> Self {
         match addr {
             IpAddr::V4(addr) => {
@@ -245,14 +277,14 @@ impl Cidr {
     }
 }
 
-/// Makes random pods and policies from a seed.
-pub(super) struct Dice {
+/// A seeded generator of random pods and policies.
+pub(super) struct Generator {
     rng: ChaCha20Rng,
-    /// What blocks are laid around.
+    /// The addresses around which random IP blocks are built.
     addresses: Vec<IpAddr>,
 }
 
-impl Dice {
+impl Generator {
     pub(super) fn new(seed: u64, addresses: Vec<IpAddr>) -> Self {
         let rng = ChaCha20Rng::seed_from_u64(seed);
         Self { rng, addresses }
@@ -266,9 +298,9 @@ impl Dice {
         from[self.below(from.len())]
     }
 
-    /// As many things as one of `counts` says.
-    fn some<T>(&mut self, counts: &[usize], mut one: impl FnMut(&mut Self) -> T) -> Vec<T> {
-        (0..self.pick(counts)).map(|_| one(self)).collect()
+    /// Picks one of `counts` at random, and generates that many items.
+    fn repeat<T>(&mut self, counts: &[usize], mut generate: impl FnMut(&mut Self) -> T) -> Vec<T> {
+        (0..self.pick(counts)).map(|_| generate(self)).collect()
     }
 
     fn namespace(&mut self) -> &'static str {
@@ -276,7 +308,7 @@ impl Dice {
     }
 
     pub(super) fn pod(&mut self) -> Pod {
-        let labels = self.some(&[0, 1, 2, 3], |dice| (dice.pick(&KEYS), dice.pick(&VALUES)));
+        let labels = self.repeat(&[0, 1, 2, 3], |generator| (generator.pick(&KEYS), generator.pick(&VALUES)));
         Pod {
             namespace: self.namespace(),
             labels: labels.into_iter().collect(),
@@ -289,7 +321,7 @@ impl Dice {
             namespace: self.namespace(),
             selector: self.selector(&KEYS, &VALUES),
             types: [(); 2].map(|()| self.below(2) == 0),
-            rules: [(); 2].map(|()| self.some(&[0, 1, 1, 2, 2], Self::rule)),
+            rules: [(); 2].map(|()| self.repeat(&[0, 1, 1, 2, 2], Self::rule)),
         }
     }
 
@@ -306,8 +338,8 @@ impl Dice {
             Port::Named,
         ];
         Rule {
-            peers: self.some(&[0, 1, 1, 2], Self::peer),
-            ports: self.some(&[0, 1, 2], |dice| (dice.pick(&PROTOCOLS), dice.pick(&ports))),
+            peers: self.repeat(&[0, 1, 1, 2], Self::peer),
+            ports: self.repeat(&[0, 1, 2], |generator| (generator.pick(&PROTOCOLS), generator.pick(&ports))),
         }
     }
 
@@ -315,23 +347,25 @@ impl Dice {
         let kind = self.below(5);
         if kind < 3 {
             return Peer::Pods {
-                namespaces: (kind != 0).then(|| self.selector(&[NAMESPACE_NAME], &NAMESPACES)),
-                pods: (kind != 1).then(|| self.selector(&KEYS, &VALUES)),
+                namespaces: if kind == 0 { None } else { Some(self.selector(&[NAMESPACE_NAME], &NAMESPACES)) },
+                pods: if kind == 1 { None } else { Some(self.selector(&KEYS, &VALUES)) },
             };
         }
-        let at = self.below(self.addresses.len());
-        let addr = self.addresses[at];
+        let index = self.below(self.addresses.len());
+        let addr = self.addresses[index];
         let cidr = Cidr::around(addr, self.pick(&[4, 16, 128]));
-        let except = self.some(&[0, 1], |dice| Cidr::around(addr, dice.pick(&[0, 1])));
+        let except = self.repeat(&[0, 1], |generator| Cidr::around(addr, generator.pick(&[0, 1])));
         Peer::Block { cidr, except }
     }
 
     fn selector(&mut self, keys: &[&'static str], values: &[&'static str]) -> Selector {
         let operators = ["In", "NotIn", "Exists", "DoesNotExist"];
-        let labels = self.some(&[0, 0, 1], |dice| (dice.pick(keys), dice.pick(values)));
+        let labels = self.repeat(&[0, 0, 1], |generator| (generator.pick(keys), generator.pick(values)));
         Selector {
             labels: labels.into_iter().collect(),
-            expressions: self.some(&[0, 0, 1], |dice| (dice.pick(keys), dice.pick(&operators), dice.pick(values))),
+            expressions: self.repeat(&[0, 0, 1], |generator| {
+                (generator.pick(keys), generator.pick(&operators), generator.pick(values))
+            }),
         }
     }
 }

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    Dice, EGRESS, INGRESS, KEYS, NAMESPACE_NAME, NAMESPACES, PORT_NAME, PROTOCOLS, Peer, Pod, Port, Rule, Selector,
-    VALUES,
+    EGRESS, Generator, INGRESS, KEYS, NAMESPACE_NAME, NAMESPACES, PORT_NAME, PROTOCOLS, Peer, Pod, Port, Rule,
+    Selector, VALUES,
 };
 
 pub(super) const ADMIN: &str = "Admin";
@@ -14,26 +14,27 @@ pub(super) const BASELINE: &str = "Baseline";
 pub(in super::super) struct ClusterPolicy {
     tier: &'static str,
     priority: usize,
-    /// The selectors of its subject.
+    /// The selector of the namespaces that the policy applies to; `pods` may narrow it.
     namespaces: Selector,
     pods: Option<Selector>,
-    /// For ingress and egress, each with its action.
+    /// The ingress rules and the egress rules, each rule with its action.
     rules: [Vec<(&'static str, Rule)>; 2],
 }
 
-/// Whether a tier accepts or denies, by its first rule that `matches`; none if it leaves that to the next.
+/// Returns whether a tier accepts a connection, by its first rule that `matches`. Returns `None` if no rule matches or
+/// the rule passes to the next tier.
 pub(super) fn verdict(
-    all: &[ClusterPolicy],
+    policies: &[ClusterPolicy],
     tier: &str,
     pod: &Pod,
     direction: usize,
     matches: impl Fn(&Rule) -> bool,
 ) -> Option<bool> {
-    let mut asked: Vec<_> = all.iter().filter(|policy| policy.tier == tier && policy.selects(pod)).collect();
-    asked.sort_by_key(|policy| policy.priority);
-    let mut rules = asked.iter().flat_map(|policy| &policy.rules[direction]);
+    let mut selecting: Vec<_> = policies.iter().filter(|policy| policy.tier == tier && policy.selects(pod)).collect();
+    selecting.sort_by_key(|policy| policy.priority);
+    let mut rules = selecting.iter().flat_map(|policy| &policy.rules[direction]);
     let (action, _) = rules.find(|(_, rule)| matches(rule))?;
-    (*action != "Pass").then_some(*action == "Accept")
+    if *action == "Pass" { None } else { Some(*action == "Accept") }
 }
 
 impl ClusterPolicy {
@@ -44,11 +45,14 @@ impl ClusterPolicy {
 
     pub(in super::super) fn manifest(&self, name: &str) -> Value {
         let rules = |direction: usize, key: &str| -> Value {
-            let rule = |(action, rule): &(&str, Rule)| {
-                let peers: Value = rule.peers.iter().map(peer).collect();
-                json!({ "action": action, key: peers, "protocols": protocols(&rule.ports) })
-            };
-            self.rules[direction].iter().map(rule).collect()
+            self.rules[direction]
+                .iter()
+                .map(|(action, rule)| {
+                    let peers: Value = rule.peers.iter().map(peer_manifest).collect();
+                    let protocols: Value = rule.ports.iter().map(protocol_manifest).collect();
+                    json!({ "action": action, key: peers, "protocols": protocols })
+                })
+                .collect()
         };
         json!({
             "apiVersion": "policy.networking.k8s.io/v1alpha2",
@@ -56,14 +60,14 @@ impl ClusterPolicy {
             "metadata": { "name": name },
             "spec": {
                 "tier": self.tier, "priority": self.priority,
-                "subject": pods(&self.namespaces, self.pods.as_ref()),
+                "subject": pods_manifest(&self.namespaces, self.pods.as_ref()),
                 "ingress": rules(INGRESS, "from"), "egress": rules(EGRESS, "to"),
             },
         })
     }
 }
 
-fn pods(namespaces: &Selector, pods: Option<&Selector>) -> Value {
+fn pods_manifest(namespaces: &Selector, pods: Option<&Selector>) -> Value {
     match pods {
         None => json!({ "namespaces": namespaces.manifest() }),
         Some(pods) => {
@@ -72,48 +76,57 @@ fn pods(namespaces: &Selector, pods: Option<&Selector>) -> Value {
     }
 }
 
-fn peer(peer: &Peer) -> Value {
+fn peer_manifest(peer: &Peer) -> Value {
     match peer {
-        Peer::Pods { namespaces, pods: of } => pods(namespaces.as_ref().unwrap(), of.as_ref()),
+        Peer::Pods { namespaces, pods: pod_selector } => {
+            pods_manifest(namespaces.as_ref().unwrap(), pod_selector.as_ref())
+        }
         Peer::Block { cidr, .. } => json!({ "networks": [cidr.text()] }),
     }
 }
 
-fn protocols(ports: &[(&str, Port)]) -> Value {
-    let one = |(protocol, port): &(&str, Port)| {
-        let number = match port {
-            Port::Named => return json!({ "destinationNamedPort": PORT_NAME }),
-            Port::Any => json!({ "range": { "start": 1, "end": u16::MAX } }),
-            Port::Number(number) => json!({ "number": number }),
-            Port::Range(start, end) => json!({ "range": { "start": start, "end": end } }),
-        };
-        json!({ protocol.to_lowercase(): { "destinationPort": number } })
+fn protocol_manifest((protocol, port): &(&str, Port)) -> Value {
+    let number = match port {
+        Port::Named => return json!({ "destinationNamedPort": PORT_NAME }),
+        Port::Any => json!({ "range": { "start": 1, "end": u16::MAX } }),
+        Port::Number(number) => json!({ "number": number }),
+        Port::Range(start, end) => json!({ "range": { "start": start, "end": end } }),
     };
-    ports.iter().map(one).collect()
+    json!({ protocol.to_lowercase(): { "destinationPort": number } })
 }
 
-impl Dice {
-    /// The API leaves the order of equal priorities open, so policies of different `number` get different ones.
+/// Returns whether a cluster-wide policy can have this peer: pods need a namespace selector, and IP blocks are only
+/// for egress and have no exceptions.
+fn is_expressible(peer: &Peer, direction: usize) -> bool {
+    match peer {
+        Peer::Pods { namespaces, .. } => namespaces.is_some(),
+        Peer::Block { except, .. } => direction == EGRESS && except.is_empty(),
+    }
+}
+
+impl Generator {
+    /// Generates a cluster-wide policy. The API leaves the order of equal priorities open, so policies with different
+    /// `number`s get different priorities.
     pub(in super::super) fn cluster_policy(&mut self, number: usize) -> ClusterPolicy {
-        let rule = |dice: &mut Self, direction| (dice.pick(&["Accept", "Deny", "Pass"]), dice.cluster_rule(direction));
         ClusterPolicy {
             tier: self.pick(&[ADMIN, BASELINE]),
             priority: self.below(100) * 10 + number,
             namespaces: self.selector(&[NAMESPACE_NAME], &NAMESPACES),
-            pods: (self.below(2) == 0).then(|| self.selector(&KEYS, &VALUES)),
-            rules: [INGRESS, EGRESS].map(|direction| self.some(&[0, 1, 2, 3], |dice| rule(dice, direction))),
+            pods: if self.below(2) == 0 { Some(self.selector(&KEYS, &VALUES)) } else { None },
+            rules: [INGRESS, EGRESS].map(|direction| {
+                self.repeat(&[0, 1, 2, 3], |generator| {
+                    (generator.pick(&["Accept", "Deny", "Pass"]), generator.cluster_rule(direction))
+                })
+            }),
         }
     }
 
-    /// A rule of what these policies can say: peers always, with their namespaces, and networks for egress alone.
+    /// Generates a rule that a cluster-wide policy can express: it has peers, and all of them are expressible.
     fn cluster_rule(&mut self, direction: usize) -> Rule {
-        let can_say = |peer: &Peer| match peer {
-            Peer::Pods { namespaces, .. } => namespaces.is_some(),
-            Peer::Block { except, .. } => direction == EGRESS && except.is_empty(),
-        };
-        let mut rules = std::iter::repeat_with(|| self.rule());
-        let mut rule = rules.find(|rule| !rule.peers.is_empty() && rule.peers.iter().all(can_say)).unwrap();
-        // A name is given without a protocol.
+        let mut rule = std::iter::repeat_with(|| self.rule())
+            .find(|rule| !rule.peers.is_empty() && rule.peers.iter().all(|peer| is_expressible(peer, direction)))
+            .unwrap();
+        // A named port has no protocol in this API, so it matches both.
         if rule.ports.iter().any(|(_, port)| matches!(port, Port::Named)) {
             rule.ports.extend(PROTOCOLS.map(|protocol| (protocol, Port::Named)));
         }

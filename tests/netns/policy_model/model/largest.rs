@@ -7,8 +7,9 @@ use support::tasks::probes::PORTS;
 use super::{Cidr, Peer, Policy, Port, Rule, Selector};
 
 impl Policy {
-    /// The largest policies of each shape that `is_accepted` takes. Each lets all pods be reached, or reach others, except
-    /// from or at `excepted`, which comes last in its list.
+    /// Returns the largest policy of each shape that `is_accepted` accepts. Two allow all addresses of a family but
+    /// `excepted`, and the third admits only `excepted`. That address comes last in each list, so a truncated list
+    /// shows.
     pub(in super::super) fn largest(excepted: [IpAddr; 2], is_accepted: impl Fn(&Self) -> bool) -> Vec<Self> {
         let shapes: [fn([IpAddr; 2], u16) -> Rule; 3] = [many_ipv4_exceptions, many_ipv6_exceptions, many_pairs];
         let mut largest = Vec::new();
@@ -47,7 +48,7 @@ fn all_except(unused: impl Iterator<Item = Cidr>, excepted: IpAddr) -> Rule {
     Rule { peers: vec![block], ports: Vec::new() }
 }
 
-/// As many peers as ports. Only the last pair concerns the pods: it admits `peer` at one port.
+/// Returns a rule with as many peers as ports. Only the last pair concerns the pods: it admits `peer` at one port.
 fn many_pairs([peer, _]: [IpAddr; 2], size: u16) -> Rule {
     let subnets = (0..size).map(unused_ipv4).chain([Cidr::around(peer, 0)]);
     let ports = (1..=size).chain([PORTS[0]]);
@@ -57,7 +58,7 @@ fn many_pairs([peer, _]: [IpAddr; 2], size: u16) -> Rule {
     }
 }
 
-/// A subnet in which no pod or host of the test is.
+/// Returns a subnet that contains no pod or host of the test.
 fn unused_ipv4(number: u16) -> Cidr {
     let [high, low] = number.to_be_bytes();
     Cidr::around([1 + high, low, 0, 0].into(), 16)
