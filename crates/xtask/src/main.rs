@@ -62,6 +62,8 @@ cargo xtask machines --defaults|--edge|--names
                     feature opens on a host with Docker and ufw, or containers' first queries with systemd-resolved (root)
 cargo xtask machines --first-host
                     only that part: of three Debian 13 machines with certificates, the first is lost and replaced (root)
+cargo xtask machines --install
+                    only that part: two fresh Debian 13 machines run the install line and connect containers (root)
 cargo xtask machines --upgrades N
                     the package is upgraded N times on Debian 13, under pings, a stream, queries, connections and
                     attaches, of which none may fail (root, a minute or two for each)
@@ -75,8 +77,9 @@ cargo xtask docker-bench
                     how much longer `docker run` takes with weft (root, some minutes)
 cargo xtask scale [--peers N,…]
                     what clusters of N routers cost: simulated, and up to 50 of them real ones, too (root)
-cargo xtask release [--try]
-                    programs, packages and images for x86-64 and arm64, the chart and checksums, in target/dist;
+cargo xtask release [--try] [--url URL] [--image NAME]
+                    programs, packages and images for x86-64 and arm64, the chart, the install script and checksums,
+                    in target/dist; --url and --image say where the files and the image will be published;
                     --try then installs the rpm, lints the debs and runs arm64 beside x86-64 (root)
 cargo xtask dist    the program alone, for this machine: static, for every distribution
 cargo xtask deb|rpm|image
@@ -119,8 +122,7 @@ fn main() -> ExitCode {
         ["page"] => page(),
         ["lint"] => lint(),
         ["msrv"] => msrv(),
-        ["release"] => release::build(false),
-        ["release", "--try"] => release::build(true),
+        ["release", options @ ..] => release::build(options),
         ["dist"] => static_program().map(drop),
         ["deb"] => static_program().and_then(|program| package::deb(&program)).map(drop),
         ["rpm"] => static_program().and_then(|program| package::rpm(&program)).map(drop),
@@ -273,11 +275,13 @@ fn clippy(name: &str, selection: &str) -> Result<(), String> {
 /// The folders with Python scripts.
 const PYTHON_FOLDERS: [&str; 3] = ["tests/bench", "tests/docker", "tests/edge"];
 
-/// Lints the shell and Python scripts.
+/// Lints the shell scripts, the workflows and the Python scripts.
 fn lint_scripts() -> Result<(), String> {
     install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3"), ("/usr/bin/mypy", "mypy")])?;
-    let shell = "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
+    let shell = "shellcheck --severity=warning .ci/run dist/install.sh dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
+    let actionlint = conda::programs("actionlint", &["actionlint"])?.join("actionlint");
+    Step::new("workflows", actionlint).args([".github/workflows/ci.yml", ".github/workflows/release.yml"]).run()?;
     Step::new("Python scripts", "pyflakes3").args(PYTHON_FOLDERS).run()?;
     Step::new("their types", "/usr/bin/mypy").args(["--strict", "--cache-dir=target/mypy"]).args(PYTHON_FOLDERS).run()
 }

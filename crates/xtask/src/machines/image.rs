@@ -127,8 +127,8 @@ fn pack(root: &Path, image: &Image) -> Result<(), String> {
 /// initrd.
 const FINISH_SCRIPT: &str = "systemctl enable systemd-networkd; command -v dracut || update-initramfs -u -k all";
 /// The version in the names of cached images. Raise it with every change here that affects their contents.
-const RECIPE_VERSION: u32 = 2;
+const RECIPE_VERSION: u32 = 3;
 /// The size of a machine's disk. The file is sparse, so unused space costs nothing.
 const DISK_BYTES: u64 = 8 << 30;
 const PACKAGES: &str = "systemd-sysv,libpam-systemd,udev,dbus,openssh-server,linux-image-amd64,\
-apparmor,docker.io,iptables,nftables,ufw,iproute2,iputils-ping,kmod,procps,iperf3,busybox-static";
+apparmor,docker.io,iptables,nftables,ufw,iproute2,iputils-ping,kmod,procps,curl,iperf3,busybox-static";

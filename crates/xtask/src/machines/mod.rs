@@ -9,6 +9,7 @@ mod defaults;
 mod edge;
 mod first_host;
 mod image;
+mod install_line;
 mod machine;
 mod manual;
 mod names;
@@ -55,12 +56,15 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if options.first_host {
         first_host::run(&program)?;
     }
+    if options.install_line {
+        install_line::run(&program)?;
+    }
     if options.names {
         // The 200 containers of this test take hours with an unoptimised program on an emulated processor.
         run_on_single_machine(names::run, &optimised_program()?)?;
     }
-    let before_steps =
-        options.single_machine_tests.len() + usize::from(options.first_host) + usize::from(options.names);
+    let scenarios = [options.first_host, options.install_line, options.names];
+    let before_steps = options.single_machine_tests.len() + scenarios.iter().filter(|has_run| **has_run).count();
     if options.steps.is_empty() {
         println!("machines: {before_steps} passed, 0 failed");
         return Ok(());
@@ -103,6 +107,8 @@ struct Options<'a> {
     single_machine_tests: Vec<SingleMachineTest>,
     /// True to test, before the steps, that the lost first host of a network with certificates can be replaced.
     first_host: bool,
+    /// True to test, before the steps, a new user's way from the install line to two containers.
+    install_line: bool,
     /// True to test, before the steps, that the first DNS query of each container is answered.
     names: bool,
     /// True to keep the machines running after a failure, until the user presses Enter.
@@ -119,6 +125,7 @@ impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
         let mut single_machine_tests: Vec<SingleMachineTest> = Vec::new();
         let mut first_host = false;
+        let mut install_line = false;
         let mut names = false;
         let mut short = false;
         let mut hold = false;
@@ -134,6 +141,7 @@ impl<'a> Options<'a> {
                 "--edge" => single_machine_tests.push(edge::run),
                 "--names" => names = true,
                 "--first-host" => first_host = true,
+                "--install" => install_line = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
                 "--upgrades" => {
@@ -159,11 +167,12 @@ impl<'a> Options<'a> {
             }
         }
 
-        if !single_machine_tests.is_empty() || first_host || names {
+        if !single_machine_tests.is_empty() || first_host || install_line || names {
             steps.clear();
         } else if !short && chosen.is_none() {
             single_machine_tests = vec![defaults::run, edge::run];
             first_host = true;
+            install_line = true;
             names = true;
         }
 
@@ -171,7 +180,7 @@ impl<'a> Options<'a> {
         if suites.len() < 2 && !images {
             return Err(format!("a network takes at least two machines, such as {default_suites}"));
         }
-        Ok(Self { short, single_machine_tests, first_host, names, hold, images, upgrades, steps, suites })
+        Ok(Self { short, single_machine_tests, first_host, install_line, names, hold, images, upgrades, steps, suites })
     }
 }
 
@@ -291,14 +300,7 @@ impl<'a> Site<'a> {
         machine.sh("mkdir -p weft/target/release")?;
         machine.upload(program, "weft/target/release/weft")?;
         machine.upload(&project_root().join("dist"), "weft/")?;
-        // A static busybox of Debian 11 loads these to resolve names.
-        machine.sh("mkdir alpine && cd / && tar -ch --ignore-failed-read \
-                    lib/*/libnss_dns.so.2 lib/*/libnss_files.so.2 lib/*/libresolv.so.2 lib/*/libc.so.6 lib/*/ld-linux* | \
-                    tar -x -C ~/alpine")?;
-        machine.sh("mkdir -p alpine/bin alpine/etc && cp /bin/busybox alpine/bin && \
-                    for name in $(busybox --list); do [ $name = busybox ] || ln -s busybox alpine/bin/$name; done && \
-                    tar -C alpine -c . | docker import - alpine && rm -r alpine")?;
-        Ok(())
+        machine.sh(&format!("{IMPORT_BUSYBOX} alpine")).map(drop)
     }
 
     /// Runs commands of the manual on a machine, in the project's folder, with the hosts' names filled in.
@@ -419,6 +421,14 @@ impl<'a> Site<'a> {
     }
 }
 
+/// A script that makes an image of the machine's busybox; the image's name follows. The static busybox of Debian 11
+/// loads the libraries to resolve names.
+const IMPORT_BUSYBOX: &str = "mkdir -p /tmp/image/bin /tmp/image/etc; cd /
+    tar -ch --ignore-failed-read lib/*/libnss_dns.so.2 lib/*/libnss_files.so.2 lib/*/libresolv.so.2 lib/*/libc.so.6 \
+        lib/*/ld-linux* | tar -x -C /tmp/image
+    cd /tmp/image; cp /bin/busybox bin
+    for name in $(busybox --list); do [ $name = busybox ] || ln -s busybox bin/$name; done
+    tar -c . | docker import -";
 /// The share of the machines' throughput without weft that a stream between containers must reach.
 const MIN_THROUGHPUT_SHARE: f64 = 0.05;
 /// The time that an emulated machine may take until all its containers are back. After a power cut on a slow host,

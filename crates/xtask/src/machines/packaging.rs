@@ -71,7 +71,7 @@ impl Site<'_> {
                 "apt-get remove -y weft && docker run --rm alpine true && {restart} && ! systemctl is-active weft"
             ))?;
             machine.sh(INSTALL)?;
-            let set_up_again = format!("systemctl enable --now weft && weft setup docker && {restart}");
+            let set_up_again = format!("systemctl is-active weft && weft setup docker && {restart}");
             machine.sh(&set_up_again).map(drop)
         })
     }

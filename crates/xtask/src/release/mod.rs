@@ -17,8 +17,34 @@ use crate::{chart, failed_at, project_root, write_file};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Builds the release. If `with_trial` is set, also installs and runs its parts.
-pub(crate) fn build(with_trial: bool) -> Result<(), String> {
+/// The image's name in the chart and the manifest of the repository.
+const LOCAL_IMAGE: &str = "weft";
+
+/// Builds the release. The options are `--try`, which also installs and runs its parts, `--url` with the address that
+/// its files will have, and `--image` with the name that its image will have.
+pub(crate) fn build(mut options: &[&str]) -> Result<(), String> {
+    let mut with_trial = false;
+    let mut url = "";
+    let mut image_name = LOCAL_IMAGE;
+    loop {
+        options = match *options {
+            [] => break,
+            ["--try", ref rest @ ..] => {
+                with_trial = true;
+                rest
+            }
+            ["--url", value, ref rest @ ..] => {
+                url = value;
+                rest
+            }
+            ["--image", value, ref rest @ ..] => {
+                image_name = value;
+                rest
+            }
+            [other, ..] => return Err(format!("`{other}` is not understood: `cargo xtask` lists the options")),
+        };
+    }
+
     let folder = empty_folder("dist")?;
     let programs = Platform::ALL.iter().map(|platform| platform.program()).collect::<Result<Vec<_>, _>>()?;
     for program in &programs {
@@ -27,12 +53,49 @@ pub(crate) fn build(with_trial: bool) -> Result<(), String> {
         package::rpm(program)?;
         image::router(program)?;
     }
-    stdout_of(Command::new(chart::helm()?).arg("package").arg(project_root().join(chart::CHART)).current_dir(&folder))?;
-    copy(&project_root().join("dist/kubernetes.yaml"), &folder.join("kubernetes.yaml"), 0o644)?;
-    let sums = stdout_of(Command::new("sh").args(["-c", "sha256sum -- *"]).current_dir(&folder))?;
+    kubernetes_files(&folder, image_name)?;
+    install_script(&folder, url)?;
+    let sums = checksums(&folder, "*")?;
     write_file(&folder.join("SHA256SUMS"), &sums)?;
     print!("release: in target/dist\n{sums}");
     if with_trial { trial::run(&folder) } else { Ok(()) }
+}
+
+/// Builds the files that the install script needs on a Debian machine, for a server at `url`; returns their folder.
+pub(crate) fn build_for_trial(program: &Program, url: &str) -> Result<PathBuf, String> {
+    let folder = empty_folder("dist")?;
+    archive(program)?;
+    package::deb(program)?;
+    install_script(&folder, url)?;
+    Ok(folder)
+}
+
+/// Writes the chart and the manifest, both with this name for the image.
+fn kubernetes_files(folder: &Path, image_name: &str) -> Result<(), String> {
+    let staged = empty_folder("stage/chart")?;
+    stdout_of(Command::new("cp").arg("-rT").arg(project_root().join(chart::CHART)).arg(&staged))?;
+    let values = staged.join("values.yaml");
+    let repository = format!("repository: {image_name}\n");
+    write_file(&values, read(&values)?.replace(&format!("repository: {LOCAL_IMAGE}\n"), &repository))?;
+    stdout_of(Command::new(chart::helm()?).arg("package").arg(&staged).current_dir(folder))?;
+
+    let manifest = read(&project_root().join("dist/kubernetes.yaml"))?;
+    let image = format!("image: {image_name}:{VERSION}");
+    write(&folder.join("kubernetes.yaml"), manifest.replace(&format!("image: {LOCAL_IMAGE}:latest"), &image), 0o644)
+}
+
+/// Writes the install script, which holds the checksums of the files that are in the folder.
+fn install_script(folder: &Path, url: &str) -> Result<(), String> {
+    let script = read(&project_root().join("dist/install.sh"))?
+        .replace("@VERSION@", VERSION)
+        .replace("@URL@", url)
+        .replace("@CHECKSUMS@", &checksums(folder, "weft*")?);
+    write(&folder.join("install.sh"), script, 0o755)
+}
+
+/// Returns the lines of `sha256sum` for the files of a folder that match a pattern of the shell.
+fn checksums(folder: &Path, pattern: &str) -> Result<String, String> {
+    stdout_of(Command::new("sh").args(["-c", &format!("sha256sum -- {pattern}")]).current_dir(folder))
 }
 
 /// Writes the tar archive with only the program and its licence notices.

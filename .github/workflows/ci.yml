@@ -1,0 +1,28 @@
+# Runs `.ci/run` for each change.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The tasks take their tools from Debian. The tests create namespaces and cgroups and run Docker daemons, whose
+    # storage cannot lie on the container's own overlay file system.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --cgroupns=host --volume /tmp
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup component add clippy rustfmt
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run

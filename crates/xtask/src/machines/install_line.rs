@@ -1,0 +1,72 @@
+//! A new user's way on two fresh machines: the install line, an invitation, and two containers that reach each other.
+//!
+//! The first machine also serves the release's files, and a copy of them in which the package is damaged.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use super::machine::{Clock, Lan, Machine};
+use super::manual::Manual;
+use super::{IMPORT_BUSYBOX, image};
+use crate::capture::stdout_of;
+use crate::in_parallel;
+use crate::release::{self, Platform, Program};
+
+const SUITE: &str = "trixie";
+const RELEASE_URL: &str = "http://h1:8000/release";
+const DAMAGED_URL: &str = "http://h1:8000/damaged";
+const SERVE: &str = "cp -r www/release www/damaged; truncate -s -1 www/damaged/*.deb; busybox httpd -p 8000 -h www";
+/// The time that a service may take to answer on an emulated machine.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Runs the scenario with a release that is made of this program.
+pub(super) fn run(program: &Path) -> Result<(), String> {
+    image::build_missing(&[SUITE])?;
+    let lan = Lan::new()?;
+    let mut machines = [Machine::new(&lan, 1, SUITE)?, Machine::new(&lan, 2, SUITE)?];
+    for machine in &mut machines {
+        machine.power_on(Clock::Host)?;
+    }
+    let file = lan.folder.join("weft");
+    stdout_of(Command::new("strip").arg("-o").arg(&file).arg(program))?;
+    let files = release::build_for_trial(&Program { platform: Platform::host()?, file }, RELEASE_URL)?;
+    in_parallel(&machines, |machine| {
+        machine.wait_until_up()?;
+        machine.sh(&format!("{IMPORT_BUSYBOX} busybox"))
+    })?;
+    let [first, second] = &machines;
+    first.sh("mkdir www")?;
+    first.upload(&files, "www/release")?;
+    first.sh(SERVE)?;
+
+    let manual = Manual::read()?;
+    let install = manual.commands("install.sh | sh\n")?.trim().replace("RELEASE_URL", RELEASE_URL);
+    let stderr = second.sh(&format!("export WEFT_RELEASE_URL={DAMAGED_URL}; ! {install} 2>&1; ! command -v weft"))?;
+    if !stderr.contains("does not have the checksum") {
+        return Err(format!("a damaged download was refused for another reason: {stderr}"));
+    }
+    println!("== a damaged download installs nothing");
+
+    println!("{}", first.sh(&format!("{install} 2>&1; weft launch 2>&1"))?);
+    let join = first.sh("weft invite")?;
+    let token = join.trim_start_matches("weft join ");
+    let install_and_join = manual.commands("install.sh | sh -s")?.trim().replace("RELEASE_URL", RELEASE_URL);
+    println!("{}", second.sh(&format!("{} 2>&1", install_and_join.replace("weft1_…", token)))?);
+    first.sh(
+        "docker run -d --name web --restart always --net weft busybox sh -c 'echo hello >/index.html; exec httpd -f'",
+    )?;
+    let fetch = "docker run --rm --net weft busybox wget -qO- http://web | grep hello";
+    second.sh(fetch)?;
+    println!("== the install line and an invitation connect two containers by name");
+
+    second.sh(&format!("apt-get remove -y weft; ! systemctl is-active weft; {install}; systemctl is-enabled weft"))?;
+    second.wait("the service is back after a removal", START_TIMEOUT, fetch)?;
+    println!("== a package that is removed and installed again keeps its service");
+
+    // A program that was installed by hand is replaced in its place.
+    second.sh(&format!("apt-get purge -y weft; touch /usr/local/bin/weft; {install}; /usr/local/bin/weft version"))?;
+    second.sh("! dpkg -s weft; test ! -L /etc/systemd/system/multi-user.target.wants/weft.service")?;
+    println!("== without a package, the line installs the program");
+    Ok(())
+}
