@@ -315,9 +315,9 @@ fn configuration_keys_take_effect_or_are_listed_as_ignored_in_the_status() {
     for part in ["mtu 1300", &format!("via {gateway} dev eth0"), "metric 9", "mtu 1200", &first_address(&one)] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
-    assert!(sh(&lab, "host1", "weft status").contains("network weft are not obeyed: netwrok;"));
+    assert!(sh(&lab, "host1", "weft status").contains("network weft are ignored: netwrok;"));
     call_plugin(&lab, "host1", "DEL", "one", &config).success();
-    assert!(!sh(&lab, "host1", "weft status").contains("not obeyed"));
+    assert!(!sh(&lab, "host1", "weft status").contains("are ignored"));
 }
 
 #[test]

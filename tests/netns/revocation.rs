@@ -28,7 +28,7 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
     let nobody = lab.exec("host1", &["weft", "revoke", "host9"]);
     assert!(nobody.failure(4).contains("no peer is called"));
     let mistyped = lab.exec("host1", &["weft", "revoke", "02:00:00:00:00:99"]);
-    assert!(mistyped.failure(4).contains("nobody was shut out"));
+    assert!(mistyped.failure(4).contains("nobody was revoked"));
     let Outcome { code, stdout, stderr } = lab.exec("host1", &["weft", "revoke", "host4"]);
     assert_eq!(code, Some(0), "{stderr}");
     let new = stdout.trim().to_owned();

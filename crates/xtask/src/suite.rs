@@ -23,10 +23,10 @@ const LONGEST: &str = "netns";
 /// own session, and so gets only a small share of the processors beside dozens of others.
 const UNDER_LOAD: &[&str] = &[
     "abuse::",
-    "conntrack::a_container_whose_table_is_nearly_full",
+    "conntrack::check_reports_a_container_whose_conntrack_table",
     "handover::each_router_is_replaced",
     "hostile::noise_and_replays",
-    "outside_names::a_container_that_asks_for_what_never_comes",
+    "outside_names::unanswered_dns_queries_of_one_container",
     "policy_model::the_largest_policy_of_kubernetes",
     "traffic::a_container_gets_big_tcp_packets",
 ];
