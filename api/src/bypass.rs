@@ -11,21 +11,22 @@ use crate::Cidr;
 /// The label in which a router publishes a container's other networks, as JSON, so that every host can name them.
 pub const OTHER_NETWORKS_LABEL: &str = "weft.other-networks";
 
-/// `GET /bypasses`: the containers that have other networks. Those of other hosts are known while any policy exists.
+/// The response to `GET /bypasses`: the containers that are also on networks other than weft's. Containers of other
+/// hosts are included only while at least one policy exists.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Bypasses {
-    /// In no particular order.
+    /// The containers, in no particular order.
     pub containers: Vec<Bypass>,
 }
 
-/// A container that has other networks.
+/// A container that is also on networks other than weft's, where its traffic bypasses policies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Bypass {
-    /// Its addresses on weft's networks.
+    /// The container's addresses on weft's networks.
     pub addresses: Vec<IpAddr>,
-    /// Its other networks.
+    /// The container's other networks.
     pub networks: Vec<OtherNetwork>,
 }
 
@@ -33,21 +34,22 @@ pub struct Bypass {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OtherNetwork {
-    /// The host's bridge that it leads to, or else its name in the container.
+    /// The name of the host's bridge that the interface leads to, or else the interface's name in the container.
     pub name: String,
-    /// Its first address.
+    /// The interface's first address.
     pub address: Cidr,
 }
 
 impl OtherNetwork {
-    /// The network of this name, on which the container has this address.
+    /// Creates an entry from the network's name and the container's address on it.
     pub const fn new(name: String, address: Cidr) -> Self {
         Self { name, address }
     }
 }
 
 impl Bypass {
-    /// The other networks of the container with these addresses and labels; `None` if it has none.
+    /// Reads a container's other networks from its labels. Returns `None` if [`OTHER_NETWORKS_LABEL`] is missing or
+    /// invalid.
     pub fn of(addresses: &[IpAddr], labels: &BTreeMap<String, String>) -> Option<Self> {
         Some(Self {
             addresses: addresses.to_vec(),
@@ -55,23 +57,24 @@ impl Bypass {
         })
     }
 
-    /// The part of it that gives a way round ingress policies, or round egress policies too; `None` if none does.
+    /// Returns a copy with only the networks that bypass ingress policies or, if `egress` is true, ingress or egress
+    /// policies. Returns `None` if there is no such network.
     pub fn round(&self, egress: bool) -> Option<Self> {
-        let mut part = self.clone();
-        part.networks.retain(|network| egress || network.name != DOCKER_GATEWAY);
-        (!part.networks.is_empty()).then_some(part)
+        let mut bypass = self.clone();
+        bypass.networks.retain(|network| egress || network.name != DOCKER_GATEWAY);
+        if bypass.networks.is_empty() { None } else { Some(bypass) }
     }
 }
 
-/// A sentence that names the other networks, and says what to do.
+/// Formats a warning that names the container's other networks and the remedy.
 impl fmt::Display for Bypass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the container")?;
         if let Some(address) = self.addresses.first() {
             write!(f, " at {address}")?;
         }
-        let on = |network: &OtherNetwork| format!("{} on {}", network.address, network.name);
-        let networks: Vec<String> = self.networks.iter().map(on).collect();
+        let networks: Vec<String> =
+            self.networks.iter().map(|network| format!("{} on {}", network.address, network.name)).collect();
         write!(
             f,
             " also has {}, where traffic goes round its policies: give it weft's network alone, as with `--net none` and weft's runtime, or a weft network that is `--internal`",
@@ -88,13 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dockers_gateway_bridge_goes_round_egress_policies_only() {
-        let on = |name: &str| {
-            let network = OtherNetwork::new(name.to_owned(), "172.18.0.2/16".parse().unwrap());
-            let bypass = Bypass { addresses: Vec::new(), networks: vec![network] };
-            [false, true].map(|egress| bypass.round(egress).is_some())
-        };
-        assert_eq!(on(DOCKER_GATEWAY), [false, true]);
-        assert_eq!(on("docker0"), [true, true]);
+    fn dockers_gateway_bridge_bypasses_only_egress_policies() {
+        assert_eq!(bypasses_ingress_and_egress(DOCKER_GATEWAY), [false, true]);
+        assert_eq!(bypasses_ingress_and_egress("docker0"), [true, true]);
+    }
+
+    fn bypasses_ingress_and_egress(bridge: &str) -> [bool; 2] {
+        let network = OtherNetwork::new(bridge.to_owned(), "172.18.0.2/16".parse().unwrap());
+        let bypass = Bypass { addresses: Vec::new(), networks: vec![network] };
+        [false, true].map(|egress| bypass.round(egress).is_some())
     }
 }

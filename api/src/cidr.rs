@@ -24,8 +24,8 @@ pub struct Cidr {
 /// An invalid CIDR.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ParseCidrError {
-    /// Not `ADDRESS/LENGTH`.
-    #[error("{}", misshapen(.0))]
+    /// The text does not have the form `ADDRESS/LENGTH`.
+    #[error("{}", explain_invalid_form(.0))]
     Form(String),
     /// The prefix is longer than the address.
     #[error("{addr}/{prefix} is invalid: an {} prefix is /0 to /{}", if .addr.is_ipv4() { "IPv4" } else { "IPv6" }, bits(*.addr))]
@@ -38,7 +38,7 @@ pub enum ParseCidrError {
 }
 
 impl Cidr {
-    /// An address and its prefix length in bits.
+    /// Creates a CIDR from an address and its prefix length in bits.
     ///
     /// # Errors
     /// The prefix is longer than the address.
@@ -49,58 +49,76 @@ impl Cidr {
         Ok(Self { addr, prefix })
     }
 
-    /// An address and its prefix length in bits, clamped to the length of the address.
+    /// Creates a CIDR from an address and its prefix length in bits, which is clamped to the length of the address.
     pub fn of(addr: IpAddr, prefix: u8) -> Self {
         Self { addr, prefix: prefix.min(bits(addr)) }
     }
 
-    /// The address, host bits included.
+    /// Returns the address, host bits included.
     pub const fn addr(self) -> IpAddr {
         self.addr
     }
 
-    /// The prefix length in bits.
+    /// Returns the prefix length in bits.
     pub const fn prefix(self) -> u8 {
         self.prefix
     }
 
-    /// Whether an address lies in the subnet; never across address families.
+    /// Returns whether `addr` lies in the subnet. An address of the other family never does.
     pub fn contains(self, addr: IpAddr) -> bool {
         masked(addr, self.prefix) == masked(self.addr, self.prefix)
     }
 
-    /// The enclosing subnet: the same prefix, with the host bits cleared.
+    /// Returns the enclosing subnet: the same prefix, with the host bits cleared.
     #[must_use]
     pub fn subnet(self) -> Self {
         let addr = masked(self.addr, self.prefix);
         Self { addr, ..self }
     }
 
-    /// How many addresses the subnet has; a whole IPv6 /0 saturates.
+    /// Returns the number of addresses in the subnet, or `u128::MAX` for an IPv6 /0.
     pub fn size(self) -> u128 {
         1_u128.checked_shl((bits(self.addr) - self.prefix).into()).unwrap_or(u128::MAX)
     }
 }
 
-/// How many bits an address has.
+/// Returns the length of an address in bits.
 const fn bits(addr: IpAddr) -> u8 {
     if addr.is_ipv4() { 32 } else { 128 }
 }
 
 /// Explains why `text` is not a valid CIDR, and shows the correct form.
-fn misshapen(text: &str) -> String {
+fn explain_invalid_form(text: &str) -> String {
     if listed(text).count() > 1 {
         return format!("{text:?} is more than one address: give each as a word of its own");
     }
-    let parts = text.split_once('/');
-    let parts = parts.and_then(|(addr, mask)| Some((addr, mask.trim().parse::<Ipv4Addr>().ok()?)));
-    if let Some((addr, mask)) = parts {
-        let prefix = mask.to_bits().leading_ones();
-        if prefix == mask.to_bits().count_ones() {
-            return format!("{mask} is a netmask: write {}/{prefix}", addr.trim());
+    if let Some((addr, mask)) = text.split_once('/') {
+        if let Ok(mask) = mask.trim().parse::<Ipv4Addr>() {
+            let prefix = mask.to_bits().leading_ones();
+            if prefix == mask.to_bits().count_ones() {
+                return format!("{mask} is a netmask: write {}/{prefix}", addr.trim());
+            }
         }
     }
     format!("{text:?} is not an address with a prefix length, such as 10.32.0.7/12")
+}
+
+/// Parses `ADDRESS/LENGTH`, without checking that the length fits the address. An IPv6 address may be in brackets.
+fn parse_address_and_prefix(text: &str) -> Option<(IpAddr, u8)> {
+    let (addr, prefix) = unquoted(text).split_once('/')?;
+
+    let prefix = prefix.trim();
+    // `parse` alone would accept a leading `+`.
+    if !prefix.bytes().all(|c| c.is_ascii_digit()) {
+        return None;
+    }
+
+    let addr = addr.trim();
+    let addr = match addr.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(inner) => IpAddr::V6(inner.parse().ok()?),
+        None => addr.parse().ok()?,
+    };
+    Some((addr, prefix.parse().ok()?))
 }
 
 impl fmt::Display for Cidr {
@@ -113,19 +131,8 @@ impl FromStr for Cidr {
     type Err = ParseCidrError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = || ParseCidrError::Form(text.to_owned());
-        let (addr, prefix) = unquoted(text).split_once('/').ok_or_else(wrong)?;
-        let (addr, prefix) = (addr.trim(), prefix.trim());
-        if !prefix.bytes().all(|c| c.is_ascii_digit()) {
-            return Err(wrong());
-        }
-        let bracketed = addr.strip_prefix('[').and_then(|a| a.strip_suffix(']'));
-        let addr = match bracketed {
-            Some(inner) => inner.parse().map(IpAddr::V6),
-            None => addr.parse(),
-        };
-        let addr = addr.map_err(|_| wrong())?;
-        Self::new(addr, prefix.parse().map_err(|_| wrong())?)
+        let (addr, prefix) = parse_address_and_prefix(text).ok_or_else(|| ParseCidrError::Form(text.to_owned()))?;
+        Self::new(addr, prefix)
     }
 }
 
@@ -139,27 +146,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn text_form_is_read_back(addr: IpAddr, prefix in 0_u8..=32) {
+        fn cidr_round_trips_through_text(addr: IpAddr, prefix in 0_u8..=32) {
             let cidr = Cidr::new(addr, prefix).unwrap();
             prop_assert_eq!(cidr.to_string().parse(), Ok(cidr));
             prop_assert!(cidr.contains(addr));
         }
 
         #[test]
-        fn no_text_panics(text in "[0-9a-f.:/]{0,24}") {
+        fn parsing_arbitrary_text_never_panics(text in "[0-9a-f.:/]{0,24}") {
             let _ = text.parse::<Cidr>();
         }
     }
 
     #[test]
-    fn other_text_is_refused() {
+    fn malformed_cidrs_are_rejected() {
         for text in ["", "10.0.0.1", "10.0.0.1/", "10.0.0.1/33", "10.0.0/8", "::1/129", "10.0.0.1/+8"] {
             assert!(text.parse::<Cidr>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn other_ways_to_write_one_are_read() {
+    fn blanks_quotes_and_brackets_in_a_cidr_are_accepted() {
         for (text, meant) in
             [(" 10.0.0.1/8\r\n", "10.0.0.1/8"), ("'10.0.0.1 / 8'", "10.0.0.1/8"), ("[FD00::1]/64", "fd00::1/64")]
         {
@@ -168,8 +175,8 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_with_the_right_form() {
-        for (text, said) in [
+    fn parse_errors_show_the_correct_form() {
+        for (text, expected) in [
             ("10.0.0.1/33", "an IPv4 prefix is /0 to /32"),
             ("fd00::/129", "an IPv6 prefix is /0 to /128"),
             ("10.50.0.0/255.255.0.0", "write 10.50.0.0/16"),
@@ -177,12 +184,12 @@ mod tests {
             ("10.0.0.0/255.0.255.0", "such as 10.32.0.7/12"),
         ] {
             let error = text.parse::<Cidr>().unwrap_err().to_string();
-            assert!(error.contains(said), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn an_address_lies_in_its_subnet() {
+    fn subnet_clears_the_host_bits() {
         for (text, subnet) in [
             ("10.77.1.9/24", "10.77.1.0/24"),
             ("10.77.1.9/0", "0.0.0.0/0"),

@@ -45,55 +45,58 @@ pub use error::CallError;
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,
-    /// For a [patient](Self::patient) client: when a call last failed for lack of a router.
-    missed: Option<Arc<Mutex<Option<Instant>>>>,
-    /// Whether the texts in answers are [escaped](Self::escaping).
+    /// The time at which a call last failed because no router was running. Only a [patient](Self::patient) client has
+    /// the outer `Some`.
+    last_absence: Option<Arc<Mutex<Option<Instant>>>>,
+    /// True if the strings in responses are [escaped](Self::escaping).
     is_escaping: bool,
 }
 
 /// The result of a call.
 pub type Called<T> = Result<T, CallError>;
 
-/// What a response may have to wait for.
+/// The party that a response may have to wait for, which decides whether the call has a timeout.
 #[derive(Clone, Copy)]
 enum Waits {
-    /// The router alone: it answers within [`ANSWER_TIMEOUT`].
+    /// Only the local router, which must answer within [`RESPONSE_TIMEOUT`].
     Router,
     /// Other peers: there is no timeout.
     Peers,
 }
 
 impl Client {
-    /// A client for the router that listens on this socket.
+    /// Creates a client for the router that listens on this socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: values::socket(socket.into()), missed: None, is_escaping: false }
+        Self { socket: values::socket(socket.into()), last_absence: None, is_escaping: false }
     }
 
-    /// A client for the start of containers: it waits five seconds for a router that is down, and repeats a call that
-    /// was cut off. Once it has waited in vain, the calls that follow closely fail at once.
+    /// Returns a client for use while containers start: it waits up to five seconds for a router that is down, and
+    /// retries a call whose connection breaks. After such a wait has timed out, calls fail at once until five seconds
+    /// pass without a failure.
     #[must_use]
     pub fn patient(&self) -> Self {
-        Self { missed: Some(Arc::default()), ..self.clone() }
+        Self { last_absence: Some(Arc::default()), ..self.clone() }
     }
 
-    /// A client whose answers are to be printed as text, or no longer. Every text in them is made [one
-    /// line](values::one_line), since much of it comes from users, engines and other hosts.
+    /// Returns a client with escaping turned on or off. With escaping, every string in a response passes through
+    /// [`values::one_line`]. Use it for responses that are printed as text, since many strings come from users, engines
+    /// and other hosts.
     #[must_use]
     pub fn escaping(&self, is_escaping: bool) -> Self {
         Self { is_escaping, ..self.clone() }
     }
 
-    /// The path of the router's socket.
+    /// Returns the path of the router's socket.
     pub fn socket(&self) -> &Path {
         &self.socket
     }
 
-    /// The router's full status report.
+    /// Returns the router's full status report.
     pub async fn status(&self) -> Called<Report> {
         self.get(routes::STATUS).await
     }
 
-    /// Prometheus metrics as text.
+    /// Returns the router's metrics in Prometheus' text format.
     pub async fn metrics(&self) -> Called<String> {
         let bytes = self.call(Method::GET, routes::METRICS, Bytes::new(), Waits::Router).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -104,7 +107,7 @@ impl Client {
     /// # Errors
     /// See [`CallError`]; 503 and the reason if not.
     pub async fn ready(&self) -> Called<()> {
-        self.tell(Method::GET, routes::READY, NOTHING).await
+        self.send(Method::GET, routes::READY, NO_BODY).await
     }
 
     /// Collects the status of every host. Takes a few seconds if one does not answer.
@@ -117,42 +120,42 @@ impl Client {
         self.get(&routes::locate(addr)).await
     }
 
-    /// The route and the paths to a host, given by name or nickname.
+    /// Returns the route and the paths to a host, given by name or nickname.
     pub async fn paths(&self, host: &str) -> Called<HostPaths> {
         self.get(&routes::paths(host)).await
     }
 
-    /// The passwords that peers can join with.
+    /// Lists the passwords that peers can join with, without their secrets.
     pub async fn passwords(&self) -> Called<Passwords> {
         self.get(routes::PASSWORDS).await
     }
 
     /// Adds a password on all hosts; returns its id.
     pub async fn add_password(&self, request: &AddPassword) -> Called<String> {
-        let added: AddedPassword = self.ask(Method::POST, routes::PASSWORDS, Some(request)).await?;
+        let added: AddedPassword = self.fetch(Method::POST, routes::PASSWORDS, Some(request)).await?;
         Ok(added.id)
     }
 
-    /// The same for a password that was made for this call. No other host can have it, so the router adds it even if
-    /// it may have missed a revocation.
+    /// Adds a newly generated password on all hosts, and returns its id. No other host can know the password, so the
+    /// router adds it even if the router may have missed a revocation.
     pub async fn add_generated_password(&self, request: &AddPassword) -> Called<String> {
         let body = serde_json::json!({ "password": request.password, "generated": true });
-        let added: AddedPassword = self.ask(Method::POST, routes::PASSWORDS, Some(&body)).await?;
+        let added: AddedPassword = self.fetch(Method::POST, routes::PASSWORDS, Some(&body)).await?;
         Ok(added.id)
     }
 
     /// Changes the log level until the router exits.
     pub async fn set_log_level(&self, level: LogLevel) -> Called<()> {
         let request = SetLogLevel { level };
-        self.tell(Method::PUT, routes::LOG_LEVEL, Some(&request)).await
+        self.send(Method::PUT, routes::LOG_LEVEL, Some(&request)).await
     }
 
     /// Changes a setting until the router is reloaded or restarted.
     pub async fn change_setting(&self, name: &str, request: &ChangeSetting) -> Called<()> {
-        self.tell(Method::PUT, &routes::setting(name), Some(request)).await
+        self.send(Method::PUT, &routes::setting(name), Some(request)).await
     }
 
-    /// The settings that the router was started with.
+    /// Returns the settings that the router was started with.
     pub async fn settings(&self) -> Called<Settings> {
         self.get(routes::SETTINGS).await
     }
@@ -163,7 +166,7 @@ impl Client {
     /// See [`CallError`]; 409 if some hosts have no other password.
     pub async fn remove_password(&self, id: &str, how: RemovePassword) -> Called<()> {
         let path = routes::password(id);
-        self.tell(Method::DELETE, &path, Some(&how)).await
+        self.send(Method::DELETE, &path, Some(&how)).await
     }
 
     /// Bans hosts permanently, and gives the remaining hosts a new password.
@@ -171,46 +174,46 @@ impl Client {
     /// # Errors
     /// See [`CallError`]; 409 if some of the remaining hosts cannot be notified.
     pub async fn revoke(&self, request: &Revoke) -> Called<Revoked> {
-        self.ask(Method::POST, routes::REVOKE, Some(request)).await
+        self.fetch(Method::POST, routes::REVOKE, Some(request)).await
     }
 
-    /// Dial these peers until they answer.
+    /// Makes the router dial these targets until they answer.
     pub async fn connect(&self, request: &Connect) -> Called<()> {
-        self.tell(Method::POST, routes::CONNECT, Some(request)).await
+        self.send(Method::POST, routes::CONNECT, Some(request)).await
     }
 
-    /// Stop dialling these targets.
+    /// Makes the router stop dialling these targets.
     pub async fn forget(&self, targets: Vec<String>) -> Called<()> {
-        self.tell(Method::POST, routes::FORGET, Some(&Forget { targets })).await
+        self.send(Method::POST, routes::FORGET, Some(&Forget { targets })).await
     }
 
-    /// Stop the router; containers keep their interfaces.
+    /// Stops the router. Containers keep their interfaces.
     pub async fn stop(&self) -> Called<()> {
-        self.tell(Method::POST, routes::STOP, NOTHING).await
+        self.send(Method::POST, routes::STOP, NO_BODY).await
     }
 
-    /// Have the router hand its work over to the one that listens on this abstract socket.
+    /// Makes the router hand its work over to the new router that listens on this abstract socket.
     pub async fn hand_over(&self, socket: &str) -> Called<()> {
         let request = crate::restart::HandOver { socket: socket.to_owned() };
-        self.tell(Method::POST, routes::HANDOVER, Some(&request)).await
+        self.send(Method::POST, routes::HANDOVER, Some(&request)).await
     }
 
-    /// Hand the router's address space to another peer, permanently.
+    /// Hands the router's address space to another peer, permanently.
     pub async fn reset_prepare(&self) -> Called<HandedOver> {
-        self.ask(Method::POST, routes::RESET_PREPARE, NOTHING).await
+        self.fetch(Method::POST, routes::RESET_PREPARE, NO_BODY).await
     }
 
-    /// Take over the address space of a peer that will not come back.
+    /// Takes over the address space of a peer that will not come back.
     pub async fn take_over(&self, peer: &str) -> Called<TakenOver> {
-        self.ask(Method::DELETE, &routes::peer(peer), NOTHING).await
+        self.fetch(Method::DELETE, &routes::peer(peer), NO_BODY).await
     }
 
-    /// The parameters needed to attach a container.
+    /// Returns the parameters needed to attach a container to the default network.
     pub async fn network(&self) -> Called<Network> {
         self.get(routes::NETWORK).await
     }
 
-    /// The same for another network of this host.
+    /// Returns the parameters needed to attach a container to `network`.
     ///
     /// # Errors
     /// See [`CallError`]; if this host is not in the network, [`is_not_found`](CallError::is_not_found) is true.
@@ -218,101 +221,110 @@ impl Client {
         self.get(&routes::network_of(network)).await
     }
 
-    /// Join this host to a network on behalf of a user. Idempotent.
+    /// Joins this host to a network on behalf of a user, which is a container or a Docker network. Idempotent.
     pub async fn join_network(&self, network: &NetworkKey, user: &ContainerId, how: &JoinNetwork) -> Called<Network> {
         let path = routes::network_user(network, user);
-        self.ask(Method::PUT, &path, Some(how)).await
+        self.fetch(Method::PUT, &path, Some(how)).await
     }
 
-    /// Remove a user from a network. Succeeds even if the user was not in it.
+    /// Removes a user (a container or a Docker network) from a network. Succeeds even if the user was not in it.
     pub async fn leave_network(&self, network: &NetworkKey, user: &ContainerId) -> Called<()> {
         self.delete(&routes::network_user(network, user)).await
     }
 
-    /// All users of networks on this host.
+    /// Returns the containers and Docker networks that use networks on this host.
     pub async fn network_users(&self) -> Called<Vec<ContainerId>> {
-        let answer: NetworkUsers = self.get(routes::NETWORKS).await?;
-        Ok(answer.users)
+        let response: NetworkUsers = self.get(routes::NETWORKS).await?;
+        Ok(response.users)
     }
 
-    /// The networks that a user is in.
+    /// Returns the networks that a user (a container or a Docker network) is in.
     pub async fn networks_of(&self, user: &ContainerId) -> Called<Vec<UsedNetwork>> {
-        let answer: UsedNetworks = self.get(&routes::networks_of(user)).await?;
-        Ok(answer.networks)
+        let response: UsedNetworks = self.get(&routes::networks_of(user)).await?;
+        Ok(response.networks)
     }
 
-    /// Add a record.
+    /// Adds a DNS record.
     pub async fn add_name(&self, record: &AddName) -> Called<()> {
-        self.tell(Method::PUT, routes::NAME, Some(record)).await
+        self.send(Method::PUT, routes::NAME, Some(record)).await
     }
 
-    /// Remove this peer's matching records; returns how many were removed.
+    /// Removes this peer's DNS records that match `filter`, and returns how many were removed.
     pub async fn remove_names(&self, filter: &RemoveNames) -> Called<u64> {
-        let answer: RemovedNames = self.ask(Method::DELETE, routes::NAME, Some(filter)).await?;
-        Ok(answer.removed)
+        let response: RemovedNames = self.fetch(Method::DELETE, routes::NAME, Some(filter)).await?;
+        Ok(response.removed)
     }
 
-    /// The addresses of a name.
+    /// Returns the addresses that a name resolves to.
     ///
     /// # Errors
     /// See [`CallError`]; for an unknown name, [`is_not_found`](CallError::is_not_found) is true.
     pub async fn lookup(&self, name: &str) -> Called<Vec<IpAddr>> {
-        let answer: Found = self.get(&routes::name_lookup(name)).await?;
-        Ok(answer.addresses)
+        let response: Found = self.get(&routes::name_lookup(name)).await?;
+        Ok(response.addresses)
     }
 
-    /// Register the MAC and addresses that a container's interface has, or is about to have.
+    /// Registers the MAC and addresses that a container's interface has, or is about to have.
     ///
     /// # Errors
     /// See [`CallError`]; the container is still reachable without a binding, but not immediately from everywhere.
     pub async fn bind(&self, binding: &Bind) -> Called<()> {
-        self.tell(Method::PUT, routes::BINDING, Some(binding)).await
+        self.send(Method::PUT, routes::BINDING, Some(binding)).await
     }
 
-    /// Report that a container no longer has an interface.
+    /// Reports that a container no longer has an interface.
     pub async fn unbind(&self, container: &ContainerId) -> Called<()> {
         let container = container.clone();
         let request = Unbind { container };
-        self.tell(Method::DELETE, routes::BINDING, Some(&request)).await
+        self.send(Method::DELETE, routes::BINDING, Some(&request)).await
     }
 
-    /// Give the host an address on the network.
+    /// Gives the host an address on the network.
     pub async fn expose(&self, request: &Expose) -> Called<()> {
-        self.tell(Method::POST, routes::EXPOSE, Some(request)).await
+        self.send(Method::POST, routes::EXPOSE, Some(request)).await
     }
 
-    /// Remove an exposed address from the host.
+    /// Removes an exposed address from the host.
     pub async fn hide(&self, cidr: Cidr) -> Called<()> {
-        self.tell(Method::DELETE, routes::EXPOSE, Some(&Hide { cidr })).await
+        self.send(Method::DELETE, routes::EXPOSE, Some(&Hide { cidr })).await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Called<T> {
-        self.ask(Method::GET, path, NOTHING).await
+        self.fetch(Method::GET, path, NO_BODY).await
     }
 
     async fn delete(&self, path: &str) -> Called<()> {
-        self.tell(Method::DELETE, path, NOTHING).await
+        self.send(Method::DELETE, path, NO_BODY).await
     }
 
-    async fn tell(&self, method: Method, path: &str, body: Option<&impl Serialize>) -> Called<()> {
-        let body = emit(path, body)?;
+    /// Sends a request whose response has no body.
+    async fn send(&self, method: Method, path: &str, body: Option<&impl Serialize>) -> Called<()> {
+        let body = encode_body(path, body)?;
         self.call(method, path, body, Waits::Router).await.map(drop)
     }
 
-    async fn ask<T: DeserializeOwned>(&self, method: Method, path: &str, body: Option<&impl Serialize>) -> Called<T> {
-        let body = emit(path, body)?;
-        let answer = self.call(method, path, body, Waits::Router).await?;
-        self.parse(path, &answer)
+    /// Sends a request that the router answers by itself, and parses the response.
+    async fn fetch<T: DeserializeOwned>(&self, method: Method, path: &str, body: Option<&impl Serialize>) -> Called<T> {
+        let body = encode_body(path, body)?;
+        let response = self.call(method, path, body, Waits::Router).await?;
+        self.parse(path, &response)
     }
 
-    async fn ask_peers<T: DeserializeOwned>(&self, method: Method, path: &str, body: &impl Serialize) -> Called<T> {
-        let body = emit(path, Some(body))?;
-        let answer = self.call(method, path, body, Waits::Peers).await?;
-        self.parse(path, &answer)
+    /// Sends a request that may wait for other peers without a timeout, and parses the response.
+    async fn fetch_from_peers<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Called<T> {
+        let body = encode_body(path, Some(body))?;
+        let response = self.call(method, path, body, Waits::Peers).await?;
+        self.parse(path, &response)
     }
 
     fn parse<T: DeserializeOwned>(&self, path: &str, bytes: &[u8]) -> Called<T> {
-        // JSON writes the control characters of ASCII with a backslash. Most answers have none, and some are large.
+        // JSON writes ASCII control characters with a backslash, so ASCII without one needs no escaping. That saves a
+        // second pass over most responses, some of which are large.
         let is_plain = bytes.iter().all(|byte| *byte != b'\\' && *byte < 0x7f);
         let parsed = if self.is_escaping && !is_plain {
             serde_json::from_slice(bytes).and_then(|value| serde_json::from_value(escaped(value)))
@@ -322,26 +334,43 @@ impl Client {
         parsed.map_err(|source| unreadable(path, source))
     }
 
+    /// Sends a request, with the retries that apply to it, and returns the body of the response.
     async fn call(&self, method: Method, path: &str, body: Bytes, waits: Waits) -> Called<Bytes> {
-        let missed = || self.missed.as_ref().map(|missed| missed.lock().unwrap_or_else(PoisonError::into_inner));
-        let is_patient = missed().is_some_and(|missed| missed.is_none_or(|at| at.elapsed() > ABSENCE));
-        // A router that hands over cuts off the calls that wait for peers. Repeating those changes nothing.
-        let mut repeats = if is_patient || matches!(waits, Waits::Peers) { MAX_REPEATS } else { 0 };
+        let waits_for_router = self.waits_for_absent_router();
+        // A router that hands over closes the connections of calls that wait for peers. Those calls are idempotent.
+        let mut retries = if waits_for_router || matches!(waits, Waits::Peers) { MAX_CALL_RETRIES } else { 0 };
         let mut absent_since = None;
         loop {
             match self.call_once(method.clone(), path, body.clone(), waits).await {
-                Err(CallError::Broken { .. }) if repeats > 0 => repeats -= 1,
+                Err(CallError::Broken { .. }) if retries > 0 => retries -= 1,
                 Err(error @ CallError::NotRunning { .. }) => {
-                    if !is_patient || absent_since.get_or_insert_with(Instant::now).elapsed() > ABSENCE {
-                        if let Some(mut missed) = missed() {
-                            *missed = Some(Instant::now());
-                        }
+                    if !waits_for_router
+                        || absent_since.get_or_insert_with(Instant::now).elapsed() > ROUTER_ABSENCE_TIMEOUT
+                    {
+                        self.record_absence();
                         return Err(error);
                     }
-                    sleep(ABSENCE_POLL).await;
+                    sleep(ROUTER_POLL_INTERVAL).await;
                 }
-                done => return done,
+                result => return result,
             }
+        }
+    }
+
+    /// Returns whether this is a patient client that has not recently failed to find a router.
+    fn waits_for_absent_router(&self) -> bool {
+        let Some(last_absence) = &self.last_absence else {
+            return false;
+        };
+        last_absence
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_none_or(|at| at.elapsed() > ROUTER_ABSENCE_TIMEOUT)
+    }
+
+    fn record_absence(&self) {
+        if let Some(last_absence) = &self.last_absence {
+            *last_absence.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
     }
 
@@ -352,13 +381,13 @@ impl Client {
             .map_err(|source| self.connect_error(source))?;
         let exchange = exchange(stream, method, path, body);
         match waits {
-            Waits::Router => self.within(ANSWER_TIMEOUT, exchange).await?,
+            Waits::Router => self.within(RESPONSE_TIMEOUT, exchange).await?,
             Waits::Peers => exchange.await,
         }
     }
 
-    async fn within<T>(&self, limit: Duration, what: impl Future<Output = T>) -> Called<T> {
-        timeout(limit, what).await.map_err(|_| CallError::Silent { socket: self.socket.clone(), limit })
+    async fn within<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Called<T> {
+        timeout(limit, future).await.map_err(|_| CallError::Silent { socket: self.socket.clone(), limit })
     }
 
     fn connect_error(&self, source: IoError) -> CallError {
@@ -376,7 +405,7 @@ impl Client {
 
 /// Sends one request on a new connection; returns the response body on success.
 async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -> Called<Bytes> {
-    match weft_http::exchange(stream, request(method, path, body), MAX_ANSWER).await {
+    match weft_http::exchange(stream, request(method, path, body), MAX_RESPONSE_BYTES).await {
         Ok(response) if response.status().is_success() => Ok(response.into_body()),
         Ok(response) => Err(refused(response.status(), response.body())),
         Err(HttpError::Broken(source)) => Err(CallError::Broken { source }),
@@ -401,44 +430,41 @@ fn request(method: Method, path: &str, body: Bytes) -> Request<Bytes> {
 
 /// Parses an error response; a body in another format (from a proxy or an older router) is shown verbatim.
 fn refused(status: StatusCode, body: &[u8]) -> CallError {
-    let said = serde_json::from_slice::<Refusal>(body).ok();
-    let said = said.filter(|said| said.error != UNKNOWN_CALL);
-    let is_unknown = matches!(status.as_u16(), 404 | UNKNOWN_STATUS) && said.is_none();
-    let refusal = said.unwrap_or_else(|| {
-        let text = String::from_utf8_lossy(body);
-        let text: String = text.trim().chars().take(512).collect();
-        let error = if is_unknown {
-            "the running router is of another release: restart it".to_owned()
-        } else if text.is_empty() {
-            format!("the router answers {status}")
-        } else {
-            format!("the router answers {status}: {text}")
-        };
-        Refusal { error, hint: None }
-    });
-    let status = match is_unknown {
-        true => UNKNOWN_STATUS,
-        false => status.as_u16(),
+    let parsed = serde_json::from_slice::<Refusal>(body).ok().filter(|refusal| refusal.error != UNKNOWN_CALL);
+    if let Some(refusal) = parsed {
+        return CallError::Refused { status: status.as_u16(), refusal };
+    }
+
+    if matches!(status.as_u16(), 404 | UNKNOWN_CALL_STATUS) {
+        let error = "the running router is of another release: restart it".to_owned();
+        return CallError::Refused { status: UNKNOWN_CALL_STATUS, refusal: Refusal { error, hint: None } };
+    }
+
+    let text: String = String::from_utf8_lossy(body).trim().chars().take(512).collect();
+    let error = if text.is_empty() {
+        format!("the router answers {status}")
+    } else {
+        format!("the router answers {status}: {text}")
     };
-    CallError::Refused { status, refusal }
+    CallError::Refused { status: status.as_u16(), refusal: Refusal { error, hint: None } }
 }
 
-/// The response, or the default value if the router's release does not support the call.
-fn unless_older<T: Default>(answer: Called<T>) -> Called<T> {
-    match answer {
+/// Returns the response, or the default value if the router's release does not support the call.
+fn default_if_unsupported<T: Default>(response: Called<T>) -> Called<T> {
+    match response {
         Err(error) if error.is_of_another_release() => Ok(T::default()),
-        answer => answer,
+        response => response,
     }
 }
 
-fn emit(path: &str, body: Option<&impl Serialize>) -> Called<Bytes> {
+fn encode_body(path: &str, body: Option<&impl Serialize>) -> Called<Bytes> {
     let Some(body) = body else {
         return Ok(Bytes::new());
     };
     serde_json::to_vec(body).map(Bytes::from).map_err(|source| unreadable(path, source))
 }
 
-/// A value whose texts and keys are each one line.
+/// Applies [`values::one_line`] to every string and key of a JSON value.
 fn escaped(value: Value) -> Value {
     match value {
         Value::String(text) => values::one_line(&text).into(),
@@ -457,21 +483,22 @@ fn unreadable(path: &str, source: serde_json::Error) -> CallError {
 /// The error text that routers of every release return for an unknown call.
 const UNKNOWN_CALL: &str = "no such path or method";
 /// The status reported for an unknown call, so that 404 only means a missing resource.
-const UNKNOWN_STATUS: u16 = 405;
+const UNKNOWN_CALL_STATUS: u16 = 405;
 /// An empty request body.
-const NOTHING: Option<&()> = None;
+const NO_BODY: Option<&()> = None;
 /// Timeout for connecting to the socket; the same as in Weave Net's clients.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for calls that the router answers by itself; ample even on a busy host.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum response size: a report of a thousand peers with their links is a few megabytes.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// How long a patient client waits for a router, and how often it looks.
-const ABSENCE: Duration = Duration::from_secs(5);
-const ABSENCE_POLL: Duration = Duration::from_millis(20);
-/// How often a call that was cut off is repeated.
-const MAX_REPEATS: u32 = 3;
+/// The time for which a patient client waits for a router that is down, for example during a restart.
+const ROUTER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which a patient client tries to connect while the router is down.
+const ROUTER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The maximum number of retries of a call whose connection broke.
+const MAX_CALL_RETRIES: u32 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -489,7 +516,7 @@ mod tests {
     use super::*;
     use crate::types::{Address, Claim};
 
-    /// A socket in a directory of its own, with these routes behind it.
+    /// Serves these routes on a socket in a temporary directory, and returns a client for it.
     fn serve(router: Router) -> (TempDir, Client) {
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("weft.sock");
@@ -511,17 +538,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_patient_client_waits_once_for_a_router_that_does_not_come() {
+    async fn a_patient_client_waits_only_once_for_an_absent_router() {
         let client = Client::new("/nonexistent/weft.sock").patient();
         for waits in [true, false] {
-            let begun = Instant::now();
+            let start = Instant::now();
             assert!(client.status().await.unwrap_err().is_absence());
-            assert_eq!(begun.elapsed() >= ABSENCE, waits);
+            assert_eq!(start.elapsed() >= ROUTER_ABSENCE_TIMEOUT, waits);
         }
     }
 
     #[tokio::test]
-    async fn ids_and_bodies_arrive_as_they_were() {
+    async fn container_ids_and_bodies_reach_the_server_unchanged() {
         let router = Router::new().route(
             routes::IP,
             any(|Segments(id): Segments<String>, Json(claim): Json<Claim>| async move {
@@ -536,12 +563,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_keeps_its_words_status_and_hint() {
+    async fn an_error_response_keeps_its_message_status_and_hint() {
         let refusal =
             Refusal { error: "no peer is called host9".to_owned(), hint: Some("see `weft host list`".to_owned()) };
-        let answer = (StatusCode::NOT_FOUND, Json(refusal));
+        let response = (StatusCode::NOT_FOUND, Json(refusal));
         let router = Router::new()
-            .route(routes::PEER, any(|| async move { answer }))
+            .route(routes::PEER, any(|| async move { response }))
             .route(routes::STATUS, get(|| async { (StatusCode::BAD_GATEWAY, "oh\n") }));
         let (_dir, client) = serve(router);
         let error = client.take_over("host9").await.unwrap_err();
@@ -554,10 +581,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_router_that_does_not_know_a_call_is_of_another_release() {
-        let refusal = || Refusal { error: UNKNOWN_CALL.to_owned(), hint: None };
+        let refusal = Refusal { error: UNKNOWN_CALL.to_owned(), hint: None };
         let router = Router::new()
             .route(routes::POLICIES, post(|| async {}))
-            .fallback(async move || (StatusCode::NOT_FOUND, Json(refusal())));
+            .fallback(|| async move { (StatusCode::NOT_FOUND, Json(refusal)) });
         let (_dir, client) = serve(router);
         for error in [client.policies().await.unwrap_err(), client.services().await.unwrap_err()] {
             assert!(error.to_string().contains("another release"), "{error}");
@@ -568,7 +595,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_of_another_form_is_told_from_a_refusal() {
+    async fn a_malformed_success_response_is_reported_as_unreadable() {
         let router = Router::new().route(routes::STATUS, get(|| async { "{}" }));
         let (_dir, client) = serve(router);
         let error = client.status().await.unwrap_err();
@@ -576,7 +603,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_router_that_hangs_is_given_up_but_peers_are_waited_for() {
+    async fn calls_to_a_hung_router_time_out_unless_they_wait_for_peers() {
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("weft.sock");
         let _listener = UnixListener::bind(&socket).unwrap();
@@ -584,7 +611,7 @@ mod tests {
         let error = client.status().await.unwrap_err();
         assert!(matches!(error, CallError::Silent { .. }), "{error}");
         let minute = timeout(Duration::from_secs(60), client.prime()).await;
-        assert!(minute.is_err(), "prime waits on");
+        assert!(minute.is_err(), "prime must not time out");
     }
 
     #[tokio::test]
@@ -595,16 +622,16 @@ mod tests {
                 self.0.notify_one();
             }
         }
-        let gone = Arc::new(Notify::new());
-        let theirs = Arc::clone(&gone);
-        let wait = move || async move {
-            let _guard = OnDrop(theirs);
+        let cancelled = Arc::new(Notify::new());
+        let guarded = Arc::clone(&cancelled);
+        let handler = post(move || async move {
+            let _guard = OnDrop(guarded);
             std::future::pending::<()>().await;
-        };
-        let (_dir, client) = serve(Router::new().route(routes::PRIME, post(wait)));
+        });
+        let (_dir, client) = serve(Router::new().route(routes::PRIME, handler));
         let call = timeout(Duration::from_millis(50), client.prime()).await;
         assert!(call.is_err());
-        let seen = timeout(Duration::from_secs(5), gone.notified()).await;
-        assert!(seen.is_ok(), "the router learns that nobody waits");
+        let seen = timeout(Duration::from_secs(5), cancelled.notified()).await;
+        assert!(seen.is_ok(), "the router's handler must be cancelled");
     }
 }

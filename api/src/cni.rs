@@ -1,7 +1,8 @@
-//! What the CNI plugin and podman's driver tell the router of an attachment beyond its addresses and names.
+//! The settings that the CNI plugin and podman's driver send for an attachment, beyond its addresses and names.
 //!
-//! The state file, and plugins of release 0.2.0, have it among the engine's labels. The router heeds these labels only
-//! under the ids of attachments, and the plugin removes them from those that the engine reports: an image cannot set them.
+//! The state file, and plugins of release 0.2.0, store them among the engine's labels. The router reads these labels
+//! only for the ids of CNI attachments, and the plugin removes them from the labels that the engine reports, so an
+//! image cannot set them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,14 +13,14 @@ use crate::ContainerId;
 use crate::policy::MAX_LABEL;
 use crate::service::Protocol;
 
-/// What the id of an attachment begins with: `cni:NETWORK:CONTAINER:INTERFACE`.
+/// The prefix of a CNI attachment's id, which has the form `cni:NETWORK:CONTAINER:INTERFACE`.
 pub const PREFIX: &str = ContainerId::CNI_PREFIX;
 /// The label with the [`PortMapping`]s that the host publishes, separated by commas.
 pub const PORT_MAPPINGS_LABEL: &str = "weft.port-mappings";
-/// The label with the keys of the network's configuration that were not obeyed.
+/// The label that lists the keys of the CNI network's configuration that the plugin ignored.
 pub const NOT_OBEYED_LABEL: &str = "weft.not-obeyed";
 
-/// What an attachment asks of its host.
+/// The published ports and ignored configuration keys of a CNI attachment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CniSettings {
@@ -30,19 +31,19 @@ pub struct CniSettings {
 }
 
 impl CniSettings {
-    /// The settings of an attachment with these ports and ignored keys.
+    /// Creates the settings of an attachment with these ports and ignored keys.
     pub fn new(ports: Vec<PortMapping>, ignored_keys: &[String]) -> Self {
         Self { ports, ignored_keys: ignored_keys.join(", ") }
     }
 
-    /// Takes the settings out of an engine's labels.
+    /// Removes the labels that hold the settings from an engine's labels, and returns the settings.
     pub fn take(labels: &mut BTreeMap<String, String>) -> Self {
         let ports = labels.remove(PORT_MAPPINGS_LABEL).unwrap_or_default();
         let ignored_keys = labels.remove(NOT_OBEYED_LABEL).unwrap_or_default();
         Self { ports: PortMapping::parse_all(&ports).collect(), ignored_keys }
     }
 
-    /// Puts the settings among an engine's labels, in place of any that are there.
+    /// Stores the settings in an engine's labels, replacing any earlier settings.
     pub fn write(&self, labels: &mut BTreeMap<String, String>) {
         for (label, value) in [(PORT_MAPPINGS_LABEL, self.ports_text()), (NOT_OBEYED_LABEL, self.ignored_keys.clone())]
         {
@@ -53,15 +54,15 @@ impl CniSettings {
         }
     }
 
-    /// Refuses more ports than the router publishes, or than the state file takes.
+    /// Checks that the published ports are within [`PortMapping::MAX_PORTS`] and fit into one label of the state file.
     ///
     /// # Errors
-    /// The text says how many a container can have.
+    /// There are too many ports. The message states the limit.
     pub fn check(&self) -> Result<(), String> {
         let count: usize = self.ports.iter().map(|mapping| usize::from(mapping.count)).sum();
         if count > PortMapping::MAX_PORTS || PORT_MAPPINGS_LABEL.len() + self.ports_text().len() > MAX_LABEL {
-            let most = PortMapping::MAX_PORTS;
-            return Err(format!("too many ports are published: a container can have {most}, in about 40 ranges"));
+            let limit = PortMapping::MAX_PORTS;
+            return Err(format!("too many ports are published: a container can have {limit}, in about 40 ranges"));
         }
         Ok(())
     }
@@ -76,7 +77,8 @@ impl CniSettings {
 pub struct PortMapping {
     /// The transport protocol.
     pub protocol: Protocol,
-    /// The host's address; an unspecified one stands for all of its family, and none for all.
+    /// The host address that the ports are published on. An unspecified address stands for all addresses of its family,
+    /// and `None` for all addresses.
     pub host_addr: Option<IpAddr>,
     /// The host's first port.
     pub host_port: u16,
@@ -87,30 +89,35 @@ pub struct PortMapping {
 }
 
 impl PortMapping {
-    /// The most ports that one attachment publishes. Each takes rules of its own.
+    /// The maximum number of ports that one attachment publishes. It is limited because each port needs its own rules.
     pub const MAX_PORTS: usize = 1024;
 
-    /// The mappings in the value of [`PORT_MAPPINGS_LABEL`]; what is none is left out.
+    /// Parses the value of [`PORT_MAPPINGS_LABEL`], skipping invalid mappings.
     pub fn parse_all(text: &str) -> impl Iterator<Item = Self> {
-        text.split(',').filter_map(|one| {
-            let mut parts = one.split('/');
-            let protocol = match parts.next()? {
-                "tcp" => Protocol::Tcp,
-                "udp" => Protocol::Udp,
-                _ => return None,
-            };
-            let host_addr = Some(parts.next()?).filter(|addr| !addr.is_empty());
-            Some(Self {
-                protocol,
-                host_addr: host_addr.map(str::parse).transpose().ok()?,
-                host_port: parts.next()?.parse().ok()?,
-                container_port: parts.next()?.parse().ok()?,
-                count: parts.next()?.parse().ok()?,
-            })
+        text.split(',').filter_map(Self::parse_one)
+    }
+
+    fn parse_one(text: &str) -> Option<Self> {
+        let mut parts = text.split('/');
+        let protocol = match parts.next()? {
+            "tcp" => Protocol::Tcp,
+            "udp" => Protocol::Udp,
+            _ => return None,
+        };
+        let host_addr = match parts.next()? {
+            "" => None,
+            addr => Some(addr.parse().ok()?),
+        };
+        Some(Self {
+            protocol,
+            host_addr,
+            host_port: parts.next()?.parse().ok()?,
+            container_port: parts.next()?.parse().ok()?,
+            count: parts.next()?.parse().ok()?,
         })
     }
 
-    /// Each port of the host with the container's.
+    /// Returns each pair of a host port and the container port that it leads to.
     pub fn ports(self) -> impl Iterator<Item = (u16, u16)> {
         let pairs = (self.host_port..=u16::MAX).zip(self.container_port..=u16::MAX);
         pairs.take(self.count.into())
@@ -123,8 +130,10 @@ impl FromStr for PortMapping {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mapping = Self::parse_all(text).next().filter(|_| !text.contains(','));
-        mapping.ok_or_else(|| format!("{text:?} is not a port mapping, such as tcp//8080/80/1"))
+        match Self::parse_one(text) {
+            Some(mapping) if !text.contains(',') => Ok(mapping),
+            Some(_) | None => Err(format!("{text:?} is not a port mapping, such as tcp//8080/80/1")),
+        }
     }
 }
 
@@ -141,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mappings_are_read_as_written_and_end_with_the_last_port() {
+    fn valid_port_mappings_round_trip_and_stop_at_port_65535() {
         let text = "tcp//8080/80/1,udp/::1/65534/53/9";
         let read: Vec<_> = PortMapping::parse_all(&format!("x,{text},tcp/x/1/1/1")).collect();
         assert_eq!(format!("{},{}", read[0], read[1]), text);

@@ -18,7 +18,7 @@ pub struct WithCodes<T> {
     /// The report or host.
     #[serde(flatten)]
     pub value: T,
-    /// The codes; none from a router of release 0.2.0.
+    /// The codes of the value's texts; `None` from a router of release 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub codes: Option<Codes>,
 }
@@ -36,26 +36,26 @@ impl<T> WithCodes<T> {
 }
 
 impl WithCodes<Report> {
-    /// The warnings, each with its diagnosis.
+    /// Returns the report's warnings, each with its diagnosis.
     pub fn diagnosed_warnings(&self) -> impl Iterator<Item = (&str, Diagnosis)> {
         self.warnings.iter().enumerate().map(|(index, text)| (text.as_str(), self.warning(index, text)))
     }
 }
 
 impl WithCodes<Host> {
-    /// The warnings, each with its diagnosis.
+    /// Returns the host's warnings, each with its diagnosis.
     pub fn diagnosed_warnings(&self) -> impl Iterator<Item = (&str, Diagnosis)> {
         self.warnings.iter().enumerate().map(|(index, text)| (text.as_str(), self.warning(index, text)))
     }
 
-    /// The connections that have an `info`, each with its diagnosis.
+    /// Returns the connections that have an `info`, each with its diagnosis.
     pub fn diagnosed_connections(&self) -> impl Iterator<Item = (&Connection, Diagnosis)> {
         let sent = self.codes.as_ref().map(|codes| codes.connections.as_slice());
         let connections = self.connections.iter().enumerate();
         connections.filter_map(move |(index, connection)| Some((connection, reason(sent, index, &connection.info)?)))
     }
 
-    /// The targets that have an `info`, each with its diagnosis.
+    /// Returns the targets that have an `info`, each with its diagnosis.
     pub fn diagnosed_targets(&self) -> impl Iterator<Item = (&TargetStatus, Diagnosis)> {
         let sent = self.codes.as_ref().map(|codes| codes.targets.as_slice());
         let targets = self.targets.iter().enumerate();
@@ -104,15 +104,15 @@ impl From<Survey> for SurveyWithCodes {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Codes {
-    /// One for each warning.
+    /// The diagnosis of each warning.
     pub warnings: Vec<Diagnosis>,
-    /// One for each connection; none where its `info` is empty.
+    /// The diagnosis of each connection; `None` where its `info` is empty.
     pub connections: Vec<Option<Diagnosis>>,
-    /// One for the status of each target; none where its `info` is empty.
+    /// The diagnosis of each target's status; `None` where its `info` is empty.
     pub targets: Vec<Option<Diagnosis>>,
 }
 
-/// What a reason or a warning says, for programs.
+/// The machine-readable form of a warning, or of the reason for a connection's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Diagnosis {
@@ -124,7 +124,7 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// A diagnosis that concerns another host.
+    /// Creates a diagnosis that concerns another host.
     pub fn about(code: Code, host: impl Into<String>) -> Self {
         Self { code, host: Some(host.into()) }
     }
@@ -158,7 +158,7 @@ weft_wire::labelled! {
         PasswordOnOneSide = "password_on_one_side",
         /// Too many wrong passwords came from the address.
         Throttled = "throttled",
-        /// The other host closed the connection without a word, as it does after wrong passwords.
+        /// The other host closed the connection without sending anything, as it does after wrong passwords.
         Mute = "mute",
         /// One of the two hosts has no valid certificate.
         Certificate = "certificate",
@@ -188,7 +188,7 @@ weft_wire::labelled! {
         NoHeartbeat = "no_heartbeat",
         /// The handshake or the keepalive timed out.
         Timeout = "timeout",
-        /// The connection ended for another reason.
+        /// The connection was closed for a reason that has no code of its own.
         Closed = "closed",
         /// The handshake is running.
         Handshake = "handshake",
@@ -206,7 +206,8 @@ weft_wire::labelled! {
         UdpBlocked = "udp_blocked",
         /// UDP loses packets, or all long ones; also a warning.
         Lossy = "lossy",
-        /// The address at which the connection was made no longer answers, and frames take another; also a warning.
+        /// The address at which the connection was opened no longer answers, and frames use a backup address; also a
+        /// warning.
         OnBackup = "on_backup",
         /// Frames flow, but TCP no longer passes, so the connection could not be made again; also a warning.
         TcpBlocked = "tcp_blocked",
@@ -223,13 +224,13 @@ weft_wire::labelled! {
         NotConnected = "not_connected",
         /// `host` is down or unreachable.
         HostDown = "host_down",
-        /// More hosts are down than are named.
+        /// More hosts are down than the `HostDown` warnings name.
         MoreHostsDown = "more_hosts_down",
         /// The TCP port receives more connections than the router can answer.
         Crowded = "crowded",
-        /// Another host has another MTU.
+        /// Another host has a different MTU.
         MtuDiffers = "mtu_differs",
-        /// Other hosts have another default address range.
+        /// Other hosts have a different default address range.
         RangeDiffers = "range_differs",
         /// A container is cut off because another host's container has its address.
         AddressConflict = "address_conflict",
@@ -251,11 +252,11 @@ weft_wire::labelled! {
         Converting = "converting",
         /// Another host lacks a network key that this one trusts.
         KeysDiffer = "keys_differ",
-        /// Another host trusts this one's network keys, and a further one.
+        /// Another host trusts this host's network keys, and an additional key that this host does not know.
         UnknownKey = "unknown_key",
         /// Nothing that the new network key has signed has reached this host.
         NewKeyUnheard = "new_key_unheard",
-        /// A revoked host holds a network key that still counts.
+        /// A revoked host holds a network key that is still trusted.
         RevokedHostHasKey = "revoked_host_has_key",
         /// No host can invite, revoke or change objects.
         NoAdmin = "no_admin",
@@ -263,7 +264,7 @@ weft_wire::labelled! {
         OutsideScope = "outside_scope",
         /// A host does not enforce scopes.
         ScopeNotEnforced = "scope_not_enforced",
-        /// A host claims a nickname, name, address or MAC that is another's.
+        /// A host claims a nickname, name, address or MAC that belongs to another host.
         ClaimRefused = "claim_refused",
         /// The state found at the start was another host's.
         StateCopied = "state_copied",
@@ -271,19 +272,19 @@ weft_wire::labelled! {
         StateUnwritable = "state_unwritable",
         /// The state directory was replaced while the router ran.
         StateDirReplaced = "state_dir_replaced",
-        /// A line of the settings file is doubtful.
+        /// A line of the settings file is probably a mistake.
         SettingsFile = "settings_file",
-        /// A step of `weft migrate` has begun on the host, and has not finished.
+        /// A step of `weft migrate` has started on the host, and has not finished.
         HalfMoved = "half_moved",
-        /// The resolver has ended, or some containers cannot reach it.
+        /// The resolver has stopped, or some containers cannot reach it.
         Resolver = "resolver",
         /// The kernel lacks a link, route or rule that it should have.
         Kernel = "kernel",
         /// Connection tracking of the host or a container is nearly full, or cannot be read.
         Conntrack = "conntrack",
-        /// A concurrent change of an object has overruled this one.
+        /// A change of an object was overwritten by a concurrent change.
         ChangeLost = "change_lost",
-        /// A later release has changed an object.
+        /// A later release has changed an object in a way that this release does not understand.
         ObjectNotUnderstood = "object_not_understood",
         /// Another host has an object that this one does not accept.
         ObjectMissing = "object_missing",
@@ -293,7 +294,7 @@ weft_wire::labelled! {
         PoliciesClosed = "policies_closed",
         /// A Kubernetes network policy cannot be read.
         PolicyNotUnderstood = "policy_not_understood",
-        /// A container has a way round its policies.
+        /// A container is also on another network, where its traffic bypasses policies.
         PolicyBypass = "policy_bypass",
         /// Selectors cannot match a container's labels.
         LabelsUnmatched = "labels_unmatched",
@@ -305,7 +306,7 @@ weft_wire::labelled! {
         KubernetesSilent = "kubernetes_silent",
         /// The Kubernetes cluster has no node of this host's name.
         KubernetesNodeUnknown = "kubernetes_node_unknown",
-        /// The addresses of a deleted node cannot be used until other nodes are in reach.
+        /// The addresses of a deleted node cannot be used until other nodes are reachable.
         KubernetesNodeDeleted = "kubernetes_node_deleted",
         /// The range of pods contains the cluster's Services.
         KubernetesRange = "kubernetes_range",
@@ -326,20 +327,22 @@ weft_wire::labelled! {
     }
 }
 
-/// The diagnosis of the `info` at `index`, unless that is empty.
+/// Returns the diagnosis of the connection or target at `index`, or `None` if its `info` is empty.
 fn reason(sent: Option<&[Option<Diagnosis>]>, index: usize, info: &str) -> Option<Diagnosis> {
     if info.is_empty() {
         return None;
     }
-    Some(sent.and_then(|sent| sent.get(index)?.clone()).unwrap_or_else(|| classify(info)))
+    let diagnosis = sent.and_then(|diagnoses| diagnoses.get(index)?.clone());
+    Some(diagnosis.unwrap_or_else(|| classify(info)))
 }
 
-/// Recognizes those texts of release 0.2.0 that a command acts on. They are that release's, and never change.
+/// Derives a diagnosis from a text of release 0.2.0, which sends no codes. Only texts that a command acts on are
+/// recognized. The strings are those of that release, and must never change.
 fn classify(text: &str) -> Diagnosis {
     if let Some(via) = text.strip_prefix("control over ") {
         return Diagnosis::about(Code::Relayed, via);
     }
-    Diagnosis::from(if text == OPEN_WARNING {
+    let code = if text == OPEN_WARNING {
         Code::NoPassword
     } else if text.starts_with("the state found at the start is another host's") {
         Code::StateCopied
@@ -355,7 +358,8 @@ fn classify(text: &str) -> Diagnosis {
         Code::AwaitingHeartbeat
     } else {
         Code::Other
-    })
+    };
+    Diagnosis::from(code)
 }
 
 #[cfg(test)]
@@ -374,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_counts_whatever_the_text_says() {
+    fn a_sent_code_takes_precedence_over_the_warnings_text() {
         let mut sent = host(&[OPEN_WARNING, "new"]);
         sent["codes"] =
             json!({ "warnings": [{ "code": "host_down", "host": "h2" }, { "code": "of_a_later_release" }] });
@@ -390,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_knows_no_codes_reads_the_same_host() {
+    fn a_client_that_knows_no_codes_can_still_parse_a_host_with_codes() {
         let plain: Host = serde_json::from_value(host(&["the disk is full"])).unwrap();
         let codes = Codes { warnings: vec![Code::StateUnwritable.into()], ..Codes::default() };
         let sent = json!(WithCodes::new(plain.clone(), codes));

@@ -1,4 +1,4 @@
-//! The list of what runs where: the containers of all hosts.
+//! The list of the containers of all hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,10 +9,10 @@ use weft_wire::{NetworkKey, PeerName};
 use crate::ContainerId;
 use crate::endpoint::Owner;
 
-/// `GET /containers` and `GET /survey/containers`.
+/// The response to `GET /containers` and `GET /survey/containers`: the containers of all hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Containers {
-    /// Sorted by name.
+    /// The containers, sorted by name.
     pub containers: Vec<Container>,
 }
 
@@ -37,25 +37,25 @@ impl ContainersWithNodes {
 /// A container on one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
-    /// Its first name, or its short id if it has none.
+    /// The container's first name, or its short id if it has no name.
     pub name: String,
-    /// All its names, without the domain.
+    /// All names of the container, without the domain.
     pub names: Vec<String>,
-    /// What its addresses are filed under on its host.
+    /// The id under which the container's host records its addresses.
     pub id: ContainerId,
-    /// Its addresses on the network.
+    /// The container's addresses on the network.
     pub addresses: Vec<IpAddr>,
-    /// The network.
+    /// The network that the container is on.
     pub network: NetworkKey,
-    /// Its host's name.
+    /// The peer name of the container's host.
     pub peer: PeerName,
-    /// Its host's nickname.
+    /// The nickname of the container's host.
     pub host: String,
-    /// Whether its host is unreachable, so that this is what was last known.
+    /// True if the container's host is unreachable, so that this entry is the last known state.
     pub down: bool,
-    /// Its labels; none if they are not known, or its host was not asked for them.
+    /// The container's labels; `None` if they are unknown, or its host was not asked for them.
     pub labels: Option<BTreeMap<String, String>>,
-    /// The host's end of its interface; only for containers of the host that is asked.
+    /// The host's end of the container's interface; set only for containers of the host that answers the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The router's record of a container on its host, and the three commands by which every engine keeps it.
+//! The router's record of a container on its host, and the three commands by which every engine maintains it.
 //!
 //! ```text
 //!   Attach ──▶ the caller makes the interface ──▶ Attach again, with `is_made` ──▶ … ──▶ Detach
@@ -24,7 +24,8 @@ use crate::restart::Attachment;
 use crate::types::{AddName, Bind, Network};
 use crate::{Cidr, ContainerId};
 
-/// `PUT /endpoints/{container}`: all that a container needs of the router before it gets an interface. Idempotent.
+/// The request `PUT /endpoints/{container}`: obtains everything that a container needs from the router before it gets
+/// an interface. Idempotent.
 ///
 /// The router answers once the record is saved and the container's policies are in force. If it refuses, or the caller
 /// disconnects first, the record is as it was before.
@@ -32,25 +33,26 @@ use crate::{Cidr, ContainerId};
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Attach {
-    /// The network. The host joins it for a container that asks for addresses.
+    /// The network to attach to. The host joins it if the container asks for addresses.
     pub network: NetworkKey,
     /// The addresses to obtain. A container that holds a matching address gets that one again.
     #[serde(default)]
     pub addresses: Vec<AddressSpec>,
-    /// Whether the host's kernel lacks IPv6, so that `net:default` gives no address of that family.
+    /// True if the host's kernel lacks IPv6, so that `net:default` gives no IPv6 address.
     #[serde(default)]
     pub without_ipv6: bool,
-    /// How long the addresses may take, in milliseconds, before the router refuses with 504; none = without end.
+    /// The timeout for obtaining the addresses, in milliseconds, after which the router responds with 504; `None` for
+    /// no timeout.
     #[serde(default)]
     pub timeout_ms: Option<u64>,
     /// The interface that is to get the addresses; none if they are only reserved.
     #[serde(default)]
     pub interface: Option<Interface>,
-    /// Whether the caller has made the interface. The router then takes nothing back, and answers once the container
-    /// reaches services.
+    /// True if the caller has created the interface. The router then rolls nothing back, and answers once the container
+    /// can reach services.
     #[serde(default)]
     pub is_made: bool,
-    /// The names of the addresses.
+    /// The DNS names to register for the addresses.
     #[serde(default)]
     pub names: Names,
     /// The labels that policies select the container by.
@@ -59,19 +61,19 @@ pub struct Attach {
     /// The host's ports that lead to the container. Only attachments by CNI have any.
     #[serde(default)]
     pub ports: Vec<PortMapping>,
-    /// The keys of a CNI network's configuration that the plugin has ignored, for the status to name.
+    /// The keys of a CNI network's configuration that the plugin ignored. The router's status warns about them.
     #[serde(default)]
     pub ignored_keys: Vec<String>,
-    /// How to attach the container again when its engine restarts it.
+    /// The options with which to attach the container again when its engine restarts it.
     #[serde(default)]
     pub at_restart: Option<Attachment>,
 }
 
 impl Attach {
-    /// The status of the refusal after [`Self::timeout_ms`].
+    /// The HTTP status with which the router responds when [`Self::timeout_ms`] expires.
     pub const TIMED_OUT: u16 = 504;
 
-    /// A request for these addresses and nothing else.
+    /// Creates a request for these addresses, without an interface, names or labels.
     pub fn new(network: NetworkKey, addresses: Vec<AddressSpec>) -> Self {
         Self {
             network,
@@ -88,7 +90,8 @@ impl Attach {
         }
     }
 
-    /// The request that follows this one when the container has its interface with these addresses.
+    /// Turns this request into the second one, which is sent once the container's interface exists with these
+    /// addresses.
     #[must_use]
     pub fn made(mut self, addresses: &[Cidr]) -> Self {
         self.addresses = addresses.iter().copied().map(AddressSpec::Exact).collect();
@@ -105,18 +108,18 @@ pub struct Interface {
     pub mac: MacAddr,
     /// The name of the host's end, a port of the bridge.
     pub port: String,
-    /// Its addresses; in a request, those that it has beside the requested ones.
+    /// The interface's addresses. In a request, the addresses that it has in addition to the requested ones.
     #[serde(default)]
     pub addresses: Vec<IpAddr>,
 }
 
 impl Interface {
-    /// An interface with these ends and addresses.
+    /// Creates an interface from the container's MAC, the name of the host's end and the addresses.
     pub fn new(mac: MacAddr, port: String, addresses: Vec<IpAddr>) -> Self {
         Self { mac, port, addresses }
     }
 
-    /// The binding of this interface once it has the `obtained` addresses too.
+    /// Returns the [`Bind`] request for this interface, with the `obtained` addresses added to its own.
     ///
     /// # Errors
     /// A binding cannot have that many addresses, and an interface without one would escape its policies.
@@ -150,17 +153,18 @@ pub struct TooManyAddresses(usize);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Names {
-    /// None. A stopped container gets its earlier names back.
+    /// No new names. A stopped container gets its earlier names back.
     #[default]
     Unchanged,
-    /// A name that the user chose. It replaces those from before a stop, and the attach fails if it is invalid.
+    /// A name that the user chose. It replaces the names from before the container stopped, and the request fails if it
+    /// is invalid.
     Chosen(String),
-    /// The engine's names, the one for reverse lookups first. Invalid ones are skipped. If the engine has none, the
-    /// addresses get the names that the container has.
+    /// The names from the container engine; the first is used for reverse lookups. Invalid names are skipped. If the
+    /// list is empty, the addresses get the container's existing names.
     OfEngine(Vec<String>),
 }
 
-/// Answer to [`Attach`].
+/// The response to [`Attach`]: the parameters for the container's interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Attached {
@@ -174,12 +178,12 @@ pub struct Attached {
     pub routes: Vec<GatewayRoute>,
     /// The labels that an operator had given the container before.
     pub former_labels: BTreeMap<String, String>,
-    /// What went wrong without failing the attach, for the user.
+    /// Warnings for the user about steps that failed without failing the whole request.
     pub notes: Vec<String>,
 }
 
 impl Attached {
-    /// The answer for a container that has nothing in this network yet.
+    /// Creates a response without addresses, names or routes.
     pub fn new(network: Network) -> Self {
         Self {
             network,
@@ -192,31 +196,33 @@ impl Attached {
     }
 }
 
-/// `DELETE /endpoints/{container}`: what a container gives up. The caller removes the interface first. The command waits
-/// for no other host, and succeeds even if there is no such record.
+/// The request `DELETE /endpoints/{container}`: deletes a container's record, or a part of it. The caller removes the
+/// interface first. The request waits for no other host, and succeeds even if there is no such record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Detach {
-    /// The record ends, with all that it has.
+    /// Deletes the whole record.
     All,
-    /// These addresses go, with their names. An interface goes with its last address.
+    /// Frees these addresses and removes their names. An interface is removed from the record with its last address.
     Addresses(Vec<IpAddr>),
     /// The container has stopped. It keeps its addresses, and gets its names back with its next interface.
     Stop {
-        /// The names, fully qualified, that the router need not keep, because the engine gives them at each start.
+        /// The fully qualified names that the router need not keep, because the engine provides them at each start.
         of_engine: Vec<String>,
     },
-    /// The caller could not make the interface, so the last [`Attach`] is taken back.
+    /// Rolls back the last [`Attach`], because the caller could not create the interface.
     Undo {
-        /// The addresses that the container held before, by which a router that has restarted since tells the new ones.
+        /// The addresses that the container held before the `Attach`. A router that has restarted since then needs them
+        /// to identify the new addresses.
         keep: Vec<IpAddr>,
     },
 }
 
-/// `PUT /endpoints`: all that an engine has now.
+/// The request `PUT /endpoints`: an engine's complete list of current records, from which the router finds stale ones.
 ///
-/// A record of these owners that has no interface ends if the engine has lacked it for [`Owner::grace`], and loses its
-/// names if it has been stopped that long. The router decides only when an engine reports, so one that is down loses nothing.
+/// A record of these owners that has no interface is deleted once it has been missing from the lists for
+/// [`Owner::grace`], and loses its names once it has been stopped for that long. The router decides only when an engine
+/// reports, so an engine that is down loses no records.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -227,30 +233,30 @@ pub struct Sync {
     pub running: Vec<ContainerId>,
     /// The records that may be used again.
     pub stopped: Vec<ContainerId>,
-    /// The records whose end the engine has announced a moment ago. They get no grace.
+    /// The records whose removal the engine has just announced. They get no grace period.
     pub just_ended: Vec<ContainerId>,
     /// The services that the labels of Docker's containers declare, whether those run or not.
     pub declared: Vec<String>,
 }
 
 impl Sync {
-    /// The report of an engine that has nothing of these owners.
+    /// Creates a request in which the engine has no records of these owners.
     pub fn new(owners: impl Into<Vec<Owner>>) -> Self {
         Self { owners: owners.into(), ..Self::default() }
     }
 }
 
-/// Answer to [`Sync`].
+/// The response to [`Sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Synced {
-    /// Docker's containers that run and hold addresses, but have had no interface for their grace.
+    /// The running Docker containers that hold addresses, but have had no interface for their whole grace period.
     pub unplugged: Vec<ContainerId>,
-    /// When the next grace ends, in milliseconds. The engine should report again then.
+    /// The milliseconds until the next grace period ends. The engine should send another [`Sync`] then.
     pub again_in_ms: Option<u64>,
 }
 
-/// Answer to `GET /endpoints`: the records of this host.
+/// The response to `GET /endpoints`: the records of this host's containers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Endpoints {
@@ -258,61 +264,61 @@ pub struct Endpoints {
     pub peer: PeerName,
     /// The default network.
     pub network: Network,
-    /// The ranges of which this host gives out no new address at present, because it lacks a lease.
+    /// The ranges from which this host currently allocates no new address, because it lacks a lease.
     pub fenced: Vec<Cidr>,
     /// The records, in the order of their ids.
     pub endpoints: Vec<Endpoint>,
 }
 
 impl Endpoints {
-    /// The records of a host.
+    /// Creates the response from a host's records.
     pub fn new(peer: PeerName, network: Network, fenced: Vec<Cidr>, endpoints: Vec<Endpoint>) -> Self {
         Self { peer, network, fenced, endpoints }
     }
 
-    /// The record with this id.
+    /// Returns the record with this id.
     pub fn get(&self, id: &ContainerId) -> Option<&Endpoint> {
         self.endpoints.iter().find(|endpoint| endpoint.id == *id)
     }
 
-    /// The records of one owner.
+    /// Returns the records of one owner.
     pub fn of(&self, owner: Owner) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(move |endpoint| endpoint.owner == owner)
     }
 
-    /// The names of all records.
+    /// Returns the DNS names of all records.
     pub fn names(&self) -> impl Iterator<Item = &AddName> {
         self.endpoints.iter().flat_map(|endpoint| &endpoint.names)
     }
 
-    /// Whether no new address can be had in the range of this one.
+    /// Returns whether `addr` lies in a range from which this host currently allocates no new address.
     pub fn is_fenced(&self, addr: IpAddr) -> bool {
         self.fenced.iter().any(|range| range.contains(addr))
     }
 }
 
-/// One record.
+/// The router's record of one local container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Endpoint {
-    /// The id under which it is kept.
+    /// The id under which the record is stored.
     pub id: ContainerId,
-    /// Who decides when it ends.
+    /// The owner, which decides when the record is deleted.
     pub owner: Owner,
-    /// The addresses that it holds.
+    /// The addresses that the container holds.
     pub addresses: Vec<Cidr>,
-    /// Its interfaces, one for each network.
+    /// The container's interfaces, one for each network.
     pub interfaces: Vec<Interface>,
-    /// The names that resolve to it, fully qualified and without a final dot.
+    /// The names that resolve to the container, fully qualified and without a final dot.
     pub names: Vec<AddName>,
-    /// The host's ports that lead to it.
+    /// The host's ports that lead to the container.
     pub ports: Vec<PortMapping>,
-    /// Whether it has an interface but no known labels, so that every policy isolates it.
+    /// True if the container has an interface but no known labels, so that every policy isolates it.
     pub lacks_labels: bool,
 }
 
 impl Endpoint {
-    /// A record that has nothing.
+    /// Creates an empty record, whose owner is derived from the id.
     pub fn new(id: ContainerId) -> Self {
         Self {
             owner: Owner::of(id.as_str()),

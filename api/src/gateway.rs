@@ -1,4 +1,4 @@
-//! Requests and responses about gateways: exits from the network, each carried by one host at a time.
+//! Requests and responses about gateways: exits from the network, each with one active host at a time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,67 +12,67 @@ use crate::Cidr;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Gateway {
-    /// Its name: 1 to 40 lower-case letters, digits and hyphens.
+    /// The gateway's name: 1 to 40 lower-case letters, digits and hyphens.
     pub name: String,
     /// The destination subnets.
     pub to: Vec<Cidr>,
-    /// The hosts that may carry it, by nickname or name, in order of preference; empty = any host in the subnet of
-    /// `address`.
+    /// The hosts that may become the gateway's active host, by nickname or name, in order of preference. If empty, any
+    /// host in the subnet of `address` may.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// The source address of outgoing connections; none = the address of the active host.
+    /// The source address of outgoing connections; `None` for the address of the active host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
-    /// The interface that gets `address`, or without one the only interface to leave by; none = the one that is in the
-    /// subnet of `address`.
+    /// The host interface that gets `address` or, without an address, the only interface that traffic may leave by.
+    /// `None` selects the interface that is in the subnet of `address`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
-    /// The labels of the containers that use it; none = all containers.
+    /// The labels that select the containers that use the gateway; empty for all containers.
     #[serde(default, rename = "for", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Its address in the network, which containers send to; none = one that the router allocates.
+    /// The gateway's address in the network, which containers send to. If `None`, the router allocates one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inner: Option<Cidr>,
 }
 
-/// `GET /gateways`: all gateways.
+/// The response to `GET /gateways`: all gateways.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gateways {
-    /// Sorted by name.
+    /// The gateways, sorted by name.
     pub gateways: Vec<GatewayInfo>,
 }
 
-/// A gateway and its status, as seen by this host. `PUT /gateways` returns it once a host carries the gateway, or after
-/// a few seconds.
+/// A gateway and its status, as seen by this host. `PUT /gateways` returns it once the gateway has an active host, or
+/// after a few seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayInfo {
-    /// What was applied.
+    /// The gateway's definition, as it was applied.
     pub gateway: Gateway,
-    /// When it was applied, Unix seconds.
+    /// The time at which the gateway was applied, in Unix seconds.
     pub since: u64,
-    /// The active host, if any.
+    /// The active host, which forwards the gateway's traffic; `None` if no host is active.
     pub carrier: Option<Carrier>,
-    /// The addresses of the containers that use it, on all hosts.
+    /// The addresses of the containers that use the gateway, on all hosts.
     pub containers: Vec<IpAddr>,
-    /// Problems and their remedies, one sentence each.
+    /// The gateway's faults and their remedies, one sentence each.
     pub trouble: Vec<String>,
 }
 
-/// The host that carries a gateway.
+/// The active host: the one host that currently forwards a gateway's traffic or has a service's floating address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Carrier {
-    /// Its name.
+    /// The active host's peer name.
     pub peer: PeerName,
-    /// Its nickname.
+    /// The active host's nickname.
     pub nickname: String,
-    /// When it became active, Unix seconds.
+    /// The time at which the host became active, in Unix seconds.
     pub since: u64,
 }
 
-/// `GET /routes/{container}`: the gateway routes of a local container.
+/// The response to `GET /routes/{container}`: the gateway routes of a local container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GatewayRoutes {
-    /// None for most containers.
+    /// The routes; empty if the container uses no gateway.
     pub routes: Vec<GatewayRoute>,
 }
 

@@ -1,4 +1,4 @@
-//! What a container's own host sees of it, so that `weft trace` need not guess.
+//! Probes of a container by its own host, whose results `weft trace` shows.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::service::Protocol;
 
-/// `POST /inspect`: has the host of a container look at it, which takes up to two seconds.
+/// The request `POST /inspect`: asks a container's host to probe the container, which takes up to two seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspect {
     /// An address of the container.
@@ -19,26 +19,27 @@ pub struct Inspect {
     pub connection: Option<(SocketAddr, SocketAddr)>,
 }
 
-/// The answer to [`Inspect`].
+/// The response to [`Inspect`]: the results of probing a container from its own host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Inspection {
-    /// Whether the container answers its host's ARP request or neighbour solicitation; not tried with a connection.
+    /// True if the container answers its host's ARP request or neighbour solicitation. This is not tested if the
+    /// request names a connection.
     pub answers: bool,
-    /// Where it listens; none if its namespace cannot be entered.
+    /// The addresses of the container's listening sockets; `None` if its namespace cannot be entered.
     pub listeners: Option<Vec<SocketAddr>>,
-    /// What became of the connection's packets to its destination.
+    /// The progress through the host of the watched connection's packets to its destination.
     pub request: Passage,
-    /// What became of those that go back.
+    /// The progress through the host of the watched connection's reply packets.
     pub reply: Passage,
-    /// Whether this host's policies dropped some of them.
+    /// True if the host's policies dropped packets of the watched connection.
     pub denied: bool,
 }
 
-/// Whether packets passed a host.
+/// The progress of a connection's packets through a host, in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Passage {
-    /// They came in, from a container or from another host.
+    /// True if packets entered the host, from a container or from another host.
     pub entered: bool,
-    /// They went out again.
+    /// True if the packets left the host again.
     pub left: bool,
 }

@@ -1,13 +1,22 @@
 //! The API between clients and the router: HTTP/1.1 with JSON bodies on a root-only unix socket.
 //!
-//! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
-//! [`endpoint`] the records of local containers,
-//! [`codes`] the codes of reasons and warnings,
-//! [`survey`] the status of all hosts, [`directory`] their containers, [`inspection`] what a host sees of one,
-//! [`policy`] network policies, [`gateway`] gateways, [`service`] services, [`trust`] certificates and invitations,
-//! [`bypass`] the ways round policies, [`project`] the names of Compose projects, [`restart`] the state restored to
-//! restarted containers, [`cni`] what the CNI plugin reports, and [`routes`] the paths. The server is in the root package.
-//! The client is `client`, behind the feature of that name, so that crates that only need the types open no sockets.
+//! | module | contents |
+//! | --- | --- |
+//! | [`routes`] | the URL paths, each with its methods, request and response |
+//! | [`types`] | requests and responses about peers, addresses, networks, names, passwords and settings |
+//! | [`report`] | the large response behind `weft status` and `weft report` |
+//! | [`codes`] | the machine-readable codes of reasons and warnings |
+//! | [`survey`], [`directory`] | the status and the containers of all hosts |
+//! | [`paths`], [`inspection`] | the network paths to a host, and probes of a container |
+//! | [`endpoint`], [`restart`] | the records of local containers, and the state restored when they restart |
+//! | [`policy`], [`bypass`] | network policies, and the other networks on which containers bypass them |
+//! | [`gateway`], [`service`] | gateways and services |
+//! | [`trust`], [`roster`] | certificates, invitations and the hosts that may connect |
+//! | [`project`], [`cni`] | the names of Compose projects, and the settings of CNI attachments |
+//! | [`values`] | decoding and cleaning of values that users write |
+//!
+//! The server is in the root package. The client is the module `client`, behind the feature of that name, so that
+//! crates that only need the types open no sockets.
 //!
 //! Invariant: the API carries only these types; the state machines' own are converted to them by hand at the boundary.
 #![forbid(unsafe_code)]

@@ -1,10 +1,11 @@
-//! The ways to another host, and which of them frames take.
+//! The network paths to another host, and which of them frames use.
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// `GET /paths/{host}`: the route to a host, and the paths of the direct link with it. Costs are in milliseconds.
+/// The response to `GET /paths/{host}`: the route to a host, and the paths of the direct link with it. Costs are in
+/// milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HostPaths {
@@ -12,38 +13,38 @@ pub struct HostPaths {
     pub host: String,
     /// The neighbour that frames are sent to, if they take a detour.
     pub via: Option<String>,
-    /// What the route costs, with its hops; none if there is no route.
+    /// The cost of the route, including the cost of its hops; `None` if there is no route.
     pub route_cost: Option<u32>,
-    /// What the direct link costs, with its hop; none unless it can carry frames.
+    /// The cost of the direct link, including the cost of one hop; `None` unless the link can carry frames.
     pub link_cost: Option<u32>,
-    /// The paths of the direct link, its best one first; empty if the host is no neighbour.
+    /// The paths of the direct link, the best first; empty if the host is not a neighbour.
     pub paths: Vec<Path>,
 }
 
-/// One address of a neighbour, by one transport. The measurements are missing unless it works.
+/// One address of a neighbour with one transport. Only a working path has measurements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Path {
     /// The neighbour's address.
     pub address: SocketAddr,
-    /// What carries the datagrams.
+    /// The protocol that transports the datagrams.
     pub transport: Transport,
-    /// Whether the link uses it, or why not.
+    /// The reason why the link does or does not use the path.
     pub verdict: Verdict,
-    /// The seconds until its hold-down ends.
+    /// The seconds until the path's hold-down ends and frames may return to it.
     pub held_down_s: Option<u64>,
     /// The smoothed round trip, in microseconds.
     pub rtt_us: Option<u64>,
-    /// How many packets it loses.
+    /// The path's level of packet loss.
     pub loss: Option<Loss>,
-    /// The largest packet that goes through unsplit; none for TCP.
+    /// The largest packet that passes without fragmentation; `None` for TCP.
     pub mtu: Option<u16>,
-    /// Its cost.
+    /// The path's cost, in milliseconds.
     pub cost: Option<u32>,
 }
 
 impl Path {
-    /// A path without measurements.
+    /// Creates a path without measurements.
     pub fn new(address: SocketAddr, transport: Transport, verdict: Verdict) -> Self {
         Self { address, transport, verdict, held_down_s: None, rtt_us: None, loss: None, mtu: None, cost: None }
     }
@@ -55,7 +56,7 @@ weft_wire::labelled! {
     #[serde(rename_all = "snake_case")]
     #[non_exhaustive]
     pub enum Transport {
-        /// Datagrams as they are.
+        /// Plain UDP datagrams.
         Udp = "udp",
         /// Datagrams inside a TCP connection.
         Tcp = "tcp",
@@ -63,42 +64,42 @@ weft_wire::labelled! {
 }
 
 weft_wire::labelled! {
-    /// How many packets a path loses.
+    /// The level of packet loss on a path.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     #[non_exhaustive]
     pub enum Loss {
-        /// Up to about 5 %.
+        /// Up to about 5 % of packets are lost.
         Low = "low",
-        /// Enough to slow a TCP stream down.
+        /// Enough packets are lost to slow a TCP stream down.
         High = "high",
-        /// More than about a fifth.
+        /// More than about a fifth of the packets are lost.
         Heavy = "heavy",
     }
 }
 
-/// Whether a link uses a path, or why not.
+/// The reason why a link does or does not use a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Verdict {
-    /// The link uses it.
+    /// The link sends its frames on this path.
     InUse,
-    /// It costs more than the path in use, or too little less.
+    /// The path costs more than the path in use, or saves too little to justify a switch.
     NotBetter,
-    /// It may be better, and is being measured.
+    /// The path may be better than the path in use, and is being measured.
     OnTrial,
-    /// It is better, but frames have left it not long ago.
+    /// The path is better, but frames left it recently and its hold-down has not ended.
     HeldDown,
-    /// Only short datagrams pass.
+    /// The path delivers only short datagrams.
     DropsLongPackets,
-    /// It does not answer.
+    /// Probes on the path get no answer.
     Silent,
-    /// It is not probed, since it could not be better.
+    /// The path is not probed, since it cannot be better than the path in use.
     NotTried,
-    /// It is not probed, since the neighbour runs a release that knows one path at a time.
+    /// The path is not probed, since the neighbour's release supports only one path at a time.
     OldRelease,
-    /// It is UDP, and one of the two hosts has `--force-tcp`.
+    /// The path uses UDP, and one of the two hosts has `--force-tcp`.
     Forbidden,
     /// A verdict of a newer router.
     #[serde(other)]

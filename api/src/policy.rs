@@ -20,32 +20,32 @@ pub const POD_NAME_LABEL: &str = "io.kubernetes.pod.name";
 /// The label with a pod's unique id.
 pub const POD_UID_LABEL: &str = "io.kubernetes.pod.uid";
 
-/// `GET /policies`: the policies in force.
+/// The response to `GET /policies`: the policies in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policies {
-    /// Sorted by name.
+    /// The policies, sorted by name.
     pub policies: Vec<PolicyInfo>,
-    /// Why this host is not enforcing them, if it is not.
+    /// The error that keeps this host from enforcing the policies; `None` if it enforces them.
     pub trouble: Option<String>,
 }
 
-/// One policy.
+/// A network policy and the containers that it selects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyInfo {
-    /// `NAMESPACE/NAME`.
+    /// The policy's name, as `NAMESPACE/NAME`.
     pub name: String,
-    /// When it was applied, Unix seconds.
+    /// The time at which the policy was applied, in Unix seconds.
     pub since: u64,
-    /// The addresses of the containers it selects, on all hosts.
+    /// The addresses of the containers that the policy selects, on all hosts.
     pub containers: Vec<IpAddr>,
     /// The manifest, of the kind `NetworkPolicy`.
     pub manifest: Value,
-    /// Where it was created, and must be changed.
+    /// The system in which the policy was created, and in which it must be changed.
     #[serde(default)]
     pub source: Source,
 }
 
-/// Where a policy comes from.
+/// The system in which a policy was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
@@ -62,7 +62,7 @@ pub enum Source {
 pub struct ApplyPolicies {
     /// Manifests of the kind `NetworkPolicy`.
     pub manifests: Vec<Value>,
-    /// Report what they would select, and change nothing.
+    /// If true, the router reports what the policies would select, and changes nothing.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -70,11 +70,11 @@ pub struct ApplyPolicies {
 /// The policies that were applied, as they select containers at present.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedPolicies {
-    /// In the order of the request.
+    /// The applied policies, in the order of the request.
     pub policies: Vec<PolicyInfo>,
 }
 
-/// `POST /policies/test`: would this connection be allowed?
+/// The request `POST /policies/test`: tests whether policies would allow a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TestPolicies {
@@ -82,14 +82,14 @@ pub struct TestPolicies {
     pub from: IpAddr,
     /// The destination address.
     pub to: IpAddr,
-    /// `tcp`, `udp` or `sctp`, and the port; none for a ping.
+    /// The protocol (`tcp`, `udp` or `sctp`) and the destination port; `None` for a ping.
     pub port: Option<(String, u16)>,
 }
 
-/// The ends that deny the connection; empty if it is allowed.
+/// The response to [`TestPolicies`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestedPolicies {
-    /// The receiver's policies, the sender's, or both.
+    /// The ends whose policies deny the connection: the receiver, the sender or both. Empty if it is allowed.
     pub denied: Vec<DeniedBy>,
 }
 
@@ -98,19 +98,20 @@ pub struct TestedPolicies {
 pub struct DeniedBy {
     /// `ingress` if the receiver is isolated, `egress` if the sender is.
     pub direction: String,
-    /// The policies that isolate it, none of which allows this; none while its labels are not known.
+    /// The policies that isolate this end, none of which allows the connection; empty while the container's labels are
+    /// unknown.
     pub policies: Vec<String>,
 }
 
-/// `GET /policies/denied`: what policies denied on this host within the last hour.
+/// The response to `GET /policies/denied`: the traffic that policies denied on this host within the last hour.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeniedTraffic {
-    /// The most frequent first.
+    /// The denied flows, the most frequent first.
     pub flows: Vec<DeniedFlow>,
 }
 
-/// The protocol of a [`DeniedFlow`] whose frames `from` sent as another container. Its `to` is the address that they
-/// claimed, or `0.0.0.0` where that was a MAC or in a neighbour advertisement.
+/// The `protocol` of a [`DeniedFlow`] in which `from` impersonated another container. The flow's `to` is the address
+/// that the frames claimed, or `0.0.0.0` if they claimed a MAC or were neighbour advertisements.
 pub const SPOOFED: &str = "spoofed";
 
 /// A flow that was denied.
@@ -124,9 +125,9 @@ pub struct DeniedFlow {
     pub protocol: String,
     /// The port; none for a ping.
     pub port: Option<u16>,
-    /// How many frames were dropped.
+    /// The number of dropped frames.
     pub frames: u64,
-    /// The ends that would deny it now; empty if policies have changed since.
+    /// The ends that would deny the flow now; empty if the policies have changed and allow it.
     pub denied: Vec<DeniedBy>,
 }
 
@@ -144,7 +145,7 @@ pub struct SetLabels {
     pub operator: Option<BTreeMap<String, String>>,
 }
 
-/// The answer to [`SetLabels`].
+/// The response to [`SetLabels`]: the labels that were replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct FormerLabels {
     /// The operator's previous labels for the container.
@@ -152,12 +153,13 @@ pub struct FormerLabels {
     pub operator: BTreeMap<String, String>,
 }
 
-/// Whether operator labels only drain a container or end that, which leaves its other labels in place.
+/// Returns whether an operator's labels consist only of [`HEALTH_LABEL`]. Such an update starts or stops draining a
+/// container, and leaves its other labels in place.
 pub fn is_health_only(labels: &BTreeMap<String, String>) -> bool {
     labels.keys().eq([HEALTH_LABEL])
 }
 
-/// Why an operator cannot give a label, or select by it.
+/// The error for a label that an operator cannot set or select by.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("no container can have this label: {0}")]
 pub struct LabelError(&'static str);
@@ -178,22 +180,24 @@ pub fn check_label(key: &str, value: &str) -> Result<(), LabelError> {
     }
 }
 
-/// Bounds an engine's labels, since images may carry arbitrary ones, without changing what selectors make of them.
+/// Limits the number and length of an engine's labels, without changing which selectors match them. Images may carry
+/// arbitrary labels.
 ///
-/// Keys that no selector can name are dropped, and values that none can name are replaced. Of more than [`MAX_LABELS`]
-/// labels one too many is left, by which the router knows that they are incomplete.
+/// Keys that no selector can name are dropped, and values that none can name are replaced. If there are more than
+/// [`MAX_LABELS`] labels, one more than that is kept, so that the router can tell that they are incomplete.
 pub fn selectable(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let is_own = |(key, _): &(String, String)| [NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL].contains(&key.as_str());
-    let (own, others): (Vec<_>, Vec<_>) = labels.into_iter().partition(is_own);
-    let shorten = |(key, value): (String, String)| {
-        let fits = key.len() + value.len() <= MAX_LABEL;
-        (key, if fits { value } else { TOO_LONG.to_owned() })
-    };
-    own.into_iter()
+    // The labels that identify the container come first, so that they are never cut off.
+    let (identifying, others): (Vec<_>, Vec<_>) = labels
+        .into_iter()
+        .partition(|(key, _)| [NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL].contains(&key.as_str()));
+    identifying
+        .into_iter()
         .chain(others)
         .filter(|(key, _)| (1..=MAX_LABEL).contains(&key.len()) && !key.contains('='))
         .take(MAX_LABELS + 1)
-        .map(shorten)
+        .map(
+            |(key, value)| if key.len() + value.len() <= MAX_LABEL { (key, value) } else { (key, TOO_LONG.to_owned()) },
+        )
         .collect()
 }
 
@@ -203,7 +207,7 @@ pub const LABELS_LOST: &str = "weft.labels-lost";
 pub const MAX_LABELS: usize = 1024;
 /// Maximum length of a label, in bytes.
 pub const MAX_LABEL: usize = 1024;
-/// Stands for the value of a longer label.
+/// The placeholder for the value of a label that is longer than [`MAX_LABEL`].
 const TOO_LONG: &str = "(too long)";
 
 #[cfg(test)]
@@ -211,16 +215,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_label_still_exists() {
+    fn an_overlong_label_keeps_its_key_and_an_invalid_key_is_dropped() {
         let labels = [("secret", "x".repeat(MAX_LABEL)), ("a=b", String::new())];
         let labels = selectable(labels.map(|(key, value)| (key.to_owned(), value)).into());
         assert_eq!(labels, [("secret".into(), TOO_LONG.into())].into());
     }
 
     #[test]
-    fn too_many_labels_stay_too_many_and_still_name_their_pod() {
-        let keys = (0..2 * MAX_LABELS).map(|number| format!("a{number}"));
-        let keys = keys.chain([POD_NAME_LABEL.to_owned()]);
+    fn truncated_labels_stay_over_the_limit_and_keep_the_pod_name() {
+        let keys = (0..2 * MAX_LABELS).map(|number| format!("a{number}")).chain([POD_NAME_LABEL.to_owned()]);
         let labels = selectable(keys.map(|key| (key, String::new())).collect());
         assert_eq!(labels.len(), MAX_LABELS + 1);
         assert!(labels.contains_key(POD_NAME_LABEL));

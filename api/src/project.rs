@@ -7,21 +7,24 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The name below the domain that all claims are under.
+/// The subdomain that holds the DNS records of all [`Claim`]s.
 pub const CLAIMS: &str = "_compose";
-/// The address of a claim, which leads nowhere.
+/// The placeholder address in the DNS record of a [`Claim`].
 pub const CLAIM_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 const COMPOSE_LABEL: &str = "com.docker.compose.project";
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-/// The project of a container with these labels, as one label of a DNS name.
+/// Returns the Compose project or swarm stack of a container with these labels, in the form of one DNS label.
 pub fn project_of(labels: &BTreeMap<String, String>) -> Option<String> {
     let project = labels.get(COMPOSE_LABEL).or(labels.get(STACK_LABEL))?;
-    (!project.is_empty()).then(|| project.to_ascii_lowercase().replace('.', "-"))
+    if project.is_empty() {
+        return None;
+    }
+    Some(project.to_ascii_lowercase().replace('.', "-"))
 }
 
-/// That a project has a service or alias of some name.
+/// A record that a Compose project or swarm stack has a service or alias with a given name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
     /// The project, as [`project_of`] gives it.
@@ -33,20 +36,19 @@ pub struct Claim {
 impl Claim {
     /// Reads the fully qualified name of a record; `None` if it is not a claim.
     pub fn parse(record: &str, domain: &str) -> Option<Self> {
-        let record = record.trim_end_matches('.');
-        let record = record.strip_suffix(domain.trim_matches('.'))?;
-        let record = record.strip_suffix('.')?.strip_suffix(CLAIMS)?;
-        let (project, name) = record.strip_suffix('.')?.split_once('.')?;
+        let in_domain = record.trim_end_matches('.').strip_suffix(domain.trim_matches('.'))?.strip_suffix('.')?;
+        let claim = in_domain.strip_suffix(CLAIMS)?.strip_suffix('.')?;
+        let (project, name) = claim.split_once('.')?;
         Some(Self { project: project.to_owned(), name: name.to_owned() })
     }
 
-    /// The name of the claim's record, without a final dot.
+    /// Returns the name of the claim's DNS record, without a final dot.
     pub fn record(&self, domain: &str) -> String {
         let Self { project, name } = self;
         format!("{project}.{name}.{CLAIMS}.{}", domain.trim_matches('.'))
     }
 
-    /// The name that only this project's containers have, without a final dot.
+    /// Returns `NAME.PROJECT.DOMAIN`, the name that only this project's containers have, without a final dot.
     pub fn qualified(&self, domain: &str) -> String {
         let Self { project, name } = self;
         format!("{name}.{project}.{}", domain.trim_matches('.'))
@@ -58,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_is_read_back_from_its_record() {
+    fn a_project_claim_round_trips_through_its_dns_name() {
         let labels = [(STACK_LABEL.to_owned(), "My.Shop".to_owned())].into();
         let claim = Claim { project: project_of(&labels).unwrap(), name: "db.main".to_owned() };
         let record = format!("{}.", claim.record("weft.local."));

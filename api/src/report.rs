@@ -21,9 +21,9 @@ pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can j
 pub struct Report {
     /// The program's version.
     pub version: String,
-    /// Peers, connections, routes.
+    /// The state of the mesh: peers, connections and routes.
     pub router: Router,
-    /// Addresses of the default pool; none if switched off.
+    /// The state of the default address pool; `None` if address allocation is off.
     pub ipam: Option<Ipam>,
     /// All other pools: configured at startup, created later, or learned from peers.
     #[serde(default)]
@@ -44,7 +44,7 @@ pub struct Report {
     /// Containers of this host whose labels are not known yet: every policy isolates them until then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlabelled: Vec<String>,
-    /// The Kubernetes cluster that this host is a node of, if it follows one.
+    /// The Kubernetes cluster that this host is a node of; `None` if the router watches no cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Kubernetes>,
     /// Warnings for the operator, one sentence each.
@@ -54,25 +54,25 @@ pub struct Report {
 /// The state learned from a Kubernetes API server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kubernetes {
-    /// The server, with its port.
+    /// The API server's address, with its port.
     pub server: String,
     /// This host's node name.
     pub node: String,
-    /// How many nodes there are.
+    /// The number of nodes in the cluster.
     pub nodes: usize,
-    /// How many network policies there are.
+    /// The number of network policies in the cluster.
     pub policies: usize,
-    /// Whether the data on each of `nodes`, `pods`, `namespaces` and `networkpolicies` is up to date.
+    /// For each of `nodes`, `pods`, `namespaces` and `networkpolicies`, true if the router's copy is up to date.
     pub current: BTreeMap<String, bool>,
 }
 
 impl Report {
-    /// All pools, the default one first.
+    /// Returns all pools, the default pool first.
     pub fn all_pools(&self) -> impl Iterator<Item = &Ipam> {
         self.ipam.iter().chain(&self.pools)
     }
 
-    /// The address holders on this host, across all pools.
+    /// Returns the addresses in use on this host with their containers, across all pools.
     pub fn holders(&self) -> impl Iterator<Item = &Holder> {
         self.all_pools().flat_map(|ipam| &ipam.holders)
     }
@@ -81,13 +81,13 @@ impl Report {
 /// One network, whether this host is in it or not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// Its identifier on all peers.
+    /// The network's identifier, the same on all peers.
     pub key: NetworkKey,
-    /// Its number on the wire at present.
+    /// The number that currently identifies the network on the wire.
     pub number: u32,
-    /// Its bridge; none if this host is not in it.
+    /// The network's bridge; `None` if this host is not in the network.
     pub bridge: Option<String>,
-    /// Its local users: containers and Docker networks. Containers in the default network are not listed.
+    /// The network's local users: containers and Docker networks. Containers in the default network are not listed.
     pub users: Vec<String>,
     /// The member peers; empty for the default network, which every peer is in.
     pub peers: Vec<PeerName>,
@@ -102,18 +102,18 @@ pub struct Router {
     pub name: PeerName,
     /// This peer's nickname.
     pub nickname: String,
-    /// Who may join.
+    /// The authentication mode, which determines who may join.
     pub encryption: Encryption,
-    /// Whether hosts are admitted by certificates, and no password admits any.
+    /// True if hosts are admitted only by certificates, and not by a password.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub certificates: bool,
-    /// Whether we connect to peers we learn of by gossip.
+    /// True if this peer dials the peers that it learns of by gossip.
     pub discovery: bool,
     /// The cluster's name; peers of another one are refused.
     pub cluster: String,
     /// Port of control connections (TCP) and frames (UDP).
     pub port: u16,
-    /// `HOST[:PORT]` each, as given to `launch` or `connect`.
+    /// The targets to dial, each as the `HOST[:PORT]` that was given to `launch` or `connect`.
     pub targets: Vec<String>,
     /// The connection status of each target.
     #[serde(default)]
@@ -138,57 +138,59 @@ pub struct Router {
 }
 
 impl Router {
-    /// All hosts with their nicknames and how they are reached, including those that are down.
+    /// Returns the name, nickname and reachability of every host, including those that are down.
     pub fn hosts(&self) -> impl Iterator<Item = (PeerName, &str, Reach)> {
-        let peers = self.peers.iter();
-        let peers = peers.map(|peer| (peer.name, peer.nickname.as_str(), peer.reachable));
-        let down = self.down.iter();
-        peers.chain(down.map(|host| (host.name, host.nickname.as_str(), Reach::Unreachable)))
+        let peers = self.peers.iter().map(|peer| (peer.name, peer.nickname.as_str(), peer.reachable));
+        let down = self.down.iter().map(|host| (host.name, host.nickname.as_str(), Reach::Unreachable));
+        peers.chain(down)
     }
 
-    /// What people call a host: its nickname, or its name if it has none.
+    /// Returns the name to display for a host: its nickname, or its peer name if it has none.
     pub fn host_name(&self, name: PeerName) -> String {
-        let is_it = |&(peer, nickname, _): &(_, &str, _)| peer == name && !nickname.is_empty();
-        let host = self.hosts().find(is_it);
-        host.map_or_else(|| name.to_string(), |(_, nickname, _)| nickname.to_owned())
+        for (peer, nickname, _) in self.hosts() {
+            if peer == name && !nickname.is_empty() {
+                return nickname.to_owned();
+            }
+        }
+        name.to_string()
     }
 }
 
 /// A host that is down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Down {
-    /// Its permanent name.
+    /// The host's permanent peer name.
     pub name: PeerName,
-    /// Its nickname; empty if that is not known, or another host has taken it.
+    /// The host's nickname; empty if it is unknown, or another host has taken it.
     pub nickname: String,
 }
 
 /// The connection status of a target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetStatus {
-    /// As in [`Router::targets`].
+    /// The target, as listed in [`Router::targets`].
     pub target: String,
-    /// Whether frames may flow to its peer.
+    /// True if frames can flow to the target's peer.
     pub connected: bool,
-    /// Whether it is currently being dialled.
+    /// True if the target is currently being dialled.
     pub dialling: bool,
-    /// Whether it leads to this router itself.
+    /// True if the target leads to this router itself.
     pub ourselves: bool,
-    /// The peer it led to last.
+    /// The peer that last answered at the target.
     #[serde(default)]
     pub peer: Option<PeerName>,
-    /// Why it is not connected; may be empty.
+    /// The reason why the target is not connected; may be empty.
     pub info: String,
 }
 
 weft_wire::labelled! {
-    /// Who can join the network.
+    /// The authentication mode of a network, which determines who can join it.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum Encryption {
-        /// Peers that know the password, or have a certificate.
+        /// Only peers that know the password or have a certificate can join.
         Enabled = "enabled (password)",
-        /// Anyone: traffic is encrypted, but peers are not authenticated.
+        /// Anyone can join: traffic is encrypted, but peers are not authenticated.
         Open = "OPEN to anybody (no password)",
     }
 }
@@ -196,20 +198,20 @@ weft_wire::labelled! {
 /// An existing or desired connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
-    /// Whether we dialled.
+    /// True if this peer dialled the connection.
     pub outbound: bool,
     /// Address and port of the other end; the target as typed where no address is known.
     pub address: String,
     /// The connection's state.
     pub state: ConnectionState,
-    /// Who is at the other end, once known.
+    /// The peer at the other end, once known.
     #[serde(default)]
     pub peer: Option<PeerName>,
-    /// Its nickname.
+    /// The nickname of the peer at the other end.
     pub nickname: Option<String>,
-    /// What carries the frames, once established.
+    /// The encapsulation of the frames, once the connection is established.
     pub overlay: Option<Overlay>,
-    /// Whether the router's datagrams go inside a TCP connection, since UDP does not pass.
+    /// True if the router's datagrams are sent inside a TCP connection, because UDP does not pass.
     #[serde(default)]
     pub over_tcp: bool,
     /// The kind of cipher that seals frames; none before there are keys, or if frames go in clear. `Aes256Gcm` covers
@@ -222,9 +224,9 @@ pub struct Connection {
     pub rtt_us: Option<u64>,
     /// The largest frame that goes through unsplit, in bytes without the Ethernet header.
     pub mtu: Option<u16>,
-    /// The reason for its state: what failed, or what the other end reported.
+    /// The reason for the connection's state: what failed, or what the other end reported.
     pub info: String,
-    /// Seconds until it is dialled again.
+    /// The seconds until the address is dialled again.
     pub retry_in_s: Option<u64>,
 }
 
@@ -233,21 +235,21 @@ weft_wire::labelled! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum ConnectionState {
-        /// Carries frames.
+        /// The connection carries frames.
         Established = "established",
-        /// Connected, but not yet established.
+        /// The connection is open, but not yet established.
         Pending = "pending",
-        /// Closed; will be redialled.
+        /// The connection is closed, and will be dialled again.
         Retrying = "retrying",
-        /// Closed; this peer will not redial.
+        /// The connection is closed, and this peer will not dial it again.
         Failed = "failed",
-        /// Being dialled.
+        /// The connection is being dialled.
         Connecting = "connecting",
     }
 }
 
 weft_wire::labelled! {
-    /// What carries a connection's frames.
+    /// The encapsulation in which a connection's frames travel.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum Overlay {
@@ -274,31 +276,31 @@ weft_wire::labelled! {
 /// One known peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its permanent name.
+    /// The peer's permanent name.
     pub name: PeerName,
-    /// Its nickname.
+    /// The peer's nickname.
     pub nickname: String,
-    /// The number of its run, 16 hex digits.
+    /// The id of the peer's current run (router process), as 16 hex digits.
     pub uid: String,
-    /// Its program's version, once known.
+    /// The version of weft that the peer runs, once known.
     pub version: Option<String>,
-    /// The connections that it reports.
+    /// The connections that the peer reports.
     pub links: Vec<Link>,
-    /// How frames reach it.
+    /// The route by which frames reach the peer.
     pub reachable: Reach,
 }
 
-/// How frames get to a peer.
+/// The route by which frames reach a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reach {
-    /// It is this peer.
+    /// The peer is this router itself.
     Us,
-    /// Over a direct connection.
+    /// Frames use a direct connection.
     Direct,
-    /// Over this neighbour.
+    /// Frames are relayed through this neighbour.
     Via(PeerName),
-    /// There is no route.
+    /// No route leads to the peer.
     Unreachable,
 }
 
@@ -307,17 +309,17 @@ pub enum Reach {
 pub struct Link {
     /// The peer at the other end.
     pub peer: PeerName,
-    /// Its nickname.
+    /// The nickname of the peer at the other end.
     pub nickname: String,
-    /// Its address as the reporting peer sees it.
+    /// The address of the other end, as the reporting peer sees it.
     pub address: String,
-    /// Whether the reporting peer dialled.
+    /// True if the reporting peer dialled the connection.
     pub outbound: bool,
-    /// Whether the reporting peer considers it established.
+    /// True if the reporting peer considers the connection established.
     pub established: bool,
 }
 
-/// Where frames for one peer go next.
+/// The next hop for frames to one peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnicastRoute {
     /// The destination peer.
@@ -331,67 +333,67 @@ pub struct UnicastRoute {
 pub struct FloodRoute {
     /// The peer that captured the frames.
     pub origin: PeerName,
-    /// The neighbours that we forward them to.
+    /// The neighbours that this peer forwards the frames to.
     pub via: Vec<PeerName>,
 }
 
 /// One entry of the MAC table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mac {
-    /// The address.
+    /// The MAC address.
     pub mac: MacAddr,
-    /// The peer it is at.
+    /// The peer at which the MAC is located.
     pub peer: PeerName,
-    /// That peer's nickname.
+    /// The nickname of the peer at which the MAC is located.
     pub nickname: String,
-    /// How its location was learned.
+    /// The source from which the MAC's location was learned.
     #[serde(default)]
     pub known: Known,
-    /// The addresses it is known to have.
+    /// The IP addresses that the MAC is known to have.
     #[serde(default)]
     pub addresses: Vec<IpAddr>,
-    /// Seconds since it was last seen.
+    /// The seconds since the MAC was last seen.
     pub age_s: u64,
 }
 
 weft_wire::labelled! {
-    /// How a MAC's location was learned, most reliable first.
+    /// The source from which a MAC's location was learned, the most reliable first.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum Known {
-        /// A container with this MAC was attached at that peer.
+        /// A container with this MAC was attached at the peer.
         Registered = "registered",
-        /// That peer reports having seen it locally.
+        /// The peer announced that it has seen the MAC locally.
         Told = "told",
-        /// We have seen frames from there.
+        /// This router has received frames with the MAC from the peer.
         #[default]
         Seen = "seen",
     }
 }
 
-/// DNS state.
+/// The state of the router's DNS resolver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dns {
     /// The domain, with its trailing dot.
     pub domain: String,
-    /// Where the resolver listens.
+    /// The addresses on which the resolver listens.
     pub addresses: Vec<SocketAddr>,
     /// The upstream servers for all other names, in query order.
     pub upstream: Vec<SocketAddr>,
-    /// How long answers may be cached, in seconds.
+    /// The time for which answers may be cached, in seconds.
     pub ttl: u32,
     /// All records of reachable peers.
     pub entries: Vec<Name>,
 }
 
-/// One record.
+/// A DNS record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Name {
     /// The fully qualified name, with its trailing dot.
     pub name: String,
-    /// The container that owns it.
+    /// The container that owns the record.
     pub container: ContainerId,
-    /// The peer it was registered at.
+    /// The peer at which the record was registered.
     pub origin: PeerName,
     /// The address that the name resolves to.
     pub address: IpAddr,

@@ -7,30 +7,30 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use weft_wire::NetworkKey;
 
-/// `PUT /attachments/{container}`: how a container was attached with these addresses. Replaces the previous record for
-/// them, except that the bandwidth is kept if none is given.
+/// The request `PUT /attachments/{container}`: records the options with which a container was attached with these
+/// addresses. Replaces the previous record for them, except that the bandwidth is kept if none is given.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Attachment {
-    /// The addresses it was attached with.
+    /// The addresses that the container was attached with.
     pub addresses: Vec<IpAddr>,
-    /// The network it is on.
+    /// The network that the container is on.
     pub network: NetworkKey,
-    /// Whether multicast is routed through it.
+    /// True if the container's multicast traffic is routed through this interface.
     pub multicast_route: bool,
-    /// Whether the container has names and a route to the resolver.
+    /// True if the container has names and a route to the resolver.
     pub dns: bool,
     /// Rate limit in bits per second, for each direction.
     #[serde(default)]
     pub bandwidth: Option<u64>,
 }
 
-/// Answer to `GET /attachments/{container}`.
+/// The response to `GET /attachments/{container}`: the recorded attachments of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Attachments {
     /// The attachments that differ from the defaults of `weft attach`.
     pub attachments: Vec<Attachment>,
-    /// Whether the container has names, or gets some back when it is attached.
+    /// True if the container has names, or has suspended names that are restored when it is attached.
     pub has_names: bool,
 }
 
@@ -38,12 +38,13 @@ pub struct Attachments {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SuspendNames {
-    /// The fully qualified names that its engine, rather than the router, provides at each start.
+    /// The fully qualified names that the container's engine, rather than the router, provides at each start.
     #[serde(default)]
     pub of_engine: Vec<String>,
 }
 
-/// Asks a router to hand its work over to a new one. What the two then say to each other is not part of the API.
+/// The request `POST /handover`: asks a router to hand its work over to a new router. The protocol between the two
+/// routers is not part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandOver {
     /// The name of the abstract unix socket on which the new router listens.

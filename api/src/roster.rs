@@ -19,7 +19,7 @@ pub struct Roster {
     pub network_keys: Vec<String>,
     /// The ids of the open invitations whose hosts are ephemeral.
     pub ephemeral_invitations: Vec<String>,
-    /// Whether this host's clock is before the roster's last change.
+    /// True if this host's clock is earlier than the time of the roster's last change.
     pub is_clock_behind: bool,
     /// The scopes of the open invitations that have one, by their ids.
     pub invitation_scopes: BTreeMap<String, Vec<String>>,
@@ -32,27 +32,27 @@ pub struct Roster {
 #[serde(default)]
 #[non_exhaustive]
 pub struct OutsideScope {
-    /// Its host's nickname.
+    /// The nickname of the container's host.
     pub host: String,
-    /// Its addresses.
+    /// The container's addresses.
     pub addresses: Vec<IpAddr>,
-    /// The full names that it would have.
+    /// The fully qualified names that the container would have if it were within the scope.
     pub names: Vec<String>,
-    /// What follows from it, and what to do.
+    /// A message that explains the consequences and the remedy.
     pub problem: String,
 }
 
-/// Makes an invitation, and says what becomes of its hosts.
+/// The request `POST /roster/invitations`: creates an invitation whose hosts may be ephemeral or have a scope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct InviteHosts {
-    /// For how long and how often it is valid.
+    /// The invitation's lifetime, reusability and addresses.
     #[serde(flatten)]
     pub invite: Invite,
-    /// Whether its hosts are ephemeral.
+    /// True if the hosts that join with the invitation are ephemeral.
     #[serde(default)]
     pub ephemeral: bool,
-    /// The scope of its hosts; empty for none.
+    /// The scope of the hosts that join with the invitation; empty for no restriction.
     #[serde(default)]
     pub namespaces: Vec<String>,
 }
@@ -63,10 +63,11 @@ impl From<Invite> for InviteHosts {
     }
 }
 
-/// Sets the scope of a host.
+/// The request `PUT /scopes/{host}`: sets the scope of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetScope {
-    /// The namespaces that its containers may be in, first that of those which name none; empty for any.
+    /// The namespaces that the host's containers may be in; empty for any. The first is the default for containers that
+    /// name no namespace.
     pub namespaces: Vec<String>,
 }
 
@@ -74,75 +75,76 @@ pub struct SetScope {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListedHost {
-    /// Its name in the mesh.
+    /// The host's peer name.
     pub name: PeerName,
-    /// What people call it, or that name again.
+    /// The host's nickname, or its peer name if no nickname is known.
     pub nickname: String,
-    /// What it may do.
+    /// The host's role, which determines its permissions.
     pub role: HostRole,
-    /// Whether it has saved a network key that counts.
+    /// True if the host has saved a network key that is still trusted.
     pub holds_key: bool,
-    /// The id of the invitation that it came by; none for the first host, and for one that is older than the roster.
+    /// The id of the invitation that the host joined with; `None` for the first host, and for a host that is older than
+    /// the roster.
     pub invitation: Option<String>,
-    /// The namespaces that its containers may be in; empty for any.
+    /// The namespaces that the host's containers may be in; empty for any.
     #[serde(default)]
     pub namespaces: Vec<String>,
 }
 
 impl ListedHost {
-    /// A host without the key, an invitation or a scope.
+    /// Creates an entry for a host that has no network key, invitation or scope.
     pub fn new(name: PeerName, nickname: String, role: HostRole) -> Self {
         Self { name, nickname, role, holds_key: false, invitation: None, namespaces: Vec::new() }
     }
 }
 
 weft_wire::labelled! {
-    /// What a host of the roster may do.
+    /// The role of a host of the roster, which determines its permissions.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     #[non_exhaustive]
     pub enum HostRole {
-        /// Speak for itself.
+        /// A host that may connect and publish only its own state.
         Member = "member",
-        /// Also admit and revoke members, and change objects.
+        /// A member that may also admit and revoke members, and change objects.
         Admin = "admin",
-        /// Speak for itself, until it has vanished for some minutes.
+        /// A member that is removed from the roster after it has been unreachable for some minutes.
         Ephemeral = "ephemeral",
     }
 }
 
-/// Replaces all network keys by one.
+/// The request `POST /trust/key/replacement`: replaces all network keys with a single key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplaceKey {
-    /// Makes a new key, which the present one names as its successor. Other hosts follow by themselves.
+    /// Creates a new key, which the current key signs as its successor. Other hosts switch to it automatically.
     Rotate,
-    /// Makes a new key without the present one. Each other host has to be told to trust it.
+    /// Creates a new key without the current key. Every other host must then be made to trust it.
     Recover,
-    /// Trusts this public key alone, which another host has made.
+    /// Trusts only this public key, which another host has created.
     Trust(String),
 }
 
-/// The key that has replaced the others.
+/// The response to [`ReplaceKey`]: the new network key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReplacedKey {
-    /// Its public half.
+    /// The public half of the new key.
     pub public_key: String,
-    /// The objects that this host has signed anew with it, each as its kind and id.
+    /// The objects that this host has signed again with the new key, each as its kind and id.
     pub objects: Vec<String>,
 }
 
 impl ReplacedKey {
-    /// A key with which this host has signed nothing.
+    /// Creates a response in which no objects were signed again.
     pub fn new(public_key: String) -> Self {
         Self { public_key, objects: Vec::new() }
     }
 }
 
-/// What came of telling the admins that this host is being reset.
+/// The response to `POST /roster/departure`, which notifies the admins that this host is being reset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departed {
-    /// Whether another host knows that its certificate has ended.
+    /// True if another host knows that this host's certificate is no longer valid.
     pub is_revoked: bool,
 }

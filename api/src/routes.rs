@@ -30,9 +30,9 @@ pub const HEALTH: &str = "/healthz";
 pub const READY: &str = "/ready";
 /// `GET`: [`Survey`], within a few seconds.
 pub const SURVEY: &str = "/survey";
-/// `GET`: [`Containers`], with the labels of this host's own.
+/// `GET`: [`Containers`], with labels for this host's own containers.
 pub const CONTAINERS: &str = "/containers";
-/// `GET`: [`Containers`], as all hosts list their own, within a few seconds.
+/// `GET`: [`Containers`], collected from all hosts, within a few seconds.
 pub const SURVEY_CONTAINERS: &str = "/survey/containers";
 /// `POST` with [`Inspect`]: [`Inspection`], within a few seconds.
 pub const INSPECT: &str = "/inspect";
@@ -68,10 +68,10 @@ pub const ADMIN: &str = "/admins/{host}";
 pub const INVITATIONS: &str = "/invitations";
 /// `DELETE`: 204.
 pub const INVITATION: &str = "/invitations/{id}";
-/// `DELETE` cancels an invitation and revokes the members that came by it: a list of [`Host`](crate::trust::Host).
+/// `DELETE` cancels an invitation and revokes the members that joined with it: a list of [`Host`](crate::trust::Host).
 pub const INVITED_HOSTS: &str = "/invitations/{id}/hosts";
-/// `POST` with [`InviteHosts`](crate::roster::InviteHosts): [`Invited`]. A router of release 0.2.0 would skip its further
-/// keys at [`INVITATIONS`].
+/// `POST` with [`InviteHosts`](crate::roster::InviteHosts): [`Invited`]. A router of release 0.2.0 would ignore the
+/// additional keys at [`INVITATIONS`].
 pub const ROSTER_INVITATIONS: &str = "/roster/invitations";
 /// `PUT` with [`SetScope`](crate::roster::SetScope): 204.
 pub const SCOPE: &str = "/scopes/{host}";
@@ -93,7 +93,7 @@ pub const BYPASSES: &str = "/bypasses";
 /// `PUT` with [`SetLabels`]: [`FormerLabels`], when the container's policies are in force.
 pub const LABELS: &str = "/labels/{container}";
 /// `GET`: [`Gateways`].
-/// `PUT` with [`Gateway`]: [`GatewayInfo`], when a host carries it or after some seconds.
+/// `PUT` with [`Gateway`]: [`GatewayInfo`], once it has an active host or after some seconds.
 pub const GATEWAYS: &str = "/gateways";
 /// `DELETE`: 204.
 pub const GATEWAY: &str = "/gateways/{gateway}";
@@ -132,9 +132,9 @@ pub const ENDPOINTS: &str = "/endpoints";
 /// `PUT` with [`Attach`]: [`Attached`], when the record is saved and its policies are in force.
 /// `DELETE` with [`Detach`]: 204.
 pub const ENDPOINT: &str = "/endpoints/{container}";
-/// `POST` with [`Allocate`]: [`Address`], when there is one.
+/// `POST` with [`Allocate`]: [`Address`], once an address is available.
 /// `PUT` with [`Claim`]: [`Address`].
-/// `GET`: [`Addresses`], none is no error.
+/// `GET`: [`Addresses`], possibly empty.
 /// `DELETE`: [`Addresses`] that were freed.
 pub const IP: &str = "/ip/{container}";
 /// `DELETE`: 204.
@@ -143,12 +143,12 @@ pub const IP_ADDR: &str = "/ip/{container}/{ip}";
 pub const HOLDERS: &str = "/holders/{ip}";
 /// `POST`: 204, when the ring exists.
 pub const PRIME: &str = "/prime";
-/// `PUT` with [`AddPool`]: [`Pool`], the one the subnet is in.
+/// `PUT` with [`AddPool`]: the [`Pool`] that contains the subnet.
 /// `DELETE` with [`RemovePool`]: 204, when all peers have agreed.
 pub const POOL: &str = "/pool";
 /// `GET`: [`Network`].
 pub const NETWORK: &str = "/network";
-/// `GET`: [`Network`], if this host has it.
+/// `GET`: [`Network`], if this host is in that network.
 pub const NETWORK_OF: &str = "/network/{network}";
 /// `PUT` with [`JoinNetwork`]: [`Network`].
 /// `DELETE`: 204.
@@ -165,7 +165,7 @@ pub const NAME_LOOKUP: &str = "/name/{name}";
 /// `DELETE` with [`SuspendNames`]: 204.
 pub const NAMES: &str = "/names/{container}";
 /// `PUT` with [`Attachment`]: 204.
-/// `GET`: [`Attachments`], none is no error.
+/// `GET`: [`Attachments`], possibly empty.
 pub const ATTACHMENTS: &str = "/attachments/{container}";
 /// `PUT` with [`Bind`]: 204.
 /// `DELETE` with [`Unbind`]: 204.
@@ -177,7 +177,7 @@ pub const EXPOSE: &str = "/expose";
 /// Defines a function for each path with placeholders, which fills them in.
 macro_rules! filled {
     ($($name:ident($($segment:ident: $Type:ty),+) = $PATH:ident;)+) => {$(
-        #[doc = concat!("[`", stringify!($PATH), "`] with its segments filled in.")]
+        #[doc = concat!("Returns the path [`", stringify!($PATH), "`] with its placeholders filled in.")]
         pub fn $name($($segment: $Type),+) -> String {
             fill($PATH, &[$($segment.to_string()),+])
         }
@@ -213,18 +213,22 @@ filled! {
     attachments(container: &ContainerId) = ATTACHMENTS;
 }
 
-/// A path with these texts in place of its `{...}`.
+/// Replaces the `{...}` placeholders of a path with these segments, percent-encoded.
 fn fill(path: &str, segments: &[String]) -> String {
-    let mut segments = segments.iter().map(|text| segment(text));
-    let parts = path.split('/').map(|part| {
-        let filled = part.starts_with('{').then(|| segments.next()).flatten();
-        filled.unwrap_or_else(|| part.to_owned())
-    });
-    parts.collect::<Vec<_>>().join("/")
+    let mut segments = segments.iter();
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        let segment = if part.starts_with('{') { segments.next() } else { None };
+        parts.push(match segment {
+            Some(segment) => percent_encode(segment),
+            None => part.to_owned(),
+        });
+    }
+    parts.join("/")
 }
 
 /// Percent-encodes a path segment, except for RFC 3986's unreserved characters.
-fn segment(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
@@ -242,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_in_an_id_stays_one_segment() {
+    fn an_id_with_slashes_is_encoded_as_one_path_segment() {
         let id = ContainerId::new("netns:/run/netns/ä").unwrap();
         assert_eq!(ip(&id), "/ip/netns%3A%2Frun%2Fnetns%2F%C3%A4");
         let addr = "10.32.0.1".parse().unwrap();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -16,33 +17,33 @@ use crate::gateway::Carrier;
 pub const HEALTH_LABEL: &str = "weft.health";
 /// Docker's status for a container whose health check passes.
 pub const HEALTHY: &str = "healthy";
-/// The health of a container that its engine has begun to stop.
+/// The value of [`HEALTH_LABEL`] for a container that its engine is stopping.
 pub const STOPPING: &str = "stopping";
-/// The health that `weft service drain` gives a container.
+/// The value of [`HEALTH_LABEL`] that `weft service drain` gives a container.
 pub const DRAINED: &str = "drained";
 /// The label by which a container declares the service that it serves.
 pub const NAME_LABEL: &str = "weft.service";
-/// The label with that service's ports, such as `80:8080,53/udp`.
+/// The label with the ports of the service that a container declares, such as `80:8080,53/udp`.
 pub const PORTS_LABEL: &str = "weft.service.ports";
-/// The label with that service's [`Balance`].
+/// The label with the [`Balance`] of the service that a container declares.
 pub const BALANCE_LABEL: &str = "weft.service.balance";
 /// The label of a container that Docker has paused.
 pub const PAUSED_LABEL: &str = "weft.paused";
-/// The label that chooses among the container's subnets.
+/// The label that chooses which of a container's subnets its declared service gets an address in.
 pub const SUBNET_LABEL: &str = "weft.service.subnet";
 
 /// A service, as applied and as stored on all hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Service {
-    /// Its name in the network's domain: 1 to 63 lower-case letters, digits and hyphens.
+    /// The service's name in the network's domain: 1 to 63 lower-case letters, digits and hyphens.
     pub name: String,
-    /// Its ports; at least one.
+    /// The service's ports; at least one.
     pub ports: Vec<Port>,
     /// The labels that select backends, at least one; a container needs all of them.
     pub labels: BTreeMap<String, String>,
-    /// Its addresses in the network, at most one of each family; none = those that the router allocates.
-    /// A subnet stands for a free address in it.
+    /// The service's addresses in the network, at most one of each family. If empty, the router allocates them. A
+    /// subnet stands for a free address in it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<Cidr>,
 }
@@ -54,7 +55,7 @@ pub struct Definition {
     /// The service.
     #[serde(flatten)]
     pub service: Service,
-    /// Its way in from outside, if any.
+    /// The ports on which the service is published outside the network, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish: Option<Publication>,
 }
@@ -65,19 +66,21 @@ impl From<Service> for Definition {
     }
 }
 
-/// Where clients outside the network reach a service.
+/// The ports and hosts at which clients outside the network reach a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Publication {
     /// The hosts' ports, each with a port of the service as its target.
     pub ports: Vec<Port>,
-    /// The hosts, by nickname or name; with `address`, in order of preference. Empty = all.
+    /// The hosts that publish the ports, by nickname or name; empty for all hosts. With `address`, they are in order of
+    /// preference.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// A floating address that one of them has at a time; none = all their own addresses.
+    /// A floating address that one of the hosts has at a time. If `None`, the ports are published on all addresses of
+    /// the hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
-    /// The interface that gets `address`; none = the one that is in its subnet.
+    /// The interface that gets `address`; `None` for the interface that is in its subnet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
 }
@@ -85,7 +88,8 @@ pub struct Publication {
 /// A [`Definition`] or a [`ServiceStatus`] with the service's [`Options`]. As JSON it has the keys of both.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithOptions<T> {
-    /// The options. They come first, to take their keys before `service` refuses those that it does not know.
+    /// The service's options. This field comes first, so that it consumes its keys before `service` rejects unknown
+    /// ones.
     #[serde(flatten)]
     pub options: Options,
     /// The definition or status.
@@ -93,42 +97,42 @@ pub struct WithOptions<T> {
     pub service: T,
 }
 
-/// The settings of a service that have defaults. A host of release 0.2.0 ignores a service that has any.
+/// The optional settings of a service. A host of release 0.2.0 ignores a service that sets any of them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Options {
-    /// The subnets of the clients that its published ports admit. Empty = all.
+    /// The client subnets that may connect to the service's published ports; empty for all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub publish_from: Vec<Cidr>,
-    /// Whether its published ports lead only to the backends of their own host, which then see the client's address.
+    /// True if published ports lead only to backends on the same host, which then see the client's address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub publish_local: bool,
-    /// How a backend is chosen.
+    /// The method by which the backend of a new connection is chosen.
     #[serde(default, skip_serializing_if = "Balance::is_random")]
     pub balance: Balance,
 }
 
-/// How the backend of a new connection is chosen.
+/// The method by which the backend of a new connection is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Balance {
-    /// At random.
+    /// Chooses a backend at random.
     #[default]
     Random,
-    /// By the client's address, so that one client keeps its backend.
+    /// Chooses by the client's address, so that a client keeps its backend.
     Client,
-    /// At random among those of the client's own host, if it has any.
+    /// Chooses at random among the backends on the client's own host, if it has any.
     Local,
 }
 
 /// An invalid [`Balance`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{0:?} is no way to choose a backend: use random, client or local")]
+#[error("{0:?} is not a balancing method: use random, client or local")]
 pub struct ParseBalanceError(String);
 
 impl Balance {
-    /// Whether it is the default.
+    /// Returns whether this is the default method, [`Self::Random`].
     pub fn is_random(&self) -> bool {
         *self == Self::Random
     }
@@ -148,8 +152,9 @@ impl FromStr for Balance {
     type Err = ParseBalanceError;
 
     fn from_str(text: &str) -> Result<Self, ParseBalanceError> {
-        let mut all = [Self::Random, Self::Client, Self::Local].into_iter();
-        all.find(|balance| balance.to_string().eq_ignore_ascii_case(text.trim()))
+        [Self::Random, Self::Client, Self::Local]
+            .into_iter()
+            .find(|balance| balance.to_string().eq_ignore_ascii_case(text.trim()))
             .ok_or_else(|| ParseBalanceError(text.to_owned()))
     }
 }
@@ -161,9 +166,9 @@ pub struct Port {
     /// The transport protocol.
     #[serde(default)]
     pub protocol: Protocol,
-    /// What clients connect to, not 0.
+    /// The port that clients connect to; not 0.
     pub port: u16,
-    /// Where the containers listen, not 0.
+    /// The port on which the containers listen; not 0.
     pub target: u16,
 }
 
@@ -186,65 +191,70 @@ impl FromStr for Port {
     type Err = ParsePortError;
 
     fn from_str(text: &str) -> Result<Self, ParsePortError> {
-        let wrong = || ParsePortError(text.to_owned());
-        let number = |text: &str| text.parse().ok().filter(|n| *n > 0).ok_or_else(wrong);
-        let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-        let mut known = Protocol::ALL.into_iter();
-        let protocol = known.find(|known| known.label().eq_ignore_ascii_case(protocol));
-        let (port, target) = ports.split_once(':').unwrap_or((ports, ports));
-        Ok(Self { protocol: protocol.ok_or_else(wrong)?, port: number(port)?, target: number(target)? })
+        parse_port(text).ok_or_else(|| ParsePortError(text.to_owned()))
     }
 }
 
-/// `GET /services`: all services.
+/// Parses `PORT[:TARGET][/PROTOCOL]`.
+fn parse_port(text: &str) -> Option<Port> {
+    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let (port, target) = ports.split_once(':').unwrap_or((ports, ports));
+    Some(Port {
+        protocol: Protocol::ALL.into_iter().find(|known| known.label().eq_ignore_ascii_case(protocol))?,
+        port: port.parse::<NonZeroU16>().ok()?.get(),
+        target: target.parse::<NonZeroU16>().ok()?.get(),
+    })
+}
+
+/// The response to `GET /services`: all services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Services {
-    /// Sorted by name.
+    /// The services, sorted by name.
     pub services: Vec<ServiceInfo>,
 }
 
 /// A service and its status, as seen by this host. `PUT /services` returns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceInfo {
-    /// What was applied, with the addresses it got.
+    /// The service as it was applied, with the addresses that it was allocated.
     pub service: Service,
-    /// When it was applied, Unix seconds.
+    /// The time at which the service was applied, in Unix seconds.
     pub since: u64,
     /// The addresses of the containers that connections go to.
     pub backends: Vec<IpAddr>,
-    /// Problems and their remedies, one sentence each.
+    /// The service's faults and their remedies, one sentence each.
     pub trouble: Vec<String>,
 }
 
 impl ServiceInfo {
-    /// How many containers serve it. Each has one address of each family.
+    /// Returns the number of backend containers, each of which has one address of each family.
     pub fn backend_count(&self) -> usize {
         let ipv4 = self.backends.iter().filter(|addr| addr.is_ipv4()).count();
         ipv4.max(self.backends.len() - ipv4)
     }
 }
 
-/// A [`ServiceInfo`] with the further keys that the router sends.
+/// A [`ServiceInfo`] extended by the service's origin, published ports and active host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceStatus {
     /// The service and its backends.
     #[serde(flatten)]
     pub info: ServiceInfo,
-    /// Whether containers' labels declare it.
+    /// True if the service is declared by the labels of containers.
     #[serde(default)]
     pub declared: bool,
-    /// Its way in from outside, if any.
+    /// The ports on which the service is published outside the network, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish: Option<Publication>,
-    /// The host that has its floating address.
+    /// The active host, which currently has the service's floating address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub carrier: Option<Carrier>,
 }
 
-/// [`Services`] with the further keys.
+/// The response to `GET /services`, with a [`ServiceStatus`] for each service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceStatuses {
-    /// Sorted by name.
+    /// The services, sorted by name.
     pub services: Vec<ServiceStatus>,
 }
 
@@ -252,38 +262,38 @@ pub struct ServiceStatuses {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServicesWithOptions {
-    /// Sorted by name.
+    /// The services, sorted by name.
     pub services: Vec<WithOptions<ServiceStatus>>,
-    /// The ingress addresses, from which hosts pass the connections to their published ports on, each with its host's
-    /// nickname. Those of release 0.2.0 are missing.
+    /// The nickname of the host of each ingress address. A host forwards connections to its published ports from that
+    /// address. Hosts of release 0.2.0 are missing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ingress: BTreeMap<IpAddr, String>,
 }
 
 impl ServicesWithOptions {
-    /// The answer with these services and ingress addresses.
+    /// Creates the response from services and ingress addresses.
     pub fn new(services: Vec<WithOptions<ServiceStatus>>, ingress: BTreeMap<IpAddr, String>) -> Self {
         Self { services, ingress }
     }
 }
 
-/// `PUT /backend`: overrides what an engine says of the health of a local container.
+/// The request `PUT /backend`: overrides the health that an engine reports for a local container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetHealth {
     /// Addresses of the container, or else one of its names.
     pub container: Vec<String>,
-    /// Its [`HEALTH_LABEL`]; none = what its engine says.
+    /// The new value of the container's [`HEALTH_LABEL`]; `None` to return to the health that its engine reports.
     pub health: Option<String>,
 }
 
-/// The answer to [`SetHealth`], once all hosts have followed or after some seconds.
+/// The response to [`SetHealth`], sent once all hosts have applied the change or after some seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthSet {
     /// The container's addresses.
     pub addresses: Vec<IpAddr>,
-    /// The services that select it.
+    /// The services that select the container.
     pub services: Vec<String>,
-    /// The nicknames of the hosts within reach that have not followed.
+    /// The nicknames of the reachable hosts that have not applied the change yet.
     pub behind: Vec<String>,
 }
 
@@ -292,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_read_back() {
+    fn service_ports_round_trip_through_text_and_invalid_ones_are_rejected() {
         for (text, shown) in
             [("80", "80/tcp"), ("80:8080", "80:8080/tcp"), ("53/UDP", "53/udp"), ("53:5353/udp", "53:5353/udp")]
         {

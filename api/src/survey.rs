@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
 use crate::report::{Connection, Pending, Reach, TargetStatus};
+use crate::types::DEFAULT_PORT;
 
-/// The hosts that answered, and those that did not.
+/// The response to `GET /survey`: the status of every host that answered, and the hosts that did not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
     /// The hosts that answered, starting with the one that asked.
@@ -21,84 +22,85 @@ pub struct Survey {
 /// The status that a host reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Its permanent name.
+    /// The host's permanent peer name.
     pub name: PeerName,
-    /// Its nickname.
+    /// The host's nickname.
     pub nickname: String,
-    /// Its program's version.
+    /// The version of weft that the host runs.
     pub version: String,
-    /// Its time of day in milliseconds since 1970, when it answered.
+    /// The host's clock when it answered, in Unix milliseconds.
     pub time_ms: u64,
-    /// How far its clock is ahead of the asking host's, in milliseconds.
+    /// The milliseconds by which the host's clock is ahead of the asking host's.
     #[serde(default)]
     pub ahead_ms: i64,
-    /// The MTU of its networks.
+    /// The MTU of the host's networks.
     pub mtu: u16,
-    /// Where it listens, over TCP and UDP.
-    #[serde(default = "usual_port")]
+    /// The TCP and UDP port on which the host listens.
+    #[serde(default = "default_port")]
     pub port: u16,
-    /// Its connections.
+    /// The host's connections.
     pub connections: Vec<Connection>,
-    /// Its configured targets.
+    /// The status of the host's configured targets.
     pub targets: Vec<TargetStatus>,
-    /// A checksum of all names it knows; equal on hosts with the same records.
+    /// A checksum of all DNS records that the host knows; equal on hosts with the same records.
     pub names: String,
-    /// Containers on it that wait for an address.
+    /// The requests of the host's containers that still wait for an address.
     pub pending: Vec<Pending>,
-    /// That host's warnings, one sentence each; missing connections are not included.
+    /// The host's warnings, one sentence each; missing connections are not included.
     pub warnings: Vec<String>,
 }
 
-/// The default for release 0.1.0, which does not report its port.
-const fn usual_port() -> u16 {
-    6783
+/// Returns the port to assume for release 0.1.0, which does not report its port.
+const fn default_port() -> u16 {
+    DEFAULT_PORT
 }
 
 /// A known host that did not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Silent {
-    /// Its permanent name.
+    /// The host's permanent peer name.
     pub name: PeerName,
-    /// Its nickname, if known.
+    /// The host's nickname, if known.
     pub nickname: String,
-    /// Why there is no answer.
+    /// The reason why the host did not answer.
     pub why: Silence,
 }
 
-/// Why a host did not answer.
+/// The reason why a host did not answer a survey.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Silence {
-    /// No connection leads to it.
+    /// No connection leads to the host.
     Unreachable,
-    /// Its release does not support surveys.
+    /// The host's release does not support surveys.
     TooOld,
     /// The request timed out.
     NoAnswer,
 }
 
-/// The answer to `GET /locate/{ip}`: where containers with an address are.
+/// The response to `GET /locate/{ip}`: the locations of the containers that have an address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Located {
-    /// One for each container; several only if two have the same address, or in two networks.
+    /// One location for each container. There are several only if the address is duplicated, or is used in two
+    /// networks.
     pub places: Vec<Place>,
 }
 
-/// Where one container with an address is.
+/// The location of a container: its network, host and MAC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The network it is in.
+    /// The network that the container is in.
     pub network: NetworkKey,
-    /// The bridge of that network on this host; none if this host is not in it.
+    /// The network's bridge on this host; `None` if this host is not in the network.
     pub bridge: Option<String>,
-    /// The MAC of its interface.
+    /// The MAC of the container's interface.
     pub mac: MacAddr,
-    /// The host it is on.
+    /// The peer name of the container's host.
     pub peer: PeerName,
-    /// That host's nickname.
+    /// The nickname of the container's host.
     pub nickname: String,
-    /// How frames get to that host.
+    /// The route by which frames reach the container's host.
     pub reachable: Reach,
-    /// The address.
+    /// The container's address.
     pub address: IpAddr,
 }

@@ -3,77 +3,78 @@
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
-/// How a network admits hosts, as this one knows it.
+/// The response to `GET /trust`: the network's certificate state, as this host knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
     /// The fingerprint of the network's keys; none in a network without certificates.
     pub network: Option<String>,
-    /// What this host may do.
+    /// This host's role, which determines its permissions.
     pub role: Role,
-    /// Whether the network is being converted, and still admits hosts by its password.
+    /// True if the network is being converted to certificates, and still admits hosts by its password.
     pub converting: bool,
-    /// The hosts that the conversion waits for, on the host that has begun it.
+    /// The hosts that the conversion waits for; set only on the host that started it.
     pub awaited: Vec<Host>,
     /// The hosts whose certificates make them admins.
     pub admins: Vec<Host>,
-    /// The hosts that are shut out.
+    /// The hosts that are revoked, and so cannot connect.
     pub revoked: Vec<Host>,
     /// The invitations that can still be redeemed.
     pub invitations: Vec<Invitation>,
 }
 
-/// What a host may do.
+/// The role of a host in a network with certificates, which determines its permissions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Speak for itself.
+    /// A host that may connect and publish only its own state.
     #[default]
     Member,
-    /// Also admit and revoke members, and change objects.
+    /// A member that may also admit and revoke members, and change objects.
     Admin,
-    /// Also make and revoke admins, for it holds the network key.
+    /// A host that has saved the network key, and so may also appoint and revoke admins.
     KeyHolder,
-    /// The same for a while.
+    /// A host with the permissions of [`Self::KeyHolder`] for a limited time, while the network key is unlocked on it.
     Unlocked,
 }
 
-/// A host.
+/// A host's peer name and nickname.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Its name in the mesh.
+    /// The host's peer name.
     pub name: PeerName,
-    /// What people call it, or that name again.
+    /// The host's nickname, or its peer name if no nickname is known.
     pub nickname: String,
 }
 
 /// An invitation, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// Its name.
+    /// The invitation's id, by which it is listed and cancelled.
     pub id: String,
-    /// Unix seconds.
+    /// The time at which the invitation expires, in Unix seconds.
     pub expires: u64,
-    /// Whether it serves any number of hosts.
+    /// True if the invitation is valid for any number of hosts, not just one.
     pub reusable: bool,
 }
 
-/// Gives the network certificates.
+/// The request `POST /trust`: converts the network from a password to certificates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Convert {
-    /// Leave out the hosts that cannot get one now.
+    /// If true, hosts that cannot get a certificate now are left out.
     #[serde(default)]
     pub force: bool,
 }
 
-/// Makes an invitation. A host that is alone, and has no password, begins a network with certificates for it.
+/// The request `POST /invitations`: creates an invitation. A host that is alone and has no password first creates a
+/// network with certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invite {
-    /// For how many seconds it can be redeemed.
+    /// The invitation's lifetime, in seconds.
     pub seconds: u64,
-    /// Whether it serves any number of hosts.
+    /// True if the invitation is valid for any number of hosts, not just one.
     #[serde(default)]
     pub reusable: bool,
-    /// Where new hosts reach this one, as `HOST[:PORT]`, beside the addresses that it advertises.
+    /// The addresses at which new hosts can reach this host, as `HOST[:PORT]`, in addition to those that it advertises.
     #[serde(default)]
     pub addresses: Vec<String>,
 }
@@ -81,56 +82,56 @@ pub struct Invite {
 /// A new invitation.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invited {
-    /// What is known of it.
+    /// The invitation's id, expiry and reusability.
     #[serde(flatten)]
     pub invitation: Invitation,
     /// The secret for `weft join`, which nobody stores.
     pub token: String,
 }
 
-/// Shuts hosts out.
+/// The request `POST /revocations`: revokes hosts, so that they can no longer connect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeHosts {
-    /// Their names or nicknames.
+    /// The names or nicknames of the hosts to revoke.
     pub hosts: Vec<String>,
 }
 
-/// What stays valid of all that revoked admins have signed.
+/// The admissions and objects that stay valid although the admins that signed them were revoked or demoted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
-    /// The hosts that they have admitted.
+    /// The hosts that the former admins admitted.
     pub hosts: Vec<Host>,
-    /// The objects that they have changed last, each as its kind and id.
+    /// The objects that the former admins were the last to change, each as its kind and id.
     pub objects: Vec<String>,
 }
 
 /// The secret of a network key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkKey {
-    /// As `weft admin export` prints it.
+    /// The secret as text, as `weft admin export` prints it.
     pub key: String,
-    /// For how long a host is to hold it, in memory only; without this it is saved.
+    /// The time for which the host holds the key, in memory only. If `None`, the host saves the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
 }
 
 impl NetworkKey {
-    /// How the text of a key begins. The secret follows in hex.
+    /// The prefix of a key's text. The secret follows in hex.
     pub const PREFIX: &str = "weft-network-key-";
 }
 
-/// Has a host forget the network key.
+/// The request `DELETE /trust/key`: makes a host forget the network key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
-    /// Also the one that it has saved.
+    /// If true, the host also deletes the key that it has saved.
     #[serde(default)]
     pub saved: bool,
 }
 
-/// A further network key, for a network that has lost its own.
+/// The request and response of `POST /trust/key`: adds a trusted key to a network that has lost its network key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recover {
-    /// The public key to trust; in a request, none has this host make a new key.
+    /// The public key to trust. In a request, `None` makes this host create a new key.
     #[serde(default)]
     pub public_key: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! All requests and responses except the report, in the order of the paths in `routes`.
+//! Requests and responses about peers, addresses, networks, names, passwords and settings.
 //!
 //! Requests reject unknown fields, so that a typo is an error rather than a silent default. Empty responses are
 //! `204 No Content`; every error response carries a [`Refusal`].
@@ -20,12 +20,12 @@ pub const ENDPOINT_PREFIX: &str = "docker-endpoint:";
 /// The default port of routers, TCP and UDP.
 pub const DEFAULT_PORT: u16 = 6783;
 
-/// The body of every answer with a status of 400 or above.
+/// The body of every response with a status of 400 or above.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// What was wrong, with the values: lower case, no full stop.
+    /// The error message, with the values involved: lower case, no full stop.
     pub error: String,
-    /// What to do about it.
+    /// A suggestion for fixing the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
@@ -34,41 +34,41 @@ pub struct Refusal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Connect {
-    /// `HOST[:PORT]` each, as typed.
+    /// The targets to dial, each as `HOST[:PORT]`.
     pub targets: Vec<String>,
-    /// Whether all other targets are dropped.
+    /// True if all other targets are forgotten.
     #[serde(default)]
     pub replace: bool,
 }
 
-/// `POST /forget`: stop dialling these; live connections stay.
+/// `POST /forget`: stop dialling these targets; open connections stay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Forget {
-    /// `HOST[:PORT]` each, as given to `connect`.
+    /// The targets to forget, each as the `HOST[:PORT]` that was given to `connect`.
     pub targets: Vec<String>,
 }
 
-/// Answer to `POST /reset-prepare`.
+/// The response to `POST /reset-prepare`, which hands this peer's address space to another peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandedOver {
-    /// The peer that took our address space; none if no peer was available.
+    /// The peer that took over this peer's address space; `None` if no peer was available.
     #[serde(default)]
     pub heir: Option<PeerName>,
 }
 
-/// Answer to `DELETE /peer/{peer}`.
+/// The response to `DELETE /peer/{peer}`, which takes over a dead peer's address space.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenOver {
-    /// How many addresses changed owner.
+    /// The number of addresses that changed owner.
     pub addresses: u64,
 }
 
-/// `POST /ip/{container}`: an address for a container; answered when there is one.
+/// `POST /ip/{container}`: allocate an address for a container. The router responds once an address is available.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Allocate {
-    /// The subnet it must come from, in any pool; none = the default subnet.
+    /// The subnet to allocate from, in any pool; `None` for the default subnet.
     #[serde(default)]
     pub subnet: Option<Cidr>,
 }
@@ -81,26 +81,27 @@ pub struct Claim {
     pub cidr: Cidr,
 }
 
-/// Answer to an allocation or a claim.
+/// The response to [`Allocate`] and [`Claim`]: the address that the container now holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
     /// The container's address and the prefix length of its subnet.
     pub cidr: Cidr,
 }
 
-/// Answer to `GET /ip/{container}` (what it holds) and `DELETE /ip/{container}` (what it held).
+/// The response to `GET /ip/{container}` (the addresses that a container holds) and `DELETE /ip/{container}` (the
+/// addresses that were freed).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
     /// Addresses with the prefix lengths of their subnets, in ascending order.
     pub cidrs: Vec<Cidr>,
 }
 
-/// Answer to `GET /holders/{ip}`: which containers of this host hold an address.
+/// The response to `GET /holders/{ip}`: the containers of this host that hold an address.
 ///
 /// At most one for an address in the pool; outside the pool, nothing prevents duplicates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holders {
-    /// In ascending order.
+    /// The containers' ids, in ascending order.
     pub containers: Vec<ContainerId>,
 }
 
@@ -112,7 +113,7 @@ pub struct AddPool {
     pub subnet: Cidr,
 }
 
-/// Answer to `PUT /pool`.
+/// The response to [`AddPool`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
     /// The pool that contains the subnet: the subnet itself, or a larger existing pool.
@@ -130,17 +131,17 @@ pub struct RemovePool {
 /// Response to `GET /network` and `GET /network/{network}`: the parameters needed to attach a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// Its identifier on all peers.
+    /// The network's identifier, the same on all peers.
     pub key: NetworkKey,
-    /// Its number on the wire at present; 0 is the default network.
+    /// The number that currently identifies the network on the wire; 0 is the default network.
     pub number: u32,
     /// The bridge containers are put on.
     pub bridge: String,
-    /// MTU of every interface on it, in bytes.
+    /// The MTU of every interface on the network, in bytes.
     pub mtu: u16,
-    /// Whether the kernel may carry its frames to other hosts (the fast datapath).
+    /// True if the kernel may carry the network's frames to other hosts (the fast datapath).
     pub fast: bool,
-    /// Where containers reach the resolver; none if DNS is off.
+    /// The address at which containers reach the resolver; `None` if DNS is off.
     pub dns: Option<Ipv4Addr>,
     /// The domain names are in, with its trailing dot; none if DNS is off.
     pub domain: Option<String>,
@@ -158,7 +159,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// The subnets in which a container gets an address by default.
+    /// Returns the subnets in which a container gets an address by default.
     pub fn default_subnets(&self) -> impl Iterator<Item = Cidr> + use<> {
         [self.default_subnet, self.default_subnet6].into_iter().flatten()
     }
@@ -170,8 +171,8 @@ impl Network {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JoinNetwork {
-    /// Whether this user's containers send multicast into the network; stored for the code that attaches them.
-    #[serde(default = "yes")]
+    /// True if this user's containers send multicast into the network; stored for the code that attaches them.
+    #[serde(default = "default_multicast")]
     pub multicast: bool,
 }
 
@@ -181,7 +182,7 @@ impl Default for JoinNetwork {
     }
 }
 
-fn yes() -> bool {
+fn default_multicast() -> bool {
     true
 }
 
@@ -190,25 +191,25 @@ fn yes() -> bool {
 pub struct UsedNetwork {
     /// The network.
     pub network: Network,
-    /// The value given when the user joined.
+    /// The value of [`JoinNetwork::multicast`] with which the user joined.
     pub multicast: bool,
 }
 
-/// Answer to `GET /networks/{user}`.
+/// The response to `GET /networks/{user}`: the networks that a user is in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsedNetworks {
-    /// Sorted by key; may be empty.
+    /// The user's networks, sorted by key; may be empty.
     pub networks: Vec<UsedNetwork>,
 }
 
-/// Answer to `GET /networks`: who uses which network on this host.
+/// The response to `GET /networks`: the containers and Docker networks that use networks on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkUsers {
     /// All users, in ascending order.
     pub users: Vec<ContainerId>,
 }
 
-/// `PUT /name`: add a record.
+/// `PUT /name`: add a DNS record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddName {
@@ -220,54 +221,54 @@ pub struct AddName {
     pub addr: IpAddr,
 }
 
-/// `DELETE /name`: remove this peer's records that match every given field.
+/// `DELETE /name`: remove this peer's DNS records that match every given field.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveNames {
-    /// Records with this name; none = any.
+    /// The name that records must have; `None` for any.
     #[serde(default)]
     pub name: Option<String>,
-    /// Records of this container; none = any.
+    /// The container that records must belong to; `None` for any.
     #[serde(default)]
     pub container: Option<ContainerId>,
-    /// Records with this address; none = any.
+    /// The address that records must have; `None` for any.
     #[serde(default)]
     pub addr: Option<IpAddr>,
-    /// Only the suspended records of stopped containers.
+    /// If true, only the suspended records of stopped containers are removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspended: bool,
 }
 
-/// Answer to `DELETE /name`.
+/// The response to [`RemoveNames`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedNames {
-    /// How many records were removed.
+    /// The number of records that were removed.
     pub removed: u64,
 }
 
-/// Answer to `GET /name/{name}`.
+/// The response to `GET /name/{name}`: the addresses that a name resolves to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// At least one address; an unknown name is refused with 404.
     pub addresses: Vec<IpAddr>,
 }
 
-/// `PUT /binding`: a container's interface has this MAC and these addresses, and no others. Other peers
-/// know where it is before it sends anything. Idempotent.
+/// `PUT /binding`: register the MAC and all addresses of a container's interface, so that other peers know its location
+/// before it sends anything. Idempotent.
 ///
 /// The binding is dropped when the container's last address is freed, or when the port has been missing for a while.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bind {
-    /// Whose interface it is.
+    /// The container that has the interface.
     pub container: ContainerId,
-    /// The network it is on.
+    /// The network that the interface is on.
     pub network: NetworkKey,
-    /// Its MAC.
+    /// The interface's MAC.
     pub mac: MacAddr,
-    /// The host's end of it, a port of the bridge; it need not exist yet.
+    /// The host's end of the interface, a port of the bridge; it need not exist yet.
     pub port: String,
-    /// Its addresses, at most [`Bind::MAX_ADDRESSES`].
+    /// The interface's addresses, at most [`Bind::MAX_ADDRESSES`].
     pub addresses: Vec<IpAddr>,
 }
 
@@ -280,7 +281,7 @@ impl Bind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unbind {
-    /// Whose interface it was.
+    /// The container that had the interface.
     pub container: ContainerId,
 }
 
@@ -290,9 +291,9 @@ pub struct Unbind {
 pub struct Expose {
     /// An address that [`ContainerId::EXPOSE`] holds, and its subnet's prefix length.
     pub cidr: Cidr,
-    /// Whether traffic between the subnet and the rest of the world is masqueraded.
+    /// True if traffic between the subnet and the rest of the world is masqueraded.
     pub masquerade: bool,
-    /// Whether the host becomes the containers' gateway to the outside. They then see the real source address of
+    /// True if the host becomes the containers' gateway to the outside. They then see the real source address of
     /// clients that connect through a published port or a service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gateway: bool,
@@ -306,24 +307,24 @@ pub struct Hide {
     pub cidr: Cidr,
 }
 
-/// How much a router logs.
+/// The verbosity of a router's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogLevel {
-    /// Errors only.
+    /// Logs only errors.
     Error,
-    /// Also warnings.
+    /// Logs errors and warnings.
     Warning,
-    /// Also state changes.
+    /// Logs errors, warnings and state changes.
     Info,
-    /// Everything that helps with debugging.
+    /// Logs everything that helps with debugging.
     Debug,
 }
 
-/// The router's new log level.
+/// `PUT /log-level`: change the router's log level until it exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetLogLevel {
-    /// Lines of this level and above.
+    /// The least severe level that is logged.
     pub level: LogLevel,
 }
 
@@ -338,18 +339,19 @@ pub struct Settings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeSetting {
-    /// As it would be typed, lists with commas; empty for the default.
+    /// The new value as it would be typed, with commas in a list; empty for the default.
     pub value: String,
 }
 
-/// One setting.
+/// A setting of the router, with its value and the value's source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
     /// The long flag without its dashes, or `peers`.
     pub name: String,
-    /// As it would be typed, lists with commas; for a password, only that one is set.
+    /// The value as it would be typed, with commas in a list. For a password, it shows only whether one is set.
     pub value: String,
-    /// `default`, `command line`, `weft set`, a variable, or a key with the path of the configuration file.
+    /// The value's source: `default`, `the network`, `command line`, `weft set`, a variable, or a key with the path of
+    /// the configuration file.
     pub from: String,
 }
 
@@ -364,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_left_out_may_be_left_out() {
+    fn optional_fields_may_be_omitted() {
         assert_eq!(serde_json::from_str::<Allocate>("{}").unwrap(), Allocate::default());
         assert_eq!(serde_json::from_str::<RemoveNames>("{}").unwrap(), RemoveNames::default());
         let handed: HandedOver = serde_json::from_str("{}").unwrap();

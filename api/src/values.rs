@@ -7,97 +7,117 @@ use std::path::{Path, PathBuf};
 
 /// Decodes a file saved as UTF-8, UTF-16, or Windows' Western code page.
 pub fn decoded(bytes: &[u8]) -> String {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
-    };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => wide(bytes, u16::from_le_bytes),
-        [0, first, ..] if *first != 0 => wide(bytes, u16::from_be_bytes),
-        _ => narrow(bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
+        [0, first, ..] if *first != 0 => decode_utf16(bytes, u16::from_be_bytes),
+        _ => decode_8_bit(bytes),
     }
 }
 
-/// Decodes a variable, which may hold such a file with its zero bytes stripped by the shell. None if the original text
-/// cannot be recovered.
+/// Decodes an environment variable, which may hold a UTF-16 file with its zero bytes stripped by the shell. Returns
+/// `None` if the original text cannot be recovered.
 pub fn decoded_variable(bytes: &[u8]) -> Option<String> {
     match bytes {
-        [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] => rest.is_ascii().then(|| narrow(rest)),
-        _ => Some(narrow(bytes)),
+        [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] => {
+            if rest.is_ascii() {
+                Some(decode_8_bit(rest))
+            } else {
+                None
+            }
+        }
+        _ => Some(decode_8_bit(bytes)),
     }
 }
 
-fn narrow(bytes: &[u8]) -> String {
-    let western = |byte: &u8| {
-        let high = byte.checked_sub(0x80).map(usize::from);
-        let special = high.and_then(|high| WINDOWS_1252.chars().nth(high));
-        special.unwrap_or_else(|| char::from(*byte))
-    };
+/// Decodes UTF-8, or Windows-1252 if the bytes are not valid UTF-8.
+fn decode_8_bit(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).to_owned(),
-        Err(_) => bytes.iter().map(western).collect(),
+        Err(_) => bytes.iter().copied().map(decode_windows_1252).collect(),
     }
+}
+
+fn decode_windows_1252(byte: u8) -> char {
+    byte.checked_sub(0x80).and_then(|index| WINDOWS_1252.chars().nth(index.into())).unwrap_or_else(|| char::from(byte))
+}
+
+fn decode_utf16(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> String {
+    let units = bytes.chunks_exact(2).map(|pair| read_unit([pair[0], pair[1]]));
+    char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
 }
 
 /// Strips stray surrounding characters: blanks, line ends, a byte order mark.
 pub fn trimmed(text: &str) -> &str {
-    text.trim_matches(is_around)
+    text.trim_matches(is_padding)
 }
 
-/// Also strips surrounding quotes, which `docker run --env-file` keeps.
+/// Strips what [`trimmed`] strips, and also surrounding quotes, which `docker run --env-file` keeps.
 pub fn unquoted(text: &str) -> &str {
     let text = trimmed(text);
-    let inner = ['"', '\''].into_iter().find_map(|mark| {
-        let inner = text.strip_prefix(mark)?.strip_suffix(mark)?;
-        (!inner.contains(mark)).then_some(inner)
-    });
-    inner.map_or(text, trimmed)
+    for quote in ['"', '\''] {
+        if let Some(inner) = text.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {
+            if !inner.contains(quote) {
+                return trimmed(inner);
+            }
+        }
+    }
+    text
 }
 
 /// Strips a trailing comment, as in `6783 # as usual`: environment files keep what a shell would drop. A number is not
 /// a comment, as in `web #1`.
 pub fn without_remark(text: &str) -> &str {
-    let (mut quoted, mut before) = (None, ' ');
+    let mut open_quote = None;
+    let mut previous = ' ';
     for (at, c) in text.char_indices() {
-        let behind = text.get(at + c.len_utf8()..).unwrap_or_default();
-        match quoted {
-            Some(mark) if c == mark => quoted = None,
-            None if matches!(c, '"' | '\'') && !before.is_alphanumeric() => quoted = Some(c),
-            None if c == '#' && before.is_whitespace() && !behind.starts_with(|c: char| c.is_ascii_digit()) => {
+        let following = text.get(at + c.len_utf8()..).unwrap_or_default();
+        match open_quote {
+            Some(mark) if c == mark => open_quote = None,
+            None if matches!(c, '"' | '\'') && !previous.is_alphanumeric() => open_quote = Some(c),
+            None if c == '#' && previous.is_whitespace() && !following.starts_with(|c: char| c.is_ascii_digit()) => {
                 return text.get(..at).unwrap_or_default();
             }
             Some(_) | None => {}
         }
-        before = c;
+        previous = c;
     }
     text
 }
 
-/// The values of a list with blanks, commas, semicolons or line ends between them, and perhaps brackets around it.
+/// Splits a list whose values are separated by blanks, commas, semicolons or line ends. The list may be in brackets.
 pub fn listed(text: &str) -> impl Iterator<Item = &str> {
-    let between = |c: char| is_around(c) || matches!(c, ',' | ';');
-    let words = in_brackets(unquoted(text)).split(between).map(unquoted);
-    words.filter(|word| !word.is_empty())
+    strip_list_brackets(unquoted(text))
+        .split(|c: char| is_padding(c) || matches!(c, ',' | ';'))
+        .map(unquoted)
+        .filter(|word| !word.is_empty())
 }
 
 /// Strips the brackets of a JSON or YAML list, but not those of an IPv6 address.
-fn in_brackets(text: &str) -> &str {
-    let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
-    let is_list = |inner: &&str| {
-        let mut open = 0_i32;
-        let are_a_pair = inner.chars().all(|c| {
-            open += i32::from(c == '[') - i32::from(c == ']');
-            open >= 0
-        });
-        let is_address = inner.contains(':') && !inner.contains([',', ';', '/', '"', '\'', ' ']);
-        are_a_pair && !is_address
+fn strip_list_brackets(text: &str) -> &str {
+    let Some(inner) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) else {
+        return text;
     };
-    inner.filter(is_list).unwrap_or(text)
+    let is_address = inner.contains(':') && !inner.contains([',', ';', '/', '"', '\'', ' ']);
+    // In `[a],[b]`, the first and the last bracket are not a pair.
+    if is_address || has_unmatched_closing_bracket(inner) { text } else { inner }
 }
 
-/// The path of a socket, which may be written as in DOCKER_HOST: `unix:///run/weft/weft.sock`.
+fn has_unmatched_closing_bracket(text: &str) -> bool {
+    let mut depth = 0_usize;
+    for c in text.chars() {
+        match c {
+            '[' => depth += 1,
+            ']' if depth == 0 => return true,
+            ']' => depth -= 1,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Returns the path of a socket, which may be written as in DOCKER_HOST: `unix:///run/weft/weft.sock`.
 pub fn socket(path: PathBuf) -> PathBuf {
     match path.strip_prefix("unix:") {
         Ok(below_root) => Path::new("/").join(below_root),
@@ -111,8 +131,8 @@ pub fn secret(text: &str) -> &str {
     lines.find(|line| !line.is_empty()).unwrap_or_default()
 }
 
-/// Escapes, as JSON does, whatever could begin a new line or drive a terminal. Text from a user, a file or another host
-/// is printed through this, so that it cannot pass for weft's own words.
+/// Escapes, as JSON does, every character that could start a new line or control a terminal. Text from a user, a file
+/// or another host is printed through this, so that it cannot be mistaken for weft's own output.
 pub fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for c in text.chars() {
@@ -126,17 +146,18 @@ pub fn one_line(text: &str) -> String {
     line
 }
 
-/// Whether this is a control character, a line or paragraph separator, or a change of the writing direction.
+/// Returns whether `c` is a control character, a line or paragraph separator, or a change of the writing direction.
 fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-fn is_around(c: char) -> bool {
+/// Returns whether `c` is invisible padding that may surround a value.
+fn is_padding(c: char) -> bool {
     c.is_whitespace() || c.is_control() || c == BYTE_ORDER_MARK || c == ZERO_WIDTH_SPACE
 }
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
-/// Comes along when a value is copied from a web page.
+/// An invisible character that values copied from a web page often contain.
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
 /// The Windows-1252 characters for bytes 0x80 to 0x9f; the other bytes match Unicode.
 const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
@@ -152,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn one_text_is_the_same_from_every_editor() {
+    fn every_supported_encoding_decodes_to_the_same_text() {
         let text = "Käse-7€\r\n";
         let western = b"K\xe4se-7\x80\r\n".to_vec();
         for saved in [
@@ -168,20 +189,22 @@ mod tests {
         }
     }
 
+    /// Decodes a variable that a shell has filled from a UTF-16 file with this text.
+    fn through_shell(text: &str) -> Option<String> {
+        let mut saved = utf16(&format!("\u{feff}{text}"), u16::to_le_bytes);
+        saved.retain(|byte| *byte != 0);
+        decoded_variable(&saved)
+    }
+
     #[test]
-    fn a_variable_holds_what_the_shell_left_of_a_file() {
-        let left = |text: &str| {
-            let mut saved = utf16(&format!("\u{feff}{text}"), u16::to_le_bytes);
-            saved.retain(|byte| *byte != 0);
-            decoded_variable(&saved)
-        };
-        assert_eq!(left("s3cret\r").as_deref().map(secret), Some("s3cret"));
-        assert_eq!(left("pässword"), None);
+    fn utf16_without_zero_bytes_is_recovered_only_if_it_is_ascii() {
+        assert_eq!(through_shell("s3cret\r").as_deref().map(secret), Some("s3cret"));
+        assert_eq!(through_shell("pässword"), None);
         assert_eq!(decoded_variable("ä".as_bytes()).as_deref(), Some("ä"));
     }
 
     #[test]
-    fn what_surrounds_a_value_is_no_part_of_it() {
+    fn padding_quotes_and_list_brackets_are_stripped() {
         for text in ["6783", " 6783\r", "\u{feff}6783\n", "\"6783\"", "' 6783 '"] {
             assert_eq!(unquoted(text), "6783", "{text:?}");
         }
@@ -198,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remark_is_no_part_of_a_value() {
+    fn a_trailing_comment_is_stripped() {
         for (text, value) in [
             ("6783 # as usual", "6783 "),
             ("\"6783\" #as usual", "\"6783\" "),
@@ -221,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_keeps_all_that_is_in_it() {
+    fn a_secret_is_the_first_non_blank_line_with_its_quotes_and_separators() {
         assert_eq!(secret("\"a b\" ,;'"), "\"a b\" ,;'");
         assert_eq!(secret("\r\n first \r\nsecond"), "first");
         assert_eq!(secret(" \n"), "");
@@ -229,7 +252,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             let _ = secret(&decoded(&bytes));
             let _ = decoded_variable(&bytes);
         }

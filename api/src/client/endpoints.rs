@@ -4,43 +4,44 @@ mod older_router;
 
 use hyper::Method;
 
-use super::{Called, Client, unless_older};
+use super::{Called, Client, default_if_unsupported};
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// Gives a container its record, or adds to that. Waits for addresses as long as the request says.
+    /// Creates or extends a container's record. Waits for addresses up to [`Attach::timeout_ms`].
     pub async fn attach(&self, container: &ContainerId, request: &Attach) -> Called<Attached> {
         let path = routes::endpoint(container);
-        let answer = if request.is_made {
-            self.ask(Method::PUT, &path, Some(request)).await
+        let response = if request.is_made {
+            self.fetch(Method::PUT, &path, Some(request)).await
         } else {
-            self.ask_peers(Method::PUT, &path, request).await
+            self.fetch_from_peers(Method::PUT, &path, request).await
         };
-        match answer {
+        match response {
             Err(error) if error.is_of_another_release() => older_router::attach(self, container, request).await,
-            answer => answer,
+            response => response,
         }
     }
 
-    /// Ends a container's record, or a part of it.
+    /// Deletes a container's record, or a part of it.
     pub async fn detach(&self, container: &ContainerId, request: &Detach) -> Called<()> {
-        match self.tell(Method::DELETE, &routes::endpoint(container), Some(request)).await {
+        match self.send(Method::DELETE, &routes::endpoint(container), Some(request)).await {
             Err(error) if error.is_of_another_release() => older_router::detach(self, container, request).await,
-            answer => answer,
+            response => response,
         }
     }
 
-    /// Tells the router all that an engine has. A router of an earlier release frees nothing; its successor does.
+    /// Reports an engine's current containers, so that the router can delete stale records. A router of an earlier
+    /// release deletes nothing; the stale records remain until it is upgraded.
     pub async fn sync(&self, request: &Sync) -> Called<Synced> {
-        unless_older(self.ask(Method::PUT, routes::ENDPOINTS, Some(request)).await)
+        default_if_unsupported(self.fetch(Method::PUT, routes::ENDPOINTS, Some(request)).await)
     }
 
-    /// The records of this host.
+    /// Returns the records of this host's containers.
     pub async fn endpoints(&self) -> Called<Endpoints> {
         match self.get(routes::ENDPOINTS).await {
             Err(error) if error.is_of_another_release() => Ok(older_router::endpoints(self.status().await?)),
-            answer => answer,
+            response => response,
         }
     }
 }

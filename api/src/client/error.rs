@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::{MAX_ANSWER, UNKNOWN_STATUS};
+use super::{MAX_RESPONSE_BYTES, UNKNOWN_CALL_STATUS};
 use crate::types::Refusal;
 
-/// Why a call failed.
+/// The error of a failed API call.
 #[derive(Debug, Error)]
 pub enum CallError {
     /// The socket does not exist, or nothing listens on it.
@@ -18,7 +18,7 @@ pub enum CallError {
         /// The socket tried.
         socket: PathBuf,
     },
-    /// No permission to open the socket.
+    /// The caller has no permission to open the socket.
     #[error("no permission to open {}: run this as root", socket.display())]
     Permission {
         /// The socket tried.
@@ -47,12 +47,12 @@ pub enum CallError {
         source: hyper::Error,
     },
     /// The response exceeds the size limit.
-    #[error("the answer to {path} is longer than {MAX_ANSWER} bytes")]
+    #[error("the answer to {path} is longer than {MAX_RESPONSE_BYTES} bytes")]
     TooLong {
         /// The path called.
         path: String,
     },
-    /// The answer is not in the form this version expects.
+    /// The response does not have the form that this version expects.
     #[error("the router's answer to {path} cannot be read ({source}): do `weft version` and the router agree?")]
     Unreadable {
         /// The path called.
@@ -63,35 +63,35 @@ pub enum CallError {
     /// The router refused the request.
     #[error("{}", refusal.error)]
     Refused {
-        /// HTTP status, 400 or above; 405 where the router does not know the call.
+        /// The HTTP status, 400 or above; 405 if the router does not know the call.
         status: u16,
-        /// Why, and what to do.
+        /// The router's error message and hint.
         refusal: Refusal,
     },
 }
 
 impl CallError {
-    /// Whether the router reported that the resource does not exist.
+    /// Returns whether the router reported that the resource does not exist.
     pub const fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status: 404, .. })
     }
 
-    /// Whether the router is down or unresponsive, so that a retry may succeed.
+    /// Returns whether the router is down or unresponsive, so that a retry may succeed.
     pub const fn is_absence(&self) -> bool {
         matches!(self, Self::NotRunning { .. } | Self::Silent { .. } | Self::Broken { .. })
     }
 
-    /// Whether the router does not know the call.
+    /// Returns whether the router does not know the call, because it is of another release.
     pub const fn is_of_another_release(&self) -> bool {
-        matches!(self, Self::Refused { status: UNKNOWN_STATUS, .. })
+        matches!(self, Self::Refused { status: UNKNOWN_CALL_STATUS, .. })
     }
 
-    /// Whether the router reported a conflict.
+    /// Returns whether the router reported a conflict (status 409).
     pub const fn is_conflict(&self) -> bool {
         matches!(self, Self::Refused { status: 409, .. })
     }
 
-    /// A suggested fix, if the message does not include one.
+    /// Returns the fix that the router suggests, if it sent one apart from the message.
     pub fn hint(&self) -> Option<&str> {
         let Self::Refused { refusal, .. } = self else {
             return None;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hyper::Method;
 
-use super::{Called, Client, Waits, emit, unless_older};
+use super::{Called, Client, Waits, default_if_unsupported, encode_body};
 use crate::bypass::Bypasses;
 use crate::policy::{
     AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies, TestedPolicies,
@@ -13,14 +13,14 @@ use crate::policy::{
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// The policies in force.
+    /// Returns the policies in force.
     pub async fn policies(&self) -> Called<Policies> {
         self.get(routes::POLICIES).await
     }
 
     /// Applies policies on all hosts, or reports what they would select.
     pub async fn apply_policies(&self, request: &ApplyPolicies) -> Called<AppliedPolicies> {
-        self.ask(Method::PUT, routes::POLICIES, Some(request)).await
+        self.fetch(Method::PUT, routes::POLICIES, Some(request)).await
     }
 
     /// Removes a policy on all hosts.
@@ -30,17 +30,18 @@ impl Client {
 
     /// Tests whether policies allow a new connection.
     pub async fn test_policies(&self, request: &TestPolicies) -> Called<TestedPolicies> {
-        self.ask(Method::POST, routes::POLICIES_TEST, Some(request)).await
+        self.fetch(Method::POST, routes::POLICIES_TEST, Some(request)).await
     }
 
-    /// The traffic that policies recently denied on this host.
+    /// Returns the traffic that policies recently denied on this host.
     pub async fn denied_traffic(&self) -> Called<DeniedTraffic> {
         self.get(routes::POLICIES_DENIED).await
     }
 
-    /// The containers that have networks on which no policy applies; none if the router does not look for them.
+    /// Returns the containers that are also on networks where no policy applies. The list is empty if the router's
+    /// release does not detect them.
     pub async fn bypasses(&self) -> Called<Bypasses> {
-        unless_older(self.get(routes::BYPASSES).await)
+        default_if_unsupported(self.get(routes::BYPASSES).await)
     }
 
     /// Updates a container's engine labels and operator labels, where given, and waits until its policies are in force.
@@ -53,13 +54,13 @@ impl Client {
     ) -> Called<FormerLabels> {
         let path = routes::labels(container);
         let request = SetLabels { engine: engine.map(selectable), operator };
-        let body = emit(&path, Some(&request))?;
-        let answer = self.call(Method::PUT, &path, body, Waits::Router).await;
-        let answer = unless_older(answer)?;
+        let body = encode_body(&path, Some(&request))?;
+        let response = self.call(Method::PUT, &path, body, Waits::Router).await;
+        let response = default_if_unsupported(response)?;
         // An older router does not return the former labels.
-        match answer.is_empty() {
+        match response.is_empty() {
             true => Ok(FormerLabels::default()),
-            false => self.parse(&path, &answer),
+            false => self.parse(&path, &response),
         }
     }
 }

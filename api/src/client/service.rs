@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use super::{Called, Client, NOTHING, unless_older};
+use super::{Called, Client, NO_BODY, default_if_unsupported};
 use crate::service::{
     Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services, ServicesWithOptions,
     SetHealth, WithOptions,
@@ -10,49 +10,49 @@ use crate::service::{
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// All services.
+    /// Returns all services with their backends.
     pub async fn services(&self) -> Called<Services> {
         self.get(routes::SERVICES).await
     }
 
     /// Creates or replaces a service on all hosts. Waits indefinitely for an address.
     pub async fn apply_service(&self, service: &Service) -> Called<ServiceInfo> {
-        self.ask_peers(Method::PUT, routes::SERVICES, service).await
+        self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
     }
 
-    /// As [`Self::services`], with what they publish.
+    /// Returns all services with their backends and published ports.
     pub async fn service_statuses(&self) -> Called<ServiceStatuses> {
         self.get(routes::SERVICES).await
     }
 
-    /// As [`Self::apply_service`], with what it publishes.
+    /// Creates or replaces a service like [`Self::apply_service`], including its published ports.
     pub async fn define_service(&self, service: &Definition) -> Called<ServiceStatus> {
-        self.ask_peers(Method::PUT, routes::SERVICES, service).await
+        self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
     }
 
-    /// As [`Self::service_statuses`], with their options.
+    /// Returns all services with their backends, published ports and options.
     pub async fn services_with_options(&self) -> Called<ServicesWithOptions> {
         self.get(routes::SERVICES).await
     }
 
-    /// As [`Self::define_service`], with its options.
+    /// Creates or replaces a service like [`Self::apply_service`], including its published ports and options.
     pub async fn define_service_with_options(
         &self,
         service: &WithOptions<Definition>,
     ) -> Called<WithOptions<ServiceStatus>> {
-        self.ask_peers(Method::PUT, routes::SERVICES, service).await
+        self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
     }
 
-    /// Drains a local container or ends that, and waits for the other hosts.
+    /// Drains a local container or stops draining it, and waits for the other hosts to apply the change.
     pub async fn set_health(&self, request: &SetHealth) -> Called<HealthSet> {
-        self.ask_peers(Method::PUT, routes::BACKEND, request).await
+        self.fetch_from_peers(Method::PUT, routes::BACKEND, request).await
     }
 
     /// Waits up to a few seconds until a local container can reach services. Does not wait if the router does not
     /// support services.
     pub async fn reach_services(&self, container: &ContainerId) -> Called<()> {
         let path = routes::service_client(container);
-        unless_older(self.tell(Method::GET, &path, NOTHING).await)
+        default_if_unsupported(self.send(Method::GET, &path, NO_BODY).await)
     }
 
     /// Removes a service on all hosts.

@@ -12,7 +12,7 @@ use thiserror::Error;
 
 use crate::{Cidr, ParseCidrError};
 
-/// Which address is wanted.
+/// A request for an address: an exact address, any address of a subnet, or the default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AddressSpec {
     /// Exactly this address.
@@ -23,10 +23,10 @@ pub enum AddressSpec {
     DefaultSubnet,
 }
 
-/// Why text is not a valid address request.
+/// An error from parsing an [`AddressSpec`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ParseAddressError {
-    /// The part after `ip:` or `net:` is no CIDR.
+    /// The part after `ip:` or `net:` is not a valid CIDR.
     #[error("{0}")]
     Cidr(#[from] ParseCidrError),
     /// A single address was meant, but the prefix length is missing.
@@ -38,8 +38,9 @@ pub enum ParseAddressError {
 }
 
 impl AddressSpec {
-    /// One request for each address that this one stands for. A host `without_ipv6` leaves that family out of the
-    /// default, unless nothing would remain: the attempt then says what is wrong.
+    /// Expands [`Self::DefaultSubnet`] into one request for each default subnet, and returns any other request as it
+    /// is. `without_ipv6` omits the IPv6 subnets, unless no subnet would remain: the attempt to use one then reports
+    /// the error.
     pub fn resolve(self, default_subnets: impl Iterator<Item = Cidr>, without_ipv6: bool) -> Vec<Self> {
         let mut subnets: Vec<Cidr> = default_subnets.collect();
         if self != Self::DefaultSubnet || subnets.is_empty() {
@@ -51,12 +52,12 @@ impl AddressSpec {
         subnets.into_iter().map(Self::Subnet).collect()
     }
 
-    /// Whether a held address matches this request.
+    /// Returns whether an address that a container holds satisfies this request.
     pub fn selects(self, held: Cidr, mut default_subnets: impl Iterator<Item = Cidr>) -> bool {
         match self {
             Self::Exact(cidr) => cidr.addr() == held.addr(),
             Self::Subnet(subnet) => subnet.contains(held.addr()),
-            Self::DefaultSubnet => default_subnets.any(|s| s.contains(held.addr())),
+            Self::DefaultSubnet => default_subnets.any(|subnet| subnet.contains(held.addr())),
         }
     }
 }
@@ -114,12 +115,22 @@ mod tests {
         assert_eq!(both[1].resolve([ipv4].into_iter(), true), both[1..]);
     }
 
+    fn error(text: &str) -> String {
+        text.parse::<AddressSpec>().unwrap_err().to_string()
+    }
+
+    /// Returns whether the request `text` selects `held`, on a host with default subnets of both families.
+    fn selects(text: &str, held: Cidr) -> bool {
+        let default_subnets = ["10.32.0.0/12", "fd57:1::/64"].map(|subnet| subnet.parse().unwrap());
+        spec(text).selects(held, default_subnets.into_iter())
+    }
+
     fn spec(text: &str) -> AddressSpec {
         text.parse().unwrap()
     }
 
     #[test]
-    fn the_four_forms_are_understood() {
+    fn all_four_forms_of_an_address_request_are_parsed() {
         let cidr: Cidr = "10.2.1.7/24".parse().unwrap();
         assert_eq!(spec("10.2.1.7/24"), AddressSpec::Exact(cidr));
         assert_eq!(spec("ip:10.2.1.7/24"), AddressSpec::Exact(cidr));
@@ -131,8 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_explained() {
-        let error = |text: &str| text.parse::<AddressSpec>().unwrap_err().to_string();
+    fn invalid_address_requests_get_specific_errors() {
         assert_eq!(error("10.2.1.7"), "10.2.1.7 has no prefix length: write 10.2.1.7/N, N being that of its subnet");
         assert_eq!(error("net:10.2.1.7/24"), "10.2.1.7/24 is not a subnet: bits after the first 24 are set");
         assert_eq!(error("web"), "\"web\" is not an address with a prefix length, such as 10.32.0.7/12");
@@ -140,10 +150,8 @@ mod tests {
     }
 
     #[test]
-    fn held_addresses_are_selected_by_what_was_asked() {
+    fn a_request_selects_only_held_addresses_that_satisfy_it() {
         let held = "10.32.0.9/12".parse().unwrap();
-        let default = ["10.32.0.0/12", "fd57:1::/64"].map(|text| text.parse().unwrap());
-        let selects = |text, held| spec(text).selects(held, default.into_iter());
         assert!(selects("net:default", held));
         assert!(selects("net:default", "fd57:1::9/64".parse().unwrap()));
         assert!(!selects("net:default", "fd57:2::9/64".parse().unwrap()));
@@ -156,13 +164,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn display_is_read_back(addr: IpAddr, prefix in 0_u8..=32) {
+        fn an_exact_address_request_round_trips_through_text(addr: IpAddr, prefix in 0_u8..=32) {
             let spec = AddressSpec::Exact(Cidr::new(addr, prefix).unwrap());
             prop_assert_eq!(spec.to_string().parse(), Ok(spec));
         }
 
         #[test]
-        fn no_text_panics(text in "(ip:|net:)?[0-9a-f.:/]{0,20}") {
+        fn parsing_arbitrary_text_never_panics(text in "(ip:|net:)?[0-9a-f.:/]{0,20}") {
             let _ = text.parse::<AddressSpec>();
         }
     }

@@ -1,4 +1,4 @@
-//! Who a record belongs to. The state and the API have only ids, so this file alone knows how an id tells its owner.
+//! The owner of a container's record. The state and the API have only ids, and only this file derives owners from them.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::{ENDPOINT_PREFIX, is_engine_id};
 use crate::{ContainerId, ContainerIdError};
 
-/// Who decides when a record ends.
+/// The kind of thing that a record belongs to, which decides when the record is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -16,11 +16,11 @@ pub enum Owner {
     Docker,
     /// A container's interface to a Docker network.
     DockerEndpoint,
-    /// An address for such an interface. dockerd asks for it without saying which container it is for.
+    /// An address for a container's interface to a Docker network. dockerd requests it without naming the container.
     DockerAddress,
     /// An address that a Docker network has set aside, such as its gateway's.
     DockerReserved,
-    /// A Docker network, which keeps the host in one of weft's.
+    /// A Docker network, which keeps the host in one of weft's networks.
     DockerNetwork,
     /// An address that a swarm's manager has given to a task, wherever that runs.
     SwarmAddress,
@@ -32,9 +32,10 @@ pub enum Owner {
     Cni,
     /// A process: `pid-NUMBER-START`.
     Process,
-    /// A network namespace: `netns:PATH`. One that is made anew at the same path is the same container.
+    /// A network namespace: `netns:PATH`. A namespace that is created again at the same path counts as the same
+    /// container.
     Namespace,
-    /// The host itself, and whatever else ends only by a command.
+    /// The host itself, and any other record that only an operator's command deletes.
     Operator,
 }
 
@@ -52,7 +53,7 @@ impl Owner {
         Self::Namespace,
     ];
 
-    /// The owner of the record with this id.
+    /// Returns the owner of the record with this id.
     pub fn of(id: &str) -> Self {
         if is_engine_id(id) {
             return Self::Docker;
@@ -60,7 +61,7 @@ impl Owner {
         Self::PREFIXED.into_iter().find(|owner| id.starts_with(owner.prefix())).unwrap_or(Self::Operator)
     }
 
-    /// The id of the record that this owner knows by `key`.
+    /// Returns the record id for `key`, which is this owner's own identifier for the record.
     ///
     /// # Errors
     /// The key is too long, or has blanks or control characters.
@@ -68,17 +69,21 @@ impl Owner {
         ContainerId::new(format!("{}{key}", self.prefix()))
     }
 
-    /// The key by which this owner knows a record; none if the record is another's.
+    /// Returns this owner's own identifier for a record, or `None` if the record belongs to another owner.
     pub fn key(self, id: &str) -> Option<&str> {
-        id.strip_prefix(self.prefix()).filter(|_| Self::of(id) == self)
+        if Self::of(id) != self {
+            return None;
+        }
+        id.strip_prefix(self.prefix())
     }
 
-    /// How long the owner must have lacked a record before the router ends it; none if only a command ends it.
+    /// Returns the grace period: how long a record must be missing from its owner's reports before the router deletes
+    /// it. Returns `None` if only a command deletes it.
     ///
-    /// An owner's list trails its calls to the router, so most records must be missing from two reports.
+    /// An owner's list lags behind its calls to the router, so most records must be missing from two reports.
     pub fn grace(self) -> Option<Duration> {
         let seconds = match self {
-            // The kernel is the witness, and an attachment never outlives its interface.
+            // The kernel's state does not lag, and an attachment never outlives its interface.
             Self::Cni | Self::Namespace => 0,
             Self::Docker | Self::DockerEndpoint | Self::Process => 5,
             // dockerd lists a new network late, and asks again for the addresses of containers that it restarts.
@@ -110,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_tells_the_owner_and_the_key_that_it_was_made_of() {
+    fn owner_and_key_are_recovered_from_a_record_id() {
         for owner in Owner::PREFIXED {
             let id = owner.id("a1").unwrap();
             assert_eq!((Owner::of(id.as_str()), owner.key(id.as_str())), (owner, Some("a1")));

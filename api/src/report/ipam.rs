@@ -12,13 +12,13 @@ pub struct Ipam {
     pub status: String,
     /// All addresses of the pool.
     pub range: Cidr,
-    /// Where addresses come from unless another subnet is asked for.
+    /// The subnet that addresses are allocated from unless a request names another.
     pub default_subnet: Cidr,
     /// Each peer's share, this peer first; empty before the ring exists.
     pub owners: Vec<Owner>,
-    /// How many addresses are held on this host.
+    /// The number of addresses that are held on this host.
     pub active: u64,
-    /// Who holds which address on this host.
+    /// The addresses that are held on this host, each with its container.
     pub holders: Vec<Holder>,
     /// Requests that are still waiting.
     pub pending: Vec<Pending>,
@@ -27,10 +27,10 @@ pub struct Ipam {
     /// The peers that decide whether a peer is dead, and who gets its addresses.
     #[serde(default)]
     pub electors: Vec<Elector>,
-    /// Too few electors have recently acknowledged what this peer owns, so it makes no new allocations.
+    /// True if this peer makes no new allocations, because too few electors have recently acknowledged what it owns.
     #[serde(default)]
     pub fenced: bool,
-    /// Peers out of reach that will be taken over; empty unless this peer is an elector.
+    /// The unreachable peers whose addresses will be taken over; empty unless this peer is an elector.
     #[serde(default)]
     pub reclaims: Vec<Reclaim>,
 }
@@ -40,13 +40,15 @@ pub struct Ipam {
 pub struct Elector {
     /// The peer's name.
     pub peer: PeerName,
-    /// Its nickname.
+    /// The elector's nickname.
     pub nickname: String,
-    /// Whether it is reachable.
+    /// True if the elector is reachable.
     pub reachable: bool,
-    /// Seconds since we sent the last request that it acknowledged; none if it never did, or is this peer.
+    /// The seconds since this peer sent the last request that the elector acknowledged; `None` if the elector has
+    /// acknowledged none, or is this peer.
     pub acked_s: Option<u64>,
-    /// It refuses, because a pending decision may affect what we own.
+    /// True if the elector refuses to renew this peer's lease, because a pending decision may affect what this peer
+    /// owns.
     pub refuses: bool,
 }
 
@@ -55,13 +57,13 @@ pub struct Elector {
 pub struct Reclaim {
     /// The peer's name.
     pub peer: PeerName,
-    /// Its nickname.
+    /// The unreachable peer's nickname.
     pub nickname: String,
-    /// Seconds since we last heard of it.
+    /// The seconds since the last sign of life from the unreachable peer.
     pub silent_s: u64,
-    /// Seconds until we may vote to take it over.
+    /// The seconds until this peer may vote for the takeover.
     pub left_s: u64,
-    /// Whether enough electors are within reach to decide it.
+    /// True if enough electors are reachable to decide on the takeover.
     pub quorum: bool,
 }
 
@@ -70,33 +72,33 @@ pub struct Reclaim {
 pub struct Owner {
     /// The peer's name.
     pub peer: PeerName,
-    /// Its nickname.
+    /// The peer's nickname.
     pub nickname: String,
-    /// How many addresses it owns, allocated or not.
+    /// The number of addresses that the peer owns, allocated or not.
     pub addresses: u64,
-    /// The same in thousandths of the pool.
+    /// The peer's share of the pool, in thousandths.
     pub permille: u16,
-    /// Whether it can be asked for addresses.
+    /// True if the peer is reachable, and so can be asked for addresses.
     pub reachable: bool,
 }
 
 /// An address in use on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// Who holds it.
+    /// The container that holds the address.
     pub container: ContainerId,
     /// The address and the prefix length of its subnet.
     pub cidr: Cidr,
 }
 
-/// A pending request.
+/// A request for an address that is still waiting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
-    /// The container that it is for.
+    /// The container that the address is for.
     pub container: ContainerId,
-    /// What it asks for, in words.
+    /// A description of the requested address, for people.
     pub wants: String,
-    /// Why it is not answered, in words: `waiting for …`.
+    /// The reason why the request is not answered yet, for people: `waiting for …`.
     pub waits_for: String,
 }
 
@@ -105,10 +107,10 @@ pub struct Pending {
 pub struct Conflict {
     /// The container that is disconnected from the network.
     pub container: ContainerId,
-    /// Its address.
+    /// The address that both containers had.
     pub cidr: Cidr,
-    /// The peer whose container keeps it.
+    /// The peer whose container keeps the address.
     pub holder: PeerName,
-    /// That peer's nickname.
+    /// The nickname of the peer whose container keeps the address.
     pub nickname: String,
 }

@@ -7,20 +7,21 @@ use serde::{Deserialize, Serialize};
 /// The passwords that peers can join with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passwords {
-    /// Empty if anyone may join.
+    /// The valid passwords; empty if anyone may join.
     pub passwords: Vec<PasswordInfo>,
-    /// How many hosts are within reach, this one included.
+    /// The number of reachable hosts, including this one.
     pub hosts: usize,
 }
 
 /// A password's metadata, without the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordInfo {
-    /// Its id: eight hex digits.
+    /// The password's id: eight hex digits.
     pub id: String,
-    /// When it was added, Unix seconds; none for the one that hosts were launched with.
+    /// The time at which the password was added, in Unix seconds; `None` for the password that hosts were launched
+    /// with.
     pub since: Option<u64>,
-    /// How many of the hosts within reach accept it.
+    /// The number of reachable hosts that accept the password.
     pub hosts: usize,
 }
 
@@ -40,14 +41,14 @@ impl fmt::Debug for AddPassword {
 /// The id of a newly added password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedPassword {
-    /// Eight hex digits.
+    /// The password's id: eight hex digits.
     pub id: String,
 }
 
-/// How a password is removed.
+/// The options of `DELETE /passwords/{id}`, which removes a password on all hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RemovePassword {
-    /// Remove it even if some hosts have no other password.
+    /// If true, the password is removed even if some hosts have no other password.
     #[serde(default)]
     pub force: bool,
 }
@@ -56,11 +57,11 @@ pub struct RemovePassword {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Revoke {
-    /// Names or nicknames.
+    /// The names or nicknames of the hosts to revoke.
     pub hosts: Vec<String>,
     /// The new password for the remaining hosts, which replaces all current ones.
     pub password: String,
-    /// Proceed even if some of the remaining hosts cannot be notified.
+    /// If true, the hosts are revoked even if some of the remaining hosts cannot be notified.
     #[serde(default)]
     pub force: bool,
 }
@@ -76,6 +77,6 @@ impl fmt::Debug for Revoke {
 pub struct Revoked {
     /// The new password's id: eight hex digits.
     pub id: String,
-    /// How many hosts get it, this one included.
+    /// The number of hosts that get the new password, including this one.
     pub hosts: usize,
 }

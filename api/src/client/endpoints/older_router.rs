@@ -1,4 +1,4 @@
-//! The same commands for a router of release 0.2.0 or earlier, which takes a container's parts one call at a time.
+//! Attach and detach for a router of release 0.2.0 or earlier, which needs a separate call for each step.
 //!
 //! A new program meets such a router only between its installation and the handover. This file can go once upgrades
 //! from those releases are no longer supported.
@@ -20,7 +20,7 @@ pub(super) async fn attach(client: &Client, id: &ContainerId, request: &Attach) 
     let attached = attach_in_steps(client, id, request).await;
     if attached.is_err() && !request.is_made {
         let keep = held.iter().map(|cidr| cidr.addr()).collect();
-        // The caller needs to hear of the first failure.
+        // The caller gets the error of the attach, not that of the rollback.
         let _ = detach(client, id, &Detach::Undo { keep }).await;
     }
     attached
@@ -35,9 +35,11 @@ async fn attach_in_steps(client: &Client, id: &ContainerId, request: &Attach) ->
         client.join_network(&request.network, id, &JoinNetwork::default()).await?
     };
     let mut attached = Attached::new(network);
+
     let limit = request.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
-    let obtained = tokio::time::timeout(limit, obtain(client, id, request, &attached)).await;
+    let obtained = tokio::time::timeout(limit, obtain_addresses(client, id, request, &attached)).await;
     attached.addresses = obtained.map_err(|_| refused(Attach::TIMED_OUT, "no address came in time"))??;
+
     if let Some(interface) = &request.interface {
         bind(client, id, request, interface, &mut attached).await?;
     }
@@ -55,7 +57,12 @@ async fn attach_in_steps(client: &Client, id: &ContainerId, request: &Attach) ->
     Ok(attached)
 }
 
-async fn obtain(client: &Client, id: &ContainerId, request: &Attach, attached: &Attached) -> Called<Vec<Cidr>> {
+async fn obtain_addresses(
+    client: &Client,
+    id: &ContainerId,
+    request: &Attach,
+    attached: &Attached,
+) -> Called<Vec<Cidr>> {
     let mut addresses = Vec::new();
     for wanted in &request.addresses {
         for spec in wanted.resolve(attached.network.default_subnets(), request.without_ipv6) {
@@ -89,9 +96,12 @@ async fn bind(
     if let Err(error) = client.bind(&binding).await {
         attached.notes.push(format!("other hosts do not know its MAC until it sends something: {error}"));
     }
+
     let mut engine = request.labels.engine.clone();
-    if let Some(labels) = engine.as_mut().filter(|_| id.is_cni()) {
-        CniSettings::new(request.ports.clone(), &request.ignored_keys).write(labels);
+    if id.is_cni() {
+        if let Some(labels) = &mut engine {
+            CniSettings::new(request.ports.clone(), &request.ignored_keys).write(labels);
+        }
     }
     let former = client.set_labels(id, engine, request.labels.operator.clone()).await;
     let context = "cannot attach a container until its labels are stored and any policies apply";
@@ -100,17 +110,17 @@ async fn bind(
 }
 
 async fn add_names(client: &Client, id: &ContainerId, names: &Names, attached: &mut Attached) -> Called<()> {
-    let texts = match names {
+    let to_register = match names {
         Names::Unchanged => Vec::new(),
         Names::Chosen(name) => vec![name.clone()],
         Names::OfEngine(names) if names.is_empty() => {
-            let all = endpoints(client.status().await?);
-            let present = all.names().filter(|name| name.container == *id).map(|name| name.name.clone());
+            let records = endpoints(client.status().await?);
+            let present = records.names().filter(|name| name.container == *id).map(|name| name.name.clone());
             present.collect::<BTreeSet<_>>().into_iter().collect()
         }
         Names::OfEngine(names) => names.clone(),
     };
-    for name in texts {
+    for name in to_register {
         match add_name(client, id, &name, &attached.addresses).await {
             Ok(()) => attached.names.push(name),
             Err(CallError::Refused { refusal, .. }) if matches!(names, Names::OfEngine(_)) => {
@@ -145,8 +155,9 @@ pub(super) async fn detach(client: &Client, id: &ContainerId, request: &Detach) 
             unless_refused(client.unbind(id).await)
         }
         Detach::Undo { keep } => {
-            let held = client.addresses(id).await?.into_iter().map(Cidr::addr);
-            free(client, id, &Vec::from_iter(held.filter(|addr| !keep.contains(addr)))).await
+            let held = client.addresses(id).await?;
+            let added: Vec<IpAddr> = held.into_iter().map(Cidr::addr).filter(|addr| !keep.contains(addr)).collect();
+            free(client, id, &added).await
         }
     }
 }
@@ -167,38 +178,44 @@ async fn remove_names(client: &Client, id: &ContainerId, addr: Option<IpAddr>) -
     unless_refused(client.remove_names(&filter).await.map(drop))
 }
 
-/// The records, pieced together from a status report. It names no ports, and no interface without a held address.
+/// Rebuilds the container records from a status report. The report lacks published ports, and interfaces without an
+/// allocated address.
 pub(super) fn endpoints(report: Report) -> Endpoints {
-    let mut all = BTreeMap::new();
+    let mut records = BTreeMap::new();
     for holder in report.holders() {
-        let endpoint = record(&mut all, &holder.container);
+        let endpoint = find_or_add_record(&mut records, &holder.container);
         endpoint.addresses.push(holder.cidr);
         let mac = report.router.macs.iter().find(|mac| mac.addresses.contains(&holder.cidr.addr()));
-        if let Some(mac) = mac.filter(|mac| endpoint.interfaces.iter().all(|known| known.mac != mac.mac)) {
-            endpoint.interfaces.push(Interface::new(mac.mac, String::new(), mac.addresses.clone()));
+        if let Some(mac) = mac {
+            if endpoint.interfaces.iter().all(|interface| interface.mac != mac.mac) {
+                endpoint.interfaces.push(Interface::new(mac.mac, String::new(), mac.addresses.clone()));
+            }
         }
     }
+
     for entry in report.dns.iter().flat_map(|dns| &dns.entries).filter(|entry| entry.origin == report.router.name) {
         let name = entry.name.trim_end_matches('.').to_owned();
         let name = AddName { name, container: entry.container.clone(), addr: entry.address };
-        record(&mut all, &entry.container).names.push(name);
+        find_or_add_record(&mut records, &entry.container).names.push(name);
     }
+
     for id in report.unlabelled.iter().filter_map(|id| ContainerId::new(id).ok()) {
-        record(&mut all, &id).lacks_labels = true;
+        find_or_add_record(&mut records, &id).lacks_labels = true;
     }
+
     let fenced = report.all_pools().filter(|pool| pool.fenced).map(|pool| pool.range).collect();
-    Endpoints::new(report.router.name, report.network, fenced, all.into_values().collect())
+    Endpoints::new(report.router.name, report.network, fenced, records.into_values().collect())
 }
 
-fn record<'a>(all: &'a mut BTreeMap<ContainerId, Endpoint>, id: &ContainerId) -> &'a mut Endpoint {
-    all.entry(id.clone()).or_insert_with(|| Endpoint::new(id.clone()))
+fn find_or_add_record<'a>(records: &'a mut BTreeMap<ContainerId, Endpoint>, id: &ContainerId) -> &'a mut Endpoint {
+    records.entry(id.clone()).or_insert_with(|| Endpoint::new(id.clone()))
 }
 
-/// Treats a refusal as success, for calls about what may be switched off, such as names.
-fn unless_refused(done: Called<()>) -> Called<()> {
-    match done {
+/// Treats a refusal as success, for calls to features that may be turned off, such as DNS.
+fn unless_refused(result: Called<()>) -> Called<()> {
+    match result {
         Err(CallError::Refused { .. }) => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
@@ -206,7 +223,7 @@ fn refused(status: u16, error: impl ToString) -> CallError {
     CallError::Refused { status, refusal: Refusal { error: error.to_string(), hint: None } }
 }
 
-/// Says in a refusal which step it is about, as a router of this release does.
+/// Prefixes a refusal's message with the step that failed, as a router of this release does.
 fn in_context(mut error: CallError, context: &str) -> CallError {
     if let CallError::Refused { refusal, .. } = &mut error {
         refusal.error = format!("{context}: {}", refusal.error);
