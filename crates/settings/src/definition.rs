@@ -1,6 +1,6 @@
 //! The description of one setting: its names, how its value is written, its default and its help.
 
-/// The only setting that is given as operands, without a flag.
+/// The name of the only setting that is given as operands, without a flag.
 pub(crate) const PEERS: &str = "peers";
 
 /// One setting of the router.
@@ -12,40 +12,40 @@ pub struct Definition {
     pub alias: Option<&'static str>,
     /// The environment variable.
     pub variable: Option<&'static str>,
-    /// How a value is written.
+    /// The syntax of the setting's values.
     pub syntax: Syntax,
-    /// How many values the setting has.
+    /// The number of values that the setting takes.
     pub arity: Arity,
     /// The placeholder for the value in the help.
     pub value_name: &'static str,
-    /// The value that holds if no source has one.
+    /// The value that applies if no source provides one.
     pub default: Option<&'static str>,
-    /// Whether an empty value turns something off. Otherwise an empty value counts as not given.
+    /// True if an empty value turns a feature off. Otherwise an empty value is treated as not given.
     pub keeps_empty: bool,
-    /// Whether all hosts need the same value, so that a host without one takes the network's.
+    /// True if all hosts need the same value, so that a host without one adopts the network's.
     pub is_shared: bool,
-    /// Where the setting is shown.
+    /// The help pages and lists that show the setting.
     pub visibility: Visibility,
-    /// The line in the help.
+    /// The setting's one-line description in the help.
     pub help: &'static str,
     /// A further paragraph for the long help.
     pub details: Option<&'static str>,
 }
 
-/// How a value is written, which decides what [`spelling`](crate::spelling) strips from it.
+/// The syntax of a setting's value, which decides what [`spelling`](crate::spelling) strips from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Syntax {
     /// On or off. The flag alone means on.
     Switch,
     /// A number, an address or the like. Blanks, quotes and a trailing comment are stripped.
     Plain,
-    /// As [`Syntax::Plain`], and one of these words.
+    /// One of these keywords, cleaned like [`Syntax::Plain`].
     Keyword(&'static [Keyword]),
     /// A name, which may contain `#`. Blanks and quotes are stripped.
     Name,
-    /// As [`Syntax::Name`], but the bytes need not be UTF-8.
+    /// A path, cleaned like [`Syntax::Name`]. Its bytes need not be UTF-8.
     Path,
-    /// The first line that is not blank. It is never shown.
+    /// A secret, which is never shown. Only the first line that is not blank is used.
     Secret,
     /// Free text, from which nothing is stripped.
     Text,
@@ -54,40 +54,40 @@ pub enum Syntax {
 /// One of the words that a setting accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keyword {
-    /// The word.
+    /// The keyword as it is typed.
     pub name: &'static str,
     /// A second spelling.
     pub alias: Option<&'static str>,
-    /// The line in the help.
+    /// The keyword's one-line description in the help.
     pub help: &'static str,
 }
 
-/// How many values a setting has.
+/// The number of values that a setting takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arity {
-    /// At most one.
+    /// At most one value.
     One,
-    /// At most one, which follows `=`. The flag alone means `true`.
+    /// At most one value, which follows `=`. The flag alone means `true`.
     Implied,
-    /// One for each time that the flag is given.
+    /// One value for each time that the flag is given.
     Repeated,
-    /// As [`Arity::Repeated`], and each may be a list.
+    /// A list of values for each time that the flag is given.
     List,
 }
 
-/// Where a setting is shown.
+/// The help pages and lists that show a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visibility {
-    /// In `-h`, `--help` and `weft settings`.
+    /// The setting is shown in `-h`, `--help` and `weft settings`.
     Common,
-    /// In `--help` and `weft settings`.
+    /// The setting is shown in `--help` and `weft settings`.
     Rare,
-    /// Nowhere.
+    /// The setting is accepted, but not shown anywhere.
     Hidden,
 }
 
 impl Definition {
-    /// The flag with its dashes; none for the setting that is given as operands.
+    /// Returns the flag with its dashes, or `None` for the setting that is given as operands.
     pub fn flag(&self) -> Option<String> {
         match self.name {
             PEERS => None,

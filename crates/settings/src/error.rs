@@ -1,4 +1,4 @@
-//! Why settings cannot be read.
+//! The errors of reading and parsing settings.
 
 use thiserror::Error;
 
@@ -14,20 +14,20 @@ pub enum SettingsError {
     /// A setting does not accept a value.
     #[error("invalid value '{value}' for '{place}': {reason}")]
     Invalid {
-        /// Where the value was given.
+        /// The flag, variable or key of the file that gave the value.
         place: String,
-        /// The value.
+        /// The rejected value.
         value: String,
-        /// What is wrong with the value.
+        /// The reason why the value was rejected.
         reason: String,
     },
-    /// A setting with one value was given a list, at this place.
+    /// A setting that takes one value was given several. The string names the flag, variable or key.
     #[error("the argument '{0}' cannot be used multiple times")]
     Repeated(String),
-    /// The value with this name has lost its zero bytes.
+    /// A value is UTF-16 text from which a shell has removed the zero bytes. The string names the flag or variable.
     #[error("{0} holds UTF-16 text that a shell has truncated: save the file as UTF-8")]
     Truncated(String),
-    /// The cluster's range is asked for, but no cluster is followed.
+    /// `--kubernetes-range` was given without `--kubernetes`.
     #[error("--kubernetes-range needs --kubernetes")]
     RangeWithoutKubernetes,
 }

@@ -23,18 +23,19 @@ use crate::table;
 use crate::value::Source;
 
 /// The variable with the file's path; an empty value disables the file.
-const VARIABLE: &str = "WEFT_CONFIG";
-/// The path of the file unless `WEFT_CONFIG` names another.
+const CONFIG_PATH_VARIABLE: &str = "WEFT_CONFIG";
+/// The path of the configuration file, unless `WEFT_CONFIG` names another.
 pub const USUAL: &str = "/etc/weft/weft.toml";
-/// Settings need a depth of one; the rest lets a mistake get the error that names its key.
-const MAX_DEPTH: usize = 16;
+/// The maximum nesting depth of the file. Settings need a depth of one; the margin lets an ordinary mistake get the
+/// more helpful error that names its key.
+const MAX_NESTING_DEPTH: usize = 16;
 
 /// The file's settings, by key. It has no `Debug`, since it may hold the password.
 #[derive(Clone, Default)]
 pub struct ConfigFile {
     path: PathBuf,
     settings: BTreeMap<String, Vec<OsString>>,
-    /// The line of each key.
+    /// The line number of each key.
     lines: BTreeMap<String, usize>,
 }
 
@@ -44,7 +45,7 @@ impl ConfigFile {
     /// # Errors
     /// The file cannot be read, or [`ConfigFile::parse`] refuses it.
     pub fn read() -> anyhow::Result<Self> {
-        match std::env::var_os(VARIABLE) {
+        match std::env::var_os(CONFIG_PATH_VARIABLE) {
             Some(path) if path.is_empty() => Ok(Self::default()),
             Some(path) => Self::open(Path::new(&path)),
             None if is_missing(Path::new(USUAL)) => Ok(Self::default()),
@@ -61,27 +62,29 @@ impl ConfigFile {
     /// Parses the text of the file with this path.
     ///
     /// # Errors
-    /// The text is no TOML, or has a key that is no setting.
+    /// The text is not valid TOML, or has a key that is not a setting.
     pub fn parse(path: &Path, text: &str) -> anyhow::Result<Self> {
         let file = path.display();
-        if let Some(line) = too_deep(text) {
+        if let Some(line) = find_deep_nesting(text) {
             bail!("{file}:{line}: this is nested too deeply: a setting is one value, or a list");
         }
-        let found: BTreeMap<String, Value> = basic_toml::from_str(text).with_context(|| file.to_string())?;
+
+        let parsed: BTreeMap<String, Value> = basic_toml::from_str(text).with_context(|| file.to_string())?;
         let mut settings = BTreeMap::<String, _>::new();
         let lines = lines_of_keys(text);
-        for (written, value) in found {
+        for (written, value) in parsed {
             let key = written.replace('_', "-");
-            let line = in_line(&lines, &key);
-            let values = texts(&value).with_context(|| {
+            let line = line_suffix(&lines, &key);
+            let values = value_texts(&value).with_context(|| {
                 format!("{file}: {written} is neither a string, a number, true, false, nor a list of them{line}")
             })?;
             if settings.insert(key, values).is_some() {
                 bail!("{file}: {written} is set twice, with - and with _{line}: remove one");
             }
         }
+
         if let Some(key) = settings.keys().find(|key| table::find(key).is_err()) {
-            let line = in_line(&lines, key);
+            let line = line_suffix(&lines, key);
             bail!(
                 "{file}: {key} is not a setting{line}: its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
             );
@@ -89,7 +92,7 @@ impl ConfigFile {
         Ok(Self { path: path.to_owned(), settings, lines })
     }
 
-    /// The file's values for a key as they would be typed, and their place.
+    /// Returns the file's values for a key, as they would be typed, and their source.
     pub fn get(&self, key: &str) -> Option<(&[OsString], Source)> {
         let values = self.settings.get(key)?;
         Some((
@@ -99,14 +102,14 @@ impl ConfigFile {
     }
 }
 
-/// The text of a configuration file that has these values in place of its own for the same settings. A relative path
-/// among them leads from `directory`.
+/// Returns the text of a configuration file with these values set, replacing the file's lines for the same settings.
+/// Relative paths among the values are resolved against `directory`.
 ///
 /// # Errors
-/// The result would not be read, as when one of these settings spans several lines of the text.
+/// The result is not a valid file, for example because a replaced setting spanned several lines.
 pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> anyhow::Result<String> {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    let places = lines_of_keys(text);
+    let key_lines = lines_of_keys(text);
     for value in values {
         let definition = value.definition;
         let mut items = value.public_items();
@@ -119,7 +122,7 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
             _ => Value::from(items),
         };
         let line = format!("{} = {written}", definition.name);
-        match places.get(definition.name).and_then(|number| lines.get_mut(number - 1)) {
+        match key_lines.get(definition.name).and_then(|number| lines.get_mut(number - 1)) {
             Some(old) => *old = line,
             None => lines.push(line),
         }
@@ -129,7 +132,7 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
     Ok(text)
 }
 
-/// The last line that begins with each key or table. The parser keeps no places.
+/// Returns the number of the last line that begins with each key or table, since the TOML parser reports no positions.
 fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
     let mut lines = BTreeMap::new();
     for (line, number) in text.lines().zip(1..) {
@@ -141,14 +144,14 @@ fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
     lines
 }
 
-/// The line of a key, for the end of a sentence.
-fn in_line(lines: &BTreeMap<String, usize>, key: &str) -> String {
-    let line = lines.get(key).map(|line| format!(" (line {line})"));
-    line.unwrap_or_default()
+/// Returns ` (line N)` for a key's error message, or an empty string if its line is unknown.
+fn line_suffix(lines: &BTreeMap<String, usize>, key: &str) -> String {
+    lines.get(key).map(|line| format!(" (line {line})")).unwrap_or_default()
 }
 
-/// The first line with more nested lists, tables or parts of a key than [`MAX_DEPTH`]. The parser recurses for each.
-fn too_deep(text: &str) -> Option<usize> {
+/// Returns the number of the first line that nests lists, tables or parts of a key deeper than [`MAX_NESTING_DEPTH`]. The TOML
+/// parser recurses for each level, and could overflow the stack.
+fn find_deep_nesting(text: &str) -> Option<usize> {
     let mut depth = 0_usize;
     let mut rest = text;
     let mut dots = 0;
@@ -164,18 +167,17 @@ fn too_deep(text: &str) -> Option<usize> {
             _ => {}
         }
         rest = &rest[length..];
-        if depth + dots > MAX_DEPTH {
+        if depth + dots > MAX_NESTING_DEPTH {
             return Some(text[..text.len() - rest.len()].lines().count());
         }
     }
     None
 }
 
-/// The length of the TOML string that a text begins with, including its quotation marks.
+/// Returns the length of the TOML string that `text` begins with, including its quotation marks.
 fn string_length(text: &str) -> usize {
     let marks = ["\"\"\"", "'''", "\"", "'"];
-    let mark = marks.into_iter().find(|mark| text.starts_with(mark));
-    let mark = mark.unwrap_or_default();
+    let mark = marks.into_iter().find(|mark| text.starts_with(mark)).unwrap_or_default();
     let mut chars = text.char_indices().skip(mark.len());
     while let Some((at, c)) = chars.next() {
         if text[at..].starts_with(mark) {
@@ -192,12 +194,22 @@ fn is_missing(path: &Path) -> bool {
     fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
-/// A value as it would be typed, or several.
-fn texts(value: &Value) -> Option<Vec<OsString>> {
+/// Converts a scalar or a list of scalars to the text that would be typed for each. Returns `None` for other values.
+fn value_texts(value: &Value) -> Option<Vec<OsString>> {
     match value {
         Value::String(text) => Some(vec![text.into()]),
         Value::Bool(_) | Value::Number(_) => Some(vec![value.to_string().into()]),
-        Value::Array(list) => list.iter().map(|one| texts(one).filter(|texts| texts.len() == 1)?.pop()).collect(),
+        Value::Array(list) => {
+            let mut texts = Vec::new();
+            for item in list {
+                let item_texts = value_texts(item)?;
+                if item_texts.len() != 1 {
+                    return None;
+                }
+                texts.extend(item_texts);
+            }
+            Some(texts)
+        }
         Value::Null | Value::Object(_) => None,
     }
 }
@@ -206,9 +218,12 @@ fn texts(value: &Value) -> Option<Vec<OsString>> {
 mod tests {
     use super::*;
 
+    fn value(name: &str, text: &str) -> crate::Value {
+        crate::Value::new(table::find(name).unwrap(), Source::Flag, text).unwrap()
+    }
+
     #[test]
-    fn values_replace_their_lines_and_leave_the_rest() {
-        let value = |name, text| crate::Value::new(table::find(name).unwrap(), Source::Flag, text).unwrap();
+    fn new_values_replace_their_lines_and_keep_the_rest_of_the_file() {
         let values = [value("dns-ttl", "5"), value("peers", "a,b"), value("resolv-conf", "dns.conf")];
         let before = "# ours\ndns_ttl = 1\nmtu = 1300";
         let after = with_values(before, &values.each_ref(), Path::new("/root")).unwrap();
@@ -221,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_names_its_key_or_the_file() {
+    fn a_parse_error_names_the_key_or_the_file() {
         for (text, message) in [
             ("socket = '/run/x'", "socket is not a setting (line 1)"),
             ("port = ", "weft.toml"),
@@ -235,10 +250,10 @@ mod tests {
     #[test]
     fn deep_nesting_is_found_outside_strings_and_comments() {
         for deep in ["[", "{a=", "a.", r#"["]\"]","#] {
-            assert_eq!(too_deep(&format!("\nx = {}", deep.repeat(99))), Some(2));
+            assert_eq!(find_deep_nesting(&format!("\nx = {}", deep.repeat(99))), Some(2));
         }
         let many = "[.".repeat(99);
         let flat = format!("a = '{many}' # {many}\nb = [\"{many}\", '''it's {many}''']");
-        assert_eq!(too_deep(&flat), None);
+        assert_eq!(find_deep_nesting(&flat), None);
     }
 }

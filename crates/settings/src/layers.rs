@@ -13,7 +13,7 @@ use crate::value::{Source, Value};
 /// The values on a command line as they were typed, by the name of their setting.
 pub type Flags = BTreeMap<&'static str, Vec<OsString>>;
 
-/// What each source says. It has no `Debug`, since it may hold the password.
+/// The raw values from each source of settings. It has no `Debug`, since it may hold the password.
 #[derive(Clone, Default)]
 pub struct Layers {
     /// The command line.
@@ -27,7 +27,7 @@ pub struct Layers {
 }
 
 impl Layers {
-    /// These flags, with the variables of this process and its configuration file.
+    /// Combines these flags with the environment variables of this process and its configuration file.
     ///
     /// # Errors
     /// The file cannot be read, or is malformed.
@@ -40,7 +40,7 @@ impl Layers {
         Ok(Self { flags, variables, file, network: BTreeMap::new() })
     }
 
-    /// The value that wins for a setting.
+    /// Returns a setting's value from the highest layer that has one.
     pub(crate) fn resolve(&self, definition: &'static Definition) -> Result<Value, SettingsError> {
         if let Some(value) = self.given(definition)? {
             return Ok(value);
@@ -51,8 +51,8 @@ impl Layers {
         }
     }
 
-    /// Whether the network's value holds for a setting that this host does not give. A default subnet only makes sense
-    /// with its own range.
+    /// Returns whether the network's value applies to a setting that this host does not set. The network's default
+    /// subnet applies only together with the network's range.
     pub(crate) fn leaves_to_network(&self, definition: &Definition) -> Result<bool, SettingsError> {
         if definition.name == "ipalloc-default-subnet" {
             return Ok(self.given(table::find("ipalloc-range")?)?.is_none());
@@ -60,7 +60,7 @@ impl Layers {
         Ok(definition.is_shared)
     }
 
-    /// The value from a flag, a variable or the file.
+    /// Returns a setting's value from a flag, a variable or the file, if any of them has one.
     fn given(&self, definition: &'static Definition) -> Result<Option<Value>, SettingsError> {
         if let Some(value) = self.flag_or_variable(definition)? {
             return Ok(Some(value));
@@ -75,7 +75,7 @@ impl Layers {
         }
     }
 
-    /// A flag hides its variable even if it is empty.
+    /// Returns a setting's value from its flag, or else from its variable. Even an empty flag hides the variable.
     fn flag_or_variable(&self, definition: &'static Definition) -> Result<Option<Value>, SettingsError> {
         if let Some(raw) = self.flags.get(definition.name) {
             return Value::given(definition, Source::Flag, raw);

@@ -1,4 +1,4 @@
-//! Parsers for cleaned values: numbers, times, addresses and names. An error says what would be right.
+//! Parsers for cleaned values: numbers, times, addresses and names. Each error describes the valid values.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -13,8 +13,10 @@ use weft_wire::{ParsePeerNameError, PeerName};
 
 /// The smallest MTU that carries IPv6 (RFC 8200, section 5).
 pub const MIN_IPV6_MTU: u16 = 1280;
+/// The largest value of `--dns-ttl`: one day.
+const MAX_DNS_TTL_SECONDS: u32 = 86_400;
 
-/// A parser that also accepts an empty text, `off` and `none`, for no value.
+/// Wraps a parser so that an empty text, `off` and `none` give `None`.
 pub(crate) fn or_off<T, E>(parse: impl Fn(&str) -> Result<T, E>) -> impl Fn(&str) -> Result<Option<T>, E> {
     move |text| match text.to_lowercase().as_str() {
         "" | "off" | "none" => Ok(None),
@@ -25,7 +27,7 @@ pub(crate) fn or_off<T, E>(parse: impl Fn(&str) -> Result<T, E>) -> impl Fn(&str
 /// Reads a log level, in any case.
 ///
 /// # Errors
-/// The text is no level.
+/// The text is not a log level.
 pub fn log_level(text: &str) -> Result<LogLevel, String> {
     match text.to_lowercase().as_str() {
         "error" | "err" => Ok(LogLevel::Error),
@@ -36,7 +38,7 @@ pub fn log_level(text: &str) -> Result<LogLevel, String> {
     }
 }
 
-/// The word that [`log_level`] reads as this level.
+/// Returns the name of a log level, which [`log_level`] accepts.
 pub const fn log_level_name(level: LogLevel) -> &'static str {
     match level {
         LogLevel::Error => "error",
@@ -46,10 +48,10 @@ pub const fn log_level_name(level: LogLevel) -> &'static str {
     }
 }
 
-/// How log lines are written.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Plain text, for people.
     Text,
     /// One JSON object per line.
     Json,
@@ -67,14 +69,14 @@ impl FromStr for LogFormat {
     }
 }
 
-/// How the address range is first divided among peers.
+/// The method by which the address range is first divided among peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IpallocInit {
-    /// By a majority of this many peers; none = the given peers plus this one.
+    /// A majority of this many peers agrees on the division. `None` counts the given peers plus this one.
     Consensus(Option<usize>),
-    /// Evenly among these.
+    /// The range is divided evenly among these peers.
     Seed(Vec<PeerName>),
-    /// By others.
+    /// This peer takes no part, and waits for other peers to divide the range.
     Observer,
 }
 
@@ -82,16 +84,16 @@ impl FromStr for IpallocInit {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (how, value) = match text.split_once('=') {
-            Some((how, value)) => (how.trim_end(), Some(value.trim_start())),
+        let (method, value) = match text.split_once('=') {
+            Some((method, value)) => (method.trim_end(), Some(value.trim_start())),
             None => (text, None),
         };
-        match (how.to_lowercase().as_str(), value) {
+        match (method.to_lowercase().as_str(), value) {
             ("consensus", None) => Ok(Self::Consensus(None)),
             ("observer", None) => Ok(Self::Observer),
             ("consensus", Some(count)) => match count.parse() {
                 Ok(count) if count > 0 => Ok(Self::Consensus(Some(count))),
-                Ok(_) | Err(_) => Err(format!("{count:?} is not a number of peers from 1 on")),
+                Ok(_) | Err(_) => Err(format!("{count:?} is not a number of peers: give 1 or more")),
             },
             ("seed", Some(names)) if !names.is_empty() => {
                 let names: Result<_, _> = listed(names).map(peer_name).collect();
@@ -105,15 +107,15 @@ impl FromStr for IpallocInit {
 /// Reads a peer name, with colons or, as MACs are written on some systems, with dashes.
 ///
 /// # Errors
-/// The text is no peer name.
+/// The text is not a valid peer name.
 pub fn peer_name(text: &str) -> Result<PeerName, ParsePeerNameError> {
     let with_colons = text.replace('-', ":");
-    text.parse().or_else(|why| with_colons.parse().map_err(|_: ParsePeerNameError| why))
+    text.parse().or_else(|error| with_colons.parse().map_err(|_: ParsePeerNameError| error))
 }
 
 /// Reads this host's peer name, which users often confuse with the host name.
 pub(crate) fn own_name(text: &str) -> Result<PeerName, String> {
-    peer_name(text).map_err(|why| format!("{why}; for a name that people read use --nickname"))
+    peer_name(text).map_err(|error| format!("{error}; for a name that people read use --nickname"))
 }
 
 /// The name of a network interface, as the kernel allows it.
@@ -121,7 +123,7 @@ pub(crate) fn own_name(text: &str) -> Result<PeerName, String> {
 pub struct Ifname(String);
 
 impl Ifname {
-    /// As text.
+    /// Returns the interface name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -131,9 +133,10 @@ impl FromStr for Ifname {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bad = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
-        let length = (1..=15).contains(&text.len());
-        if !length || text == "." || text == ".." || text.contains(bad) {
+        let has_invalid_character =
+            text.contains(|c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control());
+        let has_valid_length = (1..=15).contains(&text.len());
+        if !has_valid_length || text == "." || text == ".." || has_invalid_character {
             return Err(format!("{text:?} is not an interface name: 1 to 15 bytes without '/', ':' and blanks"));
         }
         Ok(Self(text.to_owned()))
@@ -142,8 +145,7 @@ impl FromStr for Ifname {
 
 /// Reads the name of a cipher.
 pub(crate) fn cipher(text: &str) -> Result<Suite, String> {
-    let is_it = |suite: &Suite| suite.label().eq_ignore_ascii_case(text);
-    Suite::ALL.into_iter().find(is_it).ok_or_else(|| {
+    Suite::ALL.into_iter().find(|suite| suite.label().eq_ignore_ascii_case(text)).ok_or_else(|| {
         let names = Suite::ALL.map(Suite::label).join(", ");
         format!("{text} is not a known cipher: choose from {names}")
     })
@@ -162,7 +164,7 @@ pub fn socket_path(path: PathBuf) -> Result<PathBuf, String> {
 }
 
 pub(crate) fn docker_socket(text: &str) -> Result<PathBuf, String> {
-    socket_path(text.into()).map_err(|why| format!("{why}: containers of another host are its own router's"))
+    socket_path(text.into()).map_err(|error| format!("{error}: a router manages only the containers of its own host"))
 }
 
 /// An address at which others reach this peer, with a port if it differs from the listening port.
@@ -170,7 +172,7 @@ pub(crate) fn docker_socket(text: &str) -> Result<PathBuf, String> {
 pub struct Advertised {
     /// An IP address or a host name.
     pub host: String,
-    /// The port.
+    /// The port, if it differs from the listening port.
     pub port: Option<u16>,
 }
 
@@ -196,17 +198,20 @@ fn named_endpoint(text: &str) -> Option<Advertised> {
         None => (text, None),
     };
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
-    let are_labels = name.split('.').all(|label| {
+    let has_valid_labels = name.split('.').all(|label| {
         !label.is_empty() && !label.starts_with('-') && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     });
     let ends_in_number = name.rsplit('.').next()?.chars().all(|c| c.is_ascii_digit());
-    (are_labels && !ends_in_number && name.len() <= 253).then_some(Advertised { host: name, port })
+    if !has_valid_labels || ends_in_number || name.len() > 253 {
+        return None;
+    }
+    Some(Advertised { host: name, port })
 }
 
 /// Reads an IP address, in brackets or not.
 ///
 /// # Errors
-/// The text is no address, or has a port.
+/// The text is not a valid address, or has a port.
 pub fn address(text: &str) -> Result<IpAddr, String> {
     match endpoint(text) {
         Some((ip, None)) => Ok(ip),
@@ -235,11 +240,8 @@ fn listener(text: &str) -> Option<(IpAddr, Option<u16>)> {
         "localhost" => Ipv4Addr::LOCALHOST,
         _ => return endpoint(text),
     };
-    let port = (!port.is_empty()).then(|| port.parse().ok());
-    match port {
-        Some(None) => None,
-        port => Some((host.into(), port.flatten())),
-    }
+    let port = if port.is_empty() { None } else { Some(port.parse().ok()?) };
+    Some((host.into(), port))
 }
 
 /// Reads an IP address with or without a port: `10.0.0.1:80`, `[fd00::1]:80`, `[fd00::1]`, `fd00::1`.
@@ -247,7 +249,7 @@ fn endpoint(text: &str) -> Option<(IpAddr, Option<u16>)> {
     if let Ok(with_port) = text.parse::<SocketAddr>() {
         return Some((with_port.ip(), Some(with_port.port())));
     }
-    let inner = text.strip_prefix('[').and_then(|t| t.strip_suffix(']'));
+    let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let ip = inner.unwrap_or(text).parse().ok()?;
     Some((ip, None))
 }
@@ -270,7 +272,7 @@ pub(crate) fn thread_count(text: &str) -> Result<usize, String> {
 
 /// Parses an integer with an optional unit; `what` describes it for errors, as in `abc is not a number of bytes`.
 fn number<N: TryFrom<u64>>(text: &str, what: &str, units: &[&str], range: RangeInclusive<u64>) -> Result<N, String> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (digits, unit) = split_while(text, |c| c.is_ascii_digit());
     let unit = unit.trim_start().to_lowercase();
     let number = match digits.parse::<u64>() {
         Ok(number) if unit.is_empty() || units.contains(&unit.as_str()) => number,
@@ -287,32 +289,30 @@ fn number<N: TryFrom<u64>>(text: &str, what: &str, units: &[&str], range: RangeI
 /// Reads a time: `30`, `30s`, `2 min`, `1m30s`, `1.5s`, `500ms`.
 ///
 /// # Errors
-/// The text is no time, or the time is zero.
+/// The text is not a valid time, or the time is zero.
 pub fn duration(text: &str) -> Result<Duration, String> {
     time(text).filter(|time| !time.is_zero()).ok_or_else(|| format!("{text} is not a duration, such as 30s or 2m"))
 }
 
 /// Reads the time to live of DNS answers: whole seconds, from zero to a day.
 pub(crate) fn time_to_live(text: &str) -> Result<u32, String> {
-    const MOST: u32 = 86_400;
-    let whole = time(text).filter(|time| time.subsec_nanos() == 0);
-    let seconds = whole.ok_or_else(|| format!("{text} is not a number of seconds"))?;
-    u32::try_from(seconds.as_secs())
+    let ttl = time(text)
+        .filter(|time| time.subsec_nanos() == 0)
+        .ok_or_else(|| format!("{text} is not a number of seconds"))?;
+    u32::try_from(ttl.as_secs())
         .ok()
-        .filter(|seconds| *seconds <= MOST)
-        .ok_or_else(|| format!("{text} is out of range: give at most {MOST} seconds"))
+        .filter(|seconds| *seconds <= MAX_DNS_TTL_SECONDS)
+        .ok_or_else(|| format!("{text} is out of range: give at most {MAX_DNS_TTL_SECONDS} seconds"))
 }
 
 /// Parses a sequence of numbers with units; a lone number means seconds.
 fn time(text: &str) -> Option<Duration> {
-    let (mut sum, mut rest) = (Duration::ZERO, text);
+    let mut sum = Duration::ZERO;
+    let mut rest = text;
     loop {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.');
-        let (number, behind) = rest.split_at(end.unwrap_or(rest.len()));
-        let behind = behind.trim_start();
-        let end = behind.find(|c: char| !c.is_alphabetic());
-        let (unit, behind) = behind.split_at(end.unwrap_or(behind.len()));
-        let seconds = match unit.to_lowercase().as_str() {
+        let (number, after_number) = split_while(rest, |c| c.is_ascii_digit() || c == '.');
+        let (unit, after_unit) = split_while(after_number.trim_start(), char::is_alphabetic);
+        let seconds_per_unit = match unit.to_lowercase().as_str() {
             "" if number == text => 1.0,
             "ms" | "msec" | "millisecond" | "milliseconds" => 0.001,
             "s" | "sec" | "second" | "seconds" => 1.0,
@@ -320,11 +320,16 @@ fn time(text: &str) -> Option<Duration> {
             "h" | "hour" | "hours" => 3600.0,
             _ => return None,
         };
-        let part = number.parse::<f64>().ok()? * seconds;
+        let part = number.parse::<f64>().ok()? * seconds_per_unit;
         sum = sum.checked_add(Duration::try_from_secs_f64(part).ok()?)?;
-        rest = behind.trim_start();
+        rest = after_unit.trim_start();
         if rest.is_empty() {
             return Some(sum);
         }
     }
+}
+
+/// Splits `text` before the first character that does not satisfy `predicate`.
+fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }

@@ -8,7 +8,7 @@ use weft_api::values::{decoded, secret};
 use weft_linux::system::files;
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-/// The password in the first line of a file.
+/// Reads the password from the first line of a file that is not blank.
 ///
 /// # Errors
 /// The file cannot be read, or holds no password.
@@ -28,7 +28,7 @@ pub fn read_password(path: &Path) -> anyhow::Result<Password> {
 pub struct Password(String);
 
 impl Password {
-    /// The cleaned password.
+    /// Returns the password as text, without surrounding blanks.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -47,64 +47,67 @@ impl From<&str> for Password {
     }
 }
 
-/// A password of 120 bits that [`is_of_revocation`] recognises.
+/// Generates a password of 120 random bits that [`is_of_revocation`] recognises.
 ///
 /// # Errors
 /// The system provides no random numbers.
 pub fn fresh_revocation_password() -> anyhow::Result<String> {
     let mut password = fresh_password()?;
-    password.replace_range(..REVOCATION_MARK.len(), REVOCATION_MARK);
+    password.replace_range(..REVOCATION_PREFIX.len(), REVOCATION_PREFIX);
     Ok(password)
 }
 
-/// Whether `weft revoke` has made this password. A host that does not know it has missed that revocation.
+/// Returns whether `weft revoke` generated this password. A host that does not know such a password has missed that
+/// revocation.
 pub fn is_of_revocation(password: &str) -> bool {
-    password.len() == LENGTH
-        && password.starts_with(REVOCATION_MARK)
+    password.len() == GENERATED_PASSWORD_LENGTH
+        && password.starts_with(REVOCATION_PREFIX)
         && password.bytes().all(|byte| ALPHABET.contains(&byte))
 }
 
-/// A password of 128 random bits.
+/// Generates a password of 128 random bits.
 ///
 /// # Errors
 /// The system provides no random numbers.
 pub fn fresh_password() -> anyhow::Result<String> {
     let mut bits = [0; 16];
     getrandom::fill(&mut bits).map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;
-    Ok(spelled(u128::from_be_bytes(bits)))
+    Ok(encode_base32(u128::from_be_bytes(bits)))
 }
 
-/// 128 bits in 26 characters that are not mistaken for each other when read out.
-fn spelled(bits: u128) -> String {
-    let digit = |i: usize| {
-        let five_bits = (bits >> (5 * i)) & 31;
-        let index = usize::try_from(five_bits).unwrap_or_default();
-        ALPHABET.get(index).copied().map(char::from)
-    };
-    (0..LENGTH).rev().filter_map(digit).collect()
+/// Encodes 128 bits as 26 characters that are not mistaken for each other when read out.
+fn encode_base32(bits: u128) -> String {
+    (0..GENERATED_PASSWORD_LENGTH)
+        .rev()
+        .filter_map(|position| {
+            let five_bits = (bits >> (5 * position)) & 31;
+            let index = usize::try_from(five_bits).unwrap_or_default();
+            ALPHABET.get(index).copied().map(char::from)
+        })
+        .collect()
 }
 
 /// Digits and letters without i, l, o and u (Crockford's base 32, in lower case).
 const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
-/// The characters of a generated password.
-const LENGTH: usize = 26;
-/// How the password of a revocation begins; other generated ones begin with a digit.
-const REVOCATION_MARK: &str = "rv";
+/// The number of characters in a generated password: 128 bits at five bits each.
+const GENERATED_PASSWORD_LENGTH: usize = 26;
+/// The prefix of the password of a revocation. Other generated passwords begin with a digit.
+const REVOCATION_PREFIX: &str = "rv";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn all_bits_are_spelled_in_the_promised_length() {
-        assert_eq!(spelled(0), "0".repeat(26));
-        assert_eq!(spelled(u128::MAX), format!("7{}", "z".repeat(25)));
+    fn all_128_bits_are_encoded_in_26_characters() {
+        assert_eq!(encode_base32(0), "0".repeat(26));
+        assert_eq!(encode_base32(u128::MAX), format!("7{}", "z".repeat(25)));
     }
 
     #[test]
-    fn only_the_password_of_a_revocation_is_taken_for_one() {
+    fn ordinary_passwords_are_not_mistaken_for_revocation_passwords() {
         assert!(is_of_revocation(&fresh_revocation_password().unwrap()));
-        for other in [&spelled(u128::MAX), "rv", "rv is what my password is."] {
+        for other in [&encode_base32(u128::MAX), "rv", "rv is what my password is."] {
             assert!(!is_of_revocation(other), "{other}");
         }
     }

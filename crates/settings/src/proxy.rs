@@ -3,16 +3,16 @@
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-/// What the proxy does. Each field is named after its flag.
+/// The settings of the proxy for Docker's API. Each field is named after its flag.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProxySettings {
-    /// `-H`: where the proxy listens besides its usual socket.
+    /// The addresses (`-H`) on which the proxy listens in addition to its default socket.
     pub docker_host: Vec<String>,
-    /// Whether its TCP ports speak TLS.
+    /// True if the proxy's TCP ports use TLS.
     pub tls: bool,
-    /// Whether clients need a certificate.
+    /// True if clients need a certificate.
     pub tlsverify: bool,
-    /// Whether dockerd's certificates are left unused.
+    /// True if the proxy does not fall back to dockerd's certificates.
     pub no_detect_tls: bool,
     /// The certificate of the authority.
     pub tlscacert: Option<PathBuf>,
@@ -20,27 +20,27 @@ pub struct ProxySettings {
     pub tlscert: Option<PathBuf>,
     /// The proxy's key.
     pub tlskey: Option<PathBuf>,
-    /// Whether containers keep their name servers.
+    /// True if containers keep their own name servers.
     pub without_dns: bool,
-    /// Whether containers get no route for multicast.
+    /// True if containers get no route for multicast.
     pub no_multicast_route: bool,
-    /// Whether containers keep Docker's `/etc/hosts`.
+    /// True if containers keep Docker's `/etc/hosts`.
     pub no_rewrite_hosts: bool,
-    /// Whether only containers that ask for it are attached.
+    /// True if only containers that set `WEFT_CIDR` are attached.
     pub no_default_ipalloc: bool,
-    /// Whether `docker inspect` shows the address on the network.
+    /// True if `docker inspect` shows a container's address on weft's network.
     pub rewrite_inspect: bool,
     /// The label that host names are made from.
     pub hostname_from_label: Option<String>,
     /// The regular expression for the part of a host name that is replaced.
     pub hostname_match: Option<String>,
-    /// The text that replaces that part.
+    /// The text that replaces the part of a host name that `hostname_match` matches.
     pub hostname_replacement: Option<String>,
 }
 
 impl ProxySettings {
-    /// The arguments for `weft proxy`. Their order must not change: a router replaces a running proxy whose arguments
-    /// differ.
+    /// Returns the arguments for `weft proxy`. Their order must not change: a router replaces a running proxy whose
+    /// arguments differ.
     pub fn arguments(&self) -> Vec<OsString> {
         let switches = [
             ("--tls", self.tls),

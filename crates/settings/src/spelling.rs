@@ -7,7 +7,8 @@ use weft_api::values::{decoded_variable, listed, secret, unquoted, without_remar
 
 use crate::definition::Syntax;
 
-/// The values that `raw` stands for. None of them is empty, so a blank `raw` gives an empty list.
+/// Strips from `raw` what its syntax does not keep, and splits it if it is a list. Empty values are dropped, so a blank
+/// `raw` gives an empty list.
 ///
 /// Returns `None` if `raw` is UTF-16 text that a shell has truncated.
 pub fn clean(raw: &OsStr, syntax: Syntax, is_list: bool) -> Option<Vec<OsString>> {
@@ -29,12 +30,13 @@ fn split(text: &str, is_list: bool) -> Vec<&str> {
     if is_list { listed(text).collect() } else { vec![unquoted(text)] }
 }
 
-/// Whether a switch with this cleaned value is on; none if the word means neither. Any other word turns a switch on if
-/// it is that of a variable, since scripts often test only whether a variable is set.
+/// Returns whether a switch with this cleaned value is on, or `None` if the word means neither on nor off. In a
+/// variable, any unknown word means on, since scripts often test only whether a variable is set.
 pub fn switch(value: &OsStr, is_variable: bool) -> Option<bool> {
     match value.to_string_lossy().to_lowercase().as_str() {
         "false" | "f" | "no" | "n" | "off" | "0" | "disable" | "disabled" | "none" | "never" => Some(false),
         "true" | "t" | "yes" | "y" | "on" | "1" | "enable" | "enabled" | "always" => Some(true),
-        _ => is_variable.then_some(true),
+        _ if is_variable => Some(true),
+        _ => None,
     }
 }

@@ -18,15 +18,15 @@ pub const SECTIONS: &[(Option<&str>, &[Definition])] = &[
     (None, IGNORED),
 ];
 
-/// All settings, in the order of the help.
+/// Returns all settings, in the order of the help.
 pub fn definitions() -> impl Iterator<Item = &'static Definition> {
     SECTIONS.iter().flat_map(|(_, definitions)| *definitions)
 }
 
-/// The setting with this name.
+/// Returns the setting with this name.
 ///
 /// # Errors
-/// There is none.
+/// No setting has this name.
 pub fn find(name: &str) -> Result<&'static Definition, SettingsError> {
     definitions().find(|definition| definition.name == name).ok_or_else(|| SettingsError::Unknown(name.to_owned()))
 }
@@ -58,7 +58,7 @@ const GENERAL: &[Definition] = &[
         .help("Take over from a router that is running, without loss; `weft restart` also keeps its settings")
         .details(
             "In the foreground, and outside systemd, a router with this flag does not exit when it is replaced in \
-             turn: it stands by, and runs again if its successor ends.",
+             turn: it stands by, and runs again if its successor exits.",
         ),
     Definition::switch("detached")
         .variable("WEFT_DETACHED")
@@ -107,7 +107,7 @@ const IDENTITY: &[Definition] = &[
         .variable("WEFT_PASSWORD_FILE")
         .common()
         .help("Read the network's password from this file")
-        .details("The first line counts. It overrides --password."),
+        .details("Only the first line is used. This option overrides --password."),
 ];
 
 const CONNECTIONS: &[Definition] = &[
@@ -128,8 +128,8 @@ const CONNECTIONS: &[Definition] = &[
         .details("Repeatable. A name is resolved here, once a minute. The host's own addresses are tried too."),
     Definition::switch("no-relay")
         .variable("WEFT_NO_RELAY")
-        .help("Pass on no traffic between the containers of other hosts")
-        .details("Hosts that have no other way to each other are cut off then. Broadcasts and gossip still pass."),
+        .help("Do not relay traffic between the containers of other hosts")
+        .details("Hosts with no other route to each other are then cut off. Broadcasts and gossip still pass."),
     Definition::switch("metered")
         .variable("WEFT_METERED")
         .help("Send as little as possible on idle links, and relay only as a last resort")
@@ -232,7 +232,7 @@ const NAMES: &[Definition] = &[
         .arity(Arity::List)
         .help("Further addresses of this host where the resolver answers, as IP[:PORT], comma separated")
         .details(
-            "For containers that were told to ask there, such as those of Weave Net, which ask at Docker's bridge.",
+            "For containers that are configured to query these addresses, such as Weave Net's, which query Docker's bridge.",
         ),
     Definition::value("dns-ttl", "SECONDS", Syntax::Plain)
         .variable("WEFT_DNS_TTL")
@@ -296,7 +296,7 @@ const HOST: &[Definition] = &[
         .variable("WEFT_DOCKER_SOCKET")
         .default("/var/run/docker.sock")
         .keep_empty()
-        .help(r#"Docker's socket, for following its containers; "" turns that off"#),
+        .help(r#"Docker's socket, for watching its containers; "" turns that off"#),
     Definition::switch("no-proxy")
         .variable("WEFT_NO_PROXY")
         .help("Do not start the proxy for Docker's API, which `weft env` needs"),
@@ -309,7 +309,7 @@ const KUBERNETES: &[Definition] = &[
         .details("Outside a pod, set KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT to the API server's address."),
     Definition::switch("kubernetes-range")
         .variable("WEFT_KUBERNETES_RANGE")
-        .help("Use the cluster's pod range, if it tells one, instead of --ipalloc-range")
+        .help("Use the cluster's pod range, if it reports one, instead of --ipalloc-range")
         .details("The first launch waits for the API server. Later ones keep the range, unless kube-proxy or kubeadm name another."),
     Definition::value("kubernetes-node", "NAME", Syntax::Name)
         .variable("WEFT_KUBERNETES_NODE")
@@ -350,7 +350,7 @@ pub const PROXY: &[Definition] = &[
         .arity(Arity::Repeated)
         .hidden()
         .help("Where the proxy listens besides its usual socket, as tcp://IP:PORT or unix:///PATH"),
-    Definition::switch("tls").hidden().help("Speak TLS at TCP ports"),
+    Definition::switch("tls").hidden().help("Use TLS on TCP ports"),
     Definition::switch("tlsverify").hidden().help("Admit only clients with a certificate of the same authority"),
     Definition::switch("no-detect-tls").hidden().help("Do not take dockerd's own certificates where none are given"),
     Definition::value("tlscacert", "FILE", Syntax::Path).hidden().help("Certificate of the authority"),
@@ -371,7 +371,7 @@ pub const PROXY: &[Definition] = &[
         .help("Regular expression for the part of a host name that is replaced"),
     Definition::value("hostname-replacement", "TEXT", Syntax::Text)
         .hidden()
-        .help("Text that replaces that part; $1 is its first group"),
+        .help("Text that replaces the match of --hostname-match; $1 is its first group"),
 ];
 
 /// Flags of Weave Net without an effect, which are accepted so that existing scripts keep working.

@@ -8,10 +8,10 @@ use crate::definition::{Arity, Definition, Syntax};
 use crate::error::SettingsError;
 use crate::spelling;
 
-/// Where a value comes from. It is displayed as `weft settings` lists it.
+/// The source of a setting's value. It is displayed as `weft settings` lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// No source has a value.
+    /// The built-in default, because no other source has a value.
     Default,
     /// The other hosts of the network.
     Network,
@@ -19,7 +19,7 @@ pub enum Source {
     File {
         /// The key in the file.
         key: String,
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// The key's line, if it was found.
         line: Option<usize>,
@@ -33,7 +33,8 @@ pub enum Source {
 }
 
 impl Source {
-    /// The variable, or the key with its file and line. An error names this place instead of the flag.
+    /// Returns the variable, or the key with its file and line, for an error to name instead of the flag. Returns
+    /// `None` for the other sources.
     pub fn place(&self) -> Option<String> {
         match self {
             Self::File { line: Some(line), .. } => Some(format!("{self}:{line}")),
@@ -59,18 +60,18 @@ impl Display for Source {
 /// The cleaned value of a setting. It is displayed as it would be typed, unless it is a secret.
 #[derive(Clone)]
 pub struct Value {
-    /// The setting.
+    /// The setting that the value belongs to.
     pub definition: &'static Definition,
-    /// Where the value comes from.
+    /// The source that gave the value.
     pub source: Source,
     items: Vec<OsString>,
 }
 
 impl Value {
-    /// Reads a value from one text. A text that counts as not given stands for the default.
+    /// Reads a value from one text. A blank text stands for the default, unless the setting keeps empty values.
     ///
     /// # Errors
-    /// The text is no word for a switch.
+    /// The setting is a switch, and the text means neither on nor off.
     pub fn new(definition: &'static Definition, source: Source, text: &str) -> Result<Self, SettingsError> {
         let given = Self::given(definition, source.clone(), &[text.into()])?;
         Ok(given.unwrap_or_else(|| Self { source, ..Self::default_of(definition) }))
@@ -80,7 +81,8 @@ impl Value {
         Self { definition, source: Source::Default, items: definition.default.iter().map(OsString::from).collect() }
     }
 
-    /// Cleans what a source has for a setting; none if that counts as not given.
+    /// Cleans a source's raw values for a setting. Returns `None` if nothing remains, so that the setting counts as not
+    /// given.
     pub(crate) fn given(
         definition: &'static Definition,
         source: Source,
@@ -95,6 +97,7 @@ impl Value {
             }
             value.items.extend(items);
         }
+
         let Some(first) = value.items.first() else {
             return Ok(None);
         };
@@ -104,6 +107,7 @@ impl Value {
         if definition.syntax != Syntax::Switch {
             return Ok(Some(value));
         }
+
         match spelling::switch(first, matches!(value.source, Source::Variable(_))) {
             Some(true) => Ok(Some(Self { items: vec![ON.into()], ..value })),
             Some(false) => Ok(Some(Self::default_of(definition))),
@@ -111,7 +115,7 @@ impl Value {
         }
     }
 
-    /// The items of the value that messages may quote; none of a secret.
+    /// Returns the items of the value that messages may quote. The list is empty for a secret.
     pub fn public_items(&self) -> Vec<String> {
         if self.definition.syntax == Syntax::Secret {
             return Vec::new();
@@ -162,7 +166,7 @@ impl Value {
         SettingsError::Invalid { place: self.place(), value, reason: reason.to_string() }
     }
 
-    /// Where the value was given, for an error.
+    /// Returns the flag, variable or key that gave the value, for an error message.
     fn place(&self) -> String {
         self.source.place().unwrap_or_else(|| match self.definition.flag() {
             Some(flag) if self.definition.syntax == Syntax::Switch => flag,

@@ -1,4 +1,4 @@
-//! Whether weft stands in for Weave Net, and so uses its names.
+//! Detects that weft stands in for Weave Net, and translates between the names of the two.
 
 use std::process::Command;
 
@@ -10,10 +10,10 @@ pub const CALLED: &str = "WEFT_CALLED_AS_WEAVE";
 pub const AFTER_CRASH: &str = "WEFT_REVIVED";
 /// The file in the state directory that exists while a step of `weft migrate` is unfinished.
 pub const MIGRATION_JOURNAL: &str = "migration.json";
-/// The holders that are not containers, with their names in weft and in Weave Net.
+/// The ids of the address holders that are not containers, in weft and in Weave Net.
 const HOLDERS: [(&str, &str); 2] = [("weft:expose", "weave:expose"), ("weft:extern", "weave:extern")];
 
-/// Whether the program was invoked as `weave`.
+/// Returns whether the program was invoked as `weave`.
 pub fn is_called() -> bool {
     std::env::var_os(CALLED).is_some()
 }
@@ -23,29 +23,29 @@ pub fn call(command: &mut Command) {
     command.env(CALLED, "1");
 }
 
-/// Whether a host with this bridge also uses Weave Net's names, in Docker and in the metrics: either Weave Net scripts
-/// launched weft there, or weft replaced Weave Net.
+/// Returns whether a host with this bridge also uses Weave Net's names, in Docker and in the metrics: either Weave Net
+/// scripts launched weft there, or weft replaced Weave Net.
 pub fn uses_weave_names(bridge: &str) -> bool {
     is_called() || bridge == NAME
 }
 
-/// Whether one of Weave Net's switches was turned off, as in `--proxy=false`.
+/// Returns whether one of Weave Net's switches was turned off, as in `--proxy=false`.
 pub fn is_off(switch: Option<&str>) -> bool {
     switch.is_some_and(|text| ["false", "f", "no", "off", "0"].contains(&text.to_lowercase().as_str()))
 }
 
 /// Returns a container's id as the caller knows it: scripts for Weave Net get its names for the special holders.
 pub fn displayed_id(id: &str) -> String {
-    if is_called() { their_holder(id) } else { id }.to_owned()
+    let displayed = if is_called() { their_holder(id) } else { id };
+    displayed.to_owned()
 }
 
 /// Translates a holder's name in weft to its name in Weave Net.
-pub fn their_holder(ours: &str) -> &str {
-    let found = HOLDERS.iter().find(|(known, _)| ours == *known);
-    found.map_or(ours, |(_, theirs)| theirs)
+pub fn their_holder(weft_id: &str) -> &str {
+    HOLDERS.iter().find(|(known, _)| weft_id == *known).map_or(weft_id, |(_, weave_id)| weave_id)
 }
 
 /// Translates a holder's name in Weave Net to its name in weft.
-pub fn holder(theirs: &str) -> &str {
-    HOLDERS.iter().find(|(_, known)| theirs == *known).map_or(theirs, |(ours, _)| ours)
+pub fn holder(weave_id: &str) -> &str {
+    HOLDERS.iter().find(|(_, known)| weave_id == *known).map_or(weave_id, |(weft_id, _)| weft_id)
 }

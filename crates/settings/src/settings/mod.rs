@@ -1,4 +1,4 @@
-//! The merged settings of a router, each as its type.
+//! The merged settings of a router, each parsed into a typed field.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,12 +31,12 @@ pub struct Settings {
     pub takeover: bool,
     pub detached: bool,
     pub standing_by: bool,
-    /// Whether this router replaces one that has crashed. It then has the peers of the last run instead of `peers`,
-    /// since they may have changed after they were typed.
+    /// True if this router replaces one that has crashed. It then dials the peers of the last run instead of `peers`,
+    /// since they may have changed after the launch.
     pub after_crash: bool,
-    /// Whether the peers of the last run are dialled as well. `weave launch` does so only if it is told to.
+    /// True if the peers of the last run are dialled as well. `weave launch` does so only with `--resume`.
     pub resume: bool,
-    /// Whether the peers and the settings of the last run are to be forgotten.
+    /// True if the peers and the settings of the last run are to be forgotten.
     pub no_resume: bool,
     pub no_restart: bool,
     pub log_level: LogLevel,
@@ -45,7 +45,7 @@ pub struct Settings {
     pub name: Option<PeerName>,
     pub nickname: Option<String>,
     pub cluster: String,
-    /// The password that was given as text. [`Settings::read_password`] returns the one that counts.
+    /// The password that was given as text. [`Settings::read_password`] returns the password that is in effect.
     pub password: Option<Password>,
     pub password_file: Option<PathBuf>,
 
@@ -88,12 +88,12 @@ pub struct Settings {
     pub status_private: bool,
     pub http_addr: Option<SocketAddr>,
     pub metrics_addr: Option<SocketAddr>,
-    /// Set by `--no-plugin`, or by Weave Net's `--plugin=false`.
+    /// True if Docker's plugin is turned off, by `--no-plugin` or by Weave Net's `--plugin=false`.
     pub no_plugin: bool,
     pub no_docker_names: bool,
     pub plugin_socket: PathBuf,
     pub docker_socket: Option<PathBuf>,
-    /// Set by `--no-proxy`, or by Weave Net's `--proxy=false`.
+    /// True if the proxy for Docker's API is turned off, by `--no-proxy` or by Weave Net's `--proxy=false`.
     pub no_proxy: bool,
     pub proxy: ProxySettings,
 
@@ -105,7 +105,7 @@ pub struct Settings {
     merged: Merged,
 }
 
-/// The text that the fields were parsed from.
+/// The layers and the merged text values that the fields of [`Settings`] were parsed from.
 #[derive(Clone)]
 struct Merged {
     layers: Layers,
@@ -123,7 +123,7 @@ impl Settings {
         Self::parse(Merged { layers, values })
     }
 
-    /// Merges the layers again with further values of the network. Those that the network gave earlier stay.
+    /// Merges the layers again with more values from the network. Values that the network gave earlier take precedence.
     ///
     /// # Errors
     /// One of the values is invalid.
@@ -141,7 +141,7 @@ impl Settings {
         Self::merge(Layers { file, network: BTreeMap::new(), ..self.merged.layers.clone() })
     }
 
-    /// These settings with one value replaced.
+    /// Returns a copy of these settings with one value replaced.
     ///
     /// # Errors
     /// The value is invalid.
@@ -153,7 +153,8 @@ impl Settings {
         Self::parse(merged)
     }
 
-    /// Returns the listed values that differ in `newer`. A value that is the same there takes its source from there.
+    /// Returns the values of `newer` that differ from these settings, except hidden ones, without applying them. Each
+    /// unchanged value takes its source from `newer`.
     pub fn reconcile(&mut self, newer: &Self) -> Vec<Value> {
         let mut changed = Vec::new();
         for (old, new) in self.merged.values.iter_mut().zip(newer.values()) {
@@ -166,17 +167,17 @@ impl Settings {
         changed
     }
 
-    /// The value of every setting, in the order of the help.
+    /// Returns the value of every setting, in the order of the help.
     pub fn values(&self) -> &[Value] {
         &self.merged.values
     }
 
-    /// Where the value of a setting comes from; none if no setting has this name.
+    /// Returns the source of a setting's value, or `None` if no setting has this name.
     pub fn source(&self, name: &str) -> Option<&Source> {
         self.merged.get(name).ok().map(|value| &value.source)
     }
 
-    /// The list that `weft settings` shows.
+    /// Returns the list of settings that `weft settings` shows.
     pub fn listed(&self) -> Vec<Setting> {
         self.values()
             .iter()
@@ -189,7 +190,7 @@ impl Settings {
             .collect()
     }
 
-    /// The names of the shared settings that have their default only until the network gives a value.
+    /// Returns the names of the shared settings that have their default only until the network gives a value.
     pub fn left_to_network(&self) -> BTreeSet<String> {
         self.values()
             .iter()
@@ -199,7 +200,7 @@ impl Settings {
             .collect()
     }
 
-    /// The password, from its file if one is named; none if the network is open.
+    /// Returns the password, read from the password file if one is set, or `None` if no password is set.
     ///
     /// # Errors
     /// The file cannot be read, or holds no password.
@@ -313,8 +314,10 @@ impl Settings {
 
 impl Merged {
     fn get(&self, name: &str) -> Result<&Value, SettingsError> {
-        let found = self.values.iter().find(|value| value.definition.name == name);
-        found.ok_or_else(|| SettingsError::Unknown(name.to_owned()))
+        self.values
+            .iter()
+            .find(|value| value.definition.name == name)
+            .ok_or_else(|| SettingsError::Unknown(name.to_owned()))
     }
 
     fn is_on(&self, name: &str) -> Result<bool, SettingsError> {

@@ -1,4 +1,4 @@
-//! Which layer wins, and what becomes of the values afterwards. How flags are spelled is tested with the command line.
+//! Tests of the precedence of layers, and of later changes to values. The command line's tests cover flag syntax.
 
 use super::*;
 use crate::layers::Flags;
@@ -16,7 +16,7 @@ fn merge(flags: &[(&'static str, &str)], variables: &[(&str, &str)], file: &str,
     Settings::merge(layers(flags, variables, file, network)).unwrap()
 }
 
-/// The value and the source that `weft settings` shows.
+/// Returns the value and the source that `weft settings` shows for a setting.
 fn shown(settings: &Settings, name: &str) -> [String; 2] {
     let setting = settings.listed().into_iter().find(|setting| setting.name == name).unwrap();
     [setting.value, setting.from]
@@ -51,7 +51,7 @@ fn the_file_gives_lists_switches_and_secrets() {
 }
 
 #[test]
-fn an_error_names_the_place_of_the_value() {
+fn an_error_names_the_flag_variable_or_line_of_the_value() {
     for (layers, message) in [
         (layers(&[("port", "0")], &[], "", &[]), "invalid value '0' for '--port <PORT>': "),
         (layers(&[], &[("WEFT_PORT", "0")], "", &[]), "invalid value '0' for 'WEFT_PORT': "),
@@ -81,7 +81,7 @@ fn an_empty_value_leaves_the_setting_to_the_file_unless_it_turns_something_off()
 }
 
 #[test]
-fn a_password_that_is_typed_wins_over_both_kinds_in_the_file() {
+fn the_password_flag_overrides_password_and_password_file_in_the_file() {
     let file = "password = 'other'\npassword-file = '/nonexistent'\n";
     let password = merge(&[("password", "secret")], &[], file, &[]).read_password();
     assert_eq!(password.unwrap().unwrap().as_str(), "secret");
@@ -101,14 +101,14 @@ fn the_network_gives_only_shared_settings_and_a_subnet_only_with_its_range() {
 }
 
 #[test]
-fn a_network_without_a_range_or_a_subnet_says_so_by_empty_values() {
+fn empty_values_from_the_network_mean_no_range_and_no_subnet() {
     let settings = merge(&[], &[], "", &[("ipalloc-range", ""), ("ipalloc-default-subnet", "")]);
     assert!(settings.ipalloc_range.is_empty());
     assert_eq!(shown(&settings, "ipalloc-default-subnet"), ["", "the network"]);
 }
 
 #[test]
-fn a_change_that_is_not_applied_is_listed_as_it_is_in_force() {
+fn a_changed_setting_is_listed_with_its_old_value_until_it_is_applied() {
     let mut settings = merge(&[], &[], "", &[]);
     let changed = settings.reconcile(&merge(&[], &[], "mtu = 9000\npeers = 'h2'\nport = 6783", &[]));
     assert_eq!(Vec::from_iter(changed.iter().map(|value| value.definition.name)), ["peers", "mtu"]);
@@ -128,7 +128,7 @@ fn setting_an_empty_value_returns_to_the_default() {
 }
 
 #[test]
-fn weave_launch_resumes_only_if_it_is_told_to_or_has_crashed() {
+fn weave_launch_resumes_only_with_the_flag_or_after_a_crash() {
     let called = (weave::CALLED, "1");
     assert!(merge(&[], &[], "", &[]).resume);
     assert!(!merge(&[], &[called], "", &[]).resume);
