@@ -44,7 +44,7 @@ use crate::handover::gate::Gated;
 use crate::log;
 use crate::metrics::{Deployed, Format};
 
-/// After this long without an answer the router counts as stuck.
+/// The time without an answer after which the event loop is reported as stalled.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Reply<T> = Result<T, Refusal>;
@@ -54,11 +54,11 @@ pub(crate) async fn serve(listener: Gated<UnixListener>, daemon: Handle) {
     let _ = axum::serve(listener, control().with_state(daemon)).await;
 }
 
-/// The read-only routes of the status address.
+/// Returns the read-only routes of the status address.
 pub(crate) fn pages(daemon: Handle, flows: RecentFlows) -> Router {
     let flows = move || std::future::ready(flows.get().map(Json).map_err(|error| Refusal(Failure::unavailable(error))));
     readable()
-        .route("/", get(status_page::page_for_people))
+        .route("/", get(status_page::html_page))
         .route("/status/brief", get(brief))
         .route(status_page::FLOWS, get(flows))
         .with_state(daemon)
@@ -119,16 +119,16 @@ fn range_routes() -> Router<Handle> {
 
 type Responding = Pin<Box<dyn Future<Output = Response> + Send>>;
 
-/// A handler that only reads from the peer, with what is extracted from the call.
+/// Returns a handler that runs a read-only function on the peer, with the arguments extracted from the request.
 fn query<C: Send + 'static, T: Serialize + Send + 'static>(
     query: fn(&Peer, C) -> Result<T, Failure>,
 ) -> impl Fn(State<Handle>, C) -> Responding + Clone {
     move |State(daemon), call| {
-        Box::pin(async move { respond(daemon.query(move |peer| query(peer, call)).await.and_then(|found| found)) })
+        Box::pin(async move { respond(daemon.query(move |peer| query(peer, call)).await.and_then(|result| result)) })
     }
 }
 
-/// A handler that only runs a command of the peer, with what is extracted from the call.
+/// Returns a handler that runs a command of the peer, with the arguments extracted from the request.
 fn command<C: Send + 'static, T: Serialize + Send + 'static>(
     command: fn(&mut Peer, C, Now) -> Result<Pending<T>, Failure>,
 ) -> impl Fn(State<Handle>, C) -> Responding + Clone {
@@ -137,7 +137,7 @@ fn command<C: Send + 'static, T: Serialize + Send + 'static>(
     }
 }
 
-/// JSON, or 204 where there is nothing to say.
+/// Converts a result to a JSON response, or to status 204 if its value is `()`.
 fn respond<T: Serialize + 'static>(result: Result<T, Failure>) -> Response {
     match result {
         Ok(value) if (&value as &dyn Any).is::<()>() => StatusCode::NO_CONTENT.into_response(),
@@ -155,13 +155,12 @@ async fn report(daemon: &Handle) -> Reply<WithCodes<Report>> {
 }
 
 async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
-    let state = || State(daemon.clone());
     Ok(Json(Overview::new(
         report(&daemon).await?,
-        diagnosis::containers(state()).await?.0.containers,
+        diagnosis::containers(State(daemon.clone())).await?.0.containers,
         ServiceStatuses { services: services::statuses(&daemon).await? },
-        gateways::list(state()).await?.0,
-        policies::policies(state()).await?.0,
+        gateways::list(State(daemon.clone())).await?.0,
+        policies::policies(State(daemon.clone())).await?.0,
     )))
 }
 
@@ -177,7 +176,7 @@ async fn metrics(State(daemon): State<Handle>, headers: HeaderMap) -> Reply<Resp
     Ok((headers, format.convert(text)).into_response())
 }
 
-/// Healthy means only that the event loop responds.
+/// Answers the health check, which only tests that the event loop responds.
 async fn health(State(daemon): State<Handle>) -> Reply<&'static str> {
     let alive = timeout(HEALTH_TIMEOUT, daemon.query(|_| "ok\n")).await;
     Ok(alive.map_err(|_| Failure::unavailable("the router's event loop is stalled"))??)
@@ -204,13 +203,13 @@ async fn change_setting(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Does not ask the event loop, so that it works on a router that is stuck.
+/// Changes the log level without the event loop, so that it works on a router that is stuck.
 async fn set_log_level(Body(body): Body<api::SetLogLevel>) -> Reply<StatusCode> {
     log::set_level(body.level).map_err(Failure::unavailable)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// [`api::AddPassword`], and whether the caller has just made the password.
+/// The body of [`api::AddPassword`], and whether the caller has just generated the password.
 #[derive(serde::Deserialize)]
 struct NewPassword {
     password: String,
@@ -226,12 +225,12 @@ async fn add_password(State(daemon): State<Handle>, Body(body): Body<NewPassword
     } else {
         Origin::Unknown
     };
-    let psk = key_of(&daemon, body.password).await?;
+    let psk = derive_key(&daemon, body.password).await?;
     Ok(Json(daemon.command(move |peer, now| peer.add_password(psk, origin, now)).await?))
 }
 
-/// The key that is made from a password in this cluster.
-async fn key_of(daemon: &Handle, password: String) -> Result<Psk, Failure> {
+/// Derives this cluster's key from a password.
+async fn derive_key(daemon: &Handle, password: String) -> Result<Psk, Failure> {
     let cluster = daemon.query(|peer| peer.config().mesh.cluster.clone()).await?;
     // Key derivation is deliberately slow.
     let psk = spawn_blocking(move || Psk::derive(&password, &cluster)).await;
@@ -239,7 +238,7 @@ async fn key_of(daemon: &Handle, password: String) -> Result<Psk, Failure> {
 }
 
 async fn revoke(State(daemon): State<Handle>, Body(body): Body<api::Revoke>) -> Reply<Json<api::Revoked>> {
-    let psk = key_of(&daemon, body.password).await?;
+    let psk = derive_key(&daemon, body.password).await?;
     Ok(Json(daemon.command(move |peer, now| peer.revoke(&body.hosts, &psk, body.force, now)).await?))
 }
 
@@ -287,7 +286,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 /// The longest request body, in bytes: room for 4,096 policies of 2 KiB, more than most have.
 const MAX_BODY: usize = 8 << 20;
 
-/// A failure as a response.
+/// A failure that converts to an HTTP error response.
 #[derive(Debug)]
 pub(crate) struct Refusal(pub(crate) Failure);
 

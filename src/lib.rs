@@ -13,7 +13,8 @@
 //! | [`process`] | this program started once more, and its supervision |
 //! | `host`, `log` | time, randomness and the machine's identity; log lines |
 //!
-//! It parses no arguments and prints no results. The commands of `weft-cli` do that, and call the public items here.
+//! This crate parses no arguments and prints no results. The commands of `weft-cli` do that, and call the public items
+//! here.
 #![forbid(unsafe_code)]
 
 pub mod config;

@@ -1,7 +1,7 @@
-//! Settings that belong to the network: a host that is told none adopts them, and keeps them.
+//! Settings that belong to the network: a host that is launched without them adopts them, and keeps them.
 //!
-//! The peer finds out at its first connection. The router then notes them beside its state and starts again, since
-//! bridge, resolver and allocator are all made from them.
+//! The peer learns them at its first connection. The router then saves them beside its state and restarts, since the
+//! bridge, the resolver and the allocator are all built from them.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,14 @@ use weft_settings::Settings;
 
 use crate::state::Launched;
 
-/// The router has to start again with these settings, by the names of their flags.
+/// The network's settings, by the names of their flags, with which the router has to restart.
 #[derive(Debug, Error)]
 #[error("the network has other settings than the defaults")]
 pub(crate) struct Adopted(pub(crate) BTreeMap<String, String>);
 
 impl Adopted {
-    /// Notes them for the next start. If they cannot work, that keeps the present ones, and asks nobody again.
+    /// Saves the adopted settings for the next start. If they cannot work on this host, saves the current ones as
+    /// adopted instead, so that the router does not adopt again.
     pub(crate) fn save(&self, settings: &Settings, password: bool) -> anyhow::Result<()> {
         let mut launched = match self.applied_to(settings) {
             Ok(next) => Launched::new(&next, password),
@@ -38,14 +39,15 @@ impl Adopted {
     }
 }
 
-/// Adds the network's settings, on a host that has adopted them or has a certificate. Returns whether it has one.
+/// Adds the network's settings, on a host that has adopted them or has a certificate. Returns whether the host has a
+/// certificate.
 pub fn inherit(settings: &mut Settings) -> bool {
     let dir = &settings.state_dir;
     let certified = crate::state::peek(dir).filter(|state| state.trust.is_some());
     let is_certified = certified.is_some();
     let last = Launched::last(dir).filter(|last| is_certified || last.adopted && !settings.no_resume);
     let mut network = last.map(Launched::into_settings).unwrap_or_default();
-    // The state counts most: it may have been restored beside the record of another launch, or without one.
+    // The state wins: it may have been restored beside the record of another launch, or without one.
     network.extend(certified.into_iter().flat_map(|state| state.network_settings));
     if !network.is_empty() {
         match settings.with_network(network) {

@@ -28,19 +28,19 @@ use weft_settings::parse::{IpallocInit, MIN_IPV6_MTU};
 use weft_wire::control::PathOptions;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
-use crate::kubernetes::KubernetesConfig;
+use crate::kubernetes::{KubernetesConfig, is_name_byte};
 use crate::resolver::DnsConfig;
 
 /// The default of `--fastdp-port`.
 const FASTDP_PORT: u16 = 6784;
 
-/// Everything about one run of the router.
+/// The complete configuration of one run of the router.
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     pub(crate) peer: weft_peer::Config,
     pub(crate) dns: Option<DnsConfig>,
     pub(crate) host: HostConfig,
-    /// The Kubernetes cluster to follow, if any.
+    /// The Kubernetes cluster to watch, if any.
     pub(crate) kubernetes: Option<KubernetesConfig>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct HostConfig {
     pub(crate) threads: NonZeroUsize,
     pub(crate) socket: PathBuf,
     pub(crate) status_addr: Option<SocketAddr>,
-    /// Whether other machines get only metrics and health checks there.
+    /// True if the status address gives other machines only metrics and health checks.
     pub(crate) is_status_private: bool,
 }
 
@@ -105,9 +105,9 @@ pub(crate) enum ConfigError {
 
 /// Facts about this run that do not depend on the settings.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Run {
-    /// The name that goes with our key.
-    pub(crate) own: PeerName,
+pub(crate) struct RunIdentity {
+    /// The peer name that is derived from this host's key.
+    pub(crate) own_name: PeerName,
     pub(crate) uid: PeerUid,
     pub(crate) generation: u64,
     pub(crate) password: bool,
@@ -118,9 +118,11 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError`], naming the flag.
-    pub(crate) fn new(settings: &Settings, socket: &Path, run: Run) -> Result<Self, ConfigError> {
+    pub(crate) fn new(settings: &Settings, socket: &Path, run: RunIdentity) -> Result<Self, ConfigError> {
         let nickname = settings.nickname.clone().unwrap_or_else(host_name);
-        let (mut mesh, ipam, dns) = (mesh(settings, run.password)?, ipam(settings)?, dns(settings)?);
+        let mut mesh = mesh(settings, run.password)?;
+        let ipam = ipam(settings)?;
+        let dns = dns(settings)?;
         if settings.after_crash {
             mesh.targets.clear();
         }
@@ -129,7 +131,7 @@ impl Config {
         }
         Ok(Self {
             peer: weft_peer::Config {
-                name: settings.name.unwrap_or(run.own),
+                name: settings.name.unwrap_or(run.own_name),
                 nickname: Nickname::new(trimmed(&nickname)),
                 uid: run.uid,
                 generation: run.generation,
@@ -163,12 +165,12 @@ impl Config {
         })
     }
 
-    /// The configured address pools in API form, the default one first.
+    /// Returns the configured address pools in API form, the default one first.
     pub(crate) fn ranges(&self) -> Vec<Cidr> {
         self.peer.ipam.pools.iter().map(convert::api_cidr).collect()
     }
 
-    /// What the kernel's driver needs to know.
+    /// Returns the configuration of the driver that reconciles the kernel's state.
     pub(crate) fn kernel(&self) -> KernelConfig {
         KernelConfig {
             links: LinkNames { bridge: self.peer.bridge.clone(), tap: self.host.tap.clone() },
@@ -197,7 +199,7 @@ pub fn check(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The part of the settings that is about connections.
+/// Builds the configuration of the connections to other peers.
 pub(crate) fn mesh(settings: &Settings, password: bool) -> Result<MeshConfig, ConfigError> {
     let mut advertised = Vec::new();
     let mut advertised_names = Vec::new();
@@ -211,11 +213,13 @@ pub(crate) fn mesh(settings: &Settings, password: bool) -> Result<MeshConfig, Co
     if settings.advertise_address.len() > PeerInfo::MAX_ADDRESSES {
         return Err(ConfigError::TooManyAddresses);
     }
-    let trusted = settings.trusted_subnets.iter().map(|cidr| cidr.subnet());
-    let trusted: Vec<Cidr> = trusted.collect();
-    let parsed =
-        trusted.iter().map(|cidr| Subnet::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
-    let trusted_subnets = parsed.collect::<Result<_, _>>()?;
+
+    let trusted: Vec<Cidr> = settings.trusted_subnets.iter().map(|cidr| cidr.subnet()).collect();
+    let mut trusted_subnets = Vec::new();
+    for cidr in &trusted {
+        trusted_subnets.push(Subnet::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr))?);
+    }
+
     let fast_port = match settings.fastdp_port {
         // A user who moves the main port here may not know about the fastdp port. Use the next port, as usual.
         FASTDP_PORT if settings.port == FASTDP_PORT => settings.port + 1,
@@ -277,10 +281,10 @@ fn ipam(settings: &Settings) -> Result<IpamConfig, ConfigError> {
 
 /// Validates an additional pool against the existing ones.
 fn pool(range: Cidr, pools: &[Subnet]) -> Result<Subnet, ConfigError> {
-    let wrong = |reason| ConfigError::Range { range, reason };
-    let pool = convert::subnet(range.subnet()).map_err(|failure| wrong(failure.error))?;
+    let pool =
+        convert::subnet(range.subnet()).map_err(|failure| ConfigError::Range { range, reason: failure.error })?;
     if let Some(why) = pool.unfit() {
-        return Err(wrong(why.to_string()));
+        return Err(ConfigError::Range { range, reason: why.to_string() });
     }
     if let Some(other) = pools.iter().find(|other| other.overlaps(pool)) {
         return Err(ConfigError::Overlap(*other, pool));
@@ -291,7 +295,7 @@ fn pool(range: Cidr, pools: &[Subnet]) -> Result<Subnet, ConfigError> {
     Ok(pool)
 }
 
-/// Of each family its first pool, or the subnet that was named.
+/// Returns the default subnet of each address family: the one that was named, or else the family's first pool.
 fn default_subnets(named: Option<Cidr>, pools: &[Subnet]) -> Result<Vec<Subnet>, ConfigError> {
     let mut subnets = Subnet::first_of_each_family(pools);
     let Some(subnet) = named else {
@@ -299,13 +303,11 @@ fn default_subnets(named: Option<Cidr>, pools: &[Subnet]) -> Result<Vec<Subnet>,
     };
     let named = convert::subnet(subnet.subnet())
         .map_err(|failure| ConfigError::DefaultSubnet { subnet, reason: failure.error })?;
-    let of_family = |pool: &&mut Subnet| pool.is_ipv6() == named.is_ipv6();
-    let Some(pool) = subnets.iter_mut().find(of_family) else {
+    let Some(pool) = subnets.iter_mut().find(|pool| pool.is_ipv6() == named.is_ipv6()) else {
         return Err(ConfigError::NoRangeFor(named));
     };
     if !pool.overlaps(named) {
-        let (subnet, range) = (named, *pool);
-        return Err(ConfigError::Apart { subnet, range });
+        return Err(ConfigError::Apart { subnet: named, range: *pool });
     }
     *pool = named;
     Ok(subnets)
@@ -336,22 +338,20 @@ fn kubernetes(settings: &Settings) -> Result<Option<KubernetesConfig>, ConfigErr
         return Ok(None);
     }
     let account = Account::new(&settings.kubernetes_account, |name| std::env::var(name).ok())?;
-    let node = settings.kubernetes_node.clone().unwrap_or_else(host_name);
-    let node = node.trim().to_lowercase();
-    let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'.');
-    if node.is_empty() || !node.bytes().all(fits) {
+    let node = settings.kubernetes_node.clone().unwrap_or_else(host_name).trim().to_lowercase();
+    if node.is_empty() || !node.bytes().all(is_name_byte) {
         return Err(ConfigError::NodeName(node));
     }
     Ok(Some(KubernetesConfig { account, node, state_dir: settings.state_dir.clone() }))
 }
 
-/// The host name; empty if it cannot be read.
+/// Returns the host name, or an empty string if it cannot be read.
 pub(crate) fn host_name() -> String {
     let text = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     text.trim().to_owned()
 }
 
-/// Whether the processor has instructions for AES, without which ChaCha20-Poly1305 is the fastest cipher.
+/// Returns whether the processor has instructions for AES, without which ChaCha20-Poly1305 is the fastest cipher.
 fn aes_in_hardware() -> bool {
     #[cfg(target_arch = "x86_64")]
     return std::is_x86_feature_detected!("aes") && std::is_x86_feature_detected!("pclmulqdq");

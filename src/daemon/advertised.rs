@@ -1,6 +1,6 @@
 //! Resolves the host names in `--advertise-address`, once a minute, since they often stand for addresses that change.
 //!
-//! Other hosts are told addresses, which routers of every release can dial.
+//! Other hosts are sent addresses, which routers of every release can dial.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,9 +9,10 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use weft_linux::system::host_lookup::look_up;
 use weft_peer::{AdvertisedName, HostWarning, Input};
 
-/// How often the names are resolved, and how soon after a failure.
-const INTERVAL: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_secs(5);
+/// The interval at which the advertised names are resolved.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay before a failed lookup is repeated.
+const LOOKUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The lookups of the names that this host advertises.
 #[derive(Debug, Default)]
@@ -19,18 +20,18 @@ pub(super) struct AdvertisedNames {
     /// The names of the last lookup, and when to repeat it.
     names: Vec<AdvertisedName>,
     due: Option<Instant>,
-    running: Option<oneshot::Receiver<Found>>,
+    running: Option<oneshot::Receiver<LookupResult>>,
     warnings: Vec<HostWarning>,
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct LookupResult {
     addresses: Vec<SocketAddr>,
     failures: Vec<HostWarning>,
 }
 
 impl AdvertisedNames {
-    /// Starts a lookup if one is due, and returns what the peer is to learn from one that has ended.
+    /// Starts a lookup if one is due, and returns the peer's inputs from a lookup that has finished.
     pub(super) fn poll(&mut self, names: &[AdvertisedName], now: Instant) -> Vec<Input> {
         if names != self.names || self.due.is_some_and(|due| due <= now) {
             self.names = names.to_vec();
@@ -40,37 +41,37 @@ impl AdvertisedNames {
             tokio::spawn(async move { sender.send(look_up_all(&names).await) });
             self.running = Some(receiver);
         }
-        let found = match self.running.as_mut().map(oneshot::Receiver::try_recv) {
+        let result = match self.running.as_mut().map(oneshot::Receiver::try_recv) {
             None | Some(Err(TryRecvError::Empty)) => return Vec::new(),
             Some(ended) => ended.unwrap_or_default(),
         };
         self.running = None;
-        self.due = Some(now + if found.failures.is_empty() { INTERVAL } else { RETRY });
-        let passed = self.warnings.iter().filter(|warning| !found.failures.contains(warning));
-        let mut inputs: Vec<Input> = passed.cloned().map(Input::WarningOver).collect();
-        let new = found.failures.iter().filter(|warning| !self.warnings.contains(warning));
+        self.due = Some(now + if result.failures.is_empty() { LOOKUP_INTERVAL } else { LOOKUP_RETRY_DELAY });
+        let cleared = self.warnings.iter().filter(|warning| !result.failures.contains(warning));
+        let mut inputs: Vec<Input> = cleared.cloned().map(Input::WarningOver).collect();
+        let new = result.failures.iter().filter(|warning| !self.warnings.contains(warning));
         inputs.extend(new.cloned().map(Input::Warning));
         // While no name server answers, the last addresses are the best that are known.
-        if found.failures.is_empty() || !found.addresses.is_empty() {
-            inputs.push(Input::AdvertisedNames(found.addresses));
+        if result.failures.is_empty() || !result.addresses.is_empty() {
+            inputs.push(Input::AdvertisedNames(result.addresses));
         }
-        self.warnings = found.failures;
+        self.warnings = result.failures;
         inputs
     }
 }
 
-async fn look_up_all(names: &[AdvertisedName]) -> Found {
-    let mut found = Found::default();
+async fn look_up_all(names: &[AdvertisedName]) -> LookupResult {
+    let mut result = LookupResult::default();
     for AdvertisedName { name, port } in names {
         let mut addresses = look_up(name, *port).await.unwrap_or_default();
         // Debian has the host's own name at 127.0.1.1.
         addresses.retain(|address| !address.ip().is_loopback() && !address.ip().is_unspecified());
         if addresses.is_empty() {
-            found.failures.push(HostWarning::AdvertisedName { name: name.clone() });
+            result.failures.push(HostWarning::AdvertisedName { name: name.clone() });
         }
-        found.addresses.extend(addresses);
+        result.addresses.extend(addresses);
     }
-    found.addresses.sort_unstable();
-    found.addresses.dedup();
-    found
+    result.addresses.sort_unstable();
+    result.addresses.dedup();
+    result
 }

@@ -25,16 +25,16 @@ use weft_wire::{Network, PeerName};
 use super::outgoing::Outgoing;
 use crate::handover::{HandedStream, Sending, Session, Sessions, Sockets};
 
-/// The data plane, and what it has for each connection.
+/// The data plane, with the sessions and traffic counters of each connection.
 pub(crate) struct Forwarder {
     data: DataPlane,
     /// Keys to seal with towards each connection.
     outgoing: BTreeMap<ConnId, Outgoing>,
     /// The traffic on each connection, shared across its keys.
     activity: BTreeMap<ConnId, Arc<Activity>>,
-    /// What is sent to each peer by a detour, and in a sparse mesh to all.
+    /// The traffic to each peer that is reached through another one; in a sparse mesh, to every peer.
     demand: BTreeMap<PeerName, Arc<Activity>>,
-    /// Both are replaced only when they change.
+    /// The TAPs and data streams of the snapshot. Each map is replaced only when it changes.
     taps: Arc<Taps>,
     streams: Arc<Streams>,
     is_stale: bool,
@@ -60,10 +60,10 @@ impl Forwarder {
             self.resume(sending);
         }
         for HandedStream { id, conn, unsent, unread } in sessions.streams {
-            let (unsent, unread) = (unsent.0.to_vec(), unread.0.to_vec());
+            let leftovers = Leftovers { unsent: unsent.0.to_vec(), unread: unread.0.to_vec() };
             if let Some(socket) = sockets.take(&format!("stream {id}")) {
                 // The caller reports the streams that are missing.
-                let _ = self.install_stream(id, conn, socket, Leftovers { unsent, unread });
+                let _ = self.install_stream(id, conn, socket, leftovers);
             }
         }
         for Session { conn, peer, receiver, state } in sessions.receiving {
@@ -94,7 +94,7 @@ impl Forwarder {
         self.data.set_source_for(sending.remote, sending.source);
     }
 
-    /// Ends the data plane, and gives its sessions away.
+    /// Stops the data plane, and returns its sessions for the successor.
     pub(super) fn hand_over(&mut self, peer: &Peer) -> Sessions {
         let numbers = self.data.halt();
         let sending = self.outgoing.iter().filter_map(|(&conn, outgoing)| {
@@ -131,7 +131,7 @@ impl Forwarder {
         }
     }
 
-    /// The default network's TAP.
+    /// Returns the default network's TAP.
     pub(super) fn tap(&self) -> Arc<Tap> {
         self.data.tap().clone()
     }
@@ -144,7 +144,7 @@ impl Forwarder {
         }
     }
 
-    /// The socket of a data stream.
+    /// Returns the socket of a data stream.
     pub(super) fn stream(&self, id: ConnId) -> Option<BorrowedFd<'_>> {
         self.streams.get(&id).map(|stream| stream.as_fd())
     }
@@ -155,9 +155,9 @@ impl Forwarder {
         id: ConnId,
         conn: ConnId,
         socket: TcpStream,
-        left: Leftovers,
+        leftovers: Leftovers,
     ) -> io::Result<()> {
-        let stream = DataStream::new(id, conn, socket, left)?;
+        let stream = DataStream::new(id, conn, socket, leftovers)?;
         Arc::make_mut(&mut self.streams).insert(id, Arc::new(stream));
         self.is_stale = true;
         Ok(())
@@ -172,15 +172,15 @@ impl Forwarder {
         }
     }
 
-    fn carrier(&self, via: Via) -> Option<Carrier> {
+    fn transport(&self, via: Via) -> Option<Carrier> {
         match via {
             Via::Udp(to) => Some(Carrier::Udp(Lane::MAIN, to)),
             Via::Stream(id) => self.streams.get(&id).cloned().map(Carrier::Tcp),
         }
     }
 
-    /// A connection's sending side, for a change that the next snapshot is to have.
-    fn change(&mut self, conn: ConnId) -> Option<&mut Outgoing> {
+    /// Returns a connection's sending side for modification, and marks the snapshot as out of date.
+    fn outgoing_mut(&mut self, conn: ConnId) -> Option<&mut Outgoing> {
         self.is_stale = true;
         self.outgoing.get_mut(&conn)
     }
@@ -194,22 +194,22 @@ impl Forwarder {
         self.data.counters()
     }
 
-    /// The totals of each connection, with its peer.
+    /// Returns the traffic totals of each connection, with its peer.
     pub(super) fn totals(&self) -> impl Iterator<Item = (PeerName, Traffic)> {
-        let all = self.outgoing.iter();
-        all.filter_map(|(conn, outgoing)| Some((outgoing.peer, self.activity.get(conn)?.traffic())))
+        self.outgoing.iter().filter_map(|(conn, outgoing)| Some((outgoing.peer, self.activity.get(conn)?.traffic())))
     }
 
-    /// Carries out a router's event; returns what the peer must learn from that, if anything.
+    /// Carries out a router's event. Returns the resulting input for the peer, if any.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other events concern the peer or TCP")]
     pub(super) fn execute(&mut self, event: Event) -> Option<Input> {
         match event {
             Event::InstallSend { conn, peer, key, remote, limit, joins, reads_bundles, has_lanes } => {
                 let keys = lanes::keys(key, has_lanes).into_iter();
                 let sessions = keys.map(|key| SendSession::new(key.suite, &key.key, key.receiver));
-                let before = self.change(conn).map(|old| (old.open, old.stream));
+                let before = self.outgoing_mut(conn).map(|old| (old.open, old.stream));
                 let (open, stream) = before.unwrap_or_default();
-                let (sessions, limit) = (sessions.map(Arc::new).collect(), limit.into());
+                let sessions = sessions.map(Arc::new).collect();
+                let limit = limit.into();
                 self.outgoing
                     .insert(conn, Outgoing { peer, sessions, remote, limit, joins, reads_bundles, open, stream });
             }
@@ -219,26 +219,28 @@ impl Forwarder {
                 }
             }
             Event::RetireReceive { receiver } => self.data.retire(receiver),
-            Event::Remote { conn, addr, .. } => self.change(conn)?.remote = addr,
-            Event::Lanes { conn, open } => self.change(conn)?.open = open,
-            Event::Carrier { conn, stream, .. } => self.change(conn)?.stream = stream,
+            Event::Remote { conn, addr, .. } => self.outgoing_mut(conn)?.remote = addr,
+            Event::Lanes { conn, open } => self.outgoing_mut(conn)?.open = open,
+            Event::Carrier { conn, stream, .. } => self.outgoing_mut(conn)?.stream = stream,
             Event::Limit { conn, peer, limit } => {
                 debug!(%peer, limit, "the path MTU to a peer has changed");
-                self.change(conn)?.limit = limit.into();
+                self.outgoing_mut(conn)?.limit = limit.into();
             }
             Event::SendHeartbeat { conn, via, heartbeat } => {
                 let session = self.outgoing.get(&conn)?.session(Lane::MAIN)?;
-                self.data.send_heartbeat(session, &self.carrier(via)?, heartbeat);
+                self.data.send_heartbeat(session, &self.transport(via)?, heartbeat);
             }
             Event::SendSegment { conn, header, payload } => {
                 let outgoing = self.outgoing.get(&conn)?;
                 let via = outgoing.stream.map_or(Via::Udp(outgoing.remote), Via::Stream);
-                self.data.send_segment(outgoing.session(Lane::MAIN)?, &self.carrier(via)?, header, &payload);
+                self.data.send_segment(outgoing.session(Lane::MAIN)?, &self.transport(via)?, header, &payload);
             }
             Event::SendProbe { conn, to, probe } => {
                 let outgoing = self.outgoing.get(&conn)?;
                 let is_sent = self.data.send_probe(outgoing.session(probe.lane)?, to, probe);
-                return (!is_sent && to == outgoing.remote).then_some(Input::TooLong(conn, probe.size));
+                if !is_sent && to == outgoing.remote {
+                    return Some(Input::TooLong(conn, probe.size));
+                }
             }
             Event::Uninstall { conn } => {
                 self.outgoing.remove(&conn);
@@ -251,7 +253,7 @@ impl Forwarder {
         None
     }
 
-    /// Passes on what a data-plane thread has reported.
+    /// Passes a data-plane thread's report on to the peer.
     pub(super) fn handle_report(&self, report: Report, peer: &mut Peer, now: Now) {
         match report {
             // A path through weft's own network would carry its own frames, for ever.
@@ -273,14 +275,14 @@ impl Forwarder {
         }
     }
 
-    /// How connections were used since the last call, and where frames were sent.
+    /// Returns the traffic of each connection since the last call, and the peers that frames were sent to.
     pub(super) fn traffic(&self) -> Vec<Input> {
         let traffic = self.activity.iter().filter_map(|(conn, activity)| Some(Input::Traffic(*conn, activity.take()?)));
         let demand = self.demand.iter().filter_map(|(peer, activity)| activity.take().map(|_| Input::Demand(*peer)));
         traffic.chain(demand).collect()
     }
 
-    /// The peer's routes, MACs or addresses have changed.
+    /// Marks the snapshot as out of date, after the peer's routes, MACs or addresses have changed.
     pub(super) fn invalidate(&mut self) {
         self.is_stale = true;
     }
@@ -290,9 +292,14 @@ impl Forwarder {
         if !std::mem::take(&mut self.is_stale) {
             return;
         }
-        let (router, macs, config) = (peer.mesh().router(), peer.mesh().macs(), peer.config());
-        let (links, routes) = (router.own_links(), router.routes());
-        let (mut sessions, mut neighbours) = (HashMap::new(), ByPeer::default());
+        let router = peer.mesh().router();
+        let macs = peer.mesh().macs();
+        let config = peer.config();
+        let links = router.own_links();
+        let routes = router.routes();
+
+        let mut sessions = HashMap::new();
+        let mut neighbours = ByPeer::default();
         for (&conn, outgoing) in &self.outgoing {
             let activity = self.activity.entry(conn).or_default();
             let Some(egress) = outgoing.egress(conn, activity, &self.streams).map(Arc::new) else {
@@ -303,16 +310,25 @@ impl Forwarder {
             }
             sessions.insert(conn, egress);
         }
+
         let watched = routes.unicast.iter().filter(|(peer, via)| router.is_sparse() || peer != via);
         self.demand = watched.map(|(peer, _)| (*peer, self.demand.get(peer).cloned().unwrap_or_default())).collect();
-        let peer_routes = routes.unicast.iter().filter_map(|(peer, via)| {
-            Some((*peer, PeerRoute { egress: neighbours.get(via)?.clone(), demand: self.demand.get(peer).cloned() }))
-        });
+        let peer_routes = routes
+            .unicast
+            .iter()
+            .filter_map(|(peer, via)| {
+                Some((
+                    *peer,
+                    PeerRoute { egress: neighbours.get(via)?.clone(), demand: self.demand.get(peer).cloned() },
+                ))
+            })
+            .collect();
         let flood = routes
             .flood()
             .iter()
-            .map(|(origin, via)| (*origin, via.iter().filter_map(|peer| neighbours.get(peer).cloned()).collect()));
-        let (peer_routes, flood) = (peer_routes.collect(), flood.collect());
+            .map(|(origin, via)| (*origin, via.iter().filter_map(|peer| neighbours.get(peer).cloned()).collect()))
+            .collect();
+
         self.refresh_taps(peer, kernel);
         self.data.set_forwarding(Forwarding {
             us: config.name,
@@ -336,19 +352,20 @@ impl Forwarder {
         let mut all = kernel.taps();
         let taps: Taps =
             peer.status().local_networks().filter_map(|(key, number, _)| Some((number, all.remove(key)?))).collect();
-        let is_known = |(number, tap)| self.taps.get(number).is_some_and(|known| Arc::ptr_eq(known, tap));
-        if taps.len() != self.taps.len() || !taps.iter().all(is_known) {
+        let are_all_known =
+            taps.iter().all(|(number, tap)| self.taps.get(number).is_some_and(|known| Arc::ptr_eq(known, tap)));
+        if taps.len() != self.taps.len() || !are_all_known {
             self.taps = Arc::new(taps);
         }
     }
 }
 
-/// The resolver's address. ARP packets about it must not cross hosts, because every bridge has it.
+/// Returns the resolver's address. ARP packets about it must not cross hosts, because every bridge has it.
 pub(crate) fn dns_address(config: &weft_peer::Config) -> Ipv4Addr {
     config.dns.as_ref().map_or(Ipv4Addr::UNSPECIFIED, |dns| *dns.listen.ip())
 }
 
-/// The IPv4 addresses of local containers whose ports allow BIG TCP.
+/// Returns the IPv4 addresses of local containers whose ports allow BIG TCP.
 fn big_tcp_destinations(peer: &Peer) -> Destinations {
     let mut destinations = Destinations::default();
     for ((network, mac), addresses) in peer.status().big_tcp_interfaces() {

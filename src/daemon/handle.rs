@@ -1,4 +1,4 @@
-//! How other tasks reach the event loop.
+//! The handle through which other tasks reach the event loop.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use weft_router::{ConnId, Reason};
 
 use super::{Daemon, Ending};
 
-/// Something for the event loop's mailbox.
+/// A message in the event loop's mailbox.
 pub(crate) enum Event {
-    /// Somebody connected to the control port.
+    /// A connection to the control port was accepted.
     Accepted { stream: TcpStream, remote: SocketAddr },
     /// A dial ended.
     Dialed { conn: ConnId, outcome: Result<(TcpStream, SocketAddr), Reason> },
@@ -24,13 +24,13 @@ pub(crate) enum Event {
     Closed { conn: ConnId, why: String },
     /// A function to run in the loop.
     Call(Call),
-    /// The loop is to end.
+    /// A request to stop the loop.
     End(Ending),
 }
 
 type Call = Box<dyn FnOnce(&mut Daemon, Now) + Send>;
 
-/// Runs functions in the event loop.
+/// A handle that runs functions in the event loop.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle(pub(crate) mpsc::Sender<Event>);
 
@@ -41,12 +41,13 @@ impl Handle {
         call: impl FnOnce(&mut Daemon, Now) -> T + Send + 'static,
     ) -> Result<T, Failure> {
         let (sender, result) = oneshot::channel();
-        let call = move |daemon: &mut Daemon, now| drop(sender.send(call(daemon, now)));
-        self.0.send(Event::Call(Box::new(call))).await.map_err(stopping)?;
+
+        let event = Event::Call(Box::new(move |daemon, now| drop(sender.send(call(daemon, now)))));
+        self.0.send(event).await.map_err(stopping)?;
         result.await.map_err(stopping)
     }
 
-    /// Reads from the peer.
+    /// Runs a read-only function on the peer, in the event loop.
     pub(crate) async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Peer) -> T + Send + 'static,
@@ -72,59 +73,62 @@ impl Handle {
         Ok(self.request(|daemon, now| command(&mut daemon.peer, now)).await?.0)
     }
 
-    /// Runs a command and waits for its reply, which may carry more. It is cancelled if this future is dropped first.
+    /// Runs a command, and returns its value and the data of its reply. The command is cancelled if this future is
+    /// dropped first.
     pub(crate) async fn request<T: Send + 'static>(
         &self,
         command: impl FnOnce(&mut Daemon, Now) -> Result<Pending<T>, Failure> + Send + 'static,
     ) -> Result<(T, Answer), Failure> {
         let mut guard = CancelOnDrop(Some(self.clone()));
         let (reply, answer) = oneshot::channel();
-        let begin = |daemon: &mut Daemon, now| {
+        let started = self.call(|daemon, now| -> Result<T, Failure> {
             let Pending { ticket, value } = command(daemon, now)?;
             daemon.io.waiting.replies.insert(ticket, reply);
             Ok(value)
-        };
-        let done = async { Ok((self.call(begin).await??, answer.await.map_err(stopping)??)) }.await;
+        });
+        let done = async { Ok((started.await??, answer.await.map_err(stopping)??)) }.await;
         guard.0 = None;
         done
     }
 
-    /// Waits until a condition holds, but no longer than `patience`. It is tested in every turn, so it must be cheap.
+    /// Waits until a condition holds, but no longer than `time_limit`. The condition is tested in every turn of the
+    /// loop, so it must be cheap.
     pub(crate) async fn until(
         &self,
-        patience: Duration,
-        holds: impl Fn(&Peer) -> bool + Send + 'static,
+        time_limit: Duration,
+        condition: impl Fn(&Peer) -> bool + Send + 'static,
     ) -> Result<(), Failure> {
         let (waker, woken) = oneshot::channel();
-        self.call(|daemon, _| daemon.io.waiting.conditions.push((Box::new(holds), waker))).await?;
-        timeout(patience, woken).await.unwrap_or(Ok(())).map_err(stopping)
+        self.call(|daemon, _| daemon.io.waiting.conditions.push((Box::new(condition), waker))).await?;
+        timeout(time_limit, woken).await.unwrap_or(Ok(())).map_err(stopping)
     }
 
-    /// Ends the router.
+    /// Asks the event loop to stop or to hand over.
     pub(crate) async fn end(&self, how: Ending) {
-        // It may be stopping already.
+        // The loop may be stopping already.
         let _ = self.0.send(Event::End(how)).await;
     }
 }
 
-/// Has the loop cancel the commands whose callers have gone away.
+/// A guard that, when dropped, makes the loop cancel the commands whose callers have gone away.
 struct CancelOnDrop(Option<Handle>);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        let cancel = |daemon: &mut Daemon, now| {
-            daemon.io.waiting.replies.retain(|ticket, reply| {
-                let is_gone = reply.is_closed();
-                if is_gone {
-                    daemon.peer.handle(Input::Cancel(*ticket), now);
-                }
-                !is_gone
-            });
-        };
         if let Some((handle, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
-            runtime.spawn(async move { handle.call(cancel).await });
+            runtime.spawn(async move { handle.call(cancel_abandoned_commands).await });
         }
     }
+}
+
+fn cancel_abandoned_commands(daemon: &mut Daemon, now: Now) {
+    daemon.io.waiting.replies.retain(|ticket, reply| {
+        let is_abandoned = reply.is_closed();
+        if is_abandoned {
+            daemon.peer.handle(Input::Cancel(*ticket), now);
+        }
+        !is_abandoned
+    });
 }
 
 fn stopping<E>(_: E) -> Failure {

@@ -18,10 +18,10 @@ use crate::handover::Sockets;
 use crate::handover::gate::Gate;
 use crate::host::inspection::inspect;
 use crate::kubernetes::Kubernetes;
-use crate::resolver::{AddressNetworks, Reach, Resolver};
+use crate::resolver::{AddressNetworks, ClientNetworks, Resolver};
 use crate::state::{Writer, neighbours};
 
-/// All that the peer acts on.
+/// The sockets, threads and drivers on which the peer's effects are carried out.
 pub(crate) struct Io {
     pub(crate) streams: Streams,
     pub(crate) forwarder: Forwarder,
@@ -30,7 +30,7 @@ pub(crate) struct Io {
     pub(crate) resolver: Option<Resolver>,
     pub(crate) kubernetes: Option<Kubernetes>,
     pub(crate) state_dir: PathBuf,
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: Waiters,
     pub(crate) sockets: Sockets,
     pub(crate) gate: Gate,
 }
@@ -38,26 +38,26 @@ pub(crate) struct Io {
 /// A condition on the peer.
 type Condition = Box<dyn Fn(&Peer) -> bool + Send>;
 
-/// Who waits for news of the peer.
+/// The callers that wait for the peer, and the statuses that were last reported.
 #[derive(Default)]
-pub(crate) struct Waiting {
+pub(crate) struct Waiters {
     pub(super) replies: BTreeMap<Ticket, oneshot::Sender<Result<Answer, Failure>>>,
     pub(super) conditions: Vec<(Condition, oneshot::Sender<()>)>,
-    /// Whether the resolver has yet to say how its last plan went.
-    resolver: bool,
-    /// What it said then, as far as that has not passed.
-    resolver_trouble: Vec<String>,
-    /// What it has last said of the host's name servers.
-    upstream_trouble: Option<String>,
+    /// True until the resolver has reported the result of its latest plan.
+    awaits_resolver: bool,
+    /// The warnings about the resolver's listeners that are currently raised.
+    resolver_warnings: Vec<String>,
+    /// The warning about the host's name servers that is currently raised.
+    upstream_warning: Option<String>,
     /// Reachable and known peers, as last reported to the service manager.
-    manager: Option<(usize, usize)>,
+    reported_peer_counts: Option<(usize, usize)>,
 }
 
 impl Io {
-    /// Carries out an effect; returns what the peer must learn from that at once, if anything.
+    /// Carries out an effect. Returns an input that the peer must handle at once, if any.
     pub(super) fn execute(&mut self, effect: Effect, peer: &Peer) -> Option<Input> {
         match effect {
-            Effect::Router(event) => return self.route(event, peer),
+            Effect::Router(event) => return self.execute_router_event(event, peer),
             Effect::Release(message) => return Some(Input::Send(message)),
             Effect::FindEnded(ids) => return Some(Input::Ended(ids.into_iter().filter(find::has_ended).collect())),
             Effect::Inspect(asker, site, request) => {
@@ -81,9 +81,10 @@ impl Io {
                 }
             }
             Effect::Reconcile => {
-                // The routes of the resolver's answers go before a bridge that they lead through, which would take them all.
+                // The routes of the resolver's replies are removed before the bridge that they use, whose deletion
+                // would remove them all.
                 if let Some(resolver) = &self.resolver {
-                    self.waiting.resolver |= resolver.set_reach(Reach::of(peer));
+                    self.waiting.awaits_resolver |= resolver.set_client_networks(ClientNetworks::of(peer));
                 }
                 self.kernel.set(peer.desired());
             }
@@ -107,7 +108,7 @@ impl Io {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are the data plane's")]
-    fn route(&mut self, event: RouterEvent, peer: &Peer) -> Option<Input> {
+    fn execute_router_event(&mut self, event: RouterEvent, peer: &Peer) -> Option<Input> {
         match event {
             RouterEvent::Dial { conn, target } => {
                 let info = peer.mesh().info();
@@ -118,9 +119,10 @@ impl Io {
                 return self.streams.send(conn, bytes).err().map(|full| self.close(conn, full.to_string()));
             }
             RouterEvent::InstallStream { conn, stream, opening } => {
-                let left = Leftovers { unsent: opening, unread: Vec::new() };
+                let leftovers = Leftovers { unsent: opening, unread: Vec::new() };
                 let socket = self.streams.detach(stream);
-                let installed = socket.and_then(|socket| self.forwarder.install_stream(stream, conn, socket, left));
+                let installed =
+                    socket.and_then(|socket| self.forwarder.install_stream(stream, conn, socket, leftovers));
                 return installed.err().map(|error| Input::Closed(stream, error.to_string()));
             }
             RouterEvent::Close { conn } => {
@@ -132,13 +134,13 @@ impl Io {
         None
     }
 
-    /// Closes a connection that has failed; returns the news for the peer.
+    /// Closes a connection that has failed, and returns the input that reports it to the peer.
     pub(super) fn close(&mut self, conn: ConnId, why: String) -> Input {
         self.streams.close(conn);
         Input::Closed(conn, why)
     }
 
-    /// Replaces the data plane's snapshot if it is out of date, and wakes those whose conditions hold.
+    /// Replaces the data plane's snapshot if it is out of date, and wakes the callers whose conditions hold.
     pub(super) fn finish_round(&mut self, peer: &Peer) {
         self.forwarder.refresh(peer, &self.kernel);
         for (holds, waker) in std::mem::take(&mut self.waiting.conditions) {
@@ -152,31 +154,32 @@ impl Io {
 
     /// Waits briefly until the resolver listens on all bridges.
     pub(crate) fn resolver_listening(&self) -> impl Future<Output = ()> + use<> {
-        let reached = self.resolver.as_ref().map(Resolver::reached);
+        let applied = self.resolver.as_ref().map(Resolver::plan_applied);
         async {
-            if let Some(reached) = reached {
-                reached.await;
+            if let Some(applied) = applied {
+                applied.await;
             }
         }
     }
 
-    /// Which clients cannot reach the resolver, once after each change of the bridges, and which can again; and whether
-    /// the host's name servers answer.
-    pub(super) fn resolver_trouble(&mut self) -> Vec<Input> {
-        let settled = self.resolver.as_ref().filter(|resolver| self.waiting.resolver && resolver.is_settled());
-        self.waiting.resolver &= settled.is_none();
-        let now = self.resolver.as_ref().map(Resolver::trouble).unwrap_or_default();
-        let shown = &mut self.waiting.resolver_trouble;
-        let passed = shown.iter().filter(|it| !now.contains(it)).cloned();
-        let mut inputs: Vec<Input> = passed.map(HostWarning::Resolver).map(Input::WarningOver).collect();
-        shown.retain(|it| now.contains(it));
-        if settled.is_some() {
-            inputs.extend(now.iter().cloned().map(HostWarning::Resolver).map(Input::Warning));
-            *shown = now;
+    /// Returns the inputs that raise and clear warnings about the resolver. Warnings about clients that cannot reach it
+    /// are raised once after each change of the bridges; the one about the host's name servers whenever it changes.
+    pub(super) fn resolver_warnings(&mut self) -> Vec<Input> {
+        let has_settled = self.waiting.awaits_resolver && self.resolver.as_ref().is_some_and(Resolver::is_settled);
+        let current = self.resolver.as_ref().map(Resolver::faults).unwrap_or_default();
+        let raised = &mut self.waiting.resolver_warnings;
+        let cleared = raised.iter().filter(|warning| !current.contains(warning)).cloned();
+        let mut inputs: Vec<Input> = cleared.map(HostWarning::Resolver).map(Input::WarningOver).collect();
+        raised.retain(|warning| current.contains(warning));
+        if has_settled {
+            inputs.extend(current.iter().cloned().map(HostWarning::Resolver).map(Input::Warning));
+            *raised = current;
+            self.waiting.awaits_resolver = false;
         }
-        let upstream = self.resolver.as_ref().and_then(Resolver::upstream_trouble);
-        if upstream != self.waiting.upstream_trouble {
-            let before = std::mem::replace(&mut self.waiting.upstream_trouble, upstream.clone());
+
+        let upstream = self.resolver.as_ref().and_then(Resolver::upstream_warning);
+        if upstream != self.waiting.upstream_warning {
+            let before = std::mem::replace(&mut self.waiting.upstream_warning, upstream.clone());
             inputs.extend(before.map(HostWarning::Resolver).map(Input::WarningOver));
             inputs.extend(upstream.map(HostWarning::Resolver).map(Input::Warning));
         }
@@ -187,7 +190,7 @@ impl Io {
     fn notify_manager(&mut self, peer: &Peer) {
         let reached = peer.mesh().router().routes().unicast.len();
         let known = peer.mesh().links().info().len().max(reached);
-        if self.waiting.manager.replace((reached, known)) != Some((reached, known)) {
+        if self.waiting.reported_peer_counts.replace((reached, known)) != Some((reached, known)) {
             let status = format!("{reached} of {known} peers connected");
             let _ = sd_notify::notify(&[sd_notify::NotifyState::Status(&status)]);
         }

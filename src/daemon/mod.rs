@@ -13,6 +13,7 @@ pub(crate) mod streams;
 mod succession;
 mod watchdog;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,9 +31,9 @@ use weft_wire::Nickname;
 use self::advertised::AdvertisedNames;
 pub(crate) use self::forwarding::{Forwarder, dns_address};
 pub(crate) use self::handle::{Event, Handle};
-pub(crate) use self::io::{Io, Waiting};
+pub(crate) use self::io::{Io, Waiters};
 pub(crate) use self::succession::{Succession, inherited_taps};
-use self::watchdog::Turns;
+use self::watchdog::TurnTimer;
 use crate::config::adoption::Adopted;
 use crate::config::host_name;
 use crate::handover::Successor;
@@ -42,18 +43,20 @@ use crate::kubernetes::Kubernetes;
 use crate::metrics::{self, Counts, Denials, Deployed};
 use crate::state::Outcome;
 
-/// How often the host is sampled for what it does not report by itself, such as traffic.
+/// The interval at which the host is sampled for data that it does not report by itself, such as traffic.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Inputs of one kind that are handled before the peer's effects are carried out, so that a flood of them cannot keep the
 /// deadlines from being met.
-const BUDGET: usize = 64;
-/// How long the start waits for the kernel, and the end for the disk.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MAX_INPUTS_PER_TURN: usize = 64;
+/// The longest wait at startup for the kernel to have the host's links.
+const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait at shutdown for one write of the state.
+const FINAL_SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the start of a new host waits for a target to tell the network's settings.
-const SETTINGS_PATIENCE: Duration = Duration::from_secs(2);
+/// The longest wait at the startup of a new host for a target to send the network's settings.
+const NETWORK_SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The peer and its host.
+/// The event loop's state: the peer, and the host resources that it acts on.
 pub(crate) struct Daemon {
     pub(crate) peer: Peer,
     pub(crate) io: Io,
@@ -64,11 +67,11 @@ pub(crate) struct Daemon {
     sources: Sources,
     sampling: Interval,
     advertised: AdvertisedNames,
-    turns: Turns,
+    turns: TurnTimer,
     ending: Option<Ending>,
 }
 
-/// Why the loop is to end.
+/// The reason why the event loop stops.
 #[derive(Debug)]
 pub(crate) enum Ending {
     /// The command `weft stop`, or the end of the terminal.
@@ -79,7 +82,7 @@ pub(crate) enum Ending {
     Handover(Successor),
 }
 
-/// Where inputs come from, beside the disk and Kubernetes.
+/// The channels that deliver inputs to the event loop. The disk and Kubernetes have their own.
 pub(crate) struct Sources {
     pub(crate) mailbox: mpsc::Receiver<Event>,
     pub(crate) data_plane: mpsc::Receiver<weft_dataplane::Report>,
@@ -98,34 +101,33 @@ impl Daemon {
             sources,
             sampling,
             advertised: AdvertisedNames::default(),
-            turns: Turns::new(Instant::now()),
+            turns: TurnTimer::new(Instant::now()),
             ending: None,
         };
-        daemon.follow_cluster(now());
+        daemon.apply_cluster_view(now());
         daemon
     }
 
     /// Runs until the host has its links, containers are on their bridges, and the resolver listens there.
     pub(crate) async fn prepare(&mut self) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        while !self.peer.status().is_applied(Part::Links) && begun.elapsed() < PATIENCE {
+        let started = Instant::now();
+        while !self.peer.status().is_applied(Part::Links) && started.elapsed() < LINK_SETUP_TIMEOUT {
             self.turn().await?;
         }
-        // Nobody is to be told a range or an MTU that is about to change.
-        while self.peer.awaits_settings() && begun.elapsed() < SETTINGS_PATIENCE {
+        // No client may be given a range or an MTU that is about to change.
+        while self.peer.awaits_settings() && started.elapsed() < NETWORK_SETTINGS_TIMEOUT {
             self.turn().await?;
         }
         self.execute();
         self.check_settings()?;
-        let bridge = |network| {
-            self.peer
-                .status()
-                .local_networks()
-                .find(|(_, number, _)| Some(*number) == network)
-                .map(|(.., bridge)| bridge)
-        };
-        let ports = self.peer.desired().containers.ports.iter();
-        let bridges = ports.filter_map(|(name, port)| Some((name.as_str(), bridge(port.network)?))).collect();
+
+        let mut bridges = BTreeMap::new();
+        for (name, port) in &self.peer.desired().containers.ports {
+            let network = self.peer.status().local_networks().find(|(_, number, _)| Some(*number) == port.network);
+            if let Some((.., bridge)) = network {
+                bridges.insert(name.as_str(), bridge);
+            }
+        }
         // The bridges of the last run may have had other names.
         if let Err(error) = self.io.kernel.netlink().assign_ends(&bridges).await {
             warn!(%error, "containers may be on another bridge than the router's");
@@ -149,23 +151,29 @@ impl Daemon {
         }
     }
 
-    /// Nothing is lost if it is cancelled.
+    /// Runs one turn: carries out effects, waits for input, and handles it. Cancelling the future loses nothing.
     async fn turn(&mut self) -> anyhow::Result<()> {
         self.execute();
         self.check_settings()?;
         let (deadline, _) = self.peer.poll_timeout(now());
         self.turns.end(Instant::now());
-        let (mut events, mut traffic, mut reports) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut outcome, mut is_cluster_new, mut is_sampled) = (None, false, false);
+
+        let mut events = Vec::new();
+        let mut traffic = Vec::new();
+        let mut reports = Vec::new();
+        let mut outcome = None;
+        let mut has_cluster_changed = false;
+        let mut is_sample_due = false;
         tokio::select! {
-            1.. = self.sources.mailbox.recv_many(&mut events, BUDGET) => {}
-            1.. = self.sources.data_plane.recv_many(&mut traffic, BUDGET) => {}
-            1.. = self.sources.kernel.recv_many(&mut reports, BUDGET) => {}
+            1.. = self.sources.mailbox.recv_many(&mut events, MAX_INPUTS_PER_TURN) => {}
+            1.. = self.sources.data_plane.recv_many(&mut traffic, MAX_INPUTS_PER_TURN) => {}
+            1.. = self.sources.kernel.recv_many(&mut reports, MAX_INPUTS_PER_TURN) => {}
             Some(written) = self.io.writer.outcome() => outcome = Some(written),
-            () = Kubernetes::changed(&mut self.io.kubernetes) => is_cluster_new = true,
-            _ = self.sampling.tick() => is_sampled = true,
+            () = Kubernetes::changed(&mut self.io.kubernetes) => has_cluster_changed = true,
+            _ = self.sampling.tick() => is_sample_due = true,
             () = sleep_until(deadline.into()) => {}
         }
+
         let now = now();
         self.turns.begin(now.instant);
         for event in events {
@@ -180,10 +188,10 @@ impl Daemon {
         if let Some(outcome) = outcome {
             self.handle_outcome(outcome, now)?;
         }
-        if is_cluster_new {
-            self.follow_cluster(now);
+        if has_cluster_changed {
+            self.apply_cluster_view(now);
         }
-        if is_sampled {
+        if is_sample_due {
             self.sample(now);
         }
         if deadline <= now.instant {
@@ -241,8 +249,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Tells the peer what the API server says now.
-    pub(crate) fn follow_cluster(&mut self, now: Now) {
+    /// Gives the peer the current view of the Kubernetes cluster.
+    pub(crate) fn apply_cluster_view(&mut self, now: Now) {
         if let Some(kubernetes) = &mut self.io.kubernetes {
             kubernetes.update(&mut self.peer, now);
         }
@@ -252,11 +260,11 @@ impl Daemon {
         // A loop that hangs stops feeding the service manager's watchdog.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
         let mut inputs = self.io.forwarder.traffic();
-        for (conn, why) in self.io.streams.stranded(|ip| self.peer.mesh().links().is_on_overlay(ip)) {
+        for (conn, why) in self.io.streams.unusable(|ip| self.peer.mesh().links().is_on_overlay(ip)) {
             inputs.push(self.io.close(conn, why));
         }
         inputs.extend(self.advertised.poll(&self.peer.config().mesh.advertised_names, now.instant));
-        inputs.extend(self.io.resolver_trouble());
+        inputs.extend(self.io.resolver_warnings());
         inputs.push(Input::HostName(Nickname::new(&host_name())));
         let mut entropy = [0; 32];
         match getrandom::fill(&mut entropy) {
@@ -268,7 +276,7 @@ impl Daemon {
         }
     }
 
-    /// Shuts down cleanly, and records that in the state. Only a host that is being reset takes its leave of its peers.
+    /// Shuts down cleanly, and records that in the state. Only a host that is being reset withdraws from gossip.
     pub(crate) async fn stop(mut self) {
         info!("stopping");
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
@@ -281,7 +289,7 @@ impl Daemon {
             while self.peer.mesh().has_events() {
                 self.execute();
             }
-            // The farewell leaves by the connections, so they are closed after it was handed out.
+            // The withdrawal is sent over the connections, so they are closed only afterwards.
             sleep(Duration::from_millis(100)).await;
             self.peer.shut_down(now());
             self.wait_for_disk().await;
@@ -300,7 +308,7 @@ impl Daemon {
     async fn wait_for_disk(&mut self) {
         self.execute();
         while !self.peer.is_saved() {
-            let Ok(Some(outcome)) = timeout(PATIENCE, self.io.writer.outcome()).await else {
+            let Ok(Some(outcome)) = timeout(FINAL_SAVE_TIMEOUT, self.io.writer.outcome()).await else {
                 return;
             };
             // It is too late to start again.
@@ -309,7 +317,7 @@ impl Daemon {
         }
     }
 
-    /// The status of peer and host.
+    /// Returns the status report of the peer and its host.
     pub(crate) fn report(&self, now: Now) -> WithCodes<Report> {
         let mut report = self.peer.status().report(now);
         let drops = self.io.forwarder.counters().drops().filter(|(_, count)| *count > 0);
@@ -320,9 +328,10 @@ impl Daemon {
         report
     }
 
-    /// All metrics, as OpenMetrics text.
+    /// Returns all metrics as OpenMetrics text.
     pub(crate) fn metrics(&self, deployed: &Deployed, now: Now) -> String {
-        let (mesh, counters) = (self.peer.mesh(), self.peer.status().counters());
+        let mesh = self.peer.mesh();
+        let counters = self.peer.status().counters();
         let counts = Counts {
             data: self.io.forwarder.counters(),
             traffic: self.io.forwarder.totals().collect(),

@@ -1,4 +1,4 @@
-//! What frames are sent to one neighbour with: a session for each lane, and the path that the router has chosen.
+//! The state for sending frames to one neighbour: a session for each lane, and the path that the router has chosen.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use weft_wire::lane::{Lane, Lanes};
 /// The sending side of one connection.
 pub(super) struct Outgoing {
     pub(super) peer: PeerName,
-    /// By lane; only that of the main one if the connection has no others.
+    /// The sessions, indexed by lane. A connection without further lanes has only the main one.
     pub(super) sessions: Vec<Arc<SendSession>>,
     pub(super) remote: SocketAddr,
     pub(super) limit: usize,
@@ -28,28 +28,38 @@ impl Outgoing {
         self.sessions.get(usize::from(lane.number()))
     }
 
-    /// The same for the data plane's snapshot.
+    /// Returns this sending side in the form of the data plane's snapshot.
     pub(super) fn egress(&self, conn: ConnId, activity: &Arc<Activity>, streams: &Streams) -> Option<Egress> {
-        let on = |lane| {
-            Some(Egress {
-                conn,
-                peer: self.peer,
-                session: self.session(lane)?.clone(),
-                carrier: Carrier::Udp(lane, self.remote),
-                limit: self.limit,
-                joins: self.joins,
-                reads_bundles: self.reads_bundles,
-                activity: activity.clone(),
-                lanes: Vec::new(),
-            })
-        };
-        let mut main = on(Lane::MAIN)?;
+        let mut main = self.lane_egress(Lane::MAIN, conn, activity)?;
         if let Some(stream) = self.stream.and_then(|id| streams.get(&id)) {
-            (main.carrier, main.limit) = (Carrier::Tcp(stream.clone()), STREAM_LIMIT);
+            main.carrier = Carrier::Tcp(stream.clone());
+            main.limit = STREAM_LIMIT;
         } else if self.sessions.len() > 1 {
-            let if_open = |lane| on(lane).filter(|_| self.open.contains(lane)).map(Arc::new);
-            main.lanes = Lane::all().map(if_open).collect();
+            main.lanes =
+                Lane::all()
+                    .map(|lane| {
+                        if self.open.contains(lane) {
+                            self.lane_egress(lane, conn, activity).map(Arc::new)
+                        } else {
+                            None
+                        }
+                    })
+                    .collect();
         }
         Some(main)
+    }
+
+    fn lane_egress(&self, lane: Lane, conn: ConnId, activity: &Arc<Activity>) -> Option<Egress> {
+        Some(Egress {
+            conn,
+            peer: self.peer,
+            session: self.session(lane)?.clone(),
+            carrier: Carrier::Udp(lane, self.remote),
+            limit: self.limit,
+            joins: self.joins,
+            reads_bundles: self.reads_bundles,
+            activity: activity.clone(),
+            lanes: Vec::new(),
+        })
     }
 }

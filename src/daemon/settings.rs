@@ -2,12 +2,12 @@
 
 use tracing::{info, warn};
 use weft_peer::{Failure, Input, Now, Setting as Changed};
-use weft_settings::{Source, Value, table};
+use weft_settings::{Settings, Source, Value, table};
 
 use super::{Daemon, Handle};
 use crate::{config, log};
 
-/// The settings that can change without a restart, each with what it is to the peer.
+/// The settings that can change without a restart, each with the peer's name for it if it concerns the peer.
 const RELOADABLE: [(&str, Option<Changed>); 5] = [
     ("advertise-address", Some(Changed::Advertised)),
     ("conn-limit", Some(Changed::ConnLimit)),
@@ -30,31 +30,35 @@ pub(crate) async fn reload(daemon: &Handle) {
         }
     };
     config::adoption::inherit(&mut newer);
-    let reload = move |daemon: &mut Daemon, now| {
-        for value in daemon.settings.reconcile(&newer) {
-            let name = value.definition.name;
-            if !is_reloadable(name) {
-                warn!("{name} is now {:?} ({}): it takes effect after a restart", value.to_string(), value.source);
-            } else if let Err(why) = apply(daemon, &value, now) {
-                warn!("{name} is not changed: {why}");
-            }
-        }
-    };
-    let _ = daemon.call(reload).await;
+    let _ = daemon.call(move |daemon, now| apply_changes(daemon, &newer, now)).await;
 }
 
-/// `weft set`: gives one setting a value as it would be typed, or its default if that is empty.
+/// Applies the reloadable settings that differ from those in force, and warns about the others.
+fn apply_changes(daemon: &mut Daemon, newer: &Settings, now: Now) {
+    for value in daemon.settings.reconcile(newer) {
+        let name = value.definition.name;
+        if !is_reloadable(name) {
+            warn!("{name} is now {:?} ({}): it takes effect after a restart", value.to_string(), value.source);
+        } else if let Err(why) = apply(daemon, &value, now) {
+            warn!("{name} is not changed: {why}");
+        }
+    }
+}
+
+/// Gives one setting a value as it would be typed, or its default if that is empty, for `weft settings set`.
 pub(crate) async fn change(daemon: &Handle, name: String, text: &str) -> Result<(), Failure> {
-    let refuse = |why: String| {
-        let names = RELOADABLE.map(|(name, _)| name).join(", ");
-        Failure::bad(why).hint(format!("these can change without a restart: {names}"))
-    };
-    let definition = table::find(&name).map_err(|error| refuse(error.to_string()))?;
+    let definition = table::find(&name).map_err(|error| not_reloadable(error.to_string()))?;
     if !is_reloadable(&name) {
-        return Err(refuse(format!("{name} cannot change while the router runs")));
+        return Err(not_reloadable(format!("{name} cannot change while the router runs")));
     }
     let value = Value::new(definition, Source::Set, text).map_err(|error| Failure::bad(error.to_string()))?;
     daemon.call(move |daemon, now| apply(daemon, &value, now)).await?.map_err(|error| Failure::bad(error.to_string()))
+}
+
+/// Returns a refusal whose hint lists the settings that can change.
+fn not_reloadable(why: String) -> Failure {
+    let names = RELOADABLE.map(|(name, _)| name).join(", ");
+    Failure::bad(why).hint(format!("these can change without a restart: {names}"))
 }
 
 fn is_reloadable(name: &str) -> bool {

@@ -22,19 +22,19 @@ use weft_router::{ConnId, Reason};
 
 use super::Event;
 
-/// How long a host name and then a TCP connection may take before the dial counts as failed.
+/// The timeout of a dial, which covers the lookup of the host name and the TCP connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses of one host name that are tried at one dial.
-const MAX_ADDRESSES: usize = 8;
-/// What may wait to be written to one neighbour, in bytes: eight of the longest control messages.
-const MAX_QUEUED: usize = 8 * weft_wire::control::MAX_CONTROL;
-/// How long a closed stream may take to send what is queued (a refusal, a farewell).
-const LINGER: Duration = Duration::from_secs(2);
-/// How long sent bytes may stay unacknowledged before the kernel ends the stream (RFC 5482).
+const MAX_DIALLED_ADDRESSES: usize = 8;
+/// The most bytes that may wait to be written to one neighbour: eight of the longest control messages.
+const MAX_QUEUED_BYTES: usize = 8 * weft_wire::control::MAX_CONTROL;
+/// The time that a closed stream has to send its queued bytes, such as a refusal or a farewell.
+const CLOSE_LINGER: Duration = Duration::from_secs(2);
+/// The time that sent bytes may stay unacknowledged before the kernel closes the stream (RFC 5482).
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The TCP maximum segment size that every path carries (RFC 9293 §3.7.1). On a path that silently drops longer
 /// packets, the control connection, which is needed to probe the path, would stall.
-const SEGMENT: u32 = 536;
+const CONTROL_MSS: u32 = 536;
 const READ_BUFFER: usize = 16 * 1024;
 
 /// All open streams of this router.
@@ -51,7 +51,7 @@ struct Stream {
     queued: Arc<AtomicUsize>,
     reader: JoinHandle<()>,
     writing: JoinHandle<()>,
-    /// This host's address.
+    /// The stream's local address.
     local: Option<IpAddr>,
 }
 
@@ -61,13 +61,13 @@ impl Drop for Stream {
     }
 }
 
-/// The neighbour does not read what we send it.
+/// The error for a neighbour that does not read what it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the peer is not reading: {MAX_QUEUED} bytes are waiting to be sent")]
+#[error("the peer is not reading: {MAX_QUEUED_BYTES} bytes are waiting to be sent")]
 pub(crate) struct QueueFull;
 
 impl Streams {
-    /// For a router that listens at this port, and at one address only where `--host` named one.
+    /// Creates the streams of a router that listens at `port`, on all addresses unless `--host` named one.
     pub(crate) fn new(inputs: mpsc::Sender<Event>, host: Option<IpAddr>, port: u16) -> Self {
         let host = host.filter(|host| !host.is_unspecified());
         Self { inputs, own: OwnAddress { host, port }, open: BTreeMap::new(), dialling: BTreeMap::new() }
@@ -89,8 +89,9 @@ impl Streams {
         let advertised = advertised.to_vec();
         let overlay = overlay.to_vec();
         let task = tokio::spawn(async move {
-            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised, &overlay)).await;
-            let outcome = outcome.unwrap_or(Err(Reason::DialTimeout { host, port, waited: DIAL_TIMEOUT }));
+            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised, &overlay))
+                .await
+                .unwrap_or(Err(Reason::DialTimeout { host, port, waited: DIAL_TIMEOUT }));
             let _ = inputs.send(Event::Dialed { conn, outcome }).await;
         });
         self.dialling.insert(conn, task);
@@ -101,8 +102,7 @@ impl Streams {
         let _ = stream.set_nodelay(true);
         // Without it a writing task would wait for ever on a neighbour that went away silently.
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(USER_TIMEOUT));
-        let local = stream.local_addr().ok();
-        let local = local.map(|local| local.ip().to_canonical());
+        let local = stream.local_addr().ok().map(|local| local.ip().to_canonical());
         let socket = Arc::new(stream);
         let (writer, queue) = mpsc::unbounded_channel();
         let queued = Arc::new(AtomicUsize::new(0));
@@ -120,47 +120,51 @@ impl Streams {
             return Ok(());
         };
         let len = bytes.len();
-        if stream.queued.fetch_add(len, Ordering::Relaxed) + len > MAX_QUEUED {
+        if stream.queued.fetch_add(len, Ordering::Relaxed) + len > MAX_QUEUED_BYTES {
             return Err(QueueFull);
         }
         let _ = stream.writer.send(bytes);
         Ok(())
     }
 
-    /// Whether the kernel has all that was sent.
+    /// Returns whether all queued bytes of all streams have been written to the kernel.
     pub(crate) fn are_flushed(&self) -> bool {
         self.open.keys().all(|conn| self.flushed(*conn).is_some())
     }
 
-    /// A stream's socket, if the kernel has all that was sent to it. What was read from it is in the mailbox.
+    /// Returns a stream's socket, if all its queued bytes have been written. Bytes already read from it are in the
+    /// mailbox.
     pub(crate) fn flushed(&self, conn: ConnId) -> Option<BorrowedFd<'_>> {
         let stream = self.open.get(&conn)?;
-        (stream.queued.load(Ordering::Relaxed) == 0).then(|| stream.socket.as_fd())
+        if stream.queued.load(Ordering::Relaxed) > 0 {
+            return None;
+        }
+        Some(stream.socket.as_fd())
     }
 
-    /// The streams that are of no use because of their local address, each with the reason: this host no longer has it, or
-    /// it `is_on_overlay`, so that the stream leads through weft itself.
-    pub(crate) fn stranded(&self, is_on_overlay: impl Fn(IpAddr) -> bool) -> Vec<(ConnId, String)> {
+    /// Returns the streams that are unusable because of their local address, each with the reason: this host no longer
+    /// has the address, or it `is_on_overlay`, so that the stream leads through weft itself.
+    pub(crate) fn unusable(&self, is_on_overlay: impl Fn(IpAddr) -> bool) -> Vec<(ConnId, String)> {
         let mut known = BTreeMap::new();
-        let mut stranded = Vec::new();
+        let mut unusable = Vec::new();
         for (conn, ip) in self.open.iter().filter_map(|(conn, stream)| Some((*conn, stream.local?))) {
             if is_on_overlay(ip) {
-                stranded.push((conn, through_overlay(ip)));
-            } else if !*known.entry(ip).or_insert_with(|| is_here(ip)) {
-                stranded.push((conn, format!("this host does not have the address {ip} any more")));
+                unusable.push((conn, through_overlay(ip)));
+            } else if !*known.entry(ip).or_insert_with(|| is_local_address(ip)) {
+                unusable.push((conn, format!("this host does not have the address {ip} any more")));
             }
         }
-        stranded
+        unusable
     }
 
-    /// Gives a stream away without ending it. What is queued is not sent.
+    /// Removes a stream and returns its socket, still open. Queued bytes are not sent.
     pub(crate) fn detach(&mut self, conn: ConnId) -> io::Result<std::net::TcpStream> {
         let stream = self.open.remove(&conn).ok_or(io::ErrorKind::NotConnected)?;
         stream.writing.abort();
         Ok(stream.socket.as_fd().try_clone_to_owned()?.into())
     }
 
-    /// Ends a stream or a dial; what is queued is still sent, for a short while.
+    /// Closes a stream or cancels a dial. Queued bytes are still sent, for a short while.
     pub(crate) fn close(&mut self, conn: ConnId) {
         self.open.remove(&conn);
         if let Some(task) = self.dialling.remove(&conn) {
@@ -169,18 +173,18 @@ impl Streams {
     }
 }
 
-/// Why a connection from this local address is refused.
+/// Returns the reason for refusing a connection whose local address is on the overlay.
 fn through_overlay(local: IpAddr) -> String {
     format!("the route to it leads into weft's own bridge, from {local}: remove that route, which `ip route` shows")
 }
 
-/// Whether an address is this host's.
-fn is_here(ip: IpAddr) -> bool {
+/// Returns whether this host has an address.
+fn is_local_address(ip: IpAddr) -> bool {
     let bound = std::net::UdpSocket::bind((ip, 0));
     bound.map_or_else(|e| e.kind() != io::ErrorKind::AddrNotAvailable, |_| true)
 }
 
-/// Why the router does not listen, and what to do.
+/// Returns the error for a port that cannot be bound, with advice.
 pub(crate) fn not_listening(protocol: &str, on: SocketAddr, error: io::Error) -> anyhow::Error {
     let why = if error.kind() == io::ErrorKind::AddrNotAvailable {
         format!("{} is not an address of this host: give --host one that `ip address` shows, or leave it out", on.ip())
@@ -193,35 +197,35 @@ pub(crate) fn not_listening(protocol: &str, on: SocketAddr, error: io::Error) ->
     anyhow::Error::from(error).context(why)
 }
 
-/// Where the router listens when nothing else is said: every address of either family.
+/// Returns the address that the router listens at: `host` if given, else every address of either family.
 pub(crate) fn listen_address(host: Option<IpAddr>, port: u16) -> SocketAddr {
     let any = if has_ipv6() { IpAddr::V6(Ipv6Addr::UNSPECIFIED) } else { IpAddr::V4(Ipv4Addr::UNSPECIFIED) };
     SocketAddr::new(host.unwrap_or(any), port)
 }
 
-/// Whether the kernel has IPv6 at all.
+/// Returns whether the kernel supports IPv6.
 fn has_ipv6() -> bool {
     std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok()
 }
 
-/// A socket of this address's family with short segments, which streams that it accepts inherit.
+/// Creates a TCP socket of this address's family with a small segment size, which accepted streams inherit.
 fn socket_for(addr: SocketAddr) -> io::Result<TcpSocket> {
     let socket = match addr {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    socket2::SockRef::from(&socket).set_tcp_mss(SEGMENT)?;
+    socket2::SockRef::from(&socket).set_tcp_mss(CONTROL_MSS)?;
     Ok(socket)
 }
 
-/// Binds the control port, `beside` a socket that has it at another address if so.
-pub(crate) fn listen(addr: SocketAddr, beside: bool) -> io::Result<std::net::TcpListener> {
+/// Binds the control port. `shares_port` is true if a predecessor's socket has the port at another address.
+pub(crate) fn listen(addr: SocketAddr, shares_port: bool) -> io::Result<std::net::TcpListener> {
     let socket = socket_for(addr)?;
     if addr.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         socket2::SockRef::from(&socket).set_only_v6(false)?;
     }
     socket.set_reuseaddr(true)?;
-    socket.set_reuseport(beside)?;
+    socket.set_reuseport(shares_port)?;
     socket.bind(addr)?;
     socket.listen(128)?.into_std()
 }
@@ -246,25 +250,24 @@ pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Event
     }
 }
 
-/// Where this router itself listens.
+/// The address and port that this router listens at.
 #[derive(Debug, Clone, Copy)]
 struct OwnAddress {
-    /// None = at all addresses.
+    /// The only listening address, or `None` for all addresses.
     host: Option<IpAddr>,
     port: u16,
 }
 
 impl OwnAddress {
-    /// The address to dial for one that `name` resolves to. An address that leads to this host by a path it cannot use
-    /// is replaced with the local one, so that the router detects the self-connection.
-    fn way_to(self, name: &str, address: SocketAddr, advertised: &[SocketAddr]) -> SocketAddr {
-        let here = || SocketAddr::new(self.host.unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port);
+    /// Returns the address to dial for one that `name` resolves to. An address that leads to this host by a path it
+    /// cannot use is replaced with the local one, so that the router detects the self-connection.
+    fn dial_address(self, name: &str, address: SocketAddr, advertised: &[SocketAddr]) -> SocketAddr {
         // Debian has the host's own name at 127.0.1.1, where one with `--host` does not listen.
         let is_by_name = name.parse::<IpAddr>().is_err() && address.port() == self.port;
-        let is_shut = address.ip().is_loopback() && self.host.is_some_and(|ip| !ip.is_loopback());
+        let is_not_listening = address.ip().is_loopback() && self.host.is_some_and(|ip| !ip.is_loopback());
         // Few NATs support hairpinning.
-        if (is_by_name && is_shut) || advertised.contains(&weft_linux::sockets::udp::canonical(address)) {
-            return here();
+        if (is_by_name && is_not_listening) || advertised.contains(&weft_linux::sockets::udp::canonical(address)) {
+            return SocketAddr::new(self.host.unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port);
         }
         address
     }
@@ -280,29 +283,29 @@ async fn connect(
     let mut addresses = look_up(host, port)
         .await
         .map_err(|error| Reason::Unresolved { host: host.to_owned(), error: error.to_string() })?;
-    addresses.truncate(MAX_ADDRESSES);
+    addresses.truncate(MAX_DIALLED_ADDRESSES);
     let mut why = Reason::NoAddress(host.to_owned());
     // A dead address must leave time for the others.
-    let share = DIAL_TIMEOUT / u32::try_from(addresses.len()).unwrap_or(1).max(1);
+    let time_per_address = DIAL_TIMEOUT / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     for address in addresses {
-        let address = own.way_to(host, address, advertised);
+        let address = own.dial_address(host, address, advertised);
         if let Some(local) = source_for(address).filter(|local| *local != address.ip() && overlay.contains(local)) {
             why = Reason::ConnectFailed(address, through_overlay(local));
             continue;
         }
-        match timeout(share, connect_one(address, own.host)).await {
+        match timeout(time_per_address, connect_one(address, own.host)).await {
             Ok(Ok(stream)) => return Ok((stream, weft_linux::sockets::udp::canonical(address))),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 why = Reason::PortClosed(address, error.to_string())
             }
             Ok(Err(error)) => why = Reason::ConnectFailed(address, error.to_string()),
-            Err(_) => why = Reason::NoAnswer(address, share),
+            Err(_) => why = Reason::NoAnswer(address, time_per_address),
         }
     }
     Err(why)
 }
 
-/// The address of this host that its routes choose for a destination. Nothing is sent.
+/// Returns the source address that this host's routes choose for a destination. Nothing is sent.
 fn source_for(destination: SocketAddr) -> Option<IpAddr> {
     let socket = socket2::Socket::new(socket2::Domain::for_address(destination), socket2::Type::DGRAM, None).ok()?;
     socket.connect(&destination.into()).ok()?;
@@ -323,15 +326,15 @@ async fn read_all(conn: ConnId, stream: Arc<TcpStream>, inputs: mpsc::Sender<Eve
         if let Err(error) = stream.readable().await {
             break error.to_string();
         }
-        // Room first: bytes that waited here would be lost in a handover.
-        let Ok(room) = inputs.reserve().await else {
+        // Reserve space in the mailbox first: bytes that waited here would be lost in a handover.
+        let Ok(permit) = inputs.reserve().await else {
             return;
         };
         match stream.try_read(&mut buffer) {
             Ok(0) => break "the other side closed the connection".to_owned(),
             Ok(n) => {
                 let bytes = buffer.get(..n).unwrap_or_default().to_vec();
-                room.send(Event::Bytes { conn, bytes });
+                permit.send(Event::Bytes { conn, bytes });
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => break error.to_string(),
@@ -343,13 +346,13 @@ async fn read_all(conn: ConnId, stream: Arc<TcpStream>, inputs: mpsc::Sender<Eve
 async fn write_all(stream: Arc<TcpStream>, mut queue: mpsc::UnboundedReceiver<Vec<u8>>, queued: Arc<AtomicUsize>) {
     while let Some(bytes) = queue.recv().await {
         let written = if queue.is_closed() {
-            timeout(LINGER, write(&stream, &bytes)).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+            timeout(CLOSE_LINGER, write(&stream, &bytes)).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
         } else {
             write(&stream, &bytes).await
         };
         queued.fetch_sub(bytes.len(), Ordering::Relaxed);
         if written.is_err() {
-            // The reading task sees the same end and tells the daemon.
+            // The reading task sees the same error and reports it to the daemon.
             return;
         }
     }
@@ -372,27 +375,31 @@ async fn write(stream: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn at(text: &str) -> SocketAddr {
+        text.parse().unwrap()
+    }
+
     #[test]
-    fn what_leads_here_by_a_way_that_is_shut_is_dialled_directly() {
-        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let own = |host: Option<&str>| OwnAddress { host: host.map(|host| host.parse().unwrap()), port: 6783 };
-        let (all, one, loopback) = (own(None), own(Some("10.0.0.1")), own(Some("127.0.0.1")));
+    fn an_unusable_address_of_this_host_is_replaced_with_the_listening_one() {
+        let all = OwnAddress { host: None, port: 6783 };
+        let bound = OwnAddress { host: Some("10.0.0.1".parse().unwrap()), ..all };
+        let loopback = OwnAddress { host: Some("127.0.0.1".parse().unwrap()), ..all };
         let advertised = [at("203.0.113.5:7000")];
         for (own, name, address, dialled) in [
-            (one, "host1", "127.0.1.1:6783", "10.0.0.1:6783"),
-            (one, "host1", "[::1]:6783", "10.0.0.1:6783"),
+            (bound, "host1", "127.0.1.1:6783", "10.0.0.1:6783"),
+            (bound, "host1", "[::1]:6783", "10.0.0.1:6783"),
             // Something else, such as the end of a tunnel.
-            (one, "host1", "127.0.1.1:6800", "127.0.1.1:6800"),
-            (one, "127.0.0.1", "127.0.0.1:6783", "127.0.0.1:6783"),
+            (bound, "host1", "127.0.1.1:6800", "127.0.1.1:6800"),
+            (bound, "127.0.0.1", "127.0.0.1:6783", "127.0.0.1:6783"),
             (all, "host1", "127.0.1.1:6783", "127.0.1.1:6783"),
             (loopback, "host1", "127.0.1.1:6783", "127.0.1.1:6783"),
-            (one, "host2", "10.0.0.2:6783", "10.0.0.2:6783"),
-            (one, "203.0.113.5", "203.0.113.5:7000", "10.0.0.1:6783"),
+            (bound, "host2", "10.0.0.2:6783", "10.0.0.2:6783"),
+            (bound, "203.0.113.5", "203.0.113.5:7000", "10.0.0.1:6783"),
             (all, "host1.example.com", "203.0.113.5:7000", "127.0.0.1:6783"),
             (all, "203.0.113.5", "203.0.113.5:6783", "203.0.113.5:6783"),
         ] {
-            let found = own.way_to(name, at(address), &advertised);
-            assert_eq!(found, at(dialled), "{own:?} {name} {address}");
+            let actual = own.dial_address(name, at(address), &advertised);
+            assert_eq!(actual, at(dialled), "{own:?} {name} {address}");
         }
     }
 }

@@ -12,16 +12,18 @@ use weft_peer::Input;
 use weft_router::ConnId;
 use weft_wire::NetworkKey;
 
-use super::{Daemon, PATIENCE};
+use super::Daemon;
 use crate::handover::{Sessions, Sockets, Successor};
 use crate::host::clock::now;
 
-/// How long calls and writes to neighbours may take to finish. Others are cut off: the caller repeats its call, and the
-/// connection is made anew.
+/// The time that calls and writes to neighbours have to finish before a handover. Later ones are cut off: the caller
+/// repeats its call, and the connection is established again.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(1);
+/// The longest wait for the peer to come to rest. A router that is still busy then declines the handover.
+const REST_TIMEOUT: Duration = Duration::from_secs(5);
+const REST_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How an attempt to hand over has ended.
+/// The outcome of an attempt to hand over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Succession {
     /// This router goes on as before.
@@ -33,19 +35,19 @@ pub(crate) enum Succession {
 }
 
 impl Daemon {
-    /// Runs until nothing is under way, as far as that can be waited for.
+    /// Runs the loop until no calls, writes or commands are pending, or until the wait times out.
     pub(crate) async fn come_to_rest(&mut self) -> anyhow::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         self.io.gate.set_closed(true);
         loop {
             self.peer.flush_gossip(now());
             self.execute();
             let is_finished = self.io.gate.is_idle() && self.io.streams.are_flushed();
-            let is_done = self.is_at_rest() && (is_finished || begun.elapsed() > FINISH_TIMEOUT);
-            if is_done || begun.elapsed() > PATIENCE {
+            let is_done = self.is_at_rest() && (is_finished || started.elapsed() > FINISH_TIMEOUT);
+            if is_done || started.elapsed() > REST_TIMEOUT {
                 return Ok(());
             }
-            timeout(POLL, self.turn()).await.unwrap_or(Ok(()))?;
+            timeout(REST_POLL_INTERVAL, self.turn()).await.unwrap_or(Ok(()))?;
         }
     }
 
@@ -84,7 +86,8 @@ impl Daemon {
         }
         let now = now();
         let peer = self.peer.handover(now).map_err(|failure| failure.error)?;
-        let (kept, mut taps) = (self.io.sockets.kept(), self.io.kernel.taps());
+        let kept = self.io.sockets.kept();
+        let mut taps = self.io.kernel.taps();
         taps.insert(NetworkKey::Default, self.io.forwarder.tap());
         let mut all: Vec<_> = kept.iter().map(|(name, fd)| (name.clone(), fd.as_fd())).collect();
         for (network, tap) in &taps {
@@ -99,7 +102,8 @@ impl Daemon {
         successor.offer(peer, all, now)
     }
 
-    /// Goes on with a predecessor's sessions and `streams`. Those of them that are not among the sockets are lost.
+    /// Continues with a predecessor's sessions and `streams`. A stream whose socket was not handed over is reported as
+    /// closed.
     pub(crate) fn take_over(&mut self, sessions: Sessions, mut streams: Vec<ConnId>) {
         self.io.forwarder.start(sessions, &self.io.sockets, &self.peer, &self.io.kernel);
         streams.retain(|conn| self.io.forwarder.stream(*conn).is_none());
@@ -117,7 +121,7 @@ impl Daemon {
     }
 }
 
-/// The predecessor's TAPs.
+/// Takes the predecessor's TAPs from the inherited descriptors.
 pub(crate) fn inherited_taps(sockets: &Sockets) -> BTreeMap<NetworkKey, Tap> {
     let mut all = BTreeMap::<NetworkKey, Vec<_>>::new();
     for (name, fd) in sockets.take_all("tap ") {

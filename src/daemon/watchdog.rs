@@ -6,44 +6,44 @@ use tracing::warn;
 
 /// A turn longer than this delays neighbours and commands noticeably.
 const SLOW_TURN: Duration = Duration::from_secs(1);
-/// How long a turn is remembered, at least.
-const MINUTE: Duration = Duration::from_secs(60);
+/// The shortest time for which the longest turn is remembered.
+const TURN_WINDOW: Duration = Duration::from_secs(60);
 
-/// The turns of the loop in this minute and the last one.
+/// The longest turns of the event loop in the current minute and the previous one.
 #[derive(Debug)]
-pub(super) struct Turns {
-    begun: Instant,
-    minute: Instant,
+pub(super) struct TurnTimer {
+    turn_started: Instant,
+    window_started: Instant,
     longest: Duration,
     longest_before: Duration,
 }
 
-impl Turns {
+impl TurnTimer {
     pub(super) fn new(now: Instant) -> Self {
-        Self { begun: now, minute: now, longest: Duration::ZERO, longest_before: Duration::ZERO }
+        Self { turn_started: now, window_started: now, longest: Duration::ZERO, longest_before: Duration::ZERO }
     }
 
-    /// The loop has something to do.
+    /// Records that the loop has woken up.
     pub(super) fn begin(&mut self, now: Instant) {
-        self.begun = now;
+        self.turn_started = now;
     }
 
-    /// It waits again.
+    /// Records that the loop is about to wait again, and warns if the turn was slow.
     pub(super) fn end(&mut self, now: Instant) {
-        let took = now.saturating_duration_since(self.begun);
+        let took = now.saturating_duration_since(self.turn_started);
         if took > SLOW_TURN {
             warn!(?took, "the event loop was too busy to respond");
         }
-        let over = now.saturating_duration_since(self.minute);
-        if over >= MINUTE {
+        let window_age = now.saturating_duration_since(self.window_started);
+        if window_age >= TURN_WINDOW {
             let last = std::mem::take(&mut self.longest);
-            self.longest_before = if over < 2 * MINUTE { last } else { Duration::ZERO };
-            self.minute = now;
+            self.longest_before = if window_age < 2 * TURN_WINDOW { last } else { Duration::ZERO };
+            self.window_started = now;
         }
         self.longest = self.longest.max(took);
     }
 
-    /// The longest turn of the last minute or two.
+    /// Returns the duration of the longest turn of the last minute or two.
     pub(super) fn longest(&self) -> Duration {
         self.longest.max(self.longest_before)
     }
@@ -54,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_turn_is_told_of_for_a_minute_at_least_and_two_at_most() {
+    fn a_long_turn_is_reported_for_one_to_two_minutes() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut turns = Turns::new(start);
+        let mut turns = TurnTimer::new(start);
         turns.begin(at(50));
         turns.end(at(53));
         for (seconds, longest) in [(60, 3), (100, 3), (119, 3), (121, 0)] {

@@ -1,6 +1,6 @@
 //! `weft plugin`: the Docker network plugin's socket, in a process of its own.
 //!
-//! It is separate from the router because dockerd waits indefinitely for this socket's owner, and for seconds at
+//! The plugin is separate from the router because dockerd waits indefinitely for this socket's owner, and for seconds at
 //! startup if there is none. So the plugin outlives the router, to report that it has stopped, and has no state to
 //! lose. The router starts it, and restarts it if it dies.
 //!
@@ -42,12 +42,12 @@ use crate::process::program::companion;
 use crate::process::scope;
 use crate::process::supervisor::{Restart, Supervisor};
 
-/// What a plugin process serves.
+/// The configuration of a plugin process.
 #[derive(Debug, Clone)]
 pub struct PluginConfig {
     /// The router's control socket.
     pub router: PathBuf,
-    /// Where dockerd looks for the plugin.
+    /// The socket at which dockerd looks for the plugin.
     pub socket: PathBuf,
     /// Whether the plugin creates its Docker network, and again if that is removed.
     pub maintains_network: bool,
@@ -55,7 +55,7 @@ pub struct PluginConfig {
     pub forwards_names: bool,
     /// Whether Docker itself runs the plugin, for a swarm.
     pub is_for_swarm: bool,
-    /// What is logged.
+    /// The least severe level that is logged.
     pub log_level: LogLevel,
 }
 
@@ -70,7 +70,7 @@ pub fn run(config: &PluginConfig) -> anyhow::Result<()> {
 
 async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     let path = &config.socket;
-    let (listener, number) =
+    let (listener, inode) =
         listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
@@ -93,7 +93,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     let calls = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
-    let lost = lose(path.clone(), number);
+    let lost = wait_until_replaced(path.clone(), inode);
     let ending = tokio::select! {
         served = axum::serve(listener, calls).with_graceful_shutdown(lost) => {
             served?;
@@ -120,7 +120,7 @@ async fn call(State(plugin): State<Arc<Plugin>>, uri: Uri, body: Bytes) -> Respo
 
 /// Replaces the previous plugin's socket with a root-only one; returns it and its inode number.
 fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
-    if fs::symlink_metadata(path).is_ok() && !is_plugins(path) {
+    if fs::symlink_metadata(path).is_ok() && !is_plugin_socket(path) {
         return Err(own_socket::foreign(path));
     }
     if let Some(folder) = path.parent() {
@@ -129,22 +129,23 @@ fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
     // dockerd takes every *.sock for a plugin.
     let fresh = path.with_extension(format!("new-{}", std::process::id()));
     let (listener, file) = files::replace_socket(path, &fresh, Some(0o600))?;
-    // The driver's own name says enough, to every release of weft.
+    // Every release of weft recognizes a socket with the driver's name, so that needs no mark.
     if !has_drivers_name(path) {
         own_socket::mark_as_ours(path)?;
     }
     Ok((listener, file.ino()))
 }
 
-/// Whether a file is a socket of a plugin like this one, or was a plugin's.
-fn is_plugins(path: &Path) -> bool {
+/// Returns whether a file is the socket of a weft plugin, running or not.
+fn is_plugin_socket(path: &Path) -> bool {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     is_socket && (has_drivers_name(path) || own_socket::is_own(path) || is_left_over(path))
 }
 
-/// Whether a socket is in dockerd's plugin directory with no listener, as left by releases that did not mark it.
+/// Returns whether a socket is in dockerd's plugin directory with no listener, as left by releases that did not mark
+/// it.
 fn is_left_over(path: &Path) -> bool {
-    // There, or in a folder for the one plugin.
+    // The socket may also be in a subdirectory of its own.
     let mut folders = path.ancestors().skip(1).take(2);
     folders.any(|folder| folder.ends_with("docker/plugins")) && own_socket::is_abandoned(path)
 }
@@ -158,9 +159,9 @@ fn has_drivers_name(path: &Path) -> bool {
 fn link(socket: &Path) -> io::Result<()> {
     for driver in drivers(weave::is_called()) {
         let link = socket.with_file_name(format!("{driver}.sock"));
-        let left = UnixStream::connect(&link).is_err_and(|e| e.kind() != io::ErrorKind::NotFound);
+        let is_stale = UnixStream::connect(&link).is_err_and(|e| e.kind() != io::ErrorKind::NotFound);
         let kind = fs::symlink_metadata(&link).map(|file| file.file_type());
-        if left && kind.is_ok_and(|kind| kind.is_socket() || kind.is_symlink()) {
+        if is_stale && kind.is_ok_and(|kind| kind.is_socket() || kind.is_symlink()) {
             fs::remove_file(&link)?;
         }
         match symlink(socket.file_name().unwrap_or_default(), &link) {
@@ -172,25 +173,25 @@ fn link(socket: &Path) -> io::Result<()> {
 }
 
 /// Returns when the socket is no longer ours.
-async fn lose(path: PathBuf, number: u64) {
-    let mut looks = tokio::time::interval(SOCKET_INTERVAL);
-    while fs::metadata(&path).is_ok_and(|file| file.ino() == number) {
-        looks.tick().await;
+async fn wait_until_replaced(path: PathBuf, inode: u64) {
+    let mut checks = tokio::time::interval(SOCKET_CHECK_INTERVAL);
+    while fs::metadata(&path).is_ok_and(|file| file.ino() == inode) {
+        checks.tick().await;
     }
 }
 
-/// The name of the Docker network that is created automatically.
+/// Returns the name of the Docker network that is created automatically.
 pub fn docker_network(uses_weave_names: bool) -> &'static str {
     if uses_weave_names { weave::NAME } else { driver::DOCKER_NETWORK }
 }
 
-/// Additional names of the plugin: those that Weave Net's has.
+/// Returns the plugin's additional driver names, which are those of Weave Net's plugin.
 pub fn drivers(uses_weave_names: bool) -> &'static [&'static str] {
     if uses_weave_names { &[weave::NAME, "weavemesh"] } else { &[] }
 }
 
-/// Whether there is, or was, a Docker on this host.
-pub(crate) fn docker_is_here() -> bool {
+/// Returns whether Docker is, or was, installed on this host.
+pub(crate) fn is_docker_installed() -> bool {
     let signs = ["/run/docker", "/var/run/docker.sock", "/etc/docker", "/var/lib/docker"];
     signs.iter().any(|sign| Path::new(sign).exists())
 }
@@ -202,7 +203,7 @@ pub(crate) fn keep_running(router: PathBuf, settings: &Settings) {
     let no_docker_names = settings.no_docker_names;
     let uses_weave_names = weave::uses_weave_names(settings.bridge.as_str());
     let docker = settings.docker_socket.clone().filter(|socket| overrules_docker_host(socket));
-    SUPERVISOR.spawn("weft-plugin", docker_is_here, move || {
+    SUPERVISOR.spawn("weft-plugin", is_docker_installed, move || {
         let mut command = program(&router, &plugin_socket, level);
         if no_docker_names {
             command.arg("--no-docker-names");
@@ -217,8 +218,8 @@ pub(crate) fn keep_running(router: PathBuf, settings: &Settings) {
     });
 }
 
-/// Whether the plugin is to use this socket of Docker's rather than the `DOCKER_HOST` that it inherits: if that is no
-/// socket, or this one was chosen.
+/// Returns whether the plugin is to use this Docker socket rather than the `DOCKER_HOST` that it inherits. It is if
+/// that variable names no Unix socket, or if this socket is not the default one.
 fn overrules_docker_host(socket: &Path) -> bool {
     let inherited = std::env::var("DOCKER_HOST").unwrap_or_default();
     !inherited.starts_with("unix://") || socket != Path::new("/var/run/docker.sock")
@@ -237,20 +238,21 @@ fn program(router: &Path, plugin_socket: &Path, level: LogLevel) -> Command {
 
 fn spawn(mut command: Command) -> io::Result<Child> {
     command.stdout(Stdio::null());
-    if !log_lasts() {
-        command.stderr(passed_on()?);
+    if !log_outlives_router() {
+        command.stderr(forwarded_log()?);
     }
     command.spawn().inspect(|child| scope::separate(child, "plugin"))
 }
 
-/// Whether our log is a file or the journal, which a process that outlives us may share. The reader of a pipe would
-/// wait for that process too.
-fn log_lasts() -> bool {
+/// Returns whether the router logs to a file or the journal, which a process that outlives it may share. The reader of
+/// a pipe would wait for that process too.
+fn log_outlives_router() -> bool {
     log::stderr().is_ok_and(|(_, log)| log.is_file() || log::is_journal(&log))
 }
 
-/// A separate log for such a process, which we forward while we run. It never blocks on us.
-fn passed_on() -> io::Result<OwnedFd> {
+/// Creates a log socket for the plugin, which the router copies to its own log while it runs. Writing to it never
+/// blocks.
+fn forwarded_log() -> io::Result<OwnedFd> {
     let (mut ours, theirs) = UnixStream::pair()?;
     theirs.set_nonblocking(true)?;
     let thread = std::thread::Builder::new().name("weft-plugin-log".to_owned());
@@ -258,12 +260,12 @@ fn passed_on() -> io::Result<OwnedFd> {
     Ok(theirs.into())
 }
 
-/// What dockerd calls the protocol.
+/// The media type of Docker's plugin protocol.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
 /// The longest request, in bytes; real ones are a few hundred.
 const MAX_BODY: usize = 1 << 20;
-/// How often the socket is checked.
-const SOCKET_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the plugin checks that it still owns its socket.
+const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SUPERVISOR: Supervisor = Supervisor {
     name: "Docker's network plugin",
     restart: Restart::Always,
@@ -279,7 +281,7 @@ mod tests {
     async fn only_a_plugins_socket_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
-        // As Docker's own, which is stopped just now.
+        // Like the socket of a dockerd that is stopped.
         drop(std::os::unix::net::UnixListener::bind(at("docker.sock")).unwrap());
         fs::write(at("weft.txt"), "kept").unwrap();
         for name in ["docker.sock", "weft.txt"] {
@@ -292,13 +294,13 @@ mod tests {
             let first = listen(&at(name)).unwrap();
             let second = listen(&at(name)).unwrap();
             drop((first, second));
-            // One that was killed leaves its socket.
+            // A plugin that was killed leaves its socket.
             listen(&at(name)).unwrap();
         }
     }
 
     #[tokio::test]
-    async fn a_socket_that_nobody_serves_is_replaced_among_dockers_plugins() {
+    async fn an_abandoned_socket_in_dockers_plugin_directory_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let plugins = folder.path().join("docker/plugins");
         fs::create_dir_all(plugins.join("red")).unwrap();

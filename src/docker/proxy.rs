@@ -1,7 +1,7 @@
 //! `weft proxy`: the process around [`weft_engines::docker::proxy`] (its socket, logging and shutdown), and the router code that
 //! starts it.
 //!
-//! It outlives the router, since shells that `weft env` pointed at it would otherwise lose Docker. A starting router
+//! The proxy outlives the router, since shells that `weft env` pointed at it would otherwise lose Docker. A starting router
 //! replaces only a proxy of a different version. The proxy exits when another program has replaced its socket, and its last call has ended.
 //!
 //! Its TCP ports do not outlive the router. The router holds the other end of the proxy's standard input, so the ports
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
@@ -38,20 +38,22 @@ use crate::process::supervisor::{Restart, Supervisor};
 /// Serves the proxy for the router with this control socket and for the dockerd at this URL, until it is told to end.
 ///
 /// # Errors
-/// Its socket cannot be bound, or dockerd's address is invalid.
+/// The proxy's socket cannot be bound, or dockerd's address is invalid.
 pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result<()> {
     log::begin_on_stderr(LogLevel::Info);
     let daemon: Daemon = docker.parse()?;
     let socket = socket_beside(router);
     let runtime = executor::new()?;
     let docker = daemon.0.clone();
-    let take = || Place::take(&socket, &docker, false);
-    let is_of_router = std::env::var_os(STDIN_IS_ROUTER).is_some();
-    let place = runtime.block_on(async { Place::take(&socket, &docker, is_of_router) })?;
+
+    let is_started_by_router = std::env::var_os(STDIN_IS_ROUTER).is_some();
+    let place = runtime.block_on(async { Place::take(&socket, &docker, is_started_by_router) })?;
     info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
     let options = create_options(flags)?;
     let proxy = Arc::new(Proxy::new(daemon, Client::new(router).patient(), options));
-    let (mut ports, mut paths) = (Vec::new(), Vec::new());
+
+    let mut ports = Vec::new();
+    let mut paths = Vec::new();
     for at in &flags.docker_host {
         match at.parse()? {
             Endpoint::Tcp(address) => ports.push(address),
@@ -65,7 +67,8 @@ pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result
         let mut stop = signal(SignalKind::terminate()).context("cannot wait for a signal")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for a signal")?;
         for path in paths {
-            let (further, docker) = (place::listen(&path, &docker)?, docker.clone());
+            let further = place::listen(&path, &docker)?;
+            let docker = docker.clone();
             info!(at = %path.display(), "serving Docker's API");
             let serve = Arc::clone(&proxy).serve_at(further, move || place::listen(&path, &docker));
             tokio::spawn(async {
@@ -75,8 +78,8 @@ pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result
             });
         }
         let serve = async {
-            Arc::clone(&proxy).serve_at(place, take).await?;
-            // Each call that is under way holds it, and may be a container's terminal.
+            Arc::clone(&proxy).serve_at(place, || Place::take(&socket, &docker, false)).await?;
+            // Each pending call holds a reference to the proxy, and may be a container's terminal.
             while Arc::strong_count(&proxy) > 1 {
                 tokio::time::sleep(DRAIN_POLL).await;
             }
@@ -100,12 +103,11 @@ fn serve_ports(proxy: &Arc<Proxy>, ports: &[SocketAddr], tls: Option<&TlsFiles>)
         info!(%at, tls = tls.is_some(), "serving Docker's API");
         runtime.spawn(Arc::clone(proxy).serve(listener));
     }
-    let serve = move || {
+    thread::Builder::new().name("weft-ports".to_owned()).spawn(move || {
         runtime.block_on(router_ended());
         drop(runtime);
         info!("the router has ended: the proxy's TCP ports are closed");
-    };
-    thread::Builder::new().name("weft-ports".to_owned()).spawn(serve)?;
+    })?;
     Ok(())
 }
 
@@ -119,23 +121,24 @@ async fn router_ended() {
 }
 
 fn create_options(flags: &ProxySettings) -> anyhow::Result<CreateOptions> {
-    let given = [&flags.hostname_from_label, &flags.hostname_match];
-    let host_names = given.iter().any(|given| given.is_some()).then(|| {
+    let host_names = if flags.hostname_from_label.is_some() || flags.hostname_match.is_some() {
         let pattern = flags.hostname_match.as_deref().unwrap_or("(.*)");
         let replacement = flags.hostname_replacement.as_deref().unwrap_or("$1");
-        HostNames::new(flags.hostname_from_label.clone(), pattern, replacement)
-    });
+        Some(HostNames::new(flags.hostname_from_label.clone(), pattern, replacement).context("--hostname-match")?)
+    } else {
+        None
+    };
     Ok(CreateOptions {
         only_asked: flags.no_default_ipalloc,
         without_dns: flags.without_dns,
         no_multicast_route: flags.no_multicast_route,
         no_rewrite_hosts: flags.no_rewrite_hosts,
         rewrite_inspect: flags.rewrite_inspect,
-        host_names: host_names.transpose().context("--hostname-match")?,
+        host_names,
     })
 }
 
-/// The TLS files for TCP ports: those given by flags, or else dockerd's own.
+/// Returns the TLS files for TCP ports: those given by flags, or else dockerd's own.
 fn tls_files(flags: &ProxySettings) -> anyhow::Result<Option<TlsFiles>> {
     let files = [&flags.tlscacert, &flags.tlscert, &flags.tlskey];
     if !flags.tls && !flags.tlsverify && files.iter().all(|file| file.is_none()) {
@@ -145,25 +148,34 @@ fn tls_files(flags: &ProxySettings) -> anyhow::Result<Option<TlsFiles>> {
             TlsFiles::of_dockerd(|named| settings(named.unwrap_or(Path::new(DAEMON_JSON))))
         };
     }
-    let missing = |flag| format!("TLS at the proxy's port also needs {flag}");
-    let authority = flags.tlscacert.clone();
-    if flags.tlsverify && authority.is_none() {
-        bail!(missing("--tlscacert"));
-    }
+    let authority =
+        if flags.tlsverify { Some(required_tls_file(flags.tlscacert.as_ref(), "--tlscacert")?) } else { None };
     Ok(Some(TlsFiles {
-        authority: authority.filter(|_| flags.tlsverify),
-        certificate: flags.tlscert.clone().with_context(|| missing("--tlscert"))?,
-        key: flags.tlskey.clone().with_context(|| missing("--tlskey"))?,
+        authority,
+        certificate: required_tls_file(flags.tlscert.as_ref(), "--tlscert")?,
+        key: required_tls_file(flags.tlskey.as_ref(), "--tlskey")?,
     }))
 }
 
-/// The socket of the proxy, if these settings and this host's Docker have the router start one now.
+fn required_tls_file(file: Option<&PathBuf>, flag: &str) -> anyhow::Result<PathBuf> {
+    file.cloned().with_context(|| format!("TLS at the proxy's port also needs {flag}"))
+}
+
+/// Returns the proxy's socket, if a router with these settings starts a proxy on this host now.
 pub(crate) fn expected_socket(settings: &Settings, router: &Path) -> Option<PathBuf> {
-    let docker = settings.docker_socket.as_ref().filter(|_| !settings.no_proxy)?;
+    let docker = proxied_socket(settings)?;
     is_wanted(docker).then(|| socket_beside(router))
 }
 
-/// Fails if the proxy of a router with these settings could not listen, while whoever launches it can still be told.
+/// Returns the Docker socket that the proxy forwards to, unless the proxy is switched off.
+fn proxied_socket(settings: &Settings) -> Option<&Path> {
+    if settings.no_proxy {
+        return None;
+    }
+    settings.docker_socket.as_deref()
+}
+
+/// Checks that the proxy of a router with these settings could listen, so that the launch command can report a failure.
 ///
 /// # Errors
 /// An address is taken, or a setting of the proxy is invalid.
@@ -191,7 +203,7 @@ pub fn check_listeners(settings: &Settings, router: &Path) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Whether there is a Docker for the proxy; where it is elsewhere, that is not known.
+/// Returns whether there is a Docker for the proxy. One that `WEFT_DOCKER_HOST` names is assumed to exist.
 fn is_wanted(docker: &Path) -> bool {
     std::env::var_os(DOCKER_HOST).is_some() || docker.exists()
 }
@@ -199,7 +211,7 @@ fn is_wanted(docker: &Path) -> bool {
 /// Starts the proxy as a process that outlives us as soon as Docker is present, and restarts it when it exits. Also
 /// attaches containers that started while no router was running.
 pub(crate) fn keep_running(router: &Path, settings: &Settings) {
-    if let Some(docker) = settings.docker_socket.as_deref().filter(|_| !settings.no_proxy) {
+    if let Some(docker) = proxied_socket(settings) {
         supervise_proxy(router, docker, &settings.proxy);
     }
     let mut command = companion(["hook", "late"]);
@@ -211,7 +223,8 @@ pub(crate) fn keep_running(router: &Path, settings: &Settings) {
 fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxySettings) {
     let socket = socket_beside(router);
     if flags.docker_host.iter().any(|at| matches!(at.parse(), Ok(Endpoint::Tcp(_)))) {
-        // Its ports are closed. Not left to the thread: `weft launch` would take it for the new one.
+        // The old proxy's ports are closed. It is stopped here, not on the thread: `weft launch` would mistake it for
+        // the new one.
         place::end(&socket);
     }
     let arguments = flags.arguments();
@@ -231,7 +244,7 @@ fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxySettings) {
 }
 
 fn start(command: &mut Command) -> io::Result<Child> {
-    // Whoever reads our output through a pipe waits until the last writer is gone.
+    // A program that reads the router's output through a pipe waits until the last writer is gone.
     if [1, 2].into_iter().any(is_pipe) {
         command.stdout(Stdio::null()).stderr(Stdio::null());
     }
@@ -239,13 +252,13 @@ fn start(command: &mut Command) -> io::Result<Child> {
 }
 
 fn is_pipe(descriptor: u8) -> bool {
-    let found = std::fs::metadata(format!("/proc/self/fd/{descriptor}"));
-    found.is_ok_and(|found| found.file_type().is_fifo())
+    let metadata = std::fs::metadata(format!("/proc/self/fd/{descriptor}"));
+    metadata.is_ok_and(|metadata| metadata.file_type().is_fifo())
 }
 
-/// Where dockerd is, for the proxy; if it is set, that is not a socket to wait for.
+/// The variable with dockerd's address for the proxy. If it is set, the router does not wait for Docker's socket.
 const DOCKER_HOST: &str = "WEFT_DOCKER_HOST";
-/// Set for a proxy whose standard input is a pipe from the router.
+/// The variable that is set for a proxy whose standard input is a pipe from the router.
 const STDIN_IS_ROUTER: &str = "WEFT_STDIN_IS_ROUTER";
 const DRAIN_POLL: Duration = Duration::from_millis(100);
 const PROXY: Supervisor = Supervisor {
@@ -254,7 +267,7 @@ const PROXY: Supervisor = Supervisor {
     shortest_pause: Duration::from_secs(1),
     longest_pause: Duration::from_secs(60),
 };
-/// The pause does not grow, since containers are without a network meanwhile.
+/// The supervisor of the late attach. Its pause does not grow, since containers are without a network meanwhile.
 const LATE_ATTACH: Supervisor = Supervisor {
     name: "the process that attaches containers that started without a router",
     restart: Restart::Always,

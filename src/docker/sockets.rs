@@ -1,8 +1,8 @@
-//! Whether Docker and its users find weft: the sockets of the network plugin and of the proxy.
+//! Waits for the sockets through which Docker and its users find weft: those of the network plugin and of the proxy.
 //!
-//! They are served by processes that the router starts. The next command after `weft launch` is often `docker run`;
-//! without these sockets it fails, or makes a container that is not on the network. So the router reports that it is up
-//! only when they are open.
+//! The sockets are served by processes that the router starts. The next command after `weft launch` is often `docker
+//! run`; without these sockets it fails, or creates a container that is not on the network. So the router reports that
+//! it is up only when they are open.
 
 use std::ffi::OsString;
 use std::io;
@@ -28,9 +28,9 @@ pub struct DockerSockets {
 }
 
 impl DockerSockets {
-    /// The sockets expected for these settings and the router with this control socket.
+    /// Returns the sockets expected for these settings and the router with this control socket.
     pub fn expected(settings: &Settings, router: &Path) -> Self {
-        let has_plugin = !settings.no_plugin && plugin::docker_is_here();
+        let has_plugin = !settings.no_plugin && plugin::is_docker_installed();
         Self {
             plugin: has_plugin.then(|| settings.plugin_socket.clone()),
             proxy: proxy::expected_socket(settings, router),
@@ -49,14 +49,15 @@ impl DockerSockets {
                 }
             }
         };
-        let _ = timeout(OPEN_TIMEOUT, all).await;
+        let _ = timeout(SOCKET_OPEN_TIMEOUT, all).await;
     }
 
-    /// Also waits until Docker has the network `weft` or the failure is known. Times out soon: dockerd may hang.
+    /// Waits until all sockets are open, and then until Docker has the network `weft` or the failure is known. The
+    /// second wait is short, since dockerd may hang.
     pub async fn network(&self) {
         self.open().await;
         if let Some(plugin) = &self.plugin {
-            let _ = timeout(NETWORK_TIMEOUT, ask_for_network(plugin)).await;
+            let _ = timeout(DOCKER_NETWORK_TIMEOUT, ask_for_network(plugin)).await;
         }
     }
 }
@@ -69,9 +70,9 @@ async fn ask_for_network(plugin: &Path) -> io::Result<usize> {
     plugin.read_to_end(&mut Vec::new()).await
 }
 
-/// How long the processes may take to open their sockets; a busy host takes seconds to start one.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-const NETWORK_TIMEOUT: Duration = Duration::from_secs(6);
+/// The time that the plugin and the proxy have to open their sockets. A busy host takes seconds to start a process.
+const SOCKET_OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+const DOCKER_NETWORK_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
@@ -81,11 +82,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn all_sockets_are_waited_for_but_not_for_ever() {
+    async fn open_waits_for_all_sockets_until_its_timeout() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         let sockets = DockerSockets { plugin: Some(path("plugin")), proxy: Some(path("proxy")), flags: Vec::new() };
-        let begin = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let later = async {
             sleep(Duration::from_secs(2)).await;
             let plugin = UnixListener::bind(path("plugin")).unwrap();
@@ -93,9 +94,9 @@ mod tests {
             (plugin, UnixListener::bind(path("proxy")).unwrap())
         };
         let ((), opened) = tokio::join!(sockets.open(), later);
-        assert_eq!(begin.elapsed().as_secs(), 10);
+        assert_eq!(started.elapsed().as_secs(), 10);
         drop(opened);
         sockets.open().await;
-        assert_eq!(begin.elapsed().as_secs(), 40);
+        assert_eq!(started.elapsed().as_secs(), 40);
     }
 }

@@ -9,22 +9,24 @@ use zeroize::Zeroizing;
 
 use super::Message;
 
-/// How long each waits for the other: less than neighbours wait for a sign of life.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+/// The time that each router waits for the other: less than neighbours wait for a keepalive.
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest message, in bytes: all that gossip may hold, in hex, and as much again.
 pub(super) const MAX_MESSAGE: usize = 512 << 20;
 
-/// One end.
+/// One end of the handover socket.
 #[derive(Debug)]
 pub(super) struct Channel(pub(super) UnixStream);
 
 impl Channel {
+    /// Wraps a connected socket, on which each read and write may take `time_limit`.
+    ///
     /// # Errors
     /// The other end is neither root's nor this user's.
-    pub(super) fn new(socket: UnixStream, patience: Duration) -> io::Result<Self> {
+    pub(super) fn new(socket: UnixStream, time_limit: Duration) -> io::Result<Self> {
         trusted_peer(&socket)?;
-        socket.set_read_timeout(Some(patience))?;
-        socket.set_write_timeout(Some(patience))?;
+        socket.set_read_timeout(Some(time_limit))?;
+        socket.set_write_timeout(Some(time_limit))?;
         Ok(Self(socket))
     }
 
@@ -51,12 +53,12 @@ impl Channel {
         }
         let mut text = Zeroizing::new(vec![0; len]);
         self.0.read_exact(&mut text)?;
-        // The parser's own words may quote a key.
+        // The parser's error message may quote a key.
         serde_json::from_slice(&text).map_err(|_| ErrorKind::InvalidData.into())
     }
 }
 
-/// Whether an error means that the other process has ended, or has closed its end.
+/// Returns whether an error means that the other process has exited, or has closed its end.
 pub(super) fn is_gone(error: &io::Error) -> bool {
     [ErrorKind::UnexpectedEof, ErrorKind::BrokenPipe, ErrorKind::ConnectionReset].contains(&error.kind())
 }

@@ -13,7 +13,7 @@ use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-/// A handle to the gate of all servers.
+/// A switch that stops all HTTP servers from accepting connections, and tracks their pending calls.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Gate {
     /// Each busy connection holds a receiver.
@@ -39,7 +39,7 @@ impl Gate {
         self.is_closed.send_replace(is_closed);
     }
 
-    /// Whether no call is under way.
+    /// Returns whether no call is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         self.busy.is_closed()
     }
@@ -57,7 +57,7 @@ impl<L: Listener> Listener for Gated<L> {
                 biased;
                 _ = is_closed.changed() => {}
                 (inner, from) = self.inner.accept(), if is_open => {
-                    let (gate, busy) = (self.gate.clone(), Some(self.gate.busy.subscribe()));
+                    let gate = self.gate.clone(); let busy = Some(gate.busy.subscribe());
                     return (Gated { inner, gate, busy }, from);
                 }
             }
@@ -81,7 +81,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gated<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(cx, buf);
         let is_whole = matches!(written, Poll::Ready(Ok(len)) if len == buf.len());
-        self.busy = (!is_whole).then(|| self.gate.busy.subscribe());
+        self.busy = if is_whole { None } else { Some(self.gate.busy.subscribe()) };
         written
     }
 

@@ -41,18 +41,18 @@ use weft_wire::lane::Lanes;
 use weft_wire::packet::ReceiverIndex;
 
 pub(crate) use self::predecessor::{Predecessor, PredecessorGone};
-pub(crate) use self::sockets::{Kept, Sockets};
+pub(crate) use self::sockets::{KeptSocket, Sockets};
 pub(crate) use self::successor::Successor;
 
 /// The name under which systemd keeps a handover.
-const STORED: &str = "handover";
+const FD_STORE_NAME: &str = "handover";
 
-/// What the two say to each other. [`weft_wire::handover`] has the rules of the format.
+/// A message between the predecessor and the successor. [`weft_wire::handover`] has the rules of the format.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
-    /// Its descriptors follow.
+    /// The predecessor's peer state. The descriptors follow this message.
     Offer(Box<Offer>),
-    /// The predecessor goes on, and why.
+    /// The reason why the predecessor declines and keeps running.
     Refusal(String),
     Ready,
     Sessions(Sessions),
@@ -61,7 +61,7 @@ enum Message {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Offer {
-    /// The host's uptime when it was made.
+    /// The host's uptime when the offer was made.
     uptime: Duration,
     peer: Handover,
     /// The name of each descriptor.
@@ -100,7 +100,7 @@ pub(crate) struct Session {
     pub(crate) state: HandedSession,
 }
 
-/// A session that seals, and its path.
+/// A sending session, and its path.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Sending {
     pub(crate) session: Session,
@@ -126,14 +126,14 @@ mod tests {
 
     use super::Message;
 
-    /// Whether all that is in `part` is in `whole`, at the same place.
-    fn holds(whole: &Value, part: &Value) -> bool {
+    /// Returns whether every value in `part` is also in `whole`, at the same path.
+    fn contains(whole: &Value, part: &Value) -> bool {
         match (whole, part) {
             (Value::Object(whole), Value::Object(part)) => {
-                part.iter().all(|(key, part)| whole.get(key).is_some_and(|whole| holds(whole, part)))
+                part.iter().all(|(key, part)| whole.get(key).is_some_and(|whole| contains(whole, part)))
             }
             (Value::Array(whole), Value::Array(part)) => {
-                whole.len() == part.len() && whole.iter().zip(part).all(|(a, b)| holds(a, b))
+                whole.len() == part.len() && whole.iter().zip(part).all(|(a, b)| contains(a, b))
             }
             _ => whole == part,
         }
@@ -141,11 +141,11 @@ mod tests {
 
     /// The recording is of a host of a lab, with a gateway and one neighbour on the fast datapath. It never changes.
     #[test]
-    fn what_the_first_release_with_handovers_sends_is_read_whole() {
+    fn handover_messages_of_the_first_release_are_read_without_loss() {
         for line in include_str!("recorded.json").lines() {
             let message: Message = serde_json::from_str(line).unwrap();
             let recorded = serde_json::from_str(line).unwrap();
-            assert!(holds(&serde_json::to_value(message).unwrap(), &recorded));
+            assert!(contains(&serde_json::to_value(message).unwrap(), &recorded));
         }
     }
 }

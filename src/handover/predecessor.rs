@@ -13,19 +13,20 @@ use weft_api::Client;
 use weft_linux::system::descriptors;
 use weft_peer::Handover;
 
-use super::channel::{Channel, PATIENCE, is_gone};
-use super::{Message, STORED, Sessions, Sockets};
+use super::channel::{Channel, HANDOVER_TIMEOUT, is_gone};
+use super::{FD_STORE_NAME, Message, Sessions, Sockets};
 use crate::host::clock::now;
 use crate::process::stop::wait_until_stopped;
 
-/// An older offer is of no use: neighbours have given its connections up, and other hosts have taken its gateways.
-const MAX_AGE: Duration = Duration::from_secs(10);
+/// The age beyond which an offer is useless: neighbours have closed its connections, and other hosts have taken over
+/// its gateways.
+const MAX_OFFER_AGE: Duration = Duration::from_secs(10);
 
 /// The router that is being replaced.
 #[derive(Debug)]
 pub(crate) struct Predecessor {
     channel: Channel,
-    /// Whether it has ended, and left its messages with systemd.
+    /// True if the predecessor has exited, and left its messages with systemd.
     is_stored: bool,
 }
 
@@ -35,18 +36,19 @@ pub(crate) struct Predecessor {
 pub(crate) struct PredecessorGone;
 
 impl Predecessor {
-    /// The one that has left a handover with systemd.
+    /// Returns the predecessor that has left a handover with systemd, if any.
     pub(crate) fn of_service() -> Option<Self> {
-        let socket = UnixStream::from(descriptors::take_stored(STORED)?);
+        let socket = UnixStream::from(descriptors::take_stored(FD_STORE_NAME)?);
         // Reading uses it up, whether systemd forgets it or not.
-        let _ = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(STORED)]);
-        let channel = Channel::new(socket, PATIENCE).ok()?;
+        let _ = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(FD_STORE_NAME)]);
+        let channel = Channel::new(socket, HANDOVER_TIMEOUT).ok()?;
         Some(Self { channel, is_stored: true })
     }
 
     /// Asks the router at this control socket to hand over. `None` if there is none, or it was stopped because it cannot.
     pub(crate) async fn ask(socket: &Path, random: u64) -> anyhow::Result<Option<Self>> {
-        let (client, name) = (Client::new(socket), format!("weft-handover-{random:016x}"));
+        let client = Client::new(socket);
+        let name = format!("weft-handover-{random:016x}");
         let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         match client.hand_over(&name).await {
             Ok(()) => {}
@@ -60,55 +62,55 @@ impl Predecessor {
             Err(error) if error.is_absence() => return Ok(None),
             Err(error) => return Err(error.into()),
         }
-        // It has connected by now. So may anybody on this host have.
+        // The predecessor has connected by now, but so may any other process on this host.
         listener.set_nonblocking(true)?;
         let mut callers = listener.incoming().map_while(Result::ok);
-        // It may wait as long for calls and the disk before it makes its offer.
-        let channel = callers.find_map(|socket| Channel::new(socket, 2 * PATIENCE).ok());
+        // The predecessor may first wait for calls and the disk, so the timeout is doubled.
+        let channel = callers.find_map(|socket| Channel::new(socket, 2 * HANDOVER_TIMEOUT).ok());
         let channel = channel.context("the running router is another user's: run weft as root")?;
         Ok(Some(Self { channel, is_stored: false }))
     }
 
-    /// Whether it has ended, so that nothing goes on if this router fails.
+    /// Returns whether the predecessor has exited, so that no router is left if this one fails.
     pub(crate) fn has_ended(&self) -> bool {
         self.is_stored
     }
 
-    /// Waits for its offer: the peer, and all that is open.
+    /// Waits for the predecessor's offer: the peer's state and all open descriptors.
     pub(crate) fn offer(&mut self) -> anyhow::Result<(Handover, Sockets)> {
         let offer = match self.channel.receive() {
             Ok(Message::Offer(offer)) => offer,
-            other => return Err(failure(other)),
+            other => return Err(unexpected_message(other)),
         };
-        let all =
-            descriptors::receive(&self.channel.0, offer.descriptors.len()).map_err(|error| failure(Err(error)))?;
-        if now().uptime.saturating_sub(offer.uptime) > MAX_AGE {
-            return Err(anyhow!("the handover is more than {} s old", MAX_AGE.as_secs()));
+        let received = descriptors::receive(&self.channel.0, offer.descriptors.len())
+            .map_err(|error| unexpected_message(Err(error)))?;
+        if now().uptime.saturating_sub(offer.uptime) > MAX_OFFER_AGE {
+            return Err(anyhow!("the handover is more than {} s old", MAX_OFFER_AGE.as_secs()));
         }
-        Ok((offer.peer, Sockets::inherit(offer.descriptors.into_iter().zip(all))))
+        Ok((offer.peer, Sockets::inherit(offer.descriptors.into_iter().zip(received))))
     }
 
-    /// Says that this router is ready, and waits for the sessions. From then on the predecessor sends nothing.
+    /// Reports that this router is ready, and waits for the sessions. From then on the predecessor sends nothing.
     pub(crate) fn sessions(&mut self) -> anyhow::Result<Sessions> {
-        // If it does not listen any more, what it has sent says why.
+        // If the predecessor no longer listens, its last message has the reason.
         let _ = self.channel.send(&Message::Ready);
         match self.channel.receive() {
             Ok(Message::Sessions(sessions)) => Ok(sessions),
-            other => Err(failure(other)),
+            other => Err(unexpected_message(other)),
         }
     }
 
-    /// Lets it end.
+    /// Notifies the predecessor that it may exit.
     pub(crate) fn dismiss(mut self) {
         // A service ends with its main process.
         let _ = sd_notify::notify(&[NotifyState::MainPid(std::process::id())]);
-        // It may have ended already.
+        // The predecessor may have exited already.
         let _ = self.channel.send(&Message::Done);
     }
 }
 
-/// The error for anything but the message that was due.
-fn failure(received: io::Result<Message>) -> anyhow::Error {
+/// Returns the error for receiving anything but the expected message.
+fn unexpected_message(received: io::Result<Message>) -> anyhow::Error {
     match received {
         Ok(Message::Refusal(why)) => anyhow!("the running router does not hand over: {why}"),
         Err(error) if is_gone(&error) => PredecessorGone.into(),

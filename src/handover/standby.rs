@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::state::{StateError, Store};
 
-const POLL: Duration = Duration::from_millis(100);
+const STATE_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until no router holds the state; returns false if a signal ends the wait.
 ///
@@ -20,12 +20,13 @@ const POLL: Duration = Duration::from_millis(100);
 /// Signals cannot be received.
 pub async fn until_needed(state_dir: &Path) -> io::Result<bool> {
     // The first process of a container gets only the signals that it handles.
-    let (mut end, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     while matches!(Store::open(state_dir), Err(StateError::Locked(_))) {
         tokio::select! {
-            _ = end.recv() => return Ok(false),
+            _ = terminate.recv() => return Ok(false),
             _ = interrupt.recv() => return Ok(false),
-            () = sleep(POLL) => {}
+            () = sleep(STATE_LOCK_POLL_INTERVAL) => {}
         }
     }
     Ok(true)

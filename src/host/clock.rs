@@ -4,7 +4,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use weft_peer::Now;
 
-/// This moment.
+/// Returns the current time on the monotonic, wall and boot clocks.
 pub(crate) fn now() -> Now {
     Now {
         instant: Instant::now(),

@@ -1,8 +1,8 @@
 //! Machine identity: distinguishes a host from one cloned from its disk.
 //!
 //! Any one of three marks (the machine id, the hardware UUID, the MACs of physical links) may change in a host's life:
-//! a network card is replaced, or a machine id is regenerated. If two of the three differ from those in the state, the
-//! state was copied here, and using it would give two routers the same key and addresses.
+//! a network interface is replaced, or a machine id is regenerated. If two of the three differ from those in the state,
+//! the state was copied here, and using it would give two routers the same key and addresses.
 //!
 //! At boot a router may start before the network drivers, so it waits for missing marks that would be decisive, and
 //! checks them again while running.
@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use weft_peer::state::{Machine, Verdict};
@@ -22,67 +22,75 @@ use weft_peer::state::{Machine, Verdict};
 #[error("the state is a copy of another host's")]
 pub(crate) struct AnotherMachine;
 
-/// The marks of the machine this runs on.
+/// Reads the marks of this machine.
 pub(crate) fn read() -> Machine {
     read_below(Path::new("/"))
 }
 
 fn read_below(root: &Path) -> Machine {
-    let text = |path: &str| {
-        let text = fs::read_to_string(root.join(path)).ok()?;
-        // Device tree strings are NUL-terminated.
-        let text = text.trim_end_matches('\0').trim();
-        // systemd's word for a machine that has no id yet.
-        (!text.is_empty() && text != "uninitialized").then(|| text.to_owned())
-    };
     Machine {
-        id: text("etc/machine-id"),
-        hardware: text("sys/class/dmi/id/product_uuid").or_else(|| text("sys/firmware/devicetree/base/serial-number")),
+        id: read_mark(&root.join("etc/machine-id")),
+        hardware: read_mark(&root.join("sys/class/dmi/id/product_uuid"))
+            .or_else(|| read_mark(&root.join("sys/firmware/devicetree/base/serial-number"))),
         macs: physical_macs(&root.join("sys/class/net")),
     }
 }
 
+fn read_mark(path: &Path) -> Option<String> {
+    let contents = fs::read_to_string(path).ok()?;
+    // Device tree strings are NUL-terminated.
+    let mark = contents.trim_end_matches('\0').trim();
+    // systemd writes "uninitialized" on a machine that has no id yet.
+    if mark.is_empty() || mark == "uninitialized" {
+        return None;
+    }
+    Some(mark.to_owned())
+}
+
 /// Returns this machine's marks and whether state written on `before` belongs to it. Waits for missing marks, and
-/// rechecks a mismatch: of several cards, the previously known one may appear last.
+/// rechecks a mismatch: of several network interfaces, the previously known one may appear last.
 pub(crate) async fn settled(before: &Machine) -> (Machine, Verdict) {
-    let mut same = 0;
-    let (mut here, mut last) = (read(), None);
-    for _ in 0..MAX_LOOKS {
+    let mut repeats = 0;
+    let mut here = read();
+    let mut last = None;
+    for _ in 0..MAX_IDENTITY_CHECKS {
         let verdict = before.compare(&here);
-        same = if last == Some(verdict) { same + 1 } else { 0 };
+        repeats = if last == Some(verdict) { repeats + 1 } else { 0 };
         last = Some(verdict);
         let is_sure = match verdict {
             Verdict::Same => true,
-            Verdict::Another => same >= SURE,
-            // Cards come late; firmware and files are there from the beginning.
+            Verdict::Another => repeats >= CLONE_CONFIRMATIONS,
+            // Network interfaces appear late; firmware and files are there from the beginning.
             Verdict::Open => !here.macs.is_empty(),
         };
         if is_sure {
             break;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(IDENTITY_CHECK_INTERVAL).await;
         here = read();
     }
     let verdict = before.compare(&here);
     (here, verdict)
 }
 
-/// How many times the marks are checked before startup continues, and at what interval.
-const MAX_LOOKS: u32 = 40;
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// This many consecutive checks must find that a state is another machine's.
-const SURE: u32 = 8;
+/// The most times that the marks are checked before startup continues: ten seconds in all.
+const MAX_IDENTITY_CHECKS: u32 = 40;
+const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of consecutive checks that must confirm that a state is another machine's.
+const CLONE_CONFIRMATIONS: u32 = 8;
 
 fn physical_macs(links: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(links).into_iter().flatten().flatten();
     let physical = entries.map(|entry| entry.path()).filter(|link| link.join("device").exists());
-    let mac = |link: PathBuf| {
-        // In a bond a card has the bond's MAC, which systemd derives from the machine id.
-        let own = fs::read_to_string(link.join("bonding_slave/perm_hwaddr"));
-        own.or_else(|_| fs::read_to_string(link.join("address"))).ok()
-    };
-    let macs = physical.filter_map(mac);
-    macs.map(|mac| mac.trim().to_owned()).filter(|mac| !mac.is_empty()).collect()
+    physical.filter_map(|link| permanent_mac(&link)).filter(|mac| !mac.is_empty()).collect()
+}
+
+fn permanent_mac(link: &Path) -> Option<String> {
+    // In a bond an interface has the bond's MAC, which systemd derives from the machine id.
+    let mac = fs::read_to_string(link.join("bonding_slave/perm_hwaddr"))
+        .or_else(|_| fs::read_to_string(link.join("address")))
+        .ok()?;
+    Some(mac.trim().to_owned())
 }
 
 #[cfg(test)]
@@ -90,31 +98,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_of_three_marks_tell_a_copy_and_one_does_not() {
+    fn two_differing_marks_of_three_identify_a_clone_and_one_does_not() {
         let here = machine("a", "u", &["02:00:00:00:00:01", "02:00:00:00:00:02"]);
         let macs = here.macs.clone();
-        let one = |id: &str, hardware: &str, macs: &BTreeSet<String>| Machine {
+        let with_macs = |id: &str, hardware: &str, macs: &BTreeSet<String>| Machine {
             macs: macs.clone(),
             ..machine(id, hardware, &[])
         };
         let others = BTreeSet::from(["02:00:00:00:00:09".to_owned()]);
         let replaced = BTreeSet::from(["02:00:00:00:00:02".to_owned(), "02:00:00:00:00:09".to_owned()]);
         for same in [
-            one("a", "u", &macs),
-            one("b", "u", &macs),
-            one("a", "v", &macs),
-            one("a", "u", &others),
-            one("b", "u", &replaced),
+            with_macs("a", "u", &macs),
+            with_macs("b", "u", &macs),
+            with_macs("a", "v", &macs),
+            with_macs("a", "u", &others),
+            with_macs("b", "u", &replaced),
         ] {
             assert_eq!(here.compare(&same), Verdict::Same, "{same:?}");
         }
-        for copy in [one("b", "v", &macs), one("b", "u", &others), one("a", "v", &others), one("b", "v", &others)] {
+        for copy in [
+            with_macs("b", "v", &macs),
+            with_macs("b", "u", &others),
+            with_macs("a", "v", &others),
+            with_macs("b", "v", &others),
+        ] {
             assert_eq!(here.compare(&copy), Verdict::Another, "{copy:?}");
         }
     }
 
     #[test]
-    fn a_mark_that_cannot_be_read_says_nothing_and_is_not_forgotten() {
+    fn an_unreadable_mark_is_no_evidence_and_its_saved_value_is_kept() {
         let full = machine("a", "u", &["02:00:00:00:00:01"]);
         let nothing = Machine::default();
         let hidden = Machine { id: Some("b".to_owned()), ..Machine::default() };
@@ -126,21 +139,21 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_boots_before_its_card_is_there_is_not_taken_for_the_first() {
+    fn a_clone_is_undecided_until_its_network_interface_appears() {
         let first = machine("a", "u", &["02:00:00:00:00:01"]);
         let early = machine("a", "v", &[]);
         assert_eq!(first.compare(&early), Verdict::Open);
         let later = machine("a", "v", &["02:00:00:00:00:09"]);
         assert_eq!(first.compare(&later), Verdict::Another);
-        // The same disk in a new machine, with the card of the old one.
+        // The same disk in a new machine, with the network interface of the old one.
         let moved = machine("a", "v", &["02:00:00:00:00:01"]);
         assert_eq!(first.compare(&moved), Verdict::Same);
-        // Without its card the first one has nothing that differs.
+        // Without its network interface, no mark of the original machine differs.
         assert_eq!(first.compare(&machine("a", "u", &[])), Verdict::Same);
     }
 
     #[test]
-    fn marks_are_read_from_the_system_and_links_without_a_device_are_none() {
+    fn marks_are_read_from_the_system_and_virtual_links_are_ignored() {
         let root = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = root.path().join(path);
@@ -161,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_for_a_board_without_a_uuid_or_a_host_with_bonded_cards_is_told_from_the_first() {
+    fn a_clone_is_detected_without_a_uuid_and_with_bonded_interfaces() {
         let read = |hardware: &str, own: &str| {
             let root = tempfile::tempdir().unwrap();
             for (path, text) in [

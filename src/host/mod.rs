@@ -1,4 +1,4 @@
-//! What the router asks of its host: the time, randomness, the machine's identity, sockets and containers.
+//! The host's services to the router: the time, randomness, the machine's identity, sockets and containers.
 
 pub(crate) mod clock;
 pub(crate) mod inspection;

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use tokio::net::UnixListener;
 
 /// The socket name that only weft uses.
-const NAME: &str = "weft.sock";
+const SOCKET_NAME: &str = "weft.sock";
 /// The directory name that only weft uses.
-const DIRECTORY: &str = "weft";
+const DIRECTORY_NAME: &str = "weft";
 
 /// Listens at `path`, replacing a stale weft socket.
 ///
@@ -33,8 +33,8 @@ pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
         move_aside(path)?;
     }
     match fs::symlink_metadata(path) {
-        Ok(there) => {
-            if let Some(why) = objection(path, &there) {
+        Ok(existing) => {
+            if let Some(why) = reason_to_keep(path, &existing) {
                 let advice = format!("{why}: choose another --socket");
                 return Err(io::Error::new(ErrorKind::AlreadyExists, advice));
             }
@@ -52,18 +52,18 @@ pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Whether something took the place of a socket in weft's own directory, as an empty directory does where `docker run -v`
-/// named the socket before it was there.
+/// Returns whether something took the place of a socket in weft's own directory, as an empty directory does if `docker
+/// run -v` named the socket before it existed.
 pub(crate) fn is_displaced(path: &Path) -> bool {
     let is_ours = path.parent().is_some_and(is_own_directory);
-    is_ours && fs::symlink_metadata(path).is_ok_and(|there| !there.file_type().is_socket())
+    is_ours && fs::symlink_metadata(path).is_ok_and(|existing| !existing.file_type().is_socket())
 }
 
 fn is_own_directory(dir: &Path) -> bool {
-    dir.file_name().is_some_and(|name| name == DIRECTORY)
+    dir.file_name().is_some_and(|name| name == DIRECTORY_NAME)
 }
 
-/// Makes room at a path that is weft's own; what somebody put there is kept beside it.
+/// Frees a path that is weft's own. Anything there but an empty directory is kept under a numbered name.
 fn move_aside(path: &Path) -> io::Result<()> {
     if !is_taken(path) || fs::remove_dir(path).is_ok() {
         return Ok(());
@@ -81,7 +81,7 @@ fn is_taken(path: &Path) -> bool {
 
 /// Removes the socket that [`listen`] created, unless it has been replaced.
 pub(crate) fn remove(path: &Path, inode: u64) {
-    if fs::symlink_metadata(path).is_ok_and(|there| there.ino() == inode) {
+    if fs::symlink_metadata(path).is_ok_and(|existing| existing.ino() == inode) {
         let _ = fs::remove_file(path);
     }
     if let Some(mark) = mark(path) {
@@ -89,9 +89,9 @@ pub(crate) fn remove(path: &Path, inode: u64) {
     }
 }
 
-/// Why the existing file must not be removed.
-fn objection(path: &Path, there: &fs::Metadata) -> Option<&'static str> {
-    if !there.file_type().is_socket() {
+/// Returns the reason why the existing file must not be removed, if there is one.
+fn reason_to_keep(path: &Path, existing: &fs::Metadata) -> Option<&'static str> {
+    if !existing.file_type().is_socket() {
         return Some("the path exists and is not a socket");
     }
     match UnixStream::connect(path) {
@@ -99,17 +99,16 @@ fn objection(path: &Path, there: &fs::Metadata) -> Option<&'static str> {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
         Err(_) => return Some("a socket is there that does not say whose it is"),
     }
-    let is_marked = |mark: PathBuf| {
-        let mark = fs::symlink_metadata(mark);
-        mark.is_ok_and(|mark| (mark.dev(), mark.ino()) == (there.dev(), there.ino()))
-    };
-    let is_ours = mark(path).is_none_or(is_marked);
-    (!is_ours).then_some("the socket there is another program's")
+    let marked = fs::symlink_metadata(mark(path)?);
+    if marked.is_ok_and(|marked| (marked.dev(), marked.ino()) == (existing.dev(), existing.ino())) {
+        return None;
+    }
+    Some("the socket there is another program's")
 }
 
-/// The second name of a socket of ours; none where the first one is enough.
+/// Returns the path of the hard link that marks a socket as weft's, or `None` if the socket's name is enough.
 fn mark(path: &Path) -> Option<PathBuf> {
-    let name = path.file_name().filter(|name| *name != NAME)?;
+    let name = path.file_name().filter(|name| *name != SOCKET_NAME)?;
     let mut mark = OsString::from(".");
     mark.push(name);
     mark.push(".weft");
@@ -123,9 +122,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_socket_of_ours_that_nobody_answers_at_is_replaced() {
+    async fn only_a_stale_socket_of_weft_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        for name in [NAME, "run.sock"] {
+        for name in [SOCKET_NAME, "run.sock"] {
             let path = dir.path().join("weft").join(name);
             let first = listen(&path).unwrap();
             let refused = listen(&path).unwrap_err().to_string();

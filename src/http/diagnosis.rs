@@ -1,5 +1,5 @@
-//! The calls about other hosts: surveys, the containers of all hosts, a look at one, the paths to a host, and the wait
-//! after a change.
+//! API handlers about other hosts: surveys, the containers of all hosts, the inspection of one, the paths to a host,
+//! and the wait after a change.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::PATHS, get(paths))
 }
 
-/// Has the peer wait for other hosts, and returns what it has found meanwhile.
+/// Waits until other hosts have reached a goal, and returns the peer's findings.
 pub(super) async fn wait_for(daemon: &Handle, goal: Goal) -> Result<Vec<String>, Failure> {
     match daemon.request(|daemon, now| daemon.peer.wait_for(goal, now)).await? {
         ((), Answer::Findings(findings)) => Ok(findings),
@@ -35,8 +35,8 @@ pub(super) async fn wait_for(daemon: &Handle, goal: Goal) -> Result<Vec<String>,
     }
 }
 
-/// Has the peer ask other hosts, and waits for their answers.
-async fn ask(
+/// Starts a survey of other hosts, and waits for their answers.
+async fn run_survey(
     daemon: &Handle,
     begin: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
 ) -> Result<(SurveyWithCodes, BTreeMap<PeerName, Details>), Failure> {
@@ -49,7 +49,7 @@ async fn ask(
 }
 
 async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
-    Ok(Json(ask(&daemon, Peer::survey).await?.0))
+    Ok(Json(run_survey(&daemon, Peer::survey).await?.0))
 }
 
 pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {
@@ -57,15 +57,14 @@ pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<Conta
 }
 
 async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {
-    list(&daemon, ask(&daemon, Peer::survey_containers).await?.1).await
+    list(&daemon, run_survey(&daemon, Peer::survey_containers).await?.1).await
 }
 
 async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Json<ContainersWithNodes>> {
-    let answers = answers.into_iter();
-    let told = answers.filter_map(|(peer, details)| Some((peer, details.containers?)));
+    let reported = answers.into_iter().filter_map(|(peer, details)| Some((peer, details.containers?)));
     let listed = daemon.examine(
         |peer| peer.status().directory(),
-        |directory| ContainersWithNodes::new(directory.containers(told.collect()), directory.nodes().clone()),
+        |directory| ContainersWithNodes::new(directory.containers(reported.collect()), directory.nodes().clone()),
     );
     Ok(Json(listed.await?))
 }
@@ -74,7 +73,7 @@ async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> 
     if let Some(site) = daemon.query(move |peer| peer.status().site(request.container)).await? {
         return Ok(Json(inspection::inspect(site, request).await?));
     }
-    let (_, mut answers) = ask(&daemon, move |peer, now| peer.inspect(request, now)).await?;
+    let (_, mut answers) = run_survey(&daemon, move |peer, now| peer.inspect(request, now)).await?;
     let why = match answers.pop_first().map(|(_, details)| details.inspection) {
         Some(Some(inspection)) => return Ok(Json(inspection)),
         Some(None) => "its host cannot inspect it, or runs a release that is too old for that",

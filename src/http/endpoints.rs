@@ -1,4 +1,4 @@
-//! The paths about this host's containers: their records as a whole, and each part of a record by itself.
+//! API handlers for this host's containers: their records as a whole, and each part of a record by itself.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -110,7 +110,7 @@ async fn set_labels(
     if labels.operator.is_some() {
         daemon.command(|peer, _| peer.probe_disk()).await?;
     }
-    let cni = labels.engine.as_mut().filter(|_| container.is_cni()).map(CniSettings::take);
+    let cni = if container.is_cni() { labels.engine.as_mut().map(CniSettings::take) } else { None };
     let pod = fetch_pod_labels(&daemon, &mut labels).await?;
     let former = daemon.request(move |daemon, now| {
         update_pod_labels(daemon, pod, &mut labels, now);
@@ -131,10 +131,11 @@ async fn fetch_pod_labels(daemon: &Handle, labels: &mut SetLabels) -> Result<Opt
     Ok(Some(pod))
 }
 
-/// The policies that were known when a pod's labels came have to hold by now, and its labels may have changed since.
+/// Applies the latest cluster view and takes a pod's labels from it. The policies that were known when the labels were
+/// fetched must be in force by now, and the labels may have changed since.
 fn update_pod_labels(daemon: &mut Daemon, pod: Option<PodRef>, labels: &mut SetLabels, now: Now) {
     if let Some(pod) = pod {
-        daemon.follow_cluster(now);
+        daemon.apply_cluster_view(now);
         let known = daemon.io.kubernetes.as_ref().and_then(|cluster| cluster.known_labels(&pod));
         labels.engine = known.or(labels.engine.take());
     }
@@ -182,7 +183,8 @@ async fn join_network(
     Ok(Json(joined_network(&daemon, key).await?))
 }
 
-/// A network that this host has joined, once the resolver listens there: a new container asks for names at once.
+/// Returns a network that this host has joined, once the resolver listens there: a new container asks for names at
+/// once.
 async fn joined_network(daemon: &Handle, key: NetworkKey) -> Result<api::Network, Failure> {
     if key == NetworkKey::Default {
         return daemon.query(|peer| peer.status().network()).await;
@@ -200,7 +202,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_label_that_would_be_lost_is_refused_before_the_peer_is_asked() {
+    async fn an_overlong_label_is_refused_before_the_peer_is_asked() {
         let daemon = State(Handle(mpsc::channel(1).0));
         let long = SetLabels { engine: None, operator: Some([("role".to_owned(), "x".repeat(1024))].into()) };
         let container = Segment(ContainerId::new("c1").unwrap());

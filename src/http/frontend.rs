@@ -1,4 +1,4 @@
-//! What the router's pages take from the command line, so that a page and its command show the same.
+//! The output that the router's pages share with the command line, so that a page and its command show the same.
 
 use std::pin::Pin;
 
@@ -8,16 +8,16 @@ use weft_api::{Cidr, Client, Report};
 
 /// The output of the commands that the router also serves over HTTP. Whoever launches a router provides it.
 pub trait Frontend: Sync {
-    /// The text of `weave status`, or of one of its parts; none if no part has this name.
+    /// Returns the text of `weave status` or of one of its parts, or `None` if no part has this name.
     fn weave_status(&self, report: &Report, part: Option<&str>) -> Option<String>;
 
-    /// The JSON of `weave report`.
+    /// Returns the JSON of `weave report`.
     fn weave_report(&self, report: &Report) -> Value;
 
-    /// The addresses on this host by holder, under the ids that Weave Net uses. A `holder` selects one of them.
+    /// Returns the addresses on this host by holder, under the ids that Weave Net uses. A `holder` selects one of them.
     fn weave_addresses(&self, report: &Report, holder: Option<&str>) -> Vec<(String, Vec<Cidr>)>;
 
-    /// Where the proxy for Docker's API listens; none if it does not run.
+    /// Returns the addresses at which the proxy for Docker's API listens, or `None` if it does not run.
     fn proxy_addresses(&self) -> Option<Vec<String>>;
 
     /// Passes each new flow to `show`, as the JSON of `weft debug watch`. Ends only with the reason why it cannot go on.

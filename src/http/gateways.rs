@@ -48,7 +48,8 @@ fn refusal(error: GatewayError) -> Failure {
     Failure::bad(error)
 }
 
-/// The caller is about to let the container send, so the active gateway host must know of it by then.
+/// Returns a container's gateway routes. The caller is about to let the container send, so this waits until the active
+/// gateway host knows of it.
 async fn container_routes(
     State(daemon): State<Handle>,
     Segment(container): Segment<ContainerId>,
@@ -56,7 +57,7 @@ async fn container_routes(
     Ok(Json(routes_of(&daemon, container).await?))
 }
 
-/// A local container's routes through gateways, once it may use them.
+/// Returns a local container's routes through gateways, once it may use them.
 pub(super) async fn routes_of(daemon: &Handle, container: ContainerId) -> Result<api::GatewayRoutes, Failure> {
     wait_for(daemon, Goal::GatewayRoutes(container.clone())).await?;
     daemon.query(move |peer| peer.status().gateway_routes(&container)).await

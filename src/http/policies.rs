@@ -38,11 +38,11 @@ pub(super) fn routes() -> Router<Handle> {
 }
 
 pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
-    let examine = |view: &PolicyView| api::Policies {
+    let policies = daemon.examine(view, |view| api::Policies {
         policies: view.policies.iter().map(|entry| view.describe(entry)).collect(),
         trouble: view.trouble.clone(),
-    };
-    Ok(Json(daemon.examine(view, examine).await?))
+    });
+    Ok(Json(policies.await?))
 }
 
 async fn bypasses(State(daemon): State<Handle>) -> Reply<Json<Bypasses>> {
@@ -54,12 +54,15 @@ async fn apply(
     Body(UniqueKeys(body)): Body<UniqueKeys<api::ApplyPolicies>>,
 ) -> Reply<Json<api::AppliedPolicies>> {
     let policies = admit(&body.manifests).map_err(|rejected| {
-        let manifest = body.manifests.get(rejected.index);
-        let name = manifest.and_then(|manifest| manifest.pointer("/metadata/name"));
-        let name = name.and_then(Value::as_str).unwrap_or("a policy without a name");
+        let name = body
+            .manifests
+            .get(rejected.index)
+            .and_then(|manifest| manifest.pointer("/metadata/name"))
+            .and_then(Value::as_str)
+            .unwrap_or("a policy without a name");
         Failure::bad(format!("{}: {}", name.escape_debug(), rejected.error))
     })?;
-    let found = if body.dry_run {
+    let described = if body.dry_run {
         let policies = daemon.call(|daemon, now| daemon.peer.try_policies(&policies, now).map(|()| policies)).await??;
         let since = now().unix_seconds();
         let tried = policies.into_iter().map(move |policy| PolicyInForce {
@@ -73,13 +76,14 @@ async fn apply(
         let names: BTreeSet<_> = policies.iter().map(|policy| policy.id.clone()).collect();
         daemon.command(move |peer, now| peer.apply_policies(&policies, now)).await?;
         wait_for(&daemon, Goal::Labels).await?;
-        let examine = move |view: &PolicyView| {
-            let applied = view.policies.iter().filter(|entry| names.contains(&entry.policy.id));
-            applied.map(|entry| view.describe(entry)).collect()
-        };
-        daemon.examine(view, examine).await?
+        daemon
+            .examine(view, move |view| {
+                let applied = view.policies.iter().filter(|entry| names.contains(&entry.policy.id));
+                applied.map(|entry| view.describe(entry)).collect()
+            })
+            .await?
     };
-    Ok(Json(api::AppliedPolicies { policies: found }))
+    Ok(Json(api::AppliedPolicies { policies: described }))
 }
 
 async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>) -> Reply<Json<api::TestedPolicies>> {
@@ -87,27 +91,26 @@ async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>)
         None => None,
         Some((protocol, port)) => Some((protocol.parse().map_err(Failure::bad)?, port)),
     };
-    let (from, to) = (body.from, body.to);
-    let examine = move |view: &PolicyView| view.denials(&[Packet { from, to, port }]).concat();
-    let denied = daemon.examine(view, examine).await?;
+    let packet = Packet { from: body.from, to: body.to, port };
+    let denied = daemon.examine(view, move |view| view.denials(&[packet]).concat()).await?;
     Ok(Json(api::TestedPolicies { denied }))
 }
 
 async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedTraffic>> {
     let mut flows: Vec<_> = elements(denied::DENIED_SETS).await?.iter().filter_map(denied::denied_flow).collect();
     let spoofed = elements(denied::SPOOFED_SETS).await?;
-    let packets = flows.iter().map(|flow| Packet {
-        from: flow.from,
-        to: flow.to,
-        port: flow.protocol.parse().ok().zip(flow.port),
-    });
-    let packets: Vec<_> = packets.collect();
-    let examine = move |view: &PolicyView| {
-        let spoofed =
-            spoofed.iter().filter_map(|one| denied::spoofed_flow(one, view.containers.iter().map(Arc::as_ref)));
-        (view.denials(&packets), spoofed.collect::<Vec<_>>())
-    };
-    let (denials, spoofed) = daemon.examine(view, examine).await?;
+    let packets: Vec<_> = flows
+        .iter()
+        .map(|flow| Packet { from: flow.from, to: flow.to, port: flow.protocol.parse().ok().zip(flow.port) })
+        .collect();
+    let (denials, spoofed) = daemon
+        .examine(view, move |view| {
+            let spoofed = spoofed
+                .iter()
+                .filter_map(|element| denied::spoofed_flow(element, view.containers.iter().map(Arc::as_ref)));
+            (view.denials(&packets), spoofed.collect::<Vec<_>>())
+        })
+        .await?;
     for (flow, denied) in flows.iter_mut().zip(denials) {
         flow.denied = denied;
     }
@@ -116,23 +119,24 @@ async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedT
     Ok(Json(api::DeniedTraffic { flows }))
 }
 
-/// How many packets each policy has denied on this host.
+/// Returns the number of packets that each policy has denied on this host.
 pub(super) async fn denied_totals(daemon: &Handle) -> Reply<Totals> {
     let denials = daemon.call(|daemon, _| daemon.denials.clone()).await?;
     let mut denials = denials.lock().await;
     let flows = denied_traffic(State(daemon.clone())).await?.0.flows;
-    let names = |view: &PolicyView| {
-        let policies = view.policies.iter();
-        policies.map(|one| one.policy.id.to_string()).collect()
-    };
-    Ok(denials.update(flows, &daemon.examine(view, names).await?))
+    let names =
+        daemon.examine(view, |view| view.policies.iter().map(|entry| entry.policy.id.to_string()).collect()).await?;
+    Ok(denials.update(flows, &names))
 }
 
-/// The elements of a set of each family.
+/// Lists the elements of an IPv4 and an IPv6 nftables set of the policy table.
 async fn elements(sets: [&'static str; 2]) -> Result<Vec<Element>, Failure> {
     // Without policies there are no such sets.
-    let list = move || sets.iter().flat_map(|set| nftables::elements(policy::TABLE, set).unwrap_or_default()).collect();
-    spawn_blocking(list).await.map_err(Failure::unavailable)
+    spawn_blocking(move || {
+        sets.iter().flat_map(|set| nftables::elements(policy::TABLE, set).unwrap_or_default()).collect()
+    })
+    .await
+    .map_err(Failure::unavailable)
 }
 
 fn view(peer: &Peer) -> PolicyView {
@@ -147,14 +151,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_would_be_lost_is_refused_before_the_peer_is_asked() {
-        let daemon = || State(Handle(mpsc::channel(1).0));
+    async fn two_policies_with_one_name_are_refused_before_the_peer_is_asked() {
+        let daemon = State(Handle(mpsc::channel(1).0));
         let policy = |spec| json!({ "metadata": { "name": "a" }, "spec": spec });
         let twice = api::ApplyPolicies {
             manifests: vec![policy(json!({})), policy(json!({ "ingress": [{}] }))],
             dry_run: false,
         };
-        let refused = apply(daemon(), Body(UniqueKeys(twice))).await.unwrap_err().0;
+        let refused = apply(daemon, Body(UniqueKeys(twice))).await.unwrap_err().0;
         assert!(refused.error.contains("two different"), "{refused:?}");
     }
 }

@@ -29,11 +29,12 @@ pub(super) fn routes() -> Router<Handle> {
 }
 
 async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServicesWithOptions>> {
-    let describe = |view: &ServiceView| api::ServicesWithOptions::new(view.describe_all(), view.ingress.clone());
-    Ok(Json(daemon.examine(view, describe).await?))
+    let services =
+        daemon.examine(view, |view| api::ServicesWithOptions::new(view.describe_all(), view.ingress.clone()));
+    Ok(Json(services.await?))
 }
 
-/// The status of all services.
+/// Returns the status of all services.
 pub(super) async fn statuses(daemon: &Handle) -> Result<Vec<api::ServiceStatus>, Failure> {
     let all = daemon.examine(view, ServiceView::describe_all).await?;
     Ok(all.into_iter().map(|described| described.service).collect())
@@ -56,8 +57,10 @@ async fn apply(
     let service = Service::new(definition).map_err(Failure::bad)?.with_options(request.options);
     daemon.command(|peer, now| peer.apply_service(service, now)).await?;
     let taken_ports = wait_for(&daemon, Goal::Service(name.clone())).await?;
-    let found = daemon.examine(view, move |view| view.describe(&name)).await?;
-    let mut found = found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
+    let mut found = daemon
+        .examine(view, move |view| view.describe(&name))
+        .await?
+        .ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
     found.service.info.trouble.extend(taken_ports);
     Ok(Json(found))
 }
@@ -80,7 +83,7 @@ async fn client(State(daemon): State<Handle>, Segment(container): Segment<Contai
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Waits a moment until a local container has the table of services.
+/// Waits, for at most [`MAX_START_DELAY`], until a local container has the table of services.
 pub(super) async fn await_table(daemon: &Handle, container: ContainerId) -> Result<(), Failure> {
     let version = daemon.query(|peer| peer.desired().containers.version()).await?;
     daemon.until(MAX_START_DELAY, move |peer| peer.status().reaches_services(&container, version)).await

@@ -38,31 +38,31 @@ use weft_peer::Failure;
 use super::Refusal;
 use crate::metrics::Format;
 
-/// Connections at once; each holds a descriptor and some kilobytes.
+/// The most open connections to one status address. Each holds a descriptor and some kilobytes.
 const MAX_CONNECTIONS: usize = 64;
-/// How old an answer may be.
+/// The time for which a response is served from the cache.
 const CACHE_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The most peers that the page draws with their connections: `MANY` there.
-const MOST_LINKED: usize = 100;
+const MAX_PEERS_WITH_LINKS: usize = 100;
 /// The path of the flows, which only clients on this host are given.
 pub(crate) const FLOWS: &str = "/status/flows";
-/// The status for people with a browser, which fetches the report by itself.
+/// The HTML status page, which fetches the report by itself.
 const PAGE: &str = include_str!("status_page/page.html");
-/// The page has all it needs, and may ask nobody but this router.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// The page's content security policy: it is self-contained, and may contact only this router.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Answers with the page.
-pub(crate) async fn page_for_people() -> Response {
+/// Responds with the HTML status page.
+pub(crate) async fn html_page() -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
     (headers, PAGE).into_response()
 }
 
-/// All that the page shows, except flows.
+/// The data that the status page shows, except flows.
 #[derive(Serialize)]
 pub(crate) struct Overview {
     #[serde(flatten)]
@@ -72,7 +72,7 @@ pub(crate) struct Overview {
     services: ServiceStatuses,
     #[serde(flatten)]
     gateways: Gateways,
-    /// The report has `policies`, which is their number.
+    /// A summary of each policy. The key `policies` is taken by the report, for their number.
     policy_list: Vec<PolicySummary>,
 }
 
@@ -80,12 +80,13 @@ pub(crate) struct Overview {
 struct PolicySummary {
     name: String,
     source: Source,
-    /// How many addresses it selects.
+    /// The number of addresses that the policy selects.
     selects: usize,
 }
 
 impl Overview {
-    /// Leaves out the containers' labels and the policies' rules, since anybody on the host may read this.
+    /// Builds the overview without the containers' labels and the policies' rules, since anybody on the host may read
+    /// it.
     pub(crate) fn new(
         mut report: WithCodes<Report>,
         mut containers: Vec<Container>,
@@ -94,7 +95,8 @@ impl Overview {
         policies: Policies,
     ) -> Self {
         for container in &mut containers {
-            (container.labels, container.port) = (None, None);
+            container.labels = None;
+            container.port = None;
         }
         let policies = policies.policies.into_iter().map(|policy| PolicySummary {
             name: policy.name,
@@ -106,10 +108,11 @@ impl Overview {
     }
 }
 
-/// What the page shows of a report: of a thousand hosts the rest would be megabytes every few seconds.
+/// Reduces a report to the parts that the page shows. With a thousand hosts the rest would be megabytes every few
+/// seconds.
 fn brief(report: Report) -> Report {
     let mut router = report.router;
-    if router.peers.len() > MOST_LINKED {
+    if router.peers.len() > MAX_PEERS_WITH_LINKS {
         router.peers.iter_mut().for_each(|peer| peer.links.clear());
     }
     Report {
@@ -124,93 +127,101 @@ fn brief(report: Report) -> Report {
 struct Connection {
     from: IpAddr,
     task: AbortHandle,
-    /// Whether there is a request that is not answered yet.
-    asks: Arc<AtomicBool>,
+    /// True while a request on the connection has not been answered.
+    has_request: Arc<AtomicBool>,
 }
 
-/// Answers until this future is dropped.
+/// Serves the pages on a status address until this future is dropped.
 pub(crate) async fn serve(mut listener: impl Listener<Addr = SocketAddr>, pages: Router, addr: SocketAddr) {
     let pages = pages
-        .layer(middleware::from_fn_with_state(Recent::default(), recent))
-        .layer(middleware::from_fn(flows_stay_here))
-        .layer(middleware::from_fn(move |request, next| same_host(addr, request, next)));
-    let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<Connection>::new());
+        .layer(middleware::from_fn_with_state(ResponseCache::default(), cached))
+        .layer(middleware::from_fn(restrict_flows_to_loopback))
+        .layer(middleware::from_fn(move |request, next| reject_foreign_host(addr, request, next)));
+    let mut connections = JoinSet::new();
+    let mut oldest_first = VecDeque::<Connection>::new();
     loop {
         let (stream, from) = listener.accept().await;
         while connections.try_join_next().is_some() {}
         oldest_first.retain(|connection| !connection.task.is_finished());
         if oldest_first.len() >= MAX_CONNECTIONS {
-            let closed = most_dispensable(&oldest_first);
+            let closed = connection_to_close(&oldest_first);
             if let Some(connection) = oldest_first.remove(closed) {
                 connection.task.abort();
             }
         }
-        let asks = Arc::new(AtomicBool::new(false));
+        let has_request = Arc::new(AtomicBool::new(false));
         let pages = TowerToHyperService::new(pages.clone());
         let service = service_fn({
-            let asks = asks.clone();
+            let has_request = has_request.clone();
             move |mut request: Request<_>| {
                 request.extensions_mut().insert(ConnectInfo(from));
-                asks.store(true, Ordering::Relaxed);
-                let (answer, asks) = (pages.call(request), asks.clone());
+                has_request.store(true, Ordering::Relaxed);
+                let response = pages.call(request);
+                let has_request = has_request.clone();
                 async move {
-                    let answer = answer.await;
-                    asks.store(false, Ordering::Relaxed);
-                    answer
+                    let response = response.await;
+                    has_request.store(false, Ordering::Relaxed);
+                    response
                 }
             }
         });
         let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
         let task = connections.spawn(async { drop(connection.await) });
-        oldest_first.push_back(Connection { from: from.ip(), task, asks });
+        oldest_first.push_back(Connection { from: from.ip(), task, has_request });
     }
 }
 
 /// Picks the connection to close for a new one; a client that just connected may need a moment to send its request.
-fn most_dispensable(oldest_first: &VecDeque<Connection>) -> usize {
-    let idle = oldest_first.iter().enumerate();
-    let idle = idle.filter(|(_, connection)| !connection.asks.load(Ordering::Relaxed));
-    let held = |from| oldest_first.iter().filter(|c| c.from == from).count();
-    // Of several that are equal, the last is found: hence from the newest to the oldest.
-    let found = idle.rev().max_by_key(|(_, connection)| held(connection.from));
-    found.map_or(0, |(place, _)| place)
+fn connection_to_close(oldest_first: &VecDeque<Connection>) -> usize {
+    let idle =
+        oldest_first.iter().enumerate().filter(|(_, connection)| !connection.has_request.load(Ordering::Relaxed));
+
+    // `max_by_key` returns the last of equal elements, so the search runs from the newest to the oldest.
+    let chosen = idle
+        .rev()
+        .max_by_key(|(_, connection)| oldest_first.iter().filter(|other| other.from == connection.from).count());
+    chosen.map_or(0, |(index, _)| index)
 }
 
-/// The last answer for each page.
-type Recent = Arc<Mutex<Vec<(String, Answer)>>>;
+/// The latest response for each page.
+type ResponseCache = Arc<Mutex<Vec<(String, CachedResponse)>>>;
 
 #[derive(Clone)]
-struct Answer {
-    made: Instant,
+struct CachedResponse {
+    created: Instant,
     headers: HeaderMap,
     body: Bytes,
 }
 
 /// Serves the cached response while it is fresh. Requests that arrive while one is being built wait for it.
-async fn recent(State(recent): State<Recent>, request: Request, next: Next) -> Response {
-    // No answer depends on what a query says, but one may be refused for having any.
+async fn cached(State(cached): State<ResponseCache>, request: Request, next: Next) -> Response {
+    // No response depends on the contents of a query string, but a request may be refused for having one.
     let mark = request.uri().query().map_or("", |_| "?");
     let path = request.uri().path();
     let format = (path == routes::METRICS).then(|| Format::wanted(request.headers()));
     let page = format!("{path}{mark} {format:?}");
-    let mut answers = recent.lock().await;
-    answers.retain(|(_, answer)| answer.made.elapsed() < CACHE_LIFETIME);
-    if let Some((_, answer)) = answers.iter().find(|(of, _)| *of == page) {
-        return (answer.headers.clone(), answer.body.clone()).into_response();
+    let mut responses = cached.lock().await;
+    responses.retain(|(_, response)| response.created.elapsed() < CACHE_LIFETIME);
+    if let Some((_, response)) = responses.iter().find(|(of, _)| *of == page) {
+        return (response.headers.clone(), response.body.clone()).into_response();
     }
-    let made = Instant::now();
+    let created = Instant::now();
     let (parts, body) = next.run(request).await.into_parts();
-    // It is in memory already.
+    // The body is in memory already.
     let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
     if parts.status == StatusCode::OK {
-        let answer = Answer { made, headers: parts.headers.clone(), body: body.clone() };
-        answers.push((page, answer));
+        let response = CachedResponse { created, headers: parts.headers.clone(), body: body.clone() };
+        responses.push((page, response));
     }
     Response::from_parts(parts, Body::from(body))
 }
 
 /// Hides the flows from other machines, which may have access to the address in order to scrape the metrics.
-async fn flows_stay_here(ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request, next: Next) -> Response {
+async fn restrict_flows_to_loopback(
+    ConnectInfo(from): ConnectInfo<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
     if request.uri().path() != FLOWS || from.ip().to_canonical().is_loopback() {
         return next.run(request).await;
     }
@@ -221,9 +232,8 @@ async fn flows_stay_here(ConnectInfo(from): ConnectInfo<SocketAddr>, request: Re
 
 /// Refuses requests that name another host: a web page must not read the status through a browser
 /// by a name that resolves here (DNS rebinding).
-async fn same_host(addr: SocketAddr, request: Request, next: Next) -> Response {
-    let host = request.headers().get(header::HOST);
-    let host = host.and_then(|h| h.to_str().ok()).unwrap_or_default();
+async fn reject_foreign_host(addr: SocketAddr, request: Request, next: Next) -> Response {
+    let host = request.headers().get(header::HOST).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     let by_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     if by_address || name == "localhost" {
@@ -235,15 +245,20 @@ async fn same_host(addr: SocketAddr, request: Request, next: Next) -> Response {
 
 /// Keeps all but the metrics and the health checks from other machines, and from containers.
 pub(crate) fn private(pages: Router) -> Router {
-    let check = async |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request, next: Next| {
-        let is_public = [routes::METRICS, routes::HEALTH, routes::READY].contains(&request.uri().path());
-        if is_public || from.ip().to_canonical().is_loopback() {
-            return next.run(request).await;
-        }
-        let refusal = Failure::bad("with --status-private, this is shown only to clients at a loopback address");
-        Refusal(refusal.hint("use `kubectl port-forward` or `ssh -L`")).into_response()
-    };
-    pages.layer(middleware::from_fn(check))
+    pages.layer(middleware::from_fn(restrict_status_to_loopback))
+}
+
+async fn restrict_status_to_loopback(
+    ConnectInfo(from): ConnectInfo<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let is_public = [routes::METRICS, routes::HEALTH, routes::READY].contains(&request.uri().path());
+    if is_public || from.ip().to_canonical().is_loopback() {
+        return next.run(request).await;
+    }
+    let refusal = Failure::bad("with --status-private, this is shown only to clients at a loopback address");
+    Refusal(refusal.hint("use `kubectl port-forward` or `ssh -L`")).into_response()
 }
 
 #[cfg(test)]
@@ -259,12 +274,12 @@ mod tests {
 
     use super::*;
 
-    /// A status address whose page counts how often it was made.
+    /// Starts a status address whose page counts how often it was built.
     async fn page() -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let made = Arc::new(AtomicU32::new(0));
-        let count = move || async move { format!("made {}", made.fetch_add(1, Ordering::Relaxed)) };
+        let created = Arc::new(AtomicU32::new(0));
+        let count = move || async move { format!("made {}", created.fetch_add(1, Ordering::Relaxed)) };
         tokio::spawn(serve(listener, Router::new().route("/status", get(count)), addr));
         addr
     }
@@ -273,13 +288,13 @@ mod tests {
         let mut stream = TcpStream::connect(addr).await.unwrap();
         let request = format!("GET /status HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
-    async fn idle_connections_keep_nobody_out() {
+    async fn idle_connections_do_not_lock_out_a_new_client() {
         let addr = page().await;
         let mut idle = Vec::new();
         for _ in 0..3 * MAX_CONNECTIONS {
@@ -291,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_connected_a_moment_ago_is_not_closed_for_addresses_that_hold_many() {
+    async fn connections_of_the_busiest_addresses_are_closed_first() {
         let addr = page().await;
         let mut quiet = TcpStream::connect(addr).await.unwrap();
         let mut idle = Vec::new();
@@ -303,13 +318,13 @@ mod tests {
         }
         let request = "GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n";
         quiet.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        quiet.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.ends_with("made 0"), "{answer}");
+        let mut response = String::new();
+        quiet.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("made 0"), "{response}");
     }
 
     #[tokio::test]
-    async fn who_asks_is_answered_however_many_connect_meanwhile() {
+    async fn a_pending_request_survives_a_flood_of_connections() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (crowd, gathered) = tokio::sync::watch::channel(false);
@@ -318,7 +333,7 @@ mod tests {
             async move { gathered.wait_for(|there| *there).await.map(|_| "late").unwrap() }
         };
         tokio::spawn(serve(listener, Router::new().route("/status", get(slow)), addr));
-        let answer = tokio::spawn(async move { ask(addr, "127.0.0.1").await });
+        let response = tokio::spawn(async move { ask(addr, "127.0.0.1").await });
         tokio::task::yield_now().await;
         let mut idle = Vec::new();
         for _ in 0..3 * MAX_CONNECTIONS {
@@ -326,11 +341,11 @@ mod tests {
         }
         assert_eq!(idle[0].read(&mut [0]).await.unwrap(), 0);
         crowd.send_replace(true);
-        assert!(answer.await.unwrap().ends_with("late"));
+        assert!(response.await.unwrap().ends_with("late"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_made_once_a_second() {
+    async fn a_response_is_cached_for_a_second() {
         let addr = page().await;
         for _ in 0..5 {
             assert!(ask(addr, "localhost:6782").await.ends_with("made 0"));
@@ -340,9 +355,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_page_needs_nothing_but_this_router() {
-        let answer = page_for_people().await;
-        let policy = answer.headers()[header::CONTENT_SECURITY_POLICY].to_str();
+    async fn the_page_loads_no_external_resources() {
+        let response = html_page().await;
+        let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str();
         assert!(policy.unwrap().starts_with("default-src 'none'"));
         for outside in ["http:", "https:", "src=", "@import", "url("] {
             assert!(!PAGE.contains(outside), "{outside}");
@@ -350,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_peers_the_page_is_told_no_connections() {
+    fn the_overview_omits_links_if_there_are_many_peers() {
         let name = |n: usize| format!("02:00:00:00:{:02x}:{:02x}", n / 256, n % 256);
         let report = |peers: usize| -> Report {
             let peers = (0..peers).map(|n| {
@@ -370,7 +385,7 @@ mod tests {
             }))
             .unwrap()
         };
-        for (peers, links) in [(MOST_LINKED, 1), (MOST_LINKED + 1, 0)] {
+        for (peers, links) in [(MAX_PEERS_WITH_LINKS, 1), (MAX_PEERS_WITH_LINKS + 1, 0)] {
             let router = brief(report(peers)).router;
             assert_eq!(router.peers.len(), peers);
             assert_eq!(router.peers[1].links.len(), links);
@@ -379,19 +394,19 @@ mod tests {
     }
 
     #[test]
-    fn the_page_draws_connections_of_as_many_peers_as_it_is_told_them() {
-        assert!(PAGE.contains(&format!("MANY = {MOST_LINKED};")));
+    fn the_page_and_the_overview_have_the_same_peer_limit() {
+        assert!(PAGE.contains(&format!("MANY = {MAX_PEERS_WITH_LINKS};")));
     }
 
     #[test]
-    fn the_page_has_words_for_every_reason_of_a_drop() {
+    fn the_page_describes_every_drop_reason() {
         for reason in weft_router::frames::drop_reason::DropReason::ALL {
             assert!(PAGE.contains(&format!("\n  {}: ", reason.label())), "{reason:?}");
         }
     }
 
     #[tokio::test]
-    async fn web_pages_get_nothing_by_a_name_of_theirs() {
+    async fn a_request_with_a_foreign_host_header_is_refused() {
         let addr = page().await;
         assert!(ask(addr, "evil.example").await.starts_with("HTTP/1.1 400"));
     }

@@ -1,4 +1,4 @@
-//! The calls about certificates, admins and invitations.
+//! API handlers for certificates, admins and invitations.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -14,10 +14,6 @@ use crate::daemon::Handle;
 use crate::host::random;
 
 pub(super) fn routes() -> Router<Handle> {
-    let trust =
-        async |State(daemon): State<Handle>| respond(daemon.call(|daemon, now| daemon.peer.status().trust(now)).await);
-    let roster =
-        async |State(daemon): State<Handle>| respond(daemon.call(|daemon, now| daemon.peer.status().roster(now)).await);
     let convert = command(|peer, Body::<api::Convert>(how), now| peer.convert(how.force, &[secret()?, secret()?], now));
     let network_key = get(query(|peer, ()| peer.export_key()))
         .put(command(|peer, Body(key), now| peer.unlock(&key, now)))
@@ -44,6 +40,14 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::INVITED_HOSTS, delete(revoke_invited))
         .route(routes::REVOCATIONS, post(revoke))
         .route(routes::REVOCATION, delete(lift))
+}
+
+async fn trust(State(daemon): State<Handle>) -> Response {
+    respond(daemon.call(|daemon, now| daemon.peer.status().trust(now)).await)
+}
+
+async fn roster(State(daemon): State<Handle>) -> Response {
+    respond(daemon.call(|daemon, now| daemon.peer.status().roster(now)).await)
 }
 
 async fn invite(State(daemon): State<Handle>, Body(request): Body<InviteHosts>) -> Reply<Json<api::Invited>> {

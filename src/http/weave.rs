@@ -15,10 +15,10 @@ use super::frontend::Frontend;
 use super::{Refusal, Reply, metrics};
 use crate::daemon::Handle;
 
-/// How a handler gets the [`Frontend`].
+/// The extractor that gives a handler the [`Frontend`].
 type Formats = Extension<&'static dyn Frontend>;
 
-/// All routes of this port.
+/// Returns the routes of Weave Net's command port.
 pub(crate) fn pages(daemon: Handle, frontend: &'static dyn Frontend) -> Router {
     let text = |of: fn(&Report) -> Option<String>| {
         get(move |State(daemon): State<Handle>| async move {
@@ -36,7 +36,7 @@ pub(crate) fn pages(daemon: Handle, frontend: &'static dyn Frontend) -> Router {
         .route("/ipinfo/defaultsubnet", text(|report| Some(report.network.default_subnet?.to_string())))
         .route("/dns-address-port", text(|report| Some(report.dns.as_ref()?.addresses.first()?.to_string())))
         .route("/proxyaddrs", get(proxy_addresses))
-        // It names what keeps routes in step with the ring, which weft has no need of.
+        // Weave Net names here the tracker that keeps routes in step with the ring. weft needs none.
         .route("/ipinfo/tracker", text(|report| report.ipam.as_ref().map(|_| "\n".to_owned())))
         .route("/ring", get(ring))
         .route("/ip", get(owned))
@@ -94,9 +94,9 @@ async fn ring(State(daemon): State<Handle>) -> Reply<()> {
 }
 
 async fn owned(State(daemon): State<Handle>, Extension(frontend): Formats) -> Reply<Json<Value>> {
-    let all = frontend.weave_addresses(&super::report(&daemon).await?.value, None).into_iter();
-    let all = all.map(|(id, cidrs)| json!({ "containerid": id, "addrs": cidrs }));
-    Ok(Json(json!({ "owned": Vec::from_iter(all) })))
+    let holders = frontend.weave_addresses(&super::report(&daemon).await?.value, None);
+    let owned: Vec<_> = holders.into_iter().map(|(id, cidrs)| json!({ "containerid": id, "addrs": cidrs })).collect();
+    Ok(Json(json!({ "owned": owned })))
 }
 
 async fn in_default_subnet(
@@ -117,7 +117,7 @@ async fn in_subnet(
     Ok(addresses(frontend, &super::report(&daemon).await?.value, &id, Some(subnet)))
 }
 
-/// A container's addresses in a subnet, separated by spaces.
+/// Returns a container's addresses in a subnet, separated by spaces.
 fn addresses(frontend: &dyn Frontend, report: &Report, container: &str, subnet: Option<Cidr>) -> String {
     let held = frontend.weave_addresses(report, Some(container)).into_iter().flat_map(|(_, cidrs)| cidrs);
     let inside = held.filter(|cidr| subnet.is_none_or(|subnet| subnet.contains(cidr.addr())));

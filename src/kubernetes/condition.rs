@@ -11,7 +11,7 @@ use weft_kubernetes::Client;
 use super::view::View;
 
 /// The pause after each attempt, in case it fails or somebody sets the condition again and again.
-const PAUSE: Duration = Duration::from_secs(10);
+const PATCH_PAUSE: Duration = Duration::from_secs(10);
 
 /// Clears the condition whenever it is set.
 pub(super) async fn keep_available(client: Client, node: String, mut view: watch::Receiver<View>) {
@@ -28,6 +28,6 @@ pub(super) async fn keep_available(client: Client, node: String, mut view: watch
                 warn!(%error, "no pod is scheduled here, as the node's condition NetworkUnavailable cannot be cleared: that needs the right to patch nodes/status")
             }
         }
-        sleep(PAUSE).await;
+        sleep(PATCH_PAUSE).await;
     }
 }

@@ -33,25 +33,24 @@ use weft_kubernetes::{
 use weft_linux::system::executor;
 use weft_peer::{ClusterView, Failure, Input, Now, Peer};
 
-pub(crate) use pod::PodRef;
-use view::Mirrored;
-use view::{Kind, View};
+pub(crate) use pod::{PodRef, is_name_byte};
+use view::{Kind, Mirrored, View};
 
-/// How long a new pod waits for its data from the API server; the caller waits a little longer.
-const POD_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a write of the cache, changes gather for this many times as long as it took, but no longer than [`MAX_REST`].
-const REST_FACTOR: u32 = 10;
-const MAX_REST: Duration = Duration::from_secs(1);
-/// Updates that may wait for their turn.
+/// The time that a new pod waits for its data from the API server. The caller waits a little longer.
+const POD_LABELS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a write of the cache, as a multiple of the write's duration. It is at most [`MAX_CACHE_PAUSE`].
+const CACHE_PAUSE_FACTOR: u32 = 10;
+const MAX_CACHE_PAUSE: Duration = Duration::from_secs(1);
+/// The most updates of one kind that may be queued.
 const MAX_UPDATES: usize = 256;
 
-/// Where the API server is, and which node this is.
+/// The API server's address and credentials, and this node's identity.
 #[derive(Debug, Clone)]
 pub(crate) struct KubernetesConfig {
     pub(crate) account: Account,
-    /// What the cluster calls this node.
+    /// This node's name in the cluster.
     pub(crate) node: String,
-    /// Where the server's data is cached.
+    /// The directory in which the server's data is cached.
     pub(crate) state_dir: PathBuf,
 }
 
@@ -63,31 +62,31 @@ pub(crate) struct Kubernetes {
     view: watch::Receiver<View>,
     thread: Handle,
     /// The view that the peer was given last.
-    given: View,
+    applied_view: View,
 }
 
 impl Kubernetes {
     /// Starts watching the API server, beginning with the data cached by the last run.
     pub(crate) fn start(config: KubernetesConfig) -> io::Result<Self> {
-        let (node, state_dir) = (config.node, config.state_dir);
-        let client = Client::new(config.account);
+        let KubernetesConfig { account, node, state_dir } = config;
+        let client = Client::new(account);
         let (sender, view) = watch::channel(cache::load(&state_dir));
         let runtime = executor::new()?;
         let thread = runtime.handle().clone();
         let sender = Arc::new(sender);
         let own_pods = format!("fieldSelector=spec.nodeName%3D{node}");
-        let all = String::new;
-        thread.spawn(follow::<Node>(client.clone(), all(), sender.clone()));
-        thread.spawn(follow::<Pod>(client.clone(), own_pods, sender.clone()));
-        thread.spawn(follow::<Namespace>(client.clone(), all(), sender.clone()));
-        thread.spawn(follow::<NetworkPolicy>(client.clone(), all(), sender.clone()));
-        thread.spawn(follow::<ClusterNetworkPolicy>(client.clone(), all(), sender));
+
+        thread.spawn(mirror::<Node>(client.clone(), String::new(), sender.clone()));
+        thread.spawn(mirror::<Pod>(client.clone(), own_pods, sender.clone()));
+        thread.spawn(mirror::<Namespace>(client.clone(), String::new(), sender.clone()));
+        thread.spawn(mirror::<NetworkPolicy>(client.clone(), String::new(), sender.clone()));
+        thread.spawn(mirror::<ClusterNetworkPolicy>(client.clone(), String::new(), sender));
         thread.spawn(condition::keep_available(client.clone(), node.clone(), view.clone()));
         thread.spawn(save_changes(view.clone(), state_dir));
         thread::Builder::new()
             .name("weft-kubernetes".to_owned())
             .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
-        Ok(Self { client, node, view, thread, given: View::default() })
+        Ok(Self { client, node, view, thread, applied_view: View::default() })
     }
 
     /// Waits for a change; never returns outside a cluster.
@@ -101,7 +100,7 @@ impl Kubernetes {
         }
     }
 
-    /// The view that a peer starts with.
+    /// Returns the view that a peer starts with.
     pub(crate) fn view(&self) -> ClusterView {
         self.view.borrow().for_peer(self.client.server(), self.node.clone())
     }
@@ -110,7 +109,7 @@ impl Kubernetes {
     pub(crate) fn update(&mut self, peer: &mut Peer, now: Now) {
         let view = self.view.borrow_and_update().clone();
         peer.handle(Input::Cluster(Box::new(view.for_peer(self.client.server(), self.node.clone()))), now);
-        if !Arc::ptr_eq(&self.given.pods, &view.pods) {
+        if !Arc::ptr_eq(&self.applied_view.pods, &view.pods) {
             let pods: Vec<(ContainerId, Labels)> = peer
                 .status()
                 .engine_labels()
@@ -120,17 +119,18 @@ impl Kubernetes {
                 peer.endpoints(now).relabel(&container, SetLabels { engine: Some(labels), operator: None }, None);
             }
         }
-        self.given = view;
+        self.applied_view = view;
     }
 
-    /// A pod's labels as the peer was given them last, if it is on this node.
+    /// Returns a pod's labels as the peer was last given them, if the pod is on this node.
     pub(crate) fn known_labels(&self, pod: &PodRef) -> Option<Labels> {
-        self.given.labels(pod).cloned()
+        self.applied_view.labels(pod).cloned()
     }
 
     /// Waits until the policies are known, and returns a pod's labels; none if it is no pod of the cluster.
     pub(crate) fn fetch_labels(&self, pod: PodRef) -> impl Future<Output = Result<Option<Labels>, Failure>> + use<> {
-        let (client, view) = (self.client.clone(), self.view.clone());
+        let client = self.client.clone();
+        let view = self.view.clone();
         let fetching = self.thread.spawn(async move {
             labels(&client, view, &pod)
                 .await
@@ -140,46 +140,48 @@ impl Kubernetes {
     }
 }
 
-/// The labels of a pod, once it is known which policies there are; none if it is no pod of the cluster.
+/// Waits until the policies are known, and returns a pod's labels, or `None` if it is not a pod of the cluster.
 async fn labels(client: &Client, mut view: watch::Receiver<View>, pod: &PodRef) -> Result<Option<Labels>, Failure> {
-    let refused = |why: String| {
-        let error = format!("it is not known which network policies are about the pod {pod}: {why}");
-        Failure::unavailable(error).hint("`weft status` says what is wrong; the pod is tried again")
-    };
-    let known = timeout(POD_TIMEOUT, view.wait_for(|view| view.has_policies() && !view.are_nodes_behind_pods()));
+    let known = timeout(POD_LABELS_TIMEOUT, view.wait_for(|view| view.has_policies() && !view.are_nodes_behind_pods()));
     let is_known = known.await.is_ok();
     if !is_known {
         let why = view.borrow().why_unknown(&Kind::ALL);
-        return Err(refused(why));
+        return Err(policies_unknown(pod, why));
     }
     if let Some(labels) = view.borrow().labels(pod) {
         return Ok(Some(labels.clone()));
     }
-    let path = pod.path().map_err(|why| refused(why.to_owned()))?;
-    let asked = timeout(POD_TIMEOUT / 2, client.get::<Pod>(&path)).await;
-    match asked {
-        Ok(Ok(found)) if pod.is(&found) => Ok(Some(pod::labels(&found))),
-        Ok(Ok(_)) => Err(refused("another pod now has its name".to_owned())),
-        // An engine beside Kubernetes has words for its containers that look like a pod's.
+    let path = pod.path().map_err(|why| policies_unknown(pod, why.to_owned()))?;
+    let response = timeout(POD_LABELS_TIMEOUT / 2, client.get::<Pod>(&path)).await;
+    match response {
+        Ok(Ok(found)) if pod.matches(&found) => Ok(Some(pod::labels(&found))),
+        Ok(Ok(_)) => Err(policies_unknown(pod, "another pod now has its name".to_owned())),
+        // Containers of an engine outside Kubernetes may have labels that look like a pod's.
         Ok(Err(ApiError::Refused { status: 404, .. })) if pod.uid.is_empty() => Ok(None),
-        Ok(Err(error)) => Err(refused(error.to_string())),
-        Err(_) => Err(refused("the API server does not answer".to_owned())),
+        Ok(Err(error)) => Err(policies_unknown(pod, error.to_string())),
+        Err(_) => Err(policies_unknown(pod, "the API server does not answer".to_owned())),
     }
 }
 
+/// Returns the failure for a pod that cannot be attached because its policies cannot be determined.
+fn policies_unknown(pod: &PodRef, why: String) -> Failure {
+    let error = format!("it is not known which network policies are about the pod {pod}: {why}");
+    Failure::unavailable(error).hint("`weft status` says what is wrong; the pod is tried again")
+}
+
 /// Keeps one kind of object up to date, and logs when updates stop.
-async fn follow<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Sender<View>>) {
+async fn mirror<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Sender<View>>) {
     let (sender, mut updates) = mpsc::channel(MAX_UPDATES);
     let server = client.server();
     tokio::spawn(reflect::<T>(client, filter, Times::DEFAULT, sender));
     while let Some(update) = updates.recv().await {
         let kind = T::KIND;
-        let was_lost = view.borrow().fault(kind).is_some();
+        let was_failing = view.borrow().fault(kind).is_some();
         match &update {
-            Update::Fault(why) if !was_lost => warn!(
+            Update::Fault(why) if !was_failing => warn!(
                 "no changes of {kind} are received from the Kubernetes API server {server}; the last known state stays in force: {why}"
             ),
-            Update::Live if was_lost => {
+            Update::Live if was_failing => {
                 info!("changes of {kind} are received from the Kubernetes API server again")
             }
             Update::All(_) | Update::Set(_) | Update::Gone(_) | Update::Live | Update::Fault(_) => {}
@@ -190,17 +192,18 @@ async fn follow<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Se
 
 /// Saves the view for the next run, at once: a policy that is not saved is lifted by a crash while the server is down.
 async fn save_changes(mut view: watch::Receiver<View>, dir: PathBuf) {
-    let mut kept = view.borrow().clone();
+    let mut saved = view.borrow().clone();
     while view.changed().await.is_ok() {
-        let now = view.borrow_and_update().clone();
-        if !now.is_whole() || now.is_kept_as(&kept) {
+        let current = view.borrow_and_update().clone();
+        if !current.is_whole() || current.has_same_cached_parts(&saved) {
             continue;
         }
-        kept = now.clone();
-        let (dir, begin) = (dir.clone(), Instant::now());
-        let saving = tokio::task::spawn_blocking(move || save(&dir, &now));
-        let _ = saving.await;
-        sleep(MAX_REST.min(begin.elapsed() * REST_FACTOR)).await;
+        saved = current.clone();
+
+        let dir = dir.clone();
+        let started = Instant::now();
+        let _ = tokio::task::spawn_blocking(move || save(&dir, &current)).await;
+        sleep(MAX_CACHE_PAUSE.min(started.elapsed() * CACHE_PAUSE_FACTOR)).await;
     }
 }
 

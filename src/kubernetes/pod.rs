@@ -7,11 +7,11 @@ use weft_api::service::{HEALTH_LABEL, STOPPING};
 use weft_desired::policy::Labels;
 use weft_kubernetes::Pod;
 
-/// Namespace and name; the namespace is empty for what is in none.
+/// An object's namespace and name. The namespace is empty for cluster-wide objects.
 pub(crate) type Name = (String, String);
 
-/// Bytes of the longest list of ports that a label has room for.
-const MAX_PORTS: usize = 1000;
+/// The longest list of ports that fits in a label, in bytes.
+const MAX_PORTS_LABEL_LEN: usize = 1000;
 
 /// A pod as its container engine names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) struct PodRef {
 }
 
 impl PodRef {
-    /// The pod that a container belongs to, according to its engine's labels.
+    /// Returns the pod that a container belongs to, according to its engine's labels.
     pub(crate) fn of(labels: &Labels) -> Option<Self> {
         let name = labels.get(POD_NAME_LABEL)?.clone();
         let namespace = labels.get(NAMESPACE_LABEL)?.clone();
@@ -30,15 +30,14 @@ impl PodRef {
         Some(Self { name: (namespace, name), uid })
     }
 
-    /// Whether this refers to the given pod of the API server.
-    pub(crate) fn is(&self, pod: &Pod) -> bool {
+    /// Returns whether this reference matches the UID of a pod of the API server. A reference without a UID always
+    /// does.
+    pub(crate) fn matches(&self, pod: &Pod) -> bool {
         self.uid.is_empty() || pod.is(&self.uid)
     }
 
-    /// The pod's path on the API server.
+    /// Returns the pod's path on the API server, or an error if its name is invalid.
     pub(crate) fn path(&self) -> Result<String, &'static str> {
-        let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'.');
-        let is_name = |text: &String| !text.starts_with('.') && text.bytes().all(fits);
         let (namespace, name) = &self.name;
         if !is_name(namespace) || !is_name(name) {
             return Err("no pod can have this name");
@@ -47,31 +46,40 @@ impl PodRef {
     }
 }
 
+fn is_name(text: &str) -> bool {
+    !text.starts_with('.') && text.bytes().all(is_name_byte)
+}
+
+/// Returns whether a byte may occur in the name of a Kubernetes object.
+pub(crate) fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.')
+}
+
 impl fmt::Display for PodRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.name.0, self.name.1)
     }
 }
 
-/// The labels by which policies select a pod: its own, and synthetic ones for the other properties that policies match.
-/// A pod cannot forge the synthetic ones.
+/// Returns the labels by which policies select a pod: its own, and synthetic ones for the other properties that
+/// policies match. A pod cannot forge the synthetic ones.
 pub(crate) fn labels(pod: &Pod) -> Labels {
     let metadata = &pod.metadata;
-    let ours = [
+    let synthetic = [
         (NAMESPACE_LABEL, metadata.namespace.clone()),
         (PORTS_LABEL, ports(pod)),
         (POD_NAME_LABEL, metadata.name.clone()),
         (POD_UID_LABEL, metadata.uid.clone()),
     ];
     let mut labels = metadata.labels.clone();
-    labels.extend(ours.map(|(key, value)| (key.to_owned(), value)));
+    labels.extend(synthetic.map(|(key, value)| (key.to_owned(), value)));
     if metadata.deletion_timestamp.is_some() {
         labels.insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
     }
     selectable(labels)
 }
 
-/// `web=80/tcp,dns=53/udp`
+/// Formats a pod's named ports like `web=80/tcp,dns=53/udp`, leaving out those that do not fit in a label.
 fn ports(pod: &Pod) -> String {
     let mut ports = String::new();
     for port in pod.named_ports() {
@@ -80,7 +88,7 @@ fn ports(pod: &Pod) -> String {
         let protocol = port.protocol.to_ascii_lowercase();
         // Writing to a string cannot fail.
         let _ = write!(ports, "{comma}{}={}/{protocol}", port.name, port.container_port);
-        if ports.len() > MAX_PORTS {
+        if ports.len() > MAX_PORTS_LABEL_LEN {
             ports.truncate(before);
         }
     }
@@ -94,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_cannot_pass_itself_off_as_another() {
+    fn a_pod_cannot_forge_its_synthetic_labels() {
         let mut own = json!({ "role": "web", NAMESPACE_LABEL: "other", POD_UID_LABEL: "other" });
         for number in 0..300 {
             own[format!("a{number}")] = json!("");
@@ -112,15 +120,15 @@ mod tests {
         assert_eq!(labels[NAMESPACE_LABEL], "shop");
         assert_eq!(labels[PORTS_LABEL], "http=80/tcp,dns=53/udp");
         let found = PodRef::of(&labels).unwrap();
-        assert!(found.is(&pod));
+        assert!(found.matches(&pod));
         assert_eq!(found.path().unwrap(), "/api/v1/namespaces/shop/pods/web-0");
         let other = PodRef { uid: "2".to_owned(), ..found };
-        assert!(!other.is(&pod));
+        assert!(!other.matches(&pod));
         assert_eq!(PodRef::of(&Labels::new()), None);
     }
 
     #[test]
-    fn only_a_name_leads_to_a_pod() {
+    fn an_invalid_pod_name_has_no_api_path() {
         for name in ["../../secrets", "a?b", "a/b", ".", "A"] {
             let name = ("shop".to_owned(), name.to_owned());
             let pod = PodRef { name, uid: String::new() };

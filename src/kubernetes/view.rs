@@ -26,13 +26,13 @@ pub(crate) struct View {
     pub(crate) namespaces: Map<NamespaceInfo>,
     pub(crate) policies: Map<ClusterPolicy>,
     pub(crate) cluster_policies: Map<ClusterPolicy>,
-    /// Something is known from the last run.
+    /// True if the view was loaded from the last run's cache.
     pub(super) is_resumed: bool,
     pub(super) sync_states: [SyncState; 5],
 }
 
 weft_wire::labelled! {
-    /// One kind of objects, as the API calls it.
+    /// A kind of Kubernetes object, labelled with its name in the API.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) enum Kind {
         Nodes = "nodes",
@@ -44,23 +44,23 @@ weft_wire::labelled! {
 }
 
 impl Kind {
-    /// Those that decide which policies are about a pod.
+    /// The kinds that determine which policies apply to a pod.
     pub(super) const OF_POLICIES: [Self; 3] = [Self::Policies, Self::ClusterPolicies, Self::Namespaces];
 }
 
-/// Whether the objects of one kind are up to date.
+/// The state of the watch of one kind of object.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SyncState {
-    /// All of them were listed in this run.
+    /// True once all objects of the kind have been listed in this run.
     is_listed: bool,
-    /// Since when no changes are received, and why.
+    /// The time since which no changes have been received, and the reason.
     fault: Option<(Instant, String)>,
 }
 
-/// A node.
+/// The mirrored data of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeInfo {
-    /// Where it is reached by the others.
+    /// The address at which other nodes reach the node.
     pub(super) address: Option<IpAddr>,
     /// The UID of its object; none if the node is known from the last run only.
     pub(super) uid: Option<String>,
@@ -70,27 +70,27 @@ pub(crate) struct NodeInfo {
 /// A pod of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PodInfo {
-    /// As the API server has it, to compare it with what an engine says.
+    /// The pod's identity on the API server, for comparison with an engine's labels.
     identity: Pod,
     pub(crate) labels: Labels,
-    /// Its own addresses, while it runs.
+    /// The pod's own addresses, while it runs.
     addresses: Vec<IpAddr>,
 }
 
-/// A namespace.
+/// The mirrored data of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NamespaceInfo {
     uid: String,
     labels: Labels,
 }
 
-/// An object that is in the view.
+/// A kind of Kubernetes object that the view mirrors.
 pub(super) trait Mirrored: Object {
-    /// What is kept of it.
+    /// The data that the view keeps of one object.
     type Info: Clone + PartialEq;
     const KIND: Kind;
 
-    /// None if there can be no such object, or it is of no concern.
+    /// Extracts the data to keep. Returns `None` if the object is invalid or irrelevant to weft.
     fn info(self) -> Option<Self::Info>;
     fn all(view: &mut View) -> &mut Map<Self::Info>;
 }
@@ -99,25 +99,23 @@ impl View {
     /// Applies an update; returns whether anything changed.
     pub(super) fn apply<T: Mirrored>(&mut self, update: Update<T>, now: Instant) -> bool {
         let sync_state = &mut self.sync_states[T::KIND as usize];
-        let pair = |object: T| {
-            let name = name(&object);
-            Some((name, object.info()?))
-        };
+
         match update {
             Update::All(objects) => {
-                let is_news = !std::mem::replace(&mut sync_state.is_listed, true);
-                let objects = objects.into_iter().filter_map(pair).collect();
+                let is_first_list = !std::mem::replace(&mut sync_state.is_listed, true);
+                let objects = objects.into_iter().filter_map(|object| Some((name(&object), object.info()?))).collect();
                 let all = T::all(self);
                 let differs = **all != objects;
                 if differs {
                     *all = Arc::new(objects);
                 }
-                differs || is_news
+                differs || is_first_list
             }
             Update::Set(object) => {
-                let (name, all) = (name(&object), T::all(self));
+                let name = name(&object);
+                let all = T::all(self);
                 let Some(info) = object.info() else {
-                    return all.contains_key(&name) && Arc::make_mut(all).remove(&name).is_some();
+                    return remove(all, &name);
                 };
                 let differs = all.get(&name) != Some(&info);
                 if differs {
@@ -126,8 +124,9 @@ impl View {
                 differs
             }
             Update::Gone(object) => {
-                let (name, all) = (name(&object), T::all(self));
-                all.contains_key(&name) && Arc::make_mut(all).remove(&name).is_some()
+                let name = name(&object);
+                let all = T::all(self);
+                remove(all, &name)
             }
             Update::Live => sync_state.fault.take().is_some(),
             Update::Fault(error) => {
@@ -138,54 +137,56 @@ impl View {
         }
     }
 
-    /// Since when updates of a kind have been failing, and why.
+    /// Returns the time since which updates of a kind have been failing, and the reason.
     pub(crate) fn fault(&self, kind: Kind) -> Option<&(Instant, String)> {
         self.sync_states[kind as usize].fault.as_ref()
     }
 
-    /// Whether the objects of a kind are up to date.
+    /// Returns whether the objects of a kind are up to date.
     pub(crate) fn is_current(&self, kind: Kind) -> bool {
         self.sync_states[kind as usize].is_listed && self.fault(kind).is_none()
     }
 
-    /// Whether the policies are known: the current ones or, while the server is unavailable, the last known ones.
+    /// Returns whether the policies are known: the current ones or, while the server is unavailable, the last known
+    /// ones.
     pub(super) fn has_policies(&self) -> bool {
-        let is_known = |kind: Kind| {
+        Kind::OF_POLICIES.into_iter().all(|kind| {
             let is_listed = self.sync_states[kind as usize].is_listed;
             is_listed || self.is_resumed && self.fault(kind).is_some()
-        };
-        Kind::OF_POLICIES.into_iter().all(is_known)
+        })
     }
 
-    /// Whether a pod may be known whose node is not: that may have been deleted and made again, which ends our lease.
+    /// Returns whether pods are up to date while nodes are not. This node may then have been deleted and created again,
+    /// which ends its lease.
     pub(super) fn are_nodes_behind_pods(&self) -> bool {
         self.is_current(Kind::Pods) && !self.is_current(Kind::Nodes)
     }
 
-    /// Whether every cached kind was received in this run or the last; the next would treat a missing one as empty.
+    /// Returns whether every cached kind was received in this run or the last. The next run would treat a missing one
+    /// as empty.
     pub(super) fn is_whole(&self) -> bool {
         let kept = [Kind::Nodes, Kind::Namespaces, Kind::Policies, Kind::ClusterPolicies];
         self.is_resumed || kept.iter().all(|kind| self.sync_states[*kind as usize].is_listed)
     }
 
-    /// Why any of these kinds is not known.
+    /// Returns the reason why one of these kinds is not known.
     pub(crate) fn why_unknown(&self, kinds: &[Kind]) -> String {
         let fault = kinds.iter().find_map(|kind| self.fault(*kind));
         fault.map_or_else(|| "the API server has not answered yet".to_owned(), |(_, why)| why.clone())
     }
 
-    /// The labels of a pod, if it is one of this node.
+    /// Returns the labels of a pod, if it is on this node.
     pub(crate) fn labels(&self, pod: &PodRef) -> Option<&Labels> {
         let found = self.pods.get(&pod.name)?;
-        pod.is(&found.identity).then_some(&found.labels)
+        pod.matches(&found.identity).then_some(&found.labels)
     }
 
-    /// The policies of both kinds.
+    /// Returns the namespaced and the cluster-wide policies.
     pub(super) fn all_policies(&self) -> impl Iterator<Item = &ClusterPolicy> {
         self.policies.values().chain(self.cluster_policies.values())
     }
 
-    /// The pods that have addresses of their own, if the pods are up to date.
+    /// Returns the pods that have addresses of their own, or none if the pods are not up to date.
     fn running_pods(&self) -> RunningPods {
         if !self.is_current(Kind::Pods) {
             return RunningPods::new();
@@ -194,7 +195,7 @@ impl View {
         running.map(|(name, pod)| (name.clone(), pod.addresses.clone())).collect()
     }
 
-    /// What the peer on this node needs of it.
+    /// Converts the view to the form that the peer on this node takes.
     pub(super) fn for_peer(&self, server: String, node: String) -> ClusterView {
         let system = self.namespaces.get(&(String::new(), "kube-system".to_owned()));
         let has_nodes = self.is_resumed || self.sync_states[Kind::Nodes as usize].is_listed;
@@ -215,7 +216,7 @@ impl View {
             node,
             id: system.map(|system| system.uid.clone()).filter(|uid| !uid.is_empty()),
             nodes: self.nodes.iter().map(|((_, name), info)| (name.clone(), info.address)).collect(),
-            nodes_unknown: (!has_nodes).then(|| self.why_unknown(&[Kind::Nodes])),
+            nodes_unknown: if has_nodes { None } else { Some(self.why_unknown(&[Kind::Nodes])) },
             are_nodes_current: self.is_current(Kind::Nodes),
             policies: self.all_policies().cloned().collect(),
             namespaces: Arc::new(namespaces),
@@ -223,6 +224,11 @@ impl View {
             faults,
         }
     }
+}
+
+/// Removes an entry, and returns whether it existed. A shared map is copied only if it changes.
+fn remove<T: Clone>(map: &mut Map<T>, name: &Name) -> bool {
+    map.contains_key(name) && Arc::make_mut(map).remove(name).is_some()
 }
 
 fn name(object: &impl Object) -> Name {
@@ -267,8 +273,7 @@ impl Mirrored for Namespace {
     const KIND: Kind = Kind::Namespaces;
 
     fn info(self) -> Option<NamespaceInfo> {
-        let (uid, labels) = (self.metadata.uid, self.metadata.labels);
-        Some(NamespaceInfo { uid, labels })
+        Some(NamespaceInfo { uid: self.metadata.uid, labels: self.metadata.labels })
     }
 
     fn all(view: &mut View) -> &mut Map<NamespaceInfo> {
@@ -281,8 +286,8 @@ impl Mirrored for NetworkPolicy {
     const KIND: Kind = Kind::Policies;
 
     fn info(self) -> Option<ClusterPolicy> {
-        let made = self.metadata.creation_timestamp.as_deref();
-        let since = made.and_then(unix_seconds).unwrap_or_default();
+        let created = self.metadata.creation_timestamp.as_deref();
+        let since = created.and_then(unix_seconds).unwrap_or_default();
         read_policy(name(&self), self.spec, since)
     }
 
@@ -304,8 +309,8 @@ impl Mirrored for ClusterNetworkPolicy {
     }
 }
 
-/// Parses a policy, which is cluster-wide if it has no namespace. One that is not understood denies all traffic. `None` if its name is invalid, which the server
-/// never allows.
+/// Parses a policy, which is cluster-wide if it has no namespace. A policy that is not understood denies all traffic.
+/// Returns `None` if its name is invalid, which the server never allows.
 pub(super) fn read_policy((namespace, name): Name, spec: Value, since: u64) -> Option<ClusterPolicy> {
     let id = if namespace.is_empty() { PolicyId::of_cluster(&name) } else { PolicyId::new(&namespace, &name) };
     let closed = Policy::closed(id.ok()?, &spec);
@@ -318,15 +323,12 @@ pub(super) fn read_policy((namespace, name): Name, spec: Value, since: u64) -> O
     Some(ClusterPolicy { policy: Arc::new(policy), since, fault })
 }
 
-/// The time of `2026-01-31T12:00:00Z` (RFC 3339, as the API writes it).
+/// Parses a time such as `2026-01-31T12:00:00Z` (RFC 3339, as the API writes it) to seconds since 1970.
 fn unix_seconds(text: &str) -> Option<u64> {
     let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
-    let numbers = |text: &str, by: char| -> Option<[u64; 3]> {
-        let numbers = text.split(by).map(|part| part.parse().ok());
-        numbers.collect::<Option<Vec<_>>>()?.try_into().ok()
-    };
-    let [year, month, day] = numbers(date, '-')?;
-    let [hour, minute, second] = numbers(time, ':')?;
+
+    let [year, month, day] = three_numbers(date, '-')?;
+    let [hour, minute, second] = three_numbers(time, ':')?;
     if !(1970..10_000).contains(&year) || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;
     }
@@ -335,6 +337,11 @@ fn unix_seconds(text: &str) -> Option<u64> {
     let days = year * 365 + year / 4 - year / 100 + year / 400 + (month * 153 + 2) / 5 + day - 1;
     let since_1970 = days.checked_sub(719_468)?;
     Some(since_1970 * 86_400 + hour * 3600 + minute * 60 + second)
+}
+
+fn three_numbers(text: &str, separator: char) -> Option<[u64; 3]> {
+    let numbers: Vec<u64> = text.split(separator).map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    numbers.try_into().ok()
 }
 
 #[cfg(test)]

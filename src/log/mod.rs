@@ -24,14 +24,14 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use self::format::Format;
 pub(crate) use self::format::{is_journal, stderr};
-pub(crate) use self::setup::{begin, begin_on_stderr, pass_format_on, set as set_level};
+pub(crate) use self::setup::{begin, begin_on_stderr, pass_format_on, set_level};
 
-/// Lines that may wait.
-const MAX_LINES: usize = 4096;
-/// How often each call site may log per [`MINUTE`], except for debugging.
-const MAX_ALIKE: u32 = 30;
-const MINUTE: Duration = Duration::from_secs(60);
-/// How long the process may wait for its last lines before it exits.
+/// The most lines that may wait to be written. Further ones are dropped.
+const MAX_QUEUED_LINES: usize = 4096;
+/// The most lines that each call site may log per [`RATE_LIMIT_WINDOW`]. Debug lines are not limited.
+const MAX_LINES_PER_CALL_SITE: u32 = 30;
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(60);
+/// The longest wait for the last lines to be written before the process exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Entry {
@@ -45,65 +45,67 @@ enum Entry {
 /// A handle to the logging thread.
 #[derive(Clone)]
 pub(crate) struct Log {
-    form: Format,
+    format: Format,
     entries: SyncSender<Entry>,
-    left_out: Arc<AtomicU64>,
-    /// How often each call site has logged, and since when.
-    alike: Arc<Mutex<HashMap<Identifier, (Instant, u32)>>>,
+    dropped: Arc<AtomicU64>,
+    /// The start of each call site's window, and its number of lines since then.
+    call_sites: Arc<Mutex<HashMap<Identifier, (Instant, u32)>>>,
 }
 
-/// Takes one line.
+/// The writer for one log line.
 pub(crate) struct Line<'a> {
     log: &'a Log,
-    may: May,
+    rate_limit: RateLimit,
     level: Level,
 }
 
+/// The rate limit's decision about one line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum May {
-    Log,
-    /// The last for now.
-    LogLast,
-    Nothing,
+enum RateLimit {
+    Allowed,
+    /// The line is written, and later ones from its call site are suppressed for the rest of the window.
+    LastAllowed,
+    Suppressed,
 }
 
 static LOG: OnceLock<Log> = OnceLock::new();
 
 impl Log {
     /// Starts this process's log. Its thread writes JSON or text lines to standard error, and rotates that if it is one
-    /// of the files in `own`.
-    pub(crate) fn start(own: &[PathBuf], json: bool) -> io::Result<Self> {
-        let log = Self::to(file::Output::new(own), Format::of_stderr(json))?;
+    /// of the files in `log_files`.
+    pub(crate) fn start(log_files: &[PathBuf], json: bool) -> io::Result<Self> {
+        let log = Self::to(file::Output::new(log_files), Format::of_stderr(json))?;
         Ok(LOG.get_or_init(|| log).clone())
     }
 
-    fn to(out: impl Write + Send + 'static, form: Format) -> io::Result<Self> {
-        let (entries, written) = sync_channel(MAX_LINES);
-        let left_out = Arc::new(AtomicU64::new(0));
-        let missing = left_out.clone();
+    fn to(out: impl Write + Send + 'static, format: Format) -> io::Result<Self> {
+        let (entries, written) = sync_channel(MAX_QUEUED_LINES);
+        let dropped = Arc::new(AtomicU64::new(0));
+        let missing = dropped.clone();
         let thread = thread::Builder::new().name("weft-log".to_owned());
-        thread.spawn(move || write_all(out, form, &written, &missing))?;
-        Ok(Self { form, entries, left_out, alike: Arc::default() })
+        thread.spawn(move || write_all(out, format, &written, &missing))?;
+        Ok(Self { format, entries, dropped, call_sites: Arc::default() })
     }
 
-    /// Whether the rate limit allows another line from this call site.
-    fn count(&self, kind: Identifier, now: Instant) -> May {
-        let mut alike = self.alike.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, count) = alike.entry(kind).or_insert((now, 0));
-        if now.saturating_duration_since(*since) >= MINUTE {
-            (*since, *count) = (now, 0);
+    /// Counts a line from this call site, and returns whether the rate limit allows it.
+    fn count(&self, call_site: Identifier, now: Instant) -> RateLimit {
+        let mut call_sites = self.call_sites.lock().unwrap_or_else(PoisonError::into_inner);
+        let (since, count) = call_sites.entry(call_site).or_insert((now, 0));
+        if now.saturating_duration_since(*since) >= RATE_LIMIT_WINDOW {
+            *since = now;
+            *count = 0;
         }
         *count = count.saturating_add(1);
-        match (*count).cmp(&MAX_ALIKE) {
-            std::cmp::Ordering::Less => May::Log,
-            std::cmp::Ordering::Equal => May::LogLast,
-            std::cmp::Ordering::Greater => May::Nothing,
+        match (*count).cmp(&MAX_LINES_PER_CALL_SITE) {
+            std::cmp::Ordering::Less => RateLimit::Allowed,
+            std::cmp::Ordering::Equal => RateLimit::LastAllowed,
+            std::cmp::Ordering::Greater => RateLimit::Suppressed,
         }
     }
 
     fn send(&self, line: Vec<u8>) {
         if self.entries.try_send(Entry::Line(line)).is_err() {
-            self.left_out.fetch_add(1, Ordering::Relaxed);
+            self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -133,29 +135,30 @@ impl<'a> MakeWriter<'a> for Log {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line { log: self, may: May::Log, level: Level::INFO }
+        Line { log: self, rate_limit: RateLimit::Allowed, level: Level::INFO }
     }
 
-    fn make_writer_for(&'a self, of: &Metadata<'_>) -> Line<'a> {
-        let may = match *of.level() > Level::INFO {
-            true => May::Log,
-            false => self.count(of.callsite(), Instant::now()),
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Line<'a> {
+        let rate_limit = if *metadata.level() > Level::INFO {
+            RateLimit::Allowed
+        } else {
+            self.count(metadata.callsite(), Instant::now())
         };
-        Line { log: self, may, level: *of.level() }
+        Line { log: self, rate_limit, level: *metadata.level() }
     }
 }
 
 impl Write for Line<'_> {
-    /// Takes a whole line.
+    /// Queues a whole line, unless it is suppressed.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.may != May::Nothing {
-            let form = self.log.form;
-            let mut kept = form.line(self.level, line);
-            if self.may == May::LogLast {
+        if self.rate_limit != RateLimit::Suppressed {
+            let format = self.log.format;
+            let mut output = format.line(self.level, line);
+            if self.rate_limit == RateLimit::LastAllowed {
                 let why = "similar lines are suppressed for up to a minute";
-                kept.extend(form.remark(why));
+                output.extend(format.remark(why));
             }
-            self.log.send(kept);
+            self.log.send(output);
         }
         Ok(line.len())
     }
@@ -165,16 +168,16 @@ impl Write for Line<'_> {
     }
 }
 
-fn write_all(mut out: impl Write, form: Format, entries: &Receiver<Entry>, left_out: &AtomicU64) {
+fn write_all(mut out: impl Write, format: Format, entries: &Receiver<Entry>, dropped: &AtomicU64) {
     for entry in entries {
         // A failure to write the log cannot be reported anywhere.
         if let Entry::Line(line) = entry {
             let _ = out.write_all(&line);
         }
-        let missing = left_out.swap(0, Ordering::Relaxed);
+        let missing = dropped.swap(0, Ordering::Relaxed);
         if missing > 0 {
             let why = format!("{missing} lines are left out here: the log was too slow");
-            let _ = out.write_all(&form.remark(&why));
+            let _ = out.write_all(&format.remark(&why));
         }
     }
 }
@@ -183,7 +186,7 @@ fn write_all(mut out: impl Write, form: Format, entries: &Receiver<Entry>, left_
 mod tests {
     use super::*;
 
-    /// A disk that takes nothing until it is let.
+    /// A fake disk whose writes block while the test holds its lock.
     #[derive(Clone, Default)]
     struct Disk {
         lock: Arc<Mutex<Vec<u8>>>,
@@ -201,11 +204,11 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_hangs_holds_up_nobody_and_what_is_left_out_is_counted() {
+    fn a_hanging_disk_blocks_no_caller_and_dropped_lines_are_counted() {
         let disk = Disk::default();
         let hangs = disk.lock.lock().unwrap();
         let log = Log::to(disk.clone(), Format::TEXT).unwrap();
-        for n in 0..MAX_LINES + 100 {
+        for n in 0..MAX_QUEUED_LINES + 100 {
             let line = format!("line {n}\n");
             log.make_writer().write_all(line.as_bytes()).unwrap();
         }
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_fill_no_disk_with_lines_of_one_kind() {
+    fn lines_from_one_call_site_are_rate_limited() {
         let disk = Disk::default();
         let log = Log::to(disk.clone(), Format::TEXT).unwrap();
         let lines = tracing_subscriber::fmt().with_writer(log.clone()).finish();
@@ -230,7 +233,7 @@ mod tests {
         });
         log.drain();
         let text = String::from_utf8(disk.lock.lock().unwrap().clone()).unwrap();
-        assert_eq!(text.matches("refused").count(), MAX_ALIKE as usize);
+        assert_eq!(text.matches("refused").count(), MAX_LINES_PER_CALL_SITE as usize);
         assert!(text.contains("suppressed for up to a minute\n"), "{text}");
         assert!(text.contains("something else"), "{text}");
         tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(log.clone()).finish(), || {

@@ -35,7 +35,8 @@ where
     };
     // In a test several routers may begin in one process: the first one's log is all there is.
     if tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().is_ok() {
-        let _ = (FILTER.set(handle), FORMAT.set(format));
+        let _ = FILTER.set(handle);
+        let _ = FORMAT.set(format);
     }
 }
 
@@ -50,10 +51,9 @@ impl<'writer> FormatFields<'writer> for OneLine {
     }
 }
 
-/// As [`begin`], for a child of the router, which logs to the same destination.
+/// Starts logging to standard error in a child of the router, in the router's format.
 pub(crate) fn begin_on_stderr(level: LogLevel) {
-    let format = env::var(FORMAT_VARIABLE).ok();
-    let format = format.and_then(|format| format.parse().ok());
+    let format = env::var(FORMAT_VARIABLE).ok().and_then(|format| format.parse().ok());
     begin(level, format.unwrap_or(LogFormat::Text), io::stderr);
 }
 
@@ -64,11 +64,11 @@ pub(crate) fn pass_format_on(command: &mut Command) {
     }
 }
 
-/// Changes what is logged.
+/// Changes the log level at run time.
 ///
 /// # Errors
 /// This process has no log.
-pub(crate) fn set(level: LogLevel) -> Result<(), &'static str> {
+pub(crate) fn set_level(level: LogLevel) -> Result<(), &'static str> {
     let handle = FILTER.get().ok_or("this router does not log")?;
     let changed = handle.reload(filter(level));
     changed.map_err(|_| "this router does not log any more")

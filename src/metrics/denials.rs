@@ -8,7 +8,7 @@ use weft_api::policy::{DeniedFlow, SPOOFED};
 /// The packets that were denied, by policy and direction. The policy is empty where none can be named.
 pub(crate) type Totals = BTreeMap<(String, String), u64>;
 
-/// Adds up the kernel's counters from one reading to the next.
+/// The running totals of the kernel's counters of denied packets, from one reading to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Denials {
     last: BTreeMap<(IpAddr, IpAddr, String, Option<u16>), u64>,
@@ -16,8 +16,9 @@ pub(crate) struct Denials {
 }
 
 impl Denials {
-    /// Takes a reading. Policies other than those that `exist` lose their totals.
-    pub(crate) fn update(&mut self, flows: Vec<DeniedFlow>, exist: &BTreeSet<String>) -> Totals {
+    /// Adds a reading of the kernel's counters, and returns the totals. The totals of policies that no longer exist are
+    /// dropped.
+    pub(crate) fn update(&mut self, flows: Vec<DeniedFlow>, existing_policies: &BTreeSet<String>) -> Totals {
         let last = std::mem::take(&mut self.last);
         for flow in flows {
             let causes = causes(&flow);
@@ -29,19 +30,19 @@ impl Denials {
             }
             self.last.insert(key, flow.frames);
         }
-        self.totals.retain(|(policy, _), _| policy.is_empty() || exist.contains(policy));
+        self.totals.retain(|(policy, _), _| policy.is_empty() || existing_policies.contains(policy));
         self.totals.clone()
     }
 }
 
-/// The policies that dropped a flow, each with its direction. Those of the sender come before the receiver's.
+/// Returns the policies that dropped a flow, each with its direction. The sender's take precedence over the receiver's.
 fn causes(flow: &DeniedFlow) -> Vec<(String, String)> {
-    let first = flow.denied.iter().min_by_key(|by| by.direction != "egress");
+    let first = flow.denied.iter().min_by_key(|denial| denial.direction != "egress");
     match first {
-        Some(by) if by.policies.is_empty() => vec![(String::new(), by.direction.clone())],
-        Some(by) => {
-            let policies = by.policies.iter();
-            policies.map(|policy| (policy.clone(), by.direction.clone())).collect()
+        Some(denial) if denial.policies.is_empty() => vec![(String::new(), denial.direction.clone())],
+        Some(denial) => {
+            let policies = denial.policies.iter();
+            policies.map(|policy| (policy.clone(), denial.direction.clone())).collect()
         }
         None if flow.protocol == SPOOFED => vec![(String::new(), SPOOFED.to_owned())],
         None => vec![(String::new(), "unknown".to_owned())],
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn totals_only_grow_and_end_with_their_policy() {
+    fn totals_only_grow_and_are_removed_with_their_policy() {
         let flows = |frames: u64| {
             let denied = json!([
                 { "direction": "ingress", "policies": ["default/db"] },
@@ -64,12 +65,13 @@ mod tests {
             let flow = json!({ "from": "10.0.0.1", "to": "10.0.0.2", "protocol": "tcp", "port": 80, "frames": frames, "denied": denied });
             vec![serde_json::from_value(flow).unwrap()]
         };
-        let (mut denials, exist) = (Denials::default(), ["default/web".to_owned()].into());
+        let mut denials = Denials::default();
+        let existing_policies = ["default/web".to_owned()].into();
         let web = |total| Totals::from([(("default/web".into(), "egress".into()), total)]);
-        assert_eq!(denials.update(flows(3), &exist), web(3));
-        assert_eq!(denials.update(flows(5), &exist), web(5));
-        assert_eq!(denials.update(flows(2), &exist), web(7));
-        assert_eq!(denials.update(Vec::new(), &exist), web(7));
+        assert_eq!(denials.update(flows(3), &existing_policies), web(3));
+        assert_eq!(denials.update(flows(5), &existing_policies), web(5));
+        assert_eq!(denials.update(flows(2), &existing_policies), web(7));
+        assert_eq!(denials.update(Vec::new(), &existing_policies), web(7));
         assert_eq!(denials.update(Vec::new(), &BTreeSet::new()), Totals::new());
     }
 }

@@ -12,25 +12,13 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// OpenMetrics if `Accept` names it, and prefers plain text no more.
+    /// Returns the format for a request: OpenMetrics if `Accept` names it with at least the quality of plain text.
     pub(crate) fn wanted(headers: &HeaderMap) -> Self {
-        let accept = headers.get_all(header::ACCEPT).into_iter();
-        let accept = accept.filter_map(|value| value.to_str().ok());
-        let ranges: Vec<&str> = accept.flat_map(|value| value.split(',')).collect();
-        let quality = |kind: &str| {
-            let of_range = |range: &&str| {
-                let mut parts = range.split(';').map(str::trim);
-                parts.next().filter(|first| first.eq_ignore_ascii_case(kind))?;
-                let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse().ok());
-                Some(weight.unwrap_or(1.0))
-            };
-            ranges.iter().filter_map(of_range).fold(0.0, f32::max)
-        };
-        let open = quality("application/openmetrics-text");
-        if open > 0.0 && open >= quality("text/plain") { Self::OpenMetrics } else { Self::Prometheus }
+        let open = quality(headers, "application/openmetrics-text");
+        if open > 0.0 && open >= quality(headers, "text/plain") { Self::OpenMetrics } else { Self::Prometheus }
     }
 
-    /// Its `Content-Type`.
+    /// Returns the format's `Content-Type`.
     pub(crate) const fn content_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -44,7 +32,8 @@ impl Format {
         if self == Self::OpenMetrics {
             return text;
         }
-        let (mut converted, mut help) = (String::with_capacity(text.len()), "");
+        let mut converted = String::with_capacity(text.len());
+        let mut help = "";
         for line in text.split_inclusive('\n') {
             match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
                 ["#", "HELP", _, text] => help = text,
@@ -60,12 +49,26 @@ impl Format {
     }
 }
 
+/// Returns the highest quality that the `Accept` headers give a media type, or 0 if they do not name it.
+fn quality(headers: &HeaderMap, media_type: &str) -> f32 {
+    let values = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
+    let mut highest = 0.0_f32;
+    for range in values.flat_map(|value| value.split(',')) {
+        let mut parts = range.split(';').map(str::trim);
+        if parts.next().is_some_and(|first| first.eq_ignore_ascii_case(media_type)) {
+            let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse().ok());
+            highest = highest.max(weight.unwrap_or(1.0));
+        }
+    }
+    highest
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_format_follows_accept() {
+    fn the_accept_header_selects_the_format() {
         for (accept, format) in [
             ("*/*", Format::Prometheus),
             ("text/plain", Format::Prometheus),

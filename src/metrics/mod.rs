@@ -31,8 +31,8 @@ pub(crate) use self::denials::{Denials, Totals};
 pub(crate) use self::format::Format;
 use crate::resolver::Outcome;
 
-/// How many neighbours get series of their own. With `--conn-limit 0` there may be thousands.
-const MAX_PEERS: usize = 256;
+/// The most neighbours that get series of their own. With `--conn-limit 0` there may be thousands.
+const MAX_PEER_SERIES: usize = 256;
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -50,29 +50,29 @@ pub(crate) struct Counts<'a> {
     /// The longest turn of the event loop lately.
     pub(crate) longest_turn: Duration,
     pub(crate) gossip: weft_gossip::Counters,
-    /// Peers and peer entries ignored for lack of room, by limit.
+    /// The peers and peer entries that were ignored because a limit was reached, by limit.
     pub(crate) left_out: [(&'static str, u64); 3],
-    /// How often frames to a peer changed their datapath.
+    /// The number of times that frames to a peer changed their datapath.
     pub(crate) datapath_changes: DatapathChanges,
-    /// How full the tables of tracked flows are, in percent.
+    /// The usage of the tables of tracked flows, in percent.
     pub(crate) tracking: [(Tracker, u8); 2],
     /// Whether `/ready` succeeds.
     pub(crate) is_ready: bool,
     /// Admins, revocations and invitations.
     pub(crate) trust: Trust,
     pub(crate) roster: Roster,
-    /// How DNS queries ended; none without a resolver.
+    /// The number of DNS queries by outcome; empty without a resolver.
     pub(crate) queries: Vec<(Outcome, u64)>,
 }
 
-/// What users have deployed, which is examined outside the event loop.
+/// The services, gateways and policy counters, which are collected outside the event loop.
 pub(crate) struct Deployed {
     pub(crate) services: Vec<ServiceStatus>,
     pub(crate) gateways: Vec<GatewayInfo>,
     pub(crate) denied: Totals,
 }
 
-/// All metrics in OpenMetrics text.
+/// Renders all metrics as OpenMetrics text.
 pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) -> String {
     let mut page = Page::new("weft");
     page.gauges("build_info", "The router's version", "version", [(&report.version, 1)]);
@@ -117,7 +117,7 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
         "dns_queries",
         "DNS queries, by how they ended",
         "outcome",
-        counts.queries.iter().map(|(how, n)| (how.label(), *n)),
+        counts.queries.iter().map(|(outcome, n)| (outcome.label(), *n)),
     );
     if let Some(kubernetes) = &report.kubernetes {
         let current = kubernetes.current.iter();
@@ -134,8 +134,8 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
     }
     let mut text = page.text();
     if weft_settings::weave::uses_weave_names(&report.network.bridge) {
-        let theirs = weave::page(report, counts.terminations);
-        text = text.trim_end_matches(END).to_owned() + &theirs.text();
+        let weave_page = weave::page(report, counts.terminations);
+        text = text.trim_end_matches(END).to_owned() + &weave_page.text();
     }
     text
 }
@@ -161,19 +161,19 @@ fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
         "service",
         services.map(|info| (&info.service.name, info.backend_count())),
     );
-    let carriers = deployed.gateways.iter();
-    let carriers = carriers.map(|info| (&info.gateway.name, info.carrier.as_ref().map(|by| by.peer)));
+    let active_hosts =
+        deployed.gateways.iter().map(|info| (&info.gateway.name, info.carrier.as_ref().map(|host| host.peer)));
     page.gauges(
         "gateway_active",
         "1 while some host carries a gateway",
         "gateway",
-        carriers.clone().map(|(name, by)| (name, u8::from(by.is_some()))),
+        active_hosts.clone().map(|(name, host)| (name, u8::from(host.is_some()))),
     );
     page.gauges(
         "gateway_local",
         "1 while this host carries a gateway",
         "gateway",
-        carriers.map(|(name, by)| (name, u8::from(by == Some(report.router.name)))),
+        active_hosts.map(|(name, host)| (name, u8::from(host == Some(report.router.name)))),
     );
     page.gauge("policies", "Network policies in force", report.policies);
     let denied = deployed.denied.iter().map(|((policy, direction), packets)| {
@@ -189,19 +189,18 @@ fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
 fn neighbours(page: &mut Page, report: &Report, traffic: &[(PeerName, Traffic)]) {
     let router = &report.router;
     let labels = |peer: PeerName| vec![("peer", router.host_name(peer)), ("id", peer.to_string())];
-    let traffic = traffic.iter().take(MAX_PEERS);
-    let traffic: Vec<_> = traffic.map(|(peer, totals)| (labels(*peer), totals)).collect();
+    let traffic: Vec<_> = traffic.iter().take(MAX_PEER_SERIES).map(|(peer, totals)| (labels(*peer), totals)).collect();
     let mut counter = |name, help, value: fn(&Traffic) -> u64| {
         let series = traffic.iter();
         page.labelled_counters(name, help, series.map(|(labels, totals)| (labels.clone(), value(totals))));
     };
-    counter("peer_sent_bytes", "Encrypted bytes sent to a neighbour", |it| it.sent_bytes);
-    counter("peer_received_bytes", "Encrypted bytes received from a neighbour", |it| it.received_bytes);
-    counter("peer_received_packets", "Encrypted packets received from a neighbour", |it| it.received_packets);
-    counter("peer_lost_packets", "Encrypted packets of a neighbour that did not arrive", |it| it.lost_packets);
+    counter("peer_sent_bytes", "Encrypted bytes sent to a neighbour", |totals| totals.sent_bytes);
+    counter("peer_received_bytes", "Encrypted bytes received from a neighbour", |totals| totals.received_bytes);
+    counter("peer_received_packets", "Encrypted packets received from a neighbour", |totals| totals.received_packets);
+    counter("peer_lost_packets", "Encrypted packets of a neighbour that did not arrive", |totals| totals.lost_packets);
     let round_trips = Family::<Labels, Gauge<f64, AtomicU64>>::default();
-    let measured = router.connections.iter().filter_map(|c| c.peer.zip(c.rtt_us));
-    for (peer, micros) in measured.take(MAX_PEERS) {
+    let measured = router.connections.iter().filter_map(|connection| connection.peer.zip(connection.rtt_us));
+    for (peer, micros) in measured.take(MAX_PEER_SERIES) {
         round_trips.get_or_create(&labels(peer)).set(micros as f64 / 1e6);
     }
     page.0.register("peer_rtt_seconds", "Round trip of the last heartbeat to a neighbour", round_trips);
@@ -209,16 +208,16 @@ fn neighbours(page: &mut Page, report: &Report, traffic: &[(PeerName, Traffic)])
 
 fn mesh(page: &mut Page, report: &Report, terminations: u64) {
     let router = &report.router;
-    let connections = |state| router.connections.iter().filter(move |c| c.state == state);
+
     page.gauges(
         "connections",
         "Connections to other peers by state",
         "state",
-        ConnectionState::ALL.map(|state| (state, connections(state).count())),
+        ConnectionState::ALL
+            .map(|state| (state, router.connections.iter().filter(|connection| connection.state == state).count())),
     );
     page.counter("connection_terminations", "Connections that ended after they were established", terminations);
-    let is_lost = |(.., reach): &(_, _, Reach)| *reach == Reach::Unreachable;
-    let lost = router.hosts().filter(is_lost).count();
+    let lost = router.hosts().filter(|(.., reach)| *reach == Reach::Unreachable).count();
     let reached = router.hosts().count() - lost;
     page.gauges(
         "peers",
@@ -226,12 +225,12 @@ fn mesh(page: &mut Page, report: &Report, terminations: u64) {
         "state",
         [("reachable", reached), ("unreachable", lost)],
     );
-    let macs = |known| router.macs.iter().filter(move |mac| mac.known == known);
+
     page.gauges(
         "macs",
         "Entries of the MAC table, by how they are known",
         "known",
-        Known::ALL.map(|known| (known, macs(known).count())),
+        Known::ALL.map(|known| (known, router.macs.iter().filter(|mac| mac.known == known).count())),
     );
     page.gauge("warnings", "Warnings that `weft status` lists", report.warnings.len());
 }
@@ -249,7 +248,7 @@ fn tracking(page: &mut Page, usage: [(Tracker, u8); 2]) {
     );
 }
 
-fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static str, u64); 3]) {
+fn gossip(page: &mut Page, counters: &weft_gossip::Counters, over_limit: [(&'static str, u64); 3]) {
     page.counter("gossip_sent_bytes", "Bytes of gossip messages to neighbours", counters.bytes);
     page.counters(
         "gossip_messages",
@@ -267,13 +266,13 @@ fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static 
         "gossip_entries_left_out",
         "Gossip entries rejected, by reason",
         "reason",
-        left_out.into_iter().chain(beyond),
+        left_out.into_iter().chain(over_limit),
     );
 }
 
 fn fastdp(page: &mut Page, report: &Report, changes: DatapathChanges) {
     let connections = report.router.connections.iter();
-    let by_kernel = connections.filter(|c| c.overlay == Some(Overlay::Fastdp));
+    let by_kernel = connections.filter(|connection| connection.overlay == Some(Overlay::Fastdp));
     page.gauge("fastdp_connections", "Connections whose frames the kernel carries", by_kernel.count());
     page.counters(
         "carrier_changes",
@@ -284,7 +283,6 @@ fn fastdp(page: &mut Page, report: &Report, changes: DatapathChanges) {
 }
 
 fn data_path(page: &mut Page, counters: &Counters) {
-    let read = |value: &AtomicU64| value.load(Ordering::Relaxed);
     for (name, help, value) in [
         ("frames_captured", "Frames taken from local containers", &counters.frames_captured),
         ("frames_injected", "Frames given to local containers", &counters.frames_injected),
@@ -310,13 +308,13 @@ fn data_path(page: &mut Page, counters: &Counters) {
             &counters.gso_fallbacks,
         ),
     ] {
-        page.counter(name, help, read(value));
+        page.counter(name, help, value.load(Ordering::Relaxed));
     }
     for (name, help, value) in [
         ("captured", "Bytes of frames taken from local containers", &counters.bytes_captured),
         ("injected", "Bytes of frames given to local containers", &counters.bytes_injected),
     ] {
-        let bytes = ConstCounter::new(read(value));
+        let bytes = ConstCounter::new(value.load(Ordering::Relaxed));
         page.0.register_with_unit(name, help, Unit::Bytes, bytes);
     }
     page.counters(
@@ -328,36 +326,39 @@ fn data_path(page: &mut Page, counters: &Counters) {
 }
 
 fn ipam(page: &mut Page, report: &Report) {
-    let pools = || report.all_pools();
     page.gauge(
         "ipam_active_addresses",
         "Addresses given to containers of this host",
-        pools().map(|pool| pool.active).sum::<u64>(),
+        report.all_pools().map(|pool| pool.active).sum::<u64>(),
     );
-    page.gauge("ipam_pending_requests", "Address requests that wait", pools().flat_map(|pool| &pool.pending).count());
+    page.gauge(
+        "ipam_pending_requests",
+        "Address requests that wait",
+        report.all_pools().flat_map(|pool| &pool.pending).count(),
+    );
     page.gauge(
         "ipam_conflicts",
         "Containers cut off because another holds their address",
-        pools().flat_map(|pool| &pool.conflicts).count(),
+        report.all_pools().flat_map(|pool| &pool.conflicts).count(),
     );
-    let owners = pools().flat_map(|pool| &pool.owners);
-    let gone: Vec<_> = owners.filter(|owner| !owner.reachable).collect();
+    let owners = report.all_pools().flat_map(|pool| &pool.owners);
+    let unreachable: Vec<_> = owners.filter(|owner| !owner.reachable).collect();
     page.gauge(
         "ipam_unreachable_addresses",
         "Addresses owned by peers that cannot be reached",
-        addresses(gone.iter().copied()),
+        addresses(unreachable.iter().copied()),
     );
-    let gone: BTreeSet<_> = gone.iter().map(|owner| owner.peer).collect();
-    page.gauge("ipam_unreachable_owners", "Peers that own addresses and cannot be reached", gone.len());
+    let unreachable: BTreeSet<_> = unreachable.iter().map(|owner| owner.peer).collect();
+    page.gauge("ipam_unreachable_owners", "Peers that own addresses and cannot be reached", unreachable.len());
 }
 
-/// How many names this host's containers have; none without DNS.
+/// Returns the number of names of this host's containers, or `None` without DNS.
 fn own_names(report: &Report) -> Option<usize> {
     let entries = report.dns.as_ref()?.entries.iter();
-    Some(entries.filter(|e| e.origin == report.router.name).count())
+    Some(entries.filter(|entry| entry.origin == report.router.name).count())
 }
 
-/// Memory in use, of a file that counts it in kilobytes whatever size the kernel's pages have.
+/// Parses the resident memory in bytes from `/proc/self/status`, which counts in kilobytes whatever the page size.
 fn resident(status: &str) -> Option<usize> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kilobytes: usize = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
@@ -380,7 +381,7 @@ impl Page {
         self.0.register(name, help, ConstCounter::new(value));
     }
 
-    /// One gauge for each value of one label.
+    /// Registers one gauge for each value of one label.
     fn gauges(
         &mut self,
         name: &str,
@@ -396,7 +397,7 @@ impl Page {
         self.0.register(name, help, family);
     }
 
-    /// One counter for each value of one label.
+    /// Registers one counter for each value of one label.
     fn counters<'a>(
         &mut self,
         name: &str,
@@ -404,12 +405,11 @@ impl Page {
         label: &'static str,
         counts: impl IntoIterator<Item = (&'a str, u64)>,
     ) {
-        let series = counts.into_iter();
-        let series = series.map(|(value, count)| (vec![(label, value.to_owned())], count));
+        let series = counts.into_iter().map(|(value, count)| (vec![(label, value.to_owned())], count));
         self.labelled_counters(name, help, series);
     }
 
-    /// One counter for each set of labels.
+    /// Registers one counter for each set of labels.
     fn labelled_counters(&mut self, name: &str, help: &str, series: impl Iterator<Item = (Labels, u64)>) {
         let family = Family::<Labels, Counter>::default();
         for (labels, count) in series {
@@ -420,7 +420,7 @@ impl Page {
 
     fn text(&self) -> String {
         let mut text = String::new();
-        // Writing to a String does not fail; should it ever, say so rather than show half a page.
+        // Writing to a `String` does not fail. Should it ever, an empty page is better than half of one.
         match encode(&mut text, &self.0) {
             Ok(()) => text,
             Err(_) => END.to_owned(),
@@ -428,7 +428,8 @@ impl Page {
     }
 }
 
-/// What these peers own together. One peer's share of an IPv6 pool alone can fill 64 bits.
+/// Returns the number of addresses that these peers own together. One peer's share of an IPv6 pool alone can fill 64
+/// bits.
 fn addresses<'a>(owners: impl Iterator<Item = &'a Owner>) -> u128 {
     owners.map(|owner| u128::from(owner.addresses)).sum()
 }
@@ -454,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nickname_cannot_break_the_page() {
+    fn special_characters_in_a_label_are_escaped() {
         let mut page = Page::new("weft");
         page.gauges("x", "Help", "peer", [("a\"\\\nb", 1)]);
         assert!(page.text().contains(r#"weft_x{peer="a\"\\\nb"} 1"#), "{}", page.text());

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use weft_api::report::{Overlay, Pending};
+use weft_api::report::Overlay;
 use weft_api::{Cidr, Report};
 
 use super::{Labels, Page, addresses, number, own_names};
 
-/// All of them, on a page of their own: their names have another prefix.
+/// Returns the metrics under Weave Net's names, on a page of their own because their prefix differs.
 pub(super) fn page(report: &Report, terminations: u64) -> Page {
     let mut page = Page::new("weave");
     connections(&mut page, report);
@@ -25,16 +25,14 @@ pub(super) fn page(report: &Report, terminations: u64) -> Page {
     let all = ipam.range.size() as f64;
     let size = ipam.range.size().min(i64::MAX as u128);
     page.gauge("max_ips", "Size of the range of addresses", size);
-    let gone = ipam.owners.iter().filter(|owner| !owner.reachable);
-    let gone = addresses(gone);
-    page.gauge("ipam_unreachable_count", "Number of addresses owned by unreachable peers", gone);
+    let unreachable = addresses(ipam.owners.iter().filter(|owner| !owner.reachable));
+    page.gauge("ipam_unreachable_count", "Number of addresses owned by unreachable peers", unreachable);
     page.0.register(
         "ipam_unreachable_percentage",
         "Percentage of all addresses owned by unreachable peers",
-        ConstGauge::new(gone as f64 / all * 100.0),
+        ConstGauge::new(unreachable as f64 / all * 100.0),
     );
-    let is_claim = |pending: &&Pending| pending.wants.parse::<Cidr>().is_ok();
-    let claims = ipam.pending.iter().filter(is_claim).count();
+    let claims = ipam.pending.iter().filter(|pending| pending.wants.parse::<Cidr>().is_ok()).count();
     page.gauge("ipam_pending_allocates", "Number of pending address requests", ipam.pending.len() - claims);
     page.gauge("ipam_pending_claims", "Number of pending claims to an address", claims);
     page

@@ -17,14 +17,14 @@ use weft_settings::{Password, Settings};
 use super::program::{is_service, same_again};
 use super::supervisor::{Demand, Restart, Supervisor};
 
-/// The variable that makes `weft launch` such a process, with the router's process id.
-const WATCHED: &str = "WEFT_WATCHED";
-const POLL: Duration = Duration::from_millis(200);
+/// The variable with the router's process id, which turns `weft launch` into the process that watches for its crash.
+const WATCHED_PID_VARIABLE: &str = "WEFT_WATCHED";
+const CRASH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SUPERVISOR: Supervisor = Supervisor {
     name: "the launch after a crash",
-    // A launch that succeeds leaves such a process beside the new router.
+    // A launch that succeeds starts a new watcher beside the new router.
     restart: Restart::OnFailure,
-    shortest_pause: POLL,
+    shortest_pause: CRASH_POLL_INTERVAL,
     longest_pause: Duration::from_secs(30),
 };
 
@@ -39,30 +39,36 @@ pub fn is_wanted(settings: &Settings) -> bool {
 /// The process cannot be started.
 pub fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
     let mut command = same_again(password);
-    command.env(WATCHED, router.to_string()).process_group(0);
+    command.env(WATCHED_PID_VARIABLE, router.to_string()).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().map(drop)
 }
 
-/// The router that this process was started to wait for, if it was.
+/// Returns the process id of the router that this process was started to watch, if any.
 pub fn watched() -> Option<u32> {
-    env::var(WATCHED).ok()?.parse().ok()
+    env::var(WATCHED_PID_VARIABLE).ok()?.parse().ok()
 }
 
 /// Waits for the end of the router, and launches another if it has crashed. That one logs why it cannot start.
 pub fn run(router: u32, socket: &Path, password: Option<&Password>) {
     while is_alive(router) {
-        thread::sleep(POLL);
+        thread::sleep(CRASH_POLL_INTERVAL);
     }
     // A successor may still be writing the PID file.
-    thread::sleep(POLL);
+    thread::sleep(CRASH_POLL_INTERVAL);
     SUPERVISOR.run(
         || if has_crashed(socket) { Demand::Now } else { Demand::Never },
-        || same_again(password).env_remove(WATCHED).env("WEFT_FOREGROUND", "false").env(AFTER_CRASH, "true").spawn(),
+        || {
+            same_again(password)
+                .env_remove(WATCHED_PID_VARIABLE)
+                .env("WEFT_FOREGROUND", "false")
+                .env(AFTER_CRASH, "true")
+                .spawn()
+        },
     );
 }
 
 fn has_crashed(socket: &Path) -> bool {
-    let noted = fs::read_to_string(socket.with_file_name("weft.pid")).unwrap_or_default();
-    noted.trim().parse().is_ok_and(|pid| !is_alive(pid))
+    let pid_text = fs::read_to_string(socket.with_file_name("weft.pid")).unwrap_or_default();
+    pid_text.trim().parse().is_ok_and(|pid| !is_alive(pid))
 }

@@ -14,16 +14,16 @@ use crate::log;
 pub const PASSWORD: &str = "WEFT_PASSWORD";
 /// The variable with an invitation, for `weft join`.
 pub const TOKEN: &str = "WEFT_TOKEN";
-/// A switch: its value, if it has one, is in the same word.
+/// The flag `--foreground`. It is a switch: its value, if it has one, is in the same argument.
 const FOREGROUND: &str = "--foreground";
 /// Environment variables that other processes must not inherit.
 const SECRETS: [&str; 2] = [PASSWORD, "NOTIFY_SOCKET"];
-/// Its contents were arguments of the first process, and some do not apply to the next.
-const ARGS: &str = "WEFT_ARGS";
+/// The variable with extra arguments. They were given to the first process, and some do not apply to the next.
+const ARGS_VARIABLE: &str = "WEFT_ARGS";
 
-/// Marks a router that `weft launch` has put into the background.
+/// The variable that marks a router that `weft launch` has put into the background.
 pub const DETACHED: &str = "WEFT_DETACHED";
-/// Marks a router that stands by.
+/// The variable that marks a router that was replaced and waits until it is needed again.
 pub const STANDING_BY: &str = "WEFT_STANDING_BY";
 
 /// The name of the router's systemd service.
@@ -35,35 +35,42 @@ pub const UNIT: &str = "weft.service";
 /// The program cannot be run.
 pub fn hide_password(settings: &Settings) -> anyhow::Result<()> {
     let given: Vec<_> = env::args_os().skip(1).collect();
-    let kept = without(&["--password"], &given);
-    let (Some(password), true) = (&settings.password, kept.len() < given.len()) else {
+    let kept = without_flags(&["--password"], &given);
+    let Some(password) = &settings.password else {
         return Ok(());
     };
-    let error =
-        Command::new("/proc/self/exe").arg0("weft").args(kept).env_remove(ARGS).env(PASSWORD, password.as_str()).exec();
+    if kept.len() == given.len() {
+        return Ok(());
+    }
+    let error = Command::new("/proc/self/exe")
+        .arg0("weft")
+        .args(kept)
+        .env_remove(ARGS_VARIABLE)
+        .env(PASSWORD, password.as_str())
+        .exec();
     Err(error).context("cannot start over without the password among the arguments")
 }
 
-/// This program with the same arguments, always in the foreground: a background run would restart itself forever. The
-/// password file may be a pipe that can be read only once, so its contents are passed on.
+/// Returns a command that runs this program with the same arguments, always in the foreground: a background run would
+/// restart itself forever. The password file may be a pipe that can be read only once, so its contents are passed on.
 pub fn same_again(password: Option<&Password>) -> Command {
     let given: Vec<_> = env::args_os().skip(1).collect();
     let mut command = Command::new("/proc/self/exe");
     command
         .arg0("weft")
-        .args(without(&["--password-file", FOREGROUND], &given))
+        .args(without_flags(&["--password-file", FOREGROUND], &given))
         .env("WEFT_FOREGROUND", "true")
         .env_remove("WEFT_PASSWORD_FILE")
         .env_remove(STANDING_BY)
-        // What systemd has passed is used up.
+        // The descriptors that systemd has passed are used up.
         .env_remove("LISTEN_PID")
-        .env_remove(ARGS)
+        .env_remove(ARGS_VARIABLE)
         .envs(password.map(|password| (PASSWORD, password.as_str())));
     command
 }
 
-/// This program with other arguments, as a process that may outlive us: it learns none of our secrets, and a Ctrl-C
-/// meant for us does not end it.
+/// Returns a command that runs this program with other arguments, as a process that may outlive the router. It inherits
+/// no secrets, and a Ctrl-C meant for the router does not stop it.
 pub(crate) fn companion<const N: usize>(words: [&str; N]) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("weft").args(words);
@@ -89,13 +96,13 @@ pub(crate) fn stand_by(password: Option<&Password>) -> anyhow::Error {
     anyhow::Error::from(error).context("cannot stand by")
 }
 
-/// Whether systemd runs this process, and listens to it.
+/// Returns whether systemd runs this process and accepts its notifications.
 pub fn is_service() -> bool {
     env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// The arguments without these flags and their values.
-fn without(flags: &[&str], arguments: &[OsString]) -> Vec<OsString> {
+/// Returns the arguments without these flags and their values.
+fn without_flags(flags: &[&str], arguments: &[OsString]) -> Vec<OsString> {
     let mut kept = Vec::new();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -120,21 +127,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_and_its_value_are_left_out() {
+    fn a_flag_is_removed_with_its_value() {
         let args = |list: &[&str]| list.iter().map(OsString::from).collect::<Vec<_>>();
         let given =
             args(&["launch", "--password", "x", "--password=y", "--password-file", "f", "h", "--", "--password", "z"]);
         let kept = args(&["launch", "--password-file", "f", "h", "--", "--password", "z"]);
-        assert_eq!(without(&["--password"], &given), kept);
+        assert_eq!(without_flags(&["--password"], &given), kept);
         let kept = args(&["launch", "--password", "x", "--password=y", "h", "--", "--password", "z"]);
-        assert_eq!(without(&["--password-file"], &given), kept);
+        assert_eq!(without_flags(&["--password-file"], &given), kept);
     }
 
     #[test]
-    fn the_background_process_is_in_the_foreground_itself() {
+    fn a_re_executed_router_always_runs_in_the_foreground() {
         for typed in ["--foreground", "--foreground=false", "--foreground=true"] {
             let given = ["launch", typed, "h1"].map(OsString::from);
-            assert_eq!(without(&[FOREGROUND], &given), ["launch", "h1"], "{typed}");
+            assert_eq!(without_flags(&[FOREGROUND], &given), ["launch", "h1"], "{typed}");
         }
         let command = same_again(None);
         let mut variables = command.get_envs();

@@ -1,4 +1,4 @@
-//! Waits for the end of a router that was told to stop.
+//! Waits for a router to exit after it was asked to stop.
 
 use std::time::Duration;
 
@@ -21,6 +21,6 @@ pub async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
     })
 }
 
-/// How long a router may take to stop: it notifies its peers and flushes its state.
+/// The time that a router has to stop: it notifies its peers and flushes its state.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_POLL: Duration = Duration::from_millis(50);

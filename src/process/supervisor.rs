@@ -10,28 +10,28 @@ use std::time::{Duration, Instant};
 use tracing::{debug, warn};
 use weft_wire::Backoff;
 
-/// How often a supervisor asks again whether its child is needed. Each check costs a few system calls.
-const POLL: Duration = Duration::from_secs(2);
+/// The interval at which a supervisor checks whether its child is needed. Each check costs a few system calls.
+const DEMAND_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The rules for one child process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Supervisor {
-    /// What the log calls the child.
+    /// The child's name in the log.
     pub(crate) name: &'static str,
     pub(crate) restart: Restart,
     pub(crate) shortest_pause: Duration,
-    /// The pause stops growing here. A child that has run for longer is back at the shortest pause.
+    /// The upper limit of the pause. A child that has run for longer than this resets the pause to the shortest.
     pub(crate) longest_pause: Duration,
 }
 
-/// After which exits a child is started again.
+/// The exits after which a child is started again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Restart {
     Always,
     OnFailure,
 }
 
-/// When a child that is not running should be started.
+/// The time at which a child that is not running should be started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Demand {
     Now,
@@ -60,7 +60,7 @@ impl Supervisor {
             match demand() {
                 Demand::Now => {}
                 Demand::Later => {
-                    thread::sleep(POLL);
+                    thread::sleep(DEMAND_POLL_INTERVAL);
                     continue;
                 }
                 Demand::Never => return,
@@ -76,7 +76,7 @@ impl Supervisor {
         }
     }
 
-    /// The pause after a run of this length, which counts towards the back-off.
+    /// Returns the pause after a run of this length. The run time is deducted from the back-off.
     fn pause(&self, backoff: &mut Backoff, run_time: Duration) -> Duration {
         if run_time > self.longest_pause {
             backoff.reset();
@@ -101,7 +101,7 @@ mod tests {
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     #[test]
-    fn the_pause_grows_until_the_child_lasts() {
+    fn the_restart_pause_doubles_and_resets_after_a_long_run() {
         let supervisor = supervisor(Restart::Always);
         let mut backoff = Backoff::doubling(supervisor.shortest_pause, supervisor.longest_pause);
         let pauses = [0, 0, 0, 3, 0, 9, 0].map(|run| supervisor.pause(&mut backoff, run * MILLISECOND).as_millis());

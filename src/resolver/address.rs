@@ -12,7 +12,7 @@ use weft_linux::switch::bridge::note_of;
 use weft_peer::Peer;
 use weft_wire::MacAddr;
 
-use super::Reach;
+use super::ClientNetworks;
 
 /// Reserves the address for the resolver by removing it from the bridges, where earlier versions put it. The default
 /// bridge keeps it only if weft may not create network namespaces.
@@ -35,8 +35,8 @@ pub(crate) async fn reserve(netlink: &Netlink, bridge: &str, addr: Ipv4Addr, poo
         .with_context(|| format!("cannot put the resolver's address {addr} on {bridge}"))
 }
 
-impl Reach {
-    /// The clients that must reach the resolver: containers in the peer's pools, on each of its bridges.
+impl ClientNetworks {
+    /// Returns the clients that must reach the resolver: containers in the peer's pools, on each of its bridges.
     pub(crate) fn of(peer: &Peer) -> Self {
         Self {
             bridges: peer
@@ -50,14 +50,14 @@ impl Reach {
     }
 }
 
-/// The resolver's address is an IPv4 address, so containers of other pools do not ask there, or from another
-/// address.
+/// Returns the IPv4 pools. The resolver's address is IPv4, so containers of other pools do not query it, or do so from
+/// another address.
 fn ipv4(pools: &[Cidr]) -> Vec<Cidr> {
     pools.iter().copied().filter(|pool| pool.addr().is_ipv4()).collect()
 }
 
-/// The resolver's MAC, which is locally administered. It is derived from the bridge's MAC because containers cache it,
-/// so it must survive router restarts.
+/// Returns the resolver's MAC, which is locally administered. It is derived from the bridge's MAC because containers
+/// cache it, so it must survive router restarts.
 fn mac(bridge: MacAddr) -> MacAddr {
     let mut bytes = bridge.to_bytes();
     bytes[0] = (bytes[0] ^ 0x40) | 0x02;

@@ -15,17 +15,17 @@ pub(crate) struct AddressNetworks {
 }
 
 impl AddressNetworks {
-    /// Where addresses are at present.
+    /// Creates a snapshot of the networks that addresses are in.
     pub(crate) fn new(bindings: BindingView, networks: &Networks) -> Self {
         let keys = std::iter::once(&NetworkKey::Default).chain(networks.keys());
         let numbered = keys.filter_map(|key| Some((key.clone(), networks.number(key)?)));
         Self { bindings, networks: numbered.collect() }
     }
 
-    /// Whether an address is known to be in other networks than this one only.
-    pub(crate) fn is_elsewhere(&self, asker: &NetworkKey, addr: IpAddr) -> bool {
-        let has = |number: &Network| self.bindings.holder(*number, addr).is_some();
-        // Most are in the asker's own network, and there may be many others.
-        !self.networks.get(asker).is_some_and(has) && self.networks.values().any(has)
+    /// Returns whether an address is known only in networks other than the client's.
+    pub(crate) fn is_elsewhere(&self, client_network: &NetworkKey, addr: IpAddr) -> bool {
+        let has_address = |number: &Network| self.bindings.holder(*number, addr).is_some();
+        // Most addresses are in the client's own network, and there may be many other networks.
+        !self.networks.get(client_network).is_some_and(has_address) && self.networks.values().any(has_address)
     }
 }

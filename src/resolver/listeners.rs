@@ -25,15 +25,15 @@ use weft_linux::{Netlink, NetlinkError};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::StartError;
-use super::service::{Mode, Origin, Service};
-use super::sockets::Pair;
+use super::service::{ArrivalNetwork, Mode, Service};
+use super::sockets::SocketPair;
 
 /// The clients that must be able to reach the resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reach {
-    /// Each bridge of ours, and the network it is of.
+pub(crate) struct ClientNetworks {
+    /// The network of each of weft's bridges, by the bridge's name.
     pub bridges: BTreeMap<String, Arc<NetworkKey>>,
-    /// The resolver's MAC there.
+    /// The resolver's MAC on those bridges.
     pub mac: MacAddr,
     /// The IPv4 address pools.
     pub pools: Vec<Cidr>,
@@ -43,62 +43,62 @@ pub(crate) struct Reach {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Plan {
     pub(super) number: u64,
-    pub(super) reach: Reach,
+    pub(super) clients: ClientNetworks,
 }
 
-/// The result of a check.
+/// The result of reconciling the listeners with one plan.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct CheckResult {
     /// The number of the plan that was checked.
     pub(super) number: u64,
-    /// Messages about what does not work.
-    pub(super) trouble: Vec<String>,
+    /// A message for each listener that does not work.
+    pub(super) faults: Vec<String>,
 }
 
-/// All places where the resolver listens.
-pub(super) struct Places {
-    means: Means,
-    way: Way,
+/// All of the resolver's listeners.
+pub(super) struct Listeners {
+    context: ListenerContext,
+    mode: ListenMode,
     /// Additional host addresses to listen on; `None` until listening succeeds.
     also: BTreeMap<SocketAddr, Option<JoinSet<()>>>,
-    /// Redirects queries for those of them that are on bridges to the station, past the host's input rules.
+    /// The rules that redirect queries for additional addresses on bridges to the station, past the host's input rules.
     redirection: Redirection,
 }
 
 /// Resources shared by all listeners.
-struct Means {
+struct ListenerContext {
     service: Arc<Service>,
     netlink: Netlink,
     listen: SocketAddrV4,
 }
 
-enum Way {
-    /// Nobody else has the address.
+enum ListenMode {
+    /// This host does not have the resolver's address, so stations own it.
     Stations(Stations),
-    /// This host has it.
+    /// This host has the resolver's address, and listens like any other program.
     Host {
-        /// For whoever reaches the address.
+        /// The tasks that serve queries from any link.
         _everywhere: JoinSet<()>,
-        /// For containers at each bridge, by the bridge's number: so a question's answer leaves by the bridge
-        /// the question came in by, where several networks have one subnet.
+        /// The tasks that serve each bridge, by its link index. A reply thus leaves by the bridge that its query
+        /// arrived on, even if several networks have the same subnet.
         bridges: BTreeMap<u32, JoinSet<()>>,
     },
 }
 
 struct Stations {
-    places: BTreeMap<Side, Place>,
+    served: BTreeMap<Side, ServedStation>,
     untracked: Untracked,
 }
 
 /// A station and the tasks that serve it.
-struct Place {
+struct ServedStation {
     station: Station,
-    network: Origin,
-    /// The sockets, and with them the station, are there as long as these.
+    network: ArrivalNetwork,
+    /// The tasks that own the sockets, and so keep the station alive.
     _tasks: JoinSet<()>,
 }
 
-impl Places {
+impl Listeners {
     /// Determines how to listen. Call on the runtime that will serve the sockets.
     ///
     /// # Errors
@@ -109,33 +109,34 @@ impl Places {
         also_listen: Vec<SocketAddr>,
     ) -> Result<Self, StartError> {
         let netlink = Netlink::new()?;
-        let means = Means { service, netlink, listen };
-        let way = match means.host_has_address().await? {
-            true => means.listen_as_host()?,
-            false => Way::Stations(Stations { places: BTreeMap::new(), untracked: Untracked::start(*listen.ip()) }),
+        let context = ListenerContext { service, netlink, listen };
+        let mode = if context.host_has_address().await? {
+            context.listen_as_host()?
+        } else {
+            ListenMode::Stations(Stations { served: BTreeMap::new(), untracked: Untracked::start(*listen.ip()) })
         };
         let also = also_listen.into_iter().map(|address| (address, None));
-        Ok(Self { means, way, also: also.collect(), redirection: Redirection::start() })
+        Ok(Self { context, mode, also: also.collect(), redirection: Redirection::start() })
     }
 
     /// Maintains all listeners until the resolver is dropped.
-    pub(super) async fn keep(mut self, mut plans: watch::Receiver<Plan>, found: watch::Sender<Found>) {
+    pub(super) async fn maintain(mut self, mut plans: watch::Receiver<Plan>, results: watch::Sender<CheckResult>) {
         loop {
-            let service = &self.means.service;
-            // Links and tables are the other router's meanwhile.
+            let service = &self.context.service;
+            // During a handover, links and tables belong to the other router.
             tokio::select! {
                 () = service.until(|mode| mode == Mode::Serving) => {}
                 () = async { while plans.changed().await.is_ok() {} } => break,
             }
-            let Plan { number, reach } = plans.borrow_and_update().clone();
-            let trouble = self.look(&reach).await;
-            let before = found.send_replace(Found { number, trouble: trouble.clone() });
-            for new in trouble.iter().filter(|t| !before.trouble.contains(t)) {
+            let Plan { number, clients } = plans.borrow_and_update().clone();
+            let faults = self.reconcile(&clients).await;
+            let before = results.send_replace(CheckResult { number, faults: faults.clone() });
+            for new in faults.iter().filter(|fault| !before.faults.contains(fault)) {
                 warn!("{new}");
             }
             tokio::select! {
                 changed = plans.changed() => if changed.is_err() { break },
-                () = sleep(CHECK_INTERVAL) => {}
+                () = sleep(LISTENER_CHECK_INTERVAL) => {}
                 () = self.disturbed() => {}
             }
         }
@@ -147,198 +148,205 @@ impl Places {
 
     /// Waits until another program may have changed one of the resolver's nftables tables.
     async fn disturbed(&mut self) {
-        match &mut self.way {
-            Way::Stations(stations) => tokio::select! {
+        match &mut self.mode {
+            ListenMode::Stations(stations) => tokio::select! {
                 () = stations.untracked.disturbed() => {}
                 () = self.redirection.disturbed() => {}
             },
-            Way::Host { .. } => self.redirection.disturbed().await,
+            ListenMode::Host { .. } => self.redirection.disturbed().await,
         }
         // A firewall's reload is a burst of changes.
         sleep(Duration::from_millis(100)).await;
     }
 
     /// Reconciles all listeners and returns what failed.
-    async fn look(&mut self, reach: &Reach) -> Vec<String> {
-        let means = &self.means;
-        let mut trouble = Vec::new();
-        if let Way::Stations(_) = self.way {
-            if means.host_has_address().await.unwrap_or(false) {
+    async fn reconcile(&mut self, clients: &ClientNetworks) -> Vec<String> {
+        let context = &self.context;
+        let mut faults = Vec::new();
+        if let ListenMode::Stations(_) = self.mode {
+            if context.host_has_address().await.unwrap_or(false) {
                 // As when a host gets its address after weft has started.
-                match means.listen_as_host() {
-                    Ok(way) => self.way = way,
-                    Err(error) => trouble.push(error.to_string()),
+                match context.listen_as_host() {
+                    Ok(mode) => self.mode = mode,
+                    Err(error) => faults.push(error.to_string()),
                 }
             }
         }
-        trouble.extend(match &mut self.way {
-            Way::Stations(stations) => means.keep_stations(stations, reach).await,
-            Way::Host { bridges, .. } => means.keep_bridges(bridges, reach).await,
+        faults.extend(match &mut self.mode {
+            ListenMode::Stations(stations) => context.reconcile_stations(stations, clients).await,
+            ListenMode::Host { bridges, .. } => context.reconcile_bridges(bridges, clients).await,
         });
         for (address, tasks) in self.also.iter_mut().filter(|(_, tasks)| tasks.is_none()) {
-            match means.listen_at(*address, None) {
+            match context.listen_at(*address, None) {
                 Ok(listening) => *tasks = Some(listening),
-                Err(error) => trouble.push(format!("--dns-also-listen {address}: {error}")),
+                Err(error) => faults.push(format!("--dns-also-listen {address}: {error}")),
             }
         }
         if !self.also.is_empty() {
-            let is_beside = matches!(&self.way, Way::Stations(all) if all.places.contains_key(&Side::Host));
-            // Where it could not listen, another server may.
-            let ours = self.also.iter().filter(|(_, tasks)| tasks.is_some());
-            let asked = ours.map(|(address, _)| *address).filter(|_| is_beside);
-            let asked: Vec<SocketAddr> = asked.collect();
-            let redirection = &mut self.redirection;
-            redirection.keep(&means.netlink, *means.listen.ip(), &asked).await;
+            let has_host_station =
+                matches!(&self.mode, ListenMode::Stations(stations) if stations.served.contains_key(&Side::Host));
+            // At an address where the resolver could not listen, another server may.
+            let mut redirected = Vec::new();
+            if has_host_station {
+                redirected.extend(self.also.iter().filter(|(_, tasks)| tasks.is_some()).map(|(address, _)| *address));
+            }
+            self.redirection.keep(&context.netlink, *context.listen.ip(), &redirected).await;
         }
-        trouble
+        faults
     }
 }
 
-impl Means {
-    /// Whether this host itself would take a packet to where we should listen.
+impl ListenerContext {
+    /// Returns whether this host itself would receive a packet sent to the resolver's address.
     async fn host_has_address(&self) -> Result<bool, NetlinkError> {
         let own = self.netlink.all_addresses().await?;
         let ip = *self.listen.ip();
         Ok(ip.is_loopback() || ip.is_unspecified() || own.iter().any(|own| own.addr() == ip))
     }
 
-    fn listen_as_host(&self) -> Result<Way, StartError> {
-        Ok(Way::Host { _everywhere: self.listen_at(self.listen.into(), None)?, bridges: BTreeMap::new() })
+    fn listen_as_host(&self) -> Result<ListenMode, StartError> {
+        Ok(ListenMode::Host { _everywhere: self.listen_at(self.listen.into(), None)?, bridges: BTreeMap::new() })
     }
 
-    /// Listens at an address of this host, for what comes in by one bridge or by any link.
+    /// Listens at an address of this host, on one bridge or on all links.
     fn listen_at(
         &self,
         address: SocketAddr,
         bridge: Option<(&String, &Arc<NetworkKey>)>,
     ) -> Result<JoinSet<()>, StartError> {
-        let (all, link) = (&self.service.sockets, bridge.map(|(link, _)| link.as_str()));
+        let registry = &self.service.sockets;
+        let link = bridge.map(|(link, _)| link.as_str());
         let name = format!("{address} on {} ", link.unwrap_or("*"));
-        let sockets = match Pair::inherit(all, &name).pop() {
+        let sockets = match SocketPair::inherit(registry, &name).pop() {
             Some((_, sockets)) => sockets,
-            None => Pair::open(address, link)?,
+            None => SocketPair::open(address, link)?,
         };
-        let sockets = sockets.keep(all, &name).map_err(StartError::Thread)?;
+        let sockets = sockets.keep(registry, &name).map_err(StartError::Thread)?;
         let network = bridge.map(|(_, network)| network.clone());
         let mut tasks = JoinSet::new();
-        let served = self.service.serve(sockets, network, &mut tasks);
-        served.map_err(StartError::Thread)?;
+        self.service.serve(sockets, network, &mut tasks).map_err(StartError::Thread)?;
         Ok(tasks)
     }
 
-    async fn keep_bridges(&self, bridges: &mut BTreeMap<u32, JoinSet<()>>, reach: &Reach) -> Vec<String> {
-        let mut trouble = Vec::new();
-        if let Err(error) = self.keep_address(reach).await {
-            trouble.push(format!("containers of some networks or address ranges get no DNS answers: {error}"));
+    async fn reconcile_bridges(
+        &self,
+        bridges: &mut BTreeMap<u32, JoinSet<()>>,
+        clients: &ClientNetworks,
+    ) -> Vec<String> {
+        let mut faults = Vec::new();
+        if let Err(error) = self.reconcile_address(clients).await {
+            faults.push(format!("containers of some networks or address ranges get no DNS answers: {error}"));
         }
-        let mut there = BTreeMap::new();
-        for bridge in &reach.bridges {
+        let mut present = BTreeMap::new();
+        for bridge in &clients.bridges {
             if let Ok(index) = self.netlink.link_index(bridge.0).await {
-                there.insert(index, bridge);
+                present.insert(index, bridge);
             }
         }
-        bridges.retain(|index, _| there.contains_key(index));
-        for (index, bridge) in there {
-            if let btree_map::Entry::Vacant(place) = bridges.entry(index) {
+        bridges.retain(|index, _| present.contains_key(index));
+        for (index, bridge) in present {
+            if let btree_map::Entry::Vacant(entry) = bridges.entry(index) {
                 match self.listen_at(self.listen.into(), Some(bridge)) {
-                    Ok(tasks) => drop(place.insert(tasks)),
-                    Err(error) => trouble.push(error.to_string()),
+                    Ok(tasks) => drop(entry.insert(tasks)),
+                    Err(error) => faults.push(error.to_string()),
                 }
             }
         }
-        trouble
+        faults
     }
 
     /// Keeps the address on the bridges, and the routes for replies.
-    async fn keep_address(&self, reach: &Reach) -> Result<(), BridgeError> {
-        let bridges: Vec<&str> = reach.bridges.keys().map(String::as_str).collect();
+    async fn reconcile_address(&self, clients: &ClientNetworks) -> Result<(), BridgeError> {
+        let bridges: Vec<&str> = clients.bridges.keys().map(String::as_str).collect();
         let addr = *self.listen.ip();
         if bridges.is_empty() || addr.is_unspecified() || addr.is_loopback() {
             return Ok(());
         }
-        if is_in_place(&self.netlink, &bridges, addr, &reach.pools).await? {
+        if is_in_place(&self.netlink, &bridges, addr, &clients.pools).await? {
             return Ok(());
         }
-        dns_address(&self.netlink, &bridges, addr, &reach.pools).await
+        dns_address(&self.netlink, &bridges, addr, &clients.pools).await
     }
 
-    async fn keep_stations(&self, stations: &mut Stations, reach: &Reach) -> Vec<String> {
-        let mut trouble = Vec::new();
-        let Stations { places, untracked } = stations;
-        untracked.set(&reach.bridges.keys().cloned().collect()).await;
-        let wanted = sides(reach);
-        places.retain(|side, place| wanted.get(side) == Some(&place.network));
+    async fn reconcile_stations(&self, stations: &mut Stations, clients: &ClientNetworks) -> Vec<String> {
+        let mut faults = Vec::new();
+        let Stations { served, untracked } = stations;
+        untracked.set(&clients.bridges.keys().cloned().collect()).await;
+        let wanted = sides(clients);
+        served.retain(|side, entry| wanted.get(side) == Some(&entry.network));
         for (side, network) in wanted {
-            let askers = askers(&side);
-            if let Some(place) = places.get(&side) {
-                if place.station.is_reachable(&self.netlink).await {
+            let affected = describe_clients(&side);
+            if let Some(entry) = served.get(&side) {
+                if entry.station.is_reachable(&self.netlink).await {
                     continue;
                 }
-                info!("{askers} could no longer reach the resolver: recreating its link");
-                places.remove(&side);
+                info!("{affected} could no longer reach the resolver: recreating its link");
+                served.remove(&side);
             }
-            match self.open(side.clone(), network, reach.mac).await {
-                Ok(place) => drop(places.insert(side, place)),
-                Err(error) => trouble.push(format!("{askers} cannot ask for names: {error:#}")),
+            match self.open(side.clone(), network, clients.mac).await {
+                Ok(entry) => drop(served.insert(side, entry)),
+                Err(error) => faults.push(format!("{affected} cannot ask for names: {error:#}")),
             }
         }
-        trouble
+        faults
     }
 
     /// Creates and serves a station. Containers cannot specify a port, so it always listens on the standard one,
     /// whatever else is configured.
-    async fn open(&self, side: Side, network: Origin, mac: MacAddr) -> anyhow::Result<Place> {
+    async fn open(&self, side: Side, network: ArrivalNetwork, mac: MacAddr) -> anyhow::Result<ServedStation> {
         let addr = *self.listen.ip();
-        let ports = BTreeSet::from([self.listen.port(), PORT]);
-        let (all, prefix) = (
-            &self.service.sockets,
-            match &side {
-                Side::Host => "station host ".to_owned(),
-                Side::Bridge(bridge) => format!("station on {bridge} "),
-            },
-        );
+        let ports = BTreeSet::from([self.listen.port(), DNS_PORT]);
+        let registry = &self.service.sockets;
+        let prefix = match &side {
+            Side::Host => "station host ".to_owned(),
+            Side::Bridge(bridge) => format!("station on {bridge} "),
+        };
         let wanted: Vec<SocketAddr> = ports.into_iter().map(|port| (addr, port).into()).collect();
-        let (links, inherited): (Vec<_>, Vec<_>) = Pair::inherit(all, &prefix).into_iter().unzip();
+        let (links, inherited): (Vec<_>, Vec<_>) = SocketPair::inherit(registry, &prefix).into_iter().unzip();
         let station = match links.first().and_then(|name| name.split(' ').next()) {
             Some(link) => {
-                let found = inherited.iter().filter_map(|pair| pair.udp.local_addr().ok());
-                Station::inherit(&self.netlink, link, side.clone(), addr, found.eq(wanted.clone())).await
+                let addresses = inherited.iter().filter_map(|pair| pair.udp.local_addr().ok());
+                Station::inherit(&self.netlink, link, side.clone(), addr, addresses.eq(wanted.clone())).await
             }
             None => None,
         };
         let (station, sockets) = match station {
             Some(station) => (station, Ok(inherited)),
             None => {
-                let listen = move || wanted.into_iter().map(|at| Pair::open(at, None)).collect();
+                let listen = move || wanted.into_iter().map(|at| SocketPair::open(at, None)).collect();
                 Station::open(side, addr, mac, listen).await?
             }
         };
         let mut tasks = JoinSet::new();
         for (number, sockets) in sockets?.into_iter().enumerate() {
-            let sockets = sockets.keep(all, &format!("{prefix}{} {number}", station.link()))?;
+            let sockets = sockets.keep(registry, &format!("{prefix}{} {number}", station.link()))?;
             self.service.serve(sockets, network.clone(), &mut tasks)?;
         }
-        Ok(Place { station, network, _tasks: tasks })
+        Ok(ServedStation { station, network, _tasks: tasks })
     }
 }
 
-/// From where the resolver is to be reached, and the network that is there.
-fn sides(reach: &Reach) -> BTreeMap<Side, Origin> {
-    let bridges = reach.bridges.iter();
-    let bridges = bridges.map(|(bridge, key)| (Side::Bridge(bridge.clone()), Some(key.clone())));
-    let host = (!reach.bridges.is_empty()).then_some((Side::Host, None));
-    bridges.chain(host).collect()
+/// Returns the sides from which the resolver must be reachable, each with its network.
+fn sides(clients: &ClientNetworks) -> BTreeMap<Side, ArrivalNetwork> {
+    let mut sides = BTreeMap::new();
+    for (bridge, network) in &clients.bridges {
+        sides.insert(Side::Bridge(bridge.clone()), Some(network.clone()));
+    }
+    if !sides.is_empty() {
+        sides.insert(Side::Host, None);
+    }
+    sides
 }
 
-/// A description of the clients on this side.
-fn askers(side: &Side) -> String {
+/// Describes the clients on one side, for messages.
+fn describe_clients(side: &Side) -> String {
     match side {
         Side::Host => "this host and containers on Docker's own bridges".to_owned(),
         Side::Bridge(bridge) => format!("containers at the bridge {bridge}"),
     }
 }
 
-/// Where DNS clients ask.
-const PORT: u16 = 53;
-/// How often it is checked that containers reach the resolver.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The standard DNS port, which containers always use.
+const DNS_PORT: u16 = 53;
+/// The interval at which the listeners are checked and repaired.
+const LISTENER_CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,7 +6,7 @@
 //!
 //! The resolver has its own thread, so a flood of queries does not delay the event loop, and the event loop does not delay queries.
 //!
-//! `listeners` decides where to listen, `sockets` opens those places, `service` serves queries, `upstream` queries the upstream servers,
+//! `listeners` decides where to listen, `sockets` opens the sockets, `service` serves queries, `upstream` queries the upstream servers,
 //! `quota` enforces the limits, and `address_networks` picks the addresses that a client can reach.
 
 pub(crate) mod address;
@@ -37,8 +37,8 @@ use weft_linux::NetlinkError;
 use weft_linux::system::executor;
 
 pub(crate) use self::address_networks::AddressNetworks;
-pub(crate) use self::listeners::Reach;
-use self::listeners::{Found, Places, Plan};
+pub(crate) use self::listeners::ClientNetworks;
+use self::listeners::{CheckResult, Listeners, Plan};
 pub(crate) use self::outcome::Outcome;
 use self::service::{Mode, Service};
 use crate::handover::Sockets;
@@ -50,75 +50,79 @@ pub(crate) struct DnsConfig {
     pub domain: Domain,
     /// The address containers ask, on every host's bridge.
     pub listen: SocketAddrV4,
-    /// Addresses that the host has.
+    /// Further addresses of the host to listen at (`--dns-also-listen`).
     pub also_listen: Vec<SocketAddr>,
-    /// How long clients may keep an answer, in seconds.
+    /// The time for which clients may cache an answer, in seconds.
     pub ttl: u32,
     /// The file that lists the upstream servers.
     pub resolv_conf: PathBuf,
-    /// How long each of them has to reply.
+    /// The time that each upstream server has to reply.
     pub fallback_timeout: Duration,
 }
 
 impl DnsConfig {
-    /// The resolver's address without its port.
+    /// Returns the resolver's address without its port.
     pub(crate) fn address(&self) -> Ipv4Addr {
         *self.listen.ip()
     }
 }
 
-/// The running service; it ends when this is dropped.
+/// A handle to the running resolver, which stops when the handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     service: Arc<Service>,
     plan: watch::Sender<Plan>,
-    found: watch::Receiver<Found>,
+    results: watch::Receiver<CheckResult>,
 }
 
 impl Resolver {
     /// Starts the resolver, which answers from what `table` holds at each query. Containers reach it once it
-    /// knows where they are ([`Resolver::set_reach`]).
+    /// knows where they are ([`Resolver::set_client_networks`]).
     pub(crate) fn start(
         config: DnsConfig,
         table: Arc<ArcSwap<NameTable>>,
         sockets: Sockets,
     ) -> Result<Self, StartError> {
-        let (listen, also_listen) = (config.listen, config.also_listen.clone());
+        let listen = config.listen;
+        let also_listen = config.also_listen.clone();
         let service = Arc::new(Service::new(config, table, sockets)?);
         let (plan, plans) = watch::channel(Plan::default());
-        let (findings, found) = watch::channel(Found::default());
+        let (results_sender, results) = watch::channel(CheckResult::default());
         let (started, outcome) = mpsc::channel();
-        let of_thread = service.clone();
-        let run = move || {
-            let runtime = match executor::new() {
-                Ok(runtime) => runtime,
-                Err(error) => return drop(started.send(Err(StartError::Thread(error)))),
-            };
-            runtime.block_on(async {
-                match Places::new(of_thread, listen, also_listen).await {
-                    Ok(places) => {
-                        let _ = started.send(Ok(()));
-                        places.keep(plans, findings).await;
+        let thread_service = service.clone();
+        thread::Builder::new()
+            .name("weft-dns".to_owned())
+            .spawn(move || {
+                let runtime = match executor::new() {
+                    Ok(runtime) => runtime,
+                    Err(error) => {
+                        let _ = started.send(Err(StartError::Thread(error)));
+                        return;
                     }
-                    Err(error) => drop(started.send(Err(error))),
-                }
-            });
-        };
-        let thread = thread::Builder::new().name("weft-dns".to_owned());
-        thread.spawn(run).map_err(StartError::Thread)?;
-        let broke_off = |_| StartError::Thread(io::ErrorKind::BrokenPipe.into());
-        outcome.recv().map_err(broke_off)??;
-        Ok(Self { service, plan, found })
+                };
+                runtime.block_on(async {
+                    match Listeners::new(thread_service, listen, also_listen).await {
+                        Ok(listeners) => {
+                            let _ = started.send(Ok(()));
+                            listeners.maintain(plans, results_sender).await;
+                        }
+                        Err(error) => drop(started.send(Err(error))),
+                    }
+                });
+            })
+            .map_err(StartError::Thread)?;
+        outcome.recv().map_err(|_| StartError::Thread(io::ErrorKind::BrokenPipe.into()))??;
+        Ok(Self { service, plan, results })
     }
 
-    /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried. Returns
-    /// whether they are other than before.
-    pub(crate) fn set_reach(&self, reach: Reach) -> bool {
+    /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried.
+    /// Returns whether they have changed.
+    pub(crate) fn set_client_networks(&self, clients: ClientNetworks) -> bool {
         let is_new = self.plan.send_if_modified(|plan| {
-            let changed = plan.reach != reach;
+            let changed = plan.clients != clients;
             if changed {
                 plan.number += 1;
-                plan.reach = reach;
+                plan.clients = clients;
             }
             changed
         });
@@ -126,32 +130,32 @@ impl Resolver {
         is_new
     }
 
-    /// Whether the resolver has processed the latest plan, or has ended.
+    /// Returns whether the resolver has processed the latest plan, or has stopped.
     pub(crate) fn is_settled(&self) -> bool {
         let number = self.plan.borrow().number;
-        self.found.has_changed().is_err() || self.found.borrow().number >= number
+        self.results.has_changed().is_err() || self.results.borrow().number >= number
     }
 
     /// Waits briefly until the latest plan has been applied or attempted.
-    pub(crate) fn reached(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn plan_applied(&self) -> impl Future<Output = ()> + use<> {
         let number = self.plan.borrow().number;
-        let mut found = self.found.clone();
+        let mut results = self.results.clone();
         async move {
             // Names are not worth a longer wait.
-            let _ = timeout(LISTEN_TIMEOUT, found.wait_for(|found| found.number >= number)).await;
+            let _ = timeout(LISTEN_TIMEOUT, results.wait_for(|result| result.number >= number)).await;
         }
     }
 
     /// Stops the service and waits briefly for it to shut down.
     pub(crate) async fn end(self) {
-        let Self { plan, mut found, .. } = self;
+        let Self { plan, mut results, .. } = self;
         drop(plan);
-        let ended = async { while found.changed().await.is_ok() {} };
+        let ended = async { while results.changed().await.is_ok() {} };
         let _ = timeout(LISTEN_TIMEOUT, ended).await;
     }
 
-    /// Reads no more queries, and waits for the answers to those that it has read. What leads queries to the resolver
-    /// stays if the successor `is_running`.
+    /// Stops reading queries, and waits for the answers to those already read. The links and rules that lead queries to
+    /// the resolver stay if the successor `is_running`.
     pub(crate) async fn hand_over(self, is_running: bool) {
         self.service.mode.send_replace(Mode::Draining);
         let _ = timeout(DRAIN_TIMEOUT, self.service.busy.closed()).await;
@@ -162,7 +166,7 @@ impl Resolver {
         }
     }
 
-    /// Replaces the names that it answers from. While `more_are_awaited`, a query for any other waits.
+    /// Replaces the name table. While `more_are_awaited`, a query for an unknown name waits.
     pub(crate) fn set_names(&self, names: NameTable, more_are_awaited: bool) {
         self.service.table.store(Arc::new(names));
         self.service.awaits_names.store(more_are_awaited, Ordering::SeqCst);
@@ -178,16 +182,16 @@ impl Resolver {
         self.service.clients.store(Arc::new(clients));
     }
 
-    /// Which clients currently cannot reach the resolver, and why.
-    pub(crate) fn trouble(&self) -> Vec<String> {
-        if self.found.has_changed().is_err() {
+    /// Returns a message for each group of clients that currently cannot reach the resolver.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        if self.results.has_changed().is_err() {
             return vec!["the resolver has ended: start weft again".to_owned()];
         }
-        self.found.borrow().trouble.clone()
+        self.results.borrow().faults.clone()
     }
 
-    /// The warning that no upstream server answers, if so.
-    pub(crate) fn upstream_trouble(&self) -> Option<String> {
+    /// Returns a warning if no upstream server answers.
+    pub(crate) fn upstream_warning(&self) -> Option<String> {
         let servers: Vec<String> =
             self.service.upstream.all_failing()?.iter().map(|server| server.ip().to_string()).collect();
         Some(format!(
@@ -196,19 +200,18 @@ impl Resolver {
         ))
     }
 
-    /// The upstream servers, in the order they are queried.
+    /// Returns the upstream servers, in the order they are queried.
     pub(crate) fn upstream(&self) -> Vec<SocketAddr> {
         self.service.upstream.servers().to_vec()
     }
 
-    /// How many queries ended in each way since the start.
+    /// Returns the number of queries with each outcome since the start.
     pub(crate) fn counters(&self) -> impl Iterator<Item = (Outcome, u64)> {
-        let count = |outcome| (outcome, self.service.counters.count(outcome));
-        Outcome::ALL.into_iter().map(count)
+        Outcome::ALL.into_iter().map(|outcome| (outcome, self.service.counters.count(outcome)))
     }
 }
 
-/// Why the resolver does not run.
+/// The reason why the resolver cannot start.
 #[derive(Debug, Error)]
 pub(crate) enum StartError {
     /// An address that cannot be listened on.
@@ -227,7 +230,7 @@ pub(crate) enum StartError {
     /// The system gave no random bytes.
     #[error("the system provides no random numbers")]
     Randomness(#[source] getrandom::Error),
-    /// No thread, or no runtime on it.
+    /// The resolver's thread or its runtime cannot be created.
     #[error("cannot start a thread for DNS: {0}")]
     Thread(#[source] io::Error),
     /// The kernel does not say which addresses this host has.
@@ -236,30 +239,30 @@ pub(crate) enum StartError {
 }
 
 fn remedy(error: &io::Error, address: SocketAddr) -> String {
-    let is = |kind| error.kind() == kind;
-    if is(io::ErrorKind::AddrInUse) && is_link_local(address.ip()) {
+    let kind = error.kind();
+    if kind == io::ErrorKind::AddrInUse && is_link_local(address.ip()) {
         "another DNS server of this host has that address, and without the capability CAP_SYS_ADMIN weft cannot run alongside it: run weft as root, or its container with `--cap-add SYS_ADMIN`".to_owned()
-    } else if is(io::ErrorKind::AddrInUse) {
+    } else if kind == io::ErrorKind::AddrInUse {
         format!(
             "another DNS server of this host has that address: leave --dns-listen-address out, and weft has one of its own beside it; or give another port, such as {}:5353",
             address.ip()
         )
-    } else if is(io::ErrorKind::PermissionDenied) {
+    } else if kind == io::ErrorKind::PermissionDenied {
         "ports below 1024 need root or CAP_NET_BIND_SERVICE: run weft as root".to_owned()
     } else {
         "give an address of this host with --dns-listen-address".to_owned()
     }
 }
 
-/// Whether the address is IPv4 link-local, which no host has by default.
+/// Returns whether an address is IPv4 link-local, which no host has by default.
 fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.is_link_local())
 }
 
-/// How long the event loop waits until the resolver listens on a new bridge, or has ended.
+/// The longest wait for the resolver to listen on a new bridge, or to stop.
 const LISTEN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a router that was replaced waits for upstream servers.
+/// The time that a replaced router waits for upstream servers to answer the queries it has read.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]

@@ -1,25 +1,25 @@
-//! How queries end, and how many ended in each way.
+//! The outcomes of DNS queries, and a counter for each.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use weft_dns::Verdict;
 
 weft_wire::labelled! {
-    /// How a query ended; the metric's label.
+    /// The outcome of a DNS query, which is also the metric's label.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) enum Outcome {
         /// Answered from the name table.
         Found = "found",
-        /// A name of ours without a record of that type.
+        /// The name exists in weft's domain, but has no record of that type.
         NoData = "no_data",
-        /// A name that would be ours, but nobody has it.
+        /// The name is in weft's domain, but does not exist.
         NoName = "no_name",
-        /// Not something we answer: malformed, a zone transfer.
+        /// The query is malformed or unsupported, such as a zone transfer.
         Refused = "refused",
         /// An upstream server replied.
         Forwarded = "forwarded",
         /// No upstream server replied.
-        Unanswered = "unanswered",
+        JoinError = "unanswered",
         /// Not forwarded, because too many queries wait for upstream servers.
         Overload = "overload",
         /// Not a query.
@@ -38,17 +38,17 @@ impl From<Verdict> for Outcome {
     }
 }
 
-/// One number for each [`Outcome`].
+/// A counter for each [`Outcome`].
 #[derive(Debug, Default)]
 pub(super) struct Counters([AtomicU64; Outcome::ALL.len()]);
 
 impl Counters {
-    /// How many ended like this.
+    /// Returns the number of queries with this outcome.
     pub(super) fn count(&self, outcome: Outcome) -> u64 {
         self.0[outcome as usize].load(Ordering::Relaxed)
     }
 
-    /// One more ended like this.
+    /// Counts one query with this outcome.
     pub(super) fn add(&self, outcome: Outcome) {
         self.0[outcome as usize].fetch_add(1, Ordering::Relaxed);
     }

@@ -1,10 +1,10 @@
 //! Limits clients' outstanding work: in total, and more tightly per client, so that the greediest leaves room for the
 //! others.
 //!
-//! When full, a newcomer evicts the oldest entry if that has had its time. So a client whose queries wait for a silent
-//! server still gets others answered. With Docker's NAT, many containers may also share one address.
+//! When the quota is full, a new request evicts the oldest entry if that is old enough. So a client whose queries wait
+//! for a silent server still gets others answered. With Docker's NAT, many containers may also share one address.
 //!
-//! Invariant: the entries are exactly the existing [`Place`]s that have not been evicted.
+//! Invariant: the entries are exactly the existing [`Slot`]s that have not been evicted.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -16,95 +16,96 @@ use tokio::sync::oneshot;
 /// The limit and its current entries.
 #[derive(Debug)]
 pub(super) struct Quota {
-    most: usize,
-    most_of_one: usize,
-    inside: Arc<Mutex<Inside>>,
+    max_total: usize,
+    max_per_client: usize,
+    entries: Arc<Mutex<Entries>>,
 }
 
-/// The oldest first.
+/// The slots that are taken, oldest first.
 #[derive(Debug, Default)]
-struct Inside {
-    taken: VecDeque<Taken>,
+struct Entries {
+    taken: VecDeque<Entry>,
     next: u64,
 }
 
 #[derive(Debug)]
-struct Taken {
+struct Entry {
     number: u64,
     client: IpAddr,
     since: Instant,
-    /// Dropped to say that the place is lost.
+    /// The sender whose drop signals that the slot was evicted.
     _hold: oneshot::Sender<()>,
 }
 
 impl Quota {
-    /// Room for `most` in total, of which no client gets more than `most_of_one`.
-    pub(super) fn new(most: usize, most_of_one: usize) -> Self {
-        Self { most, most_of_one, inside: Arc::default() }
+    /// Creates a quota of `max_total` slots, of which no client gets more than `max_per_client`.
+    pub(super) fn new(max_total: usize, max_per_client: usize) -> Self {
+        Self { max_total, max_per_client, entries: Arc::default() }
     }
 
     /// Reserves a slot for this client, released on drop; `None` if there is no room and no entry is old enough to
     /// evict.
-    pub(super) fn enter(&self, client: IpAddr, now: Instant) -> Option<Place> {
-        let mut inside = lock(&self.inside);
-        let is_own = |taken: &Taken| taken.client == client;
-        let own = inside.taken.iter().filter(|taken| is_own(taken)).count();
-        let in_the_way = if own >= self.most_of_one {
-            inside.taken.iter().position(is_own)
+    pub(super) fn enter(&self, client: IpAddr, now: Instant) -> Option<Slot> {
+        let mut entries = lock(&self.entries);
+        let own = entries.taken.iter().filter(|taken| taken.client == client).count();
+        let to_evict = if own >= self.max_per_client {
+            entries.taken.iter().position(|taken| taken.client == client)
+        } else if entries.taken.len() >= self.max_total {
+            Some(0)
         } else {
-            (inside.taken.len() >= self.most).then_some(0)
+            None
         };
-        if let Some(at) = in_the_way {
-            let since = inside.taken.get(at)?.since;
-            if now.saturating_duration_since(since) < FAIR_TIME {
+        if let Some(index) = to_evict {
+            let since = entries.taken.get(index)?.since;
+            if now.saturating_duration_since(since) < MIN_AGE_FOR_EVICTION {
                 return None;
             }
-            inside.taken.remove(at);
+            entries.taken.remove(index);
         }
-        let number = inside.next;
-        inside.next += 1;
+        let number = entries.next;
+        entries.next += 1;
         let (hold, held) = oneshot::channel();
-        inside.taken.push_back(Taken { number, client, since: now, _hold: hold });
-        Some(Place { number, client, held, inside: self.inside.clone() })
+        entries.taken.push_back(Entry { number, client, since: now, _hold: hold });
+        Some(Slot { number, client, held, entries: self.entries.clone() })
     }
 }
 
 /// One slot held by a client.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Slot {
     number: u64,
     client: IpAddr,
     held: oneshot::Receiver<()>,
-    inside: Arc<Mutex<Inside>>,
+    entries: Arc<Mutex<Entries>>,
 }
 
-impl Place {
-    /// Whose it is.
+impl Slot {
+    /// Returns the client that holds this slot.
     pub(super) fn client(&self) -> IpAddr {
         self.client
     }
 
     /// Waits until this slot is evicted. Call only once.
-    pub(super) async fn lost(&mut self) {
+    pub(super) async fn evicted(&mut self) {
         // Nothing is ever sent: the other half is dropped.
         let _ = (&mut self.held).await;
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        let mut inside = lock(&self.inside);
-        inside.taken.retain(|taken| taken.number != self.number);
+        let mut entries = lock(&self.entries);
+        entries.taken.retain(|taken| taken.number != self.number);
     }
 }
 
-/// The data is consistent wherever a panic could occur, so poisoning is ignored.
-fn lock(inside: &Mutex<Inside>) -> MutexGuard<'_, Inside> {
-    inside.lock().unwrap_or_else(PoisonError::into_inner)
+/// Locks the entries. They are consistent wherever a panic could occur, so poisoning is ignored.
+fn lock(entries: &Mutex<Entries>) -> MutexGuard<'_, Entries> {
+    entries.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How long a query keeps its place for certain; most servers have answered by then.
-const FAIR_TIME: Duration = Duration::from_millis(250);
+/// The time for which a slot cannot be evicted. Most servers have answered by then.
+const MIN_AGE_FOR_EVICTION: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {
@@ -117,8 +118,9 @@ mod tests {
     ];
 
     #[test]
-    fn the_greediest_client_leaves_room_for_others() {
-        let (quota, now) = (Quota::new(3, 2), Instant::now());
+    fn one_client_cannot_take_all_slots() {
+        let quota = Quota::new(3, 2);
+        let now = Instant::now();
         let [greedy, other, third] = CLIENTS;
         let first = quota.enter(greedy, now).unwrap();
         let second = quota.enter(greedy, now).unwrap();
@@ -128,23 +130,24 @@ mod tests {
         drop(first);
         assert!(quota.enter(greedy, now).is_some());
         drop((second, of_other));
-        assert!(lock(&quota.inside).taken.is_empty());
+        assert!(lock(&quota.entries).taken.is_empty());
     }
 
     #[tokio::test]
-    async fn one_too_many_takes_the_place_of_the_oldest_that_had_its_time() {
-        let (quota, now) = (Quota::new(3, 2), Instant::now());
+    async fn a_full_quota_evicts_the_oldest_slot_once_it_is_old_enough() {
+        let quota = Quota::new(3, 2);
+        let now = Instant::now();
         let [greedy, other, third] = CLIENTS;
         let mut of_other = quota.enter(other, now).unwrap();
         let mut first = quota.enter(greedy, now).unwrap();
-        let second = quota.enter(greedy, now + FAIR_TIME).unwrap();
-        let later = now + FAIR_TIME;
+        let second = quota.enter(greedy, now + MIN_AGE_FOR_EVICTION).unwrap();
+        let later = now + MIN_AGE_FOR_EVICTION;
         let _more = quota.enter(greedy, later).unwrap();
-        first.lost().await;
+        first.evicted().await;
         assert!(quota.enter(greedy, later).is_none(), "the second is young");
         let _of_third = quota.enter(third, later).unwrap();
-        of_other.lost().await;
+        of_other.evicted().await;
         drop((first, second, of_other));
-        assert_eq!(lock(&quota.inside).taken.len(), 2);
+        assert_eq!(lock(&quota.entries).taken.len(), 2);
     }
 }

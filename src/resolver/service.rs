@@ -22,17 +22,17 @@ use weft_wire::NetworkKey;
 
 use super::address_networks::AddressNetworks;
 use super::outcome::{Counters, Outcome};
-use super::quota::{Place, Quota};
-use super::sockets::Pair;
+use super::quota::{Quota, Slot};
+use super::sockets::SocketPair;
 use super::tcp::{read_message, write_message};
 use super::upstream::Upstream;
 use super::{DnsConfig, StartError};
 use crate::handover::Sockets;
 
-/// What all tasks share.
+/// The resolver's state, which all of its tasks share.
 pub(super) struct Service {
     pub(super) table: Arc<ArcSwap<NameTable>>,
-    /// In which networks the addresses of names are.
+    /// The networks that the addresses of names are in.
     pub(super) address_networks: ArcSwap<AddressNetworks>,
     /// The clients that are in a Compose project, or may be.
     pub(super) clients: ArcSwap<BTreeMap<IpAddr, Client>>,
@@ -40,11 +40,12 @@ pub(super) struct Service {
     ttl: u32,
     rng: Mutex<ChaCha20Rng>,
     pub(super) upstream: Upstream,
-    /// Queries on their way to an upstream server.
+    /// The quota of queries that wait for an upstream server or for names.
     flights: Quota,
     connections: Quota,
     pub(super) counters: Counters,
-    /// Whether the names of other hosts are still to arrive. A client would remember being told that there is none.
+    /// True while the names of other hosts are still to arrive. Unknown names wait then, since a client would cache an
+    /// NXDOMAIN.
     pub(super) awaits_names: AtomicBool,
     pub(super) sockets: Sockets,
     pub(super) mode: watch::Sender<Mode>,
@@ -52,18 +53,18 @@ pub(super) struct Service {
     pub(super) busy: watch::Sender<()>,
 }
 
-/// Whether queries are read. In a handover two routers share the sockets.
+/// The router that reads the queries. In a handover two routers share the sockets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The predecessor reads them.
+    /// The predecessor still reads the queries.
     Waiting,
     Serving,
-    /// The successor does.
+    /// The successor reads the queries, and this router only finishes those it has.
     Draining,
 }
 
 /// The network whose bridge a query arrived on; `None` if it came from or through the host.
-pub(super) type Origin = Option<Arc<NetworkKey>>;
+pub(super) type ArrivalNetwork = Option<Arc<NetworkKey>>;
 
 impl Service {
     pub(super) fn new(config: DnsConfig, table: Arc<ArcSwap<NameTable>>, sockets: Sockets) -> Result<Self, StartError> {
@@ -77,9 +78,9 @@ impl Service {
             domain: config.domain,
             ttl: config.ttl,
             rng: Mutex::new(ChaCha20Rng::from_seed(seed)),
-            upstream: Upstream::new(vec![config.resolv_conf, USUAL_LIST.into()], own, config.fallback_timeout),
-            flights: Quota::new(MAX_FLIGHTS, MAX_FLIGHTS / SHARES),
-            connections: Quota::new(MAX_CONNECTIONS, MAX_CONNECTIONS / SHARES),
+            upstream: Upstream::new(vec![config.resolv_conf, DEFAULT_RESOLV_CONF.into()], own, config.fallback_timeout),
+            flights: Quota::new(MAX_FORWARDED_QUERIES, MAX_FORWARDED_QUERIES / CLIENT_SHARES),
+            connections: Quota::new(MAX_CONNECTIONS, MAX_CONNECTIONS / CLIENT_SHARES),
             counters: Counters::default(),
             awaits_names: AtomicBool::new(false),
             mode: watch::Sender::new(if sockets.has_inherited() { Mode::Waiting } else { Mode::Serving }),
@@ -89,10 +90,16 @@ impl Service {
     }
 
     /// Serves these sockets until the tasks end.
-    pub(super) fn serve(self: &Arc<Self>, sockets: Pair, origin: Origin, tasks: &mut JoinSet<()>) -> io::Result<()> {
+    pub(super) fn serve(
+        self: &Arc<Self>,
+        sockets: SocketPair,
+        origin: ArrivalNetwork,
+        tasks: &mut JoinSet<()>,
+    ) -> io::Result<()> {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = TcpListener::from_std(sockets.tcp)?;
-        let (service, held) = (self.clone(), (sockets.kept, self.busy.subscribe()));
+        let service = self.clone();
+        let held = (sockets.kept, self.busy.subscribe());
         tasks.spawn(async move {
             let _held = held;
             service.until(|mode| mode != Mode::Waiting).await;
@@ -104,13 +111,13 @@ impl Service {
         Ok(())
     }
 
-    /// Waits for a mode.
-    pub(super) async fn until(&self, is_it: fn(Mode) -> bool) {
-        // The sender is ours.
-        let _ = self.mode.subscribe().wait_for(|mode| is_it(*mode)).await;
+    /// Waits until the mode satisfies a condition.
+    pub(super) async fn until(&self, is_wanted: fn(Mode) -> bool) {
+        // This cannot fail, since the service owns the sender.
+        let _ = self.mode.subscribe().wait_for(|mode| is_wanted(*mode)).await;
     }
 
-    /// The next query or connection, unless that is the successor's.
+    /// Waits for the next query or connection. Returns `None` once the successor has taken over.
     async fn next<T>(&self, next: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -120,59 +127,57 @@ impl Service {
     }
 
     /// Decides how to handle a query. The only place that knows both the names and the client.
-    fn answer(&self, query: &[u8], transport: Transport, client: IpAddr, origin: &Origin) -> Answer {
+    fn answer(&self, query: &[u8], transport: Transport, client: IpAddr, origin: &ArrivalNetwork) -> Answer {
         let awaits_names = self.awaits_names.load(Ordering::SeqCst);
-        let (table, clients) = (self.table.load(), self.clients.load());
+        let table = self.table.load();
+        let clients = self.clients.load();
         let view =
             View { table: &table, domain: &self.domain, ttl: self.ttl, client: clients.get(&client.to_canonical()) };
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-        let places = self.address_networks.load();
-        let is_elsewhere = |addr| {
-            let asker = origin.as_deref();
-            asker.is_some_and(|asker| places.is_elsewhere(asker, addr))
-        };
+        let networks = self.address_networks.load();
+        let is_elsewhere = |addr| origin.as_deref().is_some_and(|network| networks.is_elsewhere(network, addr));
         let answer = answer(query, transport, &view, is_elsewhere, &mut *rng);
         match &answer {
             Answer::Reply { verdict: Verdict::NoName, .. } if awaits_names => return Answer::Wait,
             Answer::Reply { verdict, .. } => self.counters.add((*verdict).into()),
             Answer::Ignore => self.counters.add(Outcome::Ignored),
-            // Counted when it is known what became of it.
+            // These are counted once their outcome is known.
             Answer::Forward | Answer::Wait => {}
         }
         answer
     }
 
-    /// The reply to a query that could not be answered at once.
+    /// Returns the reply to a query that could not be answered at once.
     async fn answer_later(
         &self,
         query: &[u8],
         transport: Transport,
-        origin: &Origin,
-        mut place: Place,
+        origin: &ArrivalNetwork,
+        mut slot: Slot,
     ) -> Option<Vec<u8>> {
         // The daemon lets a client wait for a few seconds at most.
         loop {
-            match self.answer(query, transport, place.client(), origin) {
+            match self.answer(query, transport, slot.client(), origin) {
                 Answer::Reply { bytes, .. } => return Some(bytes),
                 Answer::Ignore => return None,
-                Answer::Forward => return self.forward(query, transport, place).await,
+                Answer::Forward => return self.forward(query, transport, slot).await,
                 Answer::Wait => tokio::select! {
-                    () = sleep(WAIT_INTERVAL) => {}
-                    () = place.lost() => return self.overload(query, place.client()),
+                    () = sleep(WAITING_QUERY_POLL_INTERVAL) => {}
+                    () = slot.evicted() => return self.overload(query, slot.client()),
                 },
             }
         }
     }
 
-    /// The reply of the first upstream server that gives one, else that there was none.
-    async fn forward(&self, query: &[u8], transport: Transport, mut place: Place) -> Option<Vec<u8>> {
+    /// Forwards a query, and returns the upstream reply, or SERVFAIL if there is none.
+    async fn forward(&self, query: &[u8], transport: Transport, mut slot: Slot) -> Option<Vec<u8>> {
         let reply = tokio::select! {
             reply = self.upstream.ask(query, transport) => reply,
-            () = place.lost() => return self.overload(query, place.client()),
+            () = slot.evicted() => return self.overload(query, slot.client()),
         };
         let outcome = match reply {
             Some(_) => Outcome::Forwarded,
-            None => Outcome::Unanswered,
+            None => Outcome::JoinError,
         };
         self.counters.add(outcome);
         reply.or_else(|| failure(query))
@@ -191,9 +196,9 @@ impl fmt::Debug for Service {
     }
 }
 
-async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: Origin) {
+async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: ArrivalNetwork) {
     let mut flights = JoinSet::new();
-    // One byte more than a query may have, so that a longer one is known.
+    // The buffer is one byte longer than the longest query, so that an oversized one is detected.
     let mut buffer = vec![0; MAX_DATAGRAM + 1];
     while let Some(received) = service.next(socket.recv_from(&mut buffer)).await {
         while flights.try_join_next().is_some() {}
@@ -215,11 +220,13 @@ async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: 
             Answer::Reply { bytes, .. } => Some(bytes),
             Answer::Forward | Answer::Wait => match service.flights.enter(client.ip(), Instant::now()) {
                 None => service.overload(query, client.ip()),
-                Some(place) => {
-                    let (service, socket, query) = (service.clone(), socket.clone(), query.to_owned());
+                Some(slot) => {
+                    let service = service.clone();
+                    let socket = socket.clone();
+                    let query = query.to_owned();
                     let origin = origin.clone();
                     flights.spawn(async move {
-                        let reply = service.answer_later(&query, Transport::Udp, &origin, place);
+                        let reply = service.answer_later(&query, Transport::Udp, &origin, slot);
                         send(&socket, reply.await, client).await;
                     });
                     None
@@ -239,7 +246,7 @@ async fn send(socket: &UdpSocket, reply: Option<Vec<u8>>, client: SocketAddr) {
     }
 }
 
-async fn serve_connections(service: Arc<Service>, listener: TcpListener, origin: Origin) {
+async fn serve_connections(service: Arc<Service>, listener: TcpListener, origin: ArrivalNetwork) {
     let mut connections = JoinSet::new();
     while let Some(accepted) = service.next(listener.accept()).await {
         while connections.try_join_next().is_some() {}
@@ -251,13 +258,14 @@ async fn serve_connections(service: Arc<Service>, listener: TcpListener, origin:
                 continue;
             }
         };
-        // One too many is closed at once; its client may come again.
-        if let Some(mut place) = service.connections.enter(client.ip(), Instant::now()) {
-            let (service, origin) = (service.clone(), origin.clone());
+        // A connection beyond the quota is closed at once; its client may retry.
+        if let Some(mut slot) = service.connections.enter(client.ip(), Instant::now()) {
+            let service = service.clone();
+            let origin = origin.clone();
             connections.spawn(async move {
                 let end = tokio::select! {
                     end = serve_connection(&service, stream, client.ip(), &origin) => end,
-                    () = place.lost() => Err(io::ErrorKind::QuotaExceeded.into()),
+                    () = slot.evicted() => Err(io::ErrorKind::QuotaExceeded.into()),
                 };
                 debug!(%client, ?end, "connection closed");
             });
@@ -268,39 +276,44 @@ async fn serve_connections(service: Arc<Service>, listener: TcpListener, origin:
 
 /// Answers one query after the other; a client that wants them at the same time opens another
 /// connection, so no more than one query of each is under way.
-async fn serve_connection(service: &Service, stream: TcpStream, client: IpAddr, origin: &Origin) -> io::Result<()> {
+async fn serve_connection(
+    service: &Service,
+    stream: TcpStream,
+    client: IpAddr,
+    origin: &ArrivalNetwork,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut stream = BufReader::new(stream);
     loop {
-        let query = timeout(IDLE, read_message(&mut stream)).await??;
+        let query = timeout(TCP_IDLE_TIMEOUT, read_message(&mut stream)).await??;
         let reply = match service.answer(&query, Transport::Tcp, client, origin) {
             Answer::Ignore => return Ok(()),
             Answer::Reply { bytes, .. } => Some(bytes),
             Answer::Forward | Answer::Wait => match service.flights.enter(client, Instant::now()) {
                 None => service.overload(&query, client),
-                Some(place) => service.answer_later(&query, Transport::Tcp, origin, place).await,
+                Some(slot) => service.answer_later(&query, Transport::Tcp, origin, slot).await,
             },
         };
         if let Some(reply) = reply {
-            timeout(IDLE, write_message(&mut stream, &reply)).await??;
+            timeout(TCP_IDLE_TIMEOUT, write_message(&mut stream, &reply)).await??;
         }
     }
 }
 
-/// How often a query that waits for its client's project is tried again.
-const WAIT_INTERVAL: Duration = Duration::from_millis(20);
-/// Where the servers are listed if the list that was named is not there.
-const USUAL_LIST: &str = "/etc/resolv.conf";
+/// The interval at which a query is tried again while it waits for names or for its client's project.
+const WAITING_QUERY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The list of upstream servers that is used if the configured one cannot be read.
+const DEFAULT_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The longest query over UDP. One question needs 300 bytes, and clients that have more to say do it over TCP.
 pub(super) const MAX_DATAGRAM: usize = 4096;
-/// Queries under way to upstream servers; each over UDP takes a socket.
-pub(super) const MAX_FLIGHTS: usize = 256;
-/// Open connections of clients.
+/// The most queries that may wait for upstream servers. Each one over UDP takes a socket.
+pub(super) const MAX_FORWARDED_QUERIES: usize = 256;
+/// The most TCP connections that clients may have open.
 pub(super) const MAX_CONNECTIONS: usize = 64;
-/// This many clients fit at once, however greedy they are.
-pub(super) const SHARES: usize = 8;
-/// How long a connection may rest before its next query, and how long a query or a reply may take on
-/// it (RFC 7766 §6.2.3 leaves it to the server).
-const IDLE: Duration = Duration::from_secs(10);
+/// The number of equal shares into which each quota is divided. No client gets more than one.
+pub(super) const CLIENT_SHARES: usize = 8;
+/// The time that a TCP connection may be idle, and that a query or a reply on it may take (RFC 7766 §6.2.3 leaves it to
+/// the server).
+const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a socket error, so that a persistent one (no file descriptors left) does not cause a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! The whole service on loopback addresses, with upstream servers played by the test.
+//! Tests of the whole resolver on loopback addresses, with fake upstream servers.
 
 use std::io::Write as _;
 use std::net::Ipv4Addr;
@@ -13,14 +13,14 @@ use tokio::time::sleep;
 use weft_dns::Name;
 use weft_wire::PeerName;
 
-use super::service::{MAX_CONNECTIONS, MAX_DATAGRAM, MAX_FLIGHTS, SHARES};
-use super::sockets::Pair;
+use super::service::{CLIENT_SHARES, MAX_CONNECTIONS, MAX_DATAGRAM, MAX_FORWARDED_QUERIES};
+use super::sockets::SocketPair;
 use super::tcp::{MAX_MESSAGE, read_message, write_message};
 use super::*;
 
 #[tokio::test]
-async fn names_are_answered_over_udp_and_tcp_from_the_table_as_it_is() {
-    let test = Test::start(&[]).await;
+async fn names_are_answered_over_udp_and_tcp_from_the_current_table() {
+    let test = TestResolver::start(&[]).await;
     assert_eq!(test.udp(&query(1, "web.weft.local")).await, Some((1, 0, 1)));
     assert_eq!(test.tcp(&query(2, "WEB")).await, Some((2, 0, 1)));
     assert_eq!(test.udp(&query(3, "new.weft.local")).await, Some((3, 3, 0)), "no such name");
@@ -33,9 +33,9 @@ async fn names_are_answered_over_udp_and_tcp_from_the_table_as_it_is() {
 }
 
 #[tokio::test]
-async fn what_is_not_ours_goes_upstream_and_back_unchanged_over_the_same_transport() {
-    let server = Server::start(Manner::Replies).await;
-    let test = Test::start(&[server.address]).await;
+async fn outside_names_are_forwarded_unchanged_over_the_same_transport() {
+    let server = Server::start(Behaviour::Replies).await;
+    let test = TestResolver::start(&[server.address]).await;
     assert_eq!(*test.service.upstream.servers(), [server.address]);
     let asked = query(7, "eXample.com");
     let expected = [&asked[..2], &[0x81, 0x83], &asked[4..], b"untouched"].concat();
@@ -46,9 +46,9 @@ async fn what_is_not_ours_goes_upstream_and_back_unchanged_over_the_same_transpo
 }
 
 #[tokio::test]
-async fn names_of_ours_never_go_upstream_even_if_nobody_has_them() {
-    let server = Server::start(Manner::Replies).await;
-    let test = Test::start(&[server.address]).await;
+async fn names_in_the_domain_are_never_forwarded_even_if_unknown() {
+    let server = Server::start(Behaviour::Replies).await;
+    let test = TestResolver::start(&[server.address]).await;
     for name in ["nobody", "nobody.weft.local", "x.web.weft.local", "weft.local", "example.com.weft.local"] {
         assert!(test.udp(&query(1, name)).await.is_some(), "{name}");
     }
@@ -56,37 +56,38 @@ async fn names_of_ours_never_go_upstream_even_if_nobody_has_them() {
 }
 
 #[tokio::test]
-async fn a_server_that_fails_or_says_nothing_is_followed_by_the_next() {
-    let (closed, silent, good) =
-        (free_address().await, Server::start(Manner::Silent).await, Server::start(Manner::Replies).await);
+async fn the_next_server_is_asked_if_one_fails_or_is_silent() {
+    let closed = free_address().await;
+    let silent = Server::start(Behaviour::Silent).await;
+    let good = Server::start(Behaviour::Replies).await;
     let servers = [closed, silent.address, good.address];
-    let test = Test::start_patient(&servers, Duration::from_millis(700)).await;
+    let test = TestResolver::start_with_timeout(&servers, Duration::from_millis(700)).await;
     assert_eq!(test.udp(&query(1, "example.com")).await, Some((1, 3, 0)));
     assert_eq!(test.tcp(&query(2, "example.com")).await, Some((2, 3, 0)));
     assert_eq!(silent.seen().len(), 2);
 }
 
 #[tokio::test]
-async fn without_any_upstream_reply_the_client_is_told_of_the_failure() {
-    let silent = Server::start(Manner::Silent).await;
+async fn the_client_gets_servfail_if_no_upstream_server_replies() {
+    let silent = Server::start(Behaviour::Silent).await;
     for servers in [vec![], vec![free_address().await], vec![silent.address]] {
-        let test = Test::start_patient(&servers, Duration::from_millis(50)).await;
+        let test = TestResolver::start_with_timeout(&servers, Duration::from_millis(50)).await;
         assert_eq!(test.udp(&query(5, "example.com")).await, Some((5, 2, 0)), "{servers:?}");
         assert_eq!(test.tcp(&query(6, "example.com")).await, Some((6, 2, 0)), "{servers:?}");
-        assert_eq!(test.count(Outcome::Unanswered), 2);
+        assert_eq!(test.count(Outcome::JoinError), 2);
     }
 }
 
 #[tokio::test]
-async fn a_reply_with_another_id_is_not_taken_for_the_reply() {
-    let forger = Server::start(Manner::RepliesWrongFirst).await;
-    let test = Test::start(&[forger.address]).await;
+async fn an_upstream_reply_with_the_wrong_id_is_ignored() {
+    let forger = Server::start(Behaviour::RepliesWrongFirst).await;
+    let test = TestResolver::start(&[forger.address]).await;
     assert_eq!(test.udp(&query(7, "example.com")).await, Some((7, 3, 0)));
 }
 
 #[tokio::test]
-async fn nothing_a_client_sends_stops_the_service() {
-    let test = Test::start(&[]).await;
+async fn malformed_queries_do_not_stop_the_service() {
+    let test = TestResolver::start(&[]).await;
     let client = client(1).await;
     let good = query(1, "web");
     for len in 0..good.len() {
@@ -105,9 +106,9 @@ async fn nothing_a_client_sends_stops_the_service() {
 }
 
 #[tokio::test]
-async fn a_connection_carries_many_queries_at_once() {
-    let server = Server::start(Manner::Replies).await;
-    let test = Test::start(&[server.address]).await;
+async fn pipelined_tcp_queries_are_answered_in_order() {
+    let server = Server::start(Behaviour::Replies).await;
+    let test = TestResolver::start(&[server.address]).await;
     let mut stream = TcpStream::connect(test.address).await.unwrap();
     let queries = [query(1, "web"), query(2, "example.com"), query(3, "fifty"), query(4, "web")];
     let all: Vec<u8> = queries.iter().flat_map(|q| [&(q.len() as u16).to_be_bytes(), &q[..]].concat()).collect();
@@ -118,16 +119,16 @@ async fn a_connection_carries_many_queries_at_once() {
 }
 
 #[tokio::test]
-async fn fifty_addresses_are_cut_over_udp_and_come_whole_over_tcp() {
-    let test = Test::start(&[]).await;
+async fn a_long_answer_is_truncated_over_udp_and_complete_over_tcp() {
+    let test = TestResolver::start(&[]).await;
     let cut = test.udp_bytes(&query(1, "fifty")).await.unwrap();
     assert!(cut.len() <= 512 && cut[2] & 2 != 0, "TC is set");
     assert_eq!(test.tcp(&query(1, "fifty")).await, Some((1, 0, 50)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_rests_is_closed_even_in_the_middle_of_a_query() {
-    let test = Test::start(&[]).await;
+async fn an_idle_connection_is_closed_even_in_the_middle_of_a_query() {
+    let test = TestResolver::start(&[]).await;
     for sent in [&b""[..], b"\0", b"\0\x10abc"] {
         let mut stream = TcpStream::connect(test.address).await.unwrap();
         stream.write_all(sent).await.unwrap();
@@ -138,9 +139,9 @@ async fn a_connection_that_rests_is_closed_even_in_the_middle_of_a_query() {
 
 #[tokio::test]
 async fn one_client_cannot_take_all_connections() {
-    let test = Test::start(&[]).await;
+    let test = TestResolver::start(&[]).await;
     let mut open = Vec::new();
-    for _ in 0..MAX_CONNECTIONS / SHARES {
+    for _ in 0..MAX_CONNECTIONS / CLIENT_SHARES {
         open.push(connection(test.address, 1).await);
     }
     let mut one_more = connection(test.address, 1).await;
@@ -158,16 +159,16 @@ async fn one_client_cannot_take_all_connections() {
             }
         }
     };
-    assert_eq!(timeout(AMPLE, served_again).await, Ok((2, 0, 1)));
+    assert_eq!(timeout(TEST_TIMEOUT, served_again).await, Ok((2, 0, 1)));
 }
 
 #[tokio::test]
-async fn queries_that_wait_for_upstream_are_bounded_and_keep_nobody_else_waiting() {
-    let silent = Server::start(Manner::Silent).await;
-    let test = Test::start_patient(&[silent.address], AMPLE).await;
+async fn forwarded_queries_are_limited_per_client_and_block_no_others() {
+    let silent = Server::start(Behaviour::Silent).await;
+    let test = TestResolver::start_with_timeout(&[silent.address], TEST_TIMEOUT).await;
     let greedy = client(1).await;
-    let most = MAX_FLIGHTS / SHARES;
-    for id in 0..=most as u16 {
+    let per_client = MAX_FORWARDED_QUERIES / CLIENT_SHARES;
+    for id in 0..=per_client as u16 {
         greedy.send_to(&query(id, "example.com"), test.address).await.unwrap();
     }
     let mut buffer = [0; 512];
@@ -184,13 +185,13 @@ async fn queries_that_wait_for_upstream_are_bounded_and_keep_nobody_else_waiting
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(AMPLE, all_seen).await.expect("the other client's query goes upstream");
+    timeout(TEST_TIMEOUT, all_seen).await.expect("the other client's query goes upstream");
     assert_eq!(test.count(Outcome::Overload), 1);
 }
 
 #[tokio::test]
-async fn a_query_that_no_client_sends_over_udp_is_not_looked_into() {
-    let test = Test::start(&[]).await;
+async fn an_oversized_udp_query_is_ignored() {
+    let test = TestResolver::start(&[]).await;
     let client = client(1).await;
     let mut long = query(1, "web");
     long.resize(MAX_DATAGRAM + 1, 0);
@@ -201,12 +202,11 @@ async fn a_query_that_no_client_sends_over_udp_is_not_looked_into() {
 }
 
 #[tokio::test]
-async fn an_address_that_cannot_be_had_is_named_with_what_to_do() {
-    let taken = Test::start(&[]).await;
+async fn a_bind_error_names_the_address_and_a_remedy() {
+    let taken = TestResolver::start(&[]).await;
     let error = try_start(taken.address).unwrap_err().to_string();
     assert!(error.contains(&taken.address.to_string()) && error.contains("another DNS server"), "{error}");
-    let error = Pair::open("203.0.113.1:53".parse().unwrap(), None);
-    let error = error.unwrap_err().to_string();
+    let error = SocketPair::open("203.0.113.1:53".parse().unwrap(), None).unwrap_err().to_string();
     assert!(error.contains("203.0.113.1:53") && error.contains("an address of this host"), "{error}");
 }
 
@@ -222,7 +222,7 @@ async fn a_resolver_serves_while_its_starter_is_busy_and_ends_when_it_is_dropped
     };
     // This blocks the only thread of the test's runtime.
     let client = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    client.set_read_timeout(Some(AMPLE)).unwrap();
+    client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     client.send_to(&query(1, "nobody"), address).unwrap();
     let mut reply = [0; 512];
     let len = client.recv(&mut reply).unwrap();
@@ -233,14 +233,14 @@ async fn a_resolver_serves_while_its_starter_is_busy_and_ends_when_it_is_dropped
             tokio::task::yield_now().await;
         }
     };
-    timeout(AMPLE, free_again).await.expect("the sockets are closed");
+    timeout(TEST_TIMEOUT, free_again).await.expect("the sockets are closed");
 }
 
-/// Longer than anything takes that works, on however busy a machine.
-const AMPLE: Duration = Duration::from_secs(30);
+/// A timeout that no working operation reaches, even on a busy machine.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The service on a loopback address of its own, on the runtime of the test.
-struct Test {
+struct TestResolver {
     service: Arc<Service>,
     _tasks: JoinSet<()>,
     address: SocketAddr,
@@ -248,12 +248,12 @@ struct Test {
     _resolv_conf: NamedTempFile,
 }
 
-impl Test {
+impl TestResolver {
     async fn start(upstream: &[SocketAddr]) -> Self {
-        Self::start_patient(upstream, AMPLE).await
+        Self::start_with_timeout(upstream, TEST_TIMEOUT).await
     }
 
-    async fn start_patient(upstream: &[SocketAddr], fallback_timeout: Duration) -> Self {
+    async fn start_with_timeout(upstream: &[SocketAddr], fallback_timeout: Duration) -> Self {
         let mut resolv_conf = NamedTempFile::new().unwrap();
         for server in upstream {
             writeln!(resolv_conf, "nameserver {server}").unwrap();
@@ -265,7 +265,7 @@ impl Test {
         let (address, sockets) = loop {
             // Somebody else may take the free port first.
             let address = free_address().await;
-            if let Ok(sockets) = Pair::open(address, None) {
+            if let Ok(sockets) = SocketPair::open(address, None) {
                 break (address, sockets);
             }
         };
@@ -289,7 +289,7 @@ impl Test {
         client.connect(self.address).await.unwrap();
         client.send(query).await.unwrap();
         let mut reply = vec![0; MAX_MESSAGE];
-        let len = timeout(AMPLE, client.recv(&mut reply)).await.ok()?.unwrap();
+        let len = timeout(TEST_TIMEOUT, client.recv(&mut reply)).await.ok()?.unwrap();
         reply.truncate(len);
         Some(reply)
     }
@@ -297,7 +297,7 @@ impl Test {
     async fn tcp_bytes(&self, query: &[u8]) -> Option<Vec<u8>> {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         write_message(&mut stream, query).await.unwrap();
-        timeout(AMPLE, read_message(&mut stream)).await.ok()?.ok()
+        timeout(TEST_TIMEOUT, read_message(&mut stream)).await.ok()?.ok()
     }
 
     fn count(&self, outcome: Outcome) -> u64 {
@@ -305,10 +305,10 @@ impl Test {
     }
 }
 
-/// The queries that came, and over which transport.
+/// The queries that a fake server has received, each with its transport.
 type Seen = Arc<Mutex<Vec<(&'static str, Vec<u8>)>>>;
 
-/// An upstream server.
+/// A fake upstream server.
 struct Server {
     address: SocketAddr,
     seen: Seen,
@@ -316,14 +316,14 @@ struct Server {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Manner {
+enum Behaviour {
     Replies,
     RepliesWrongFirst,
     Silent,
 }
 
 impl Server {
-    async fn start(manner: Manner) -> Self {
+    async fn start(behaviour: Behaviour) -> Self {
         let (udp, tcp) = loop {
             let address = free_address().await;
             let udp = UdpSocket::bind(address).await;
@@ -334,30 +334,30 @@ impl Server {
         let address = udp.local_addr().unwrap();
         let seen = Seen::default();
         let mut task = JoinSet::new();
-        let notes = seen.clone();
+        let log = seen.clone();
         task.spawn(async move {
             let mut buffer = vec![0; 512];
             loop {
                 let (len, from) = udp.recv_from(&mut buffer).await.unwrap();
-                notes.lock().unwrap().push(("UDP", buffer[..len].to_vec()));
-                if manner == Manner::RepliesWrongFirst {
+                log.lock().unwrap().push(("UDP", buffer[..len].to_vec()));
+                if behaviour == Behaviour::RepliesWrongFirst {
                     let mut forged = response(&buffer[..len]);
                     forged[1] ^= 1;
                     udp.send_to(&forged, from).await.unwrap();
                 }
-                if manner != Manner::Silent {
+                if behaviour != Behaviour::Silent {
                     udp.send_to(&response(&buffer[..len]), from).await.unwrap();
                 }
             }
         });
-        let notes = seen.clone();
+        let log = seen.clone();
         task.spawn(async move {
             let mut open = Vec::new();
             loop {
                 let (mut stream, _) = tcp.accept().await.unwrap();
                 let query = read_message(&mut stream).await.unwrap();
-                notes.lock().unwrap().push(("TCP", query.clone()));
-                if manner != Manner::Silent {
+                log.lock().unwrap().push(("TCP", query.clone()));
+                if behaviour != Behaviour::Silent {
                     write_message(&mut stream, &response(&query)).await.unwrap();
                 }
                 open.push(stream);
@@ -371,7 +371,7 @@ impl Server {
     }
 }
 
-/// "No such name", with a tail no sensible server would send.
+/// Returns an NXDOMAIN response, with trailing bytes that show whether it was relayed unchanged.
 fn response(query: &[u8]) -> Vec<u8> {
     [&query[..2], &[0x81, 0x83], &query[4..], b"untouched"].concat()
 }
@@ -386,7 +386,7 @@ fn query(id: u16, name: &str) -> Vec<u8> {
     query
 }
 
-/// Id, response code and number of answers.
+/// Returns a reply's id, response code and number of answers.
 fn summary(reply: &[u8]) -> (u16, u8, u16) {
     let number = |at: usize| u16::from_be_bytes([reply[at], reply[at + 1]]);
     assert!(reply[2] & 0x80 != 0, "not a response");
@@ -416,7 +416,7 @@ async fn free_address() -> SocketAddr {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap().local_addr().unwrap()
 }
 
-/// A client with the loopback address 127.0.0.`last`.
+/// Opens a client socket at the loopback address 127.0.0.`last`.
 async fn client(last: u8) -> UdpSocket {
     UdpSocket::bind((Ipv4Addr::new(127, 0, 0, last), 0)).await.unwrap()
 }

@@ -1,8 +1,8 @@
 //! The upstream DNS servers: finding and querying them.
 //!
-//! They are the host's own servers, reread regularly since networks change. The first gets a head start, then the next
-//! is queried too, and so on. The first answer is relayed unchanged, and an error only if no server has an answer.
-//! An NXDOMAIN waits for earlier servers, which may know private names. Nothing is cached.
+//! The servers are the host's own, reread regularly since networks change. The first gets a head start, then the next
+//! is queried too, and so on. The first answer is relayed unchanged, and an error only if no server has an answer. An
+//! NXDOMAIN waits for earlier servers, which may know private names. Nothing is cached.
 //!
 //! Invariant: none of our own addresses is among them, so queries cannot loop.
 
@@ -14,7 +14,7 @@ mod silence;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,31 +23,31 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_dns::{Transport, over_udp};
 
-use self::exchange::{Worth, exchange};
-use self::flights::Flights;
-use self::silence::Silence;
+use self::exchange::{ReplyRank, exchange};
+use self::flights::PendingReplies;
+use self::silence::SilentServers;
 
 /// The upstream servers.
 #[derive(Debug)]
 pub(super) struct Upstream {
-    /// The first that can be read lists them.
+    /// The `resolv.conf` files. The first one that can be read is used.
     files: Vec<PathBuf>,
-    /// Where we listen ourselves.
+    /// The resolver's own addresses, which are never queried.
     own: Vec<SocketAddr>,
-    /// How long each server has.
+    /// The time that each server has to reply.
     time_limit: Duration,
-    list: Mutex<List>,
-    silence: Arc<Mutex<Silence>>,
+    list: Mutex<ServerList>,
+    silence: Arc<Mutex<SilentServers>>,
     /// Limits sockets, so that silent servers do not exhaust the process's file descriptors.
     sockets: Arc<Semaphore>,
 }
 
-/// What was last read.
+/// The list of servers as it was last read.
 #[derive(Debug)]
-struct List {
-    looked: Instant,
+struct ServerList {
+    read_at: Instant,
     servers: Arc<[SocketAddr]>,
-    /// They are asked over TCP, whatever the client's query came by.
+    /// True if the servers are queried over TCP, whatever transport the client used.
     tcp_only: bool,
 }
 
@@ -66,12 +66,12 @@ impl Upstream {
         }
     }
 
-    /// The servers in the order they are asked; the file is read again every second.
+    /// Returns the servers in the order they are queried. The file is read again every second.
     pub(super) fn servers(&self) -> Arc<[SocketAddr]> {
         self.servers_at(Instant::now()).0
     }
 
-    /// The servers, if none of them answers.
+    /// Returns the servers if none of them answers.
     pub(super) fn all_failing(&self) -> Option<Arc<[SocketAddr]>> {
         let servers = self.list.lock().unwrap_or_else(PoisonError::into_inner).servers.clone();
         let now = Instant::now();
@@ -79,10 +79,10 @@ impl Upstream {
         (are_failing && !servers.is_empty()).then_some(servers)
     }
 
-    /// The servers, and whether they are asked over TCP only.
+    /// Returns the servers, and whether they are queried over TCP only.
     fn servers_at(&self, now: Instant) -> (Arc<[SocketAddr]>, bool) {
         let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
-        if now.saturating_duration_since(list.looked) >= RELOAD_INTERVAL {
+        if now.saturating_duration_since(list.read_at) >= RESOLV_CONF_RELOAD_INTERVAL {
             let before = std::mem::replace(&mut *list, read(&self.files, &self.own, now));
             if before.servers != list.servers {
                 report(&self.files, &list.servers);
@@ -91,8 +91,8 @@ impl Upstream {
         (list.servers.clone(), list.tcp_only)
     }
 
-    /// The first answer any server gives. If none gives one in its time, the most useful of their errors;
-    /// none if there was no reply at all.
+    /// Returns the first answer that any server gives. If none gives one in time, returns the most useful of their
+    /// errors, or `None` if there was no reply at all.
     pub(super) async fn ask(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let (servers, tcp_only) = self.servers_at(Instant::now());
         if tcp_only && transport == Transport::Udp {
@@ -104,38 +104,38 @@ impl Upstream {
 
     async fn ask_each(&self, servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let query: Arc<[u8]> = query.into();
-        let begun = Instant::now();
-        let mut flights = Flights::new(self.silence.clone());
-        let mut best: Option<(Worth, Vec<u8>)> = None;
-        for (place, server) in servers.iter().copied().enumerate() {
-            flights.add(place, server, self.ask_one(query.clone(), server, transport));
-            let last = place + 1 == servers.len();
+        let started = Instant::now();
+        let mut flights = PendingReplies::new(self.silence.clone());
+        let mut best: Option<(ReplyRank, Vec<u8>)> = None;
+        for (index, server) in servers.iter().copied().enumerate() {
+            flights.add(index, server, self.ask_one(query.clone(), server, transport));
+            let is_last = index + 1 == servers.len();
             let time = self.silence(|silence| silence.head_start(server, servers.len(), Instant::now()));
             let mut head_start = std::pin::pin!(sleep(time));
             loop {
                 let (from, reply) = tokio::select! {
                     Some(done) = flights.next() => done,
-                    () = &mut head_start, if !last => {
+                    () = &mut head_start, if !is_last => {
                         debug!(%server, "no reply from this upstream server yet: also querying the next");
-                        self.silence(|silence| silence.note(server, Instant::now()));
+                        self.silence(|silence| silence.record_silence(server, Instant::now()));
                         break;
                     }
                     else => break,
                 };
                 if let Some(reply) = reply {
-                    let worth = Worth::of(&reply);
+                    let worth = ReplyRank::of(&reply);
                     match worth {
-                        Worth::Answer => return Some(reply),
-                        Worth::Denial => return Some(confirm(reply, from, flights, begun).await),
-                        Worth::Refusal | Worth::Failure | Worth::Misunderstanding => {
+                        ReplyRank::Answer => return Some(reply),
+                        ReplyRank::Denial => return Some(confirm_nxdomain(reply, from, flights, started).await),
+                        ReplyRank::Refusal | ReplyRank::Failure | ReplyRank::Misunderstanding => {
                             debug!(from, ?worth, "an upstream server has no answer");
                         }
                     }
-                    if best.as_ref().is_none_or(|(than, _)| worth > *than) {
+                    if best.as_ref().is_none_or(|(best_rank, _)| worth > *best_rank) {
                         best = Some((worth, reply));
                     }
                 }
-                if from == place && !last {
+                if from == index && !is_last {
                     break;
                 }
             }
@@ -143,59 +143,63 @@ impl Upstream {
         best.map(|(_, reply)| reply)
     }
 
-    /// A server's reply, if it comes in time.
+    /// Queries one server, and returns its reply if it comes in time.
     fn ask_one(
         &self,
         query: Arc<[u8]>,
         server: SocketAddr,
         transport: Transport,
     ) -> impl Future<Output = Option<Vec<u8>>> + use<> {
-        let (time_limit, sockets) = (self.time_limit, self.sockets.clone());
+        let time_limit = self.time_limit;
+        let sockets = self.sockets.clone();
         let reply = async move {
-            let _room = sockets.acquire().await;
+            let _permit = sockets.acquire().await;
             exchange(&query, server, transport).await
         };
         async move {
-            let reply = timeout(time_limit, reply).await;
-            let reply = reply.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            let failed = |error| debug!(%server, %error, "upstream server failed");
-            reply.map_err(failed).ok()
+            timeout(time_limit, reply)
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+                .inspect_err(|error| debug!(%server, %error, "upstream server failed"))
+                .ok()
         }
     }
 
-    fn silence<T>(&self, of: impl FnOnce(&mut Silence) -> T) -> T {
-        of(&mut self.silence.lock().unwrap_or_else(PoisonError::into_inner))
+    fn silence<T>(&self, access: impl FnOnce(&mut SilentServers) -> T) -> T {
+        access(&mut self.silence.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// After an NXDOMAIN, waits for the earlier servers, which may know the name; returns their answer if in time.
-async fn confirm(denial: Vec<u8>, from: usize, mut flights: Flights, begun: Instant) -> Vec<u8> {
-    let mut end = std::pin::pin!(sleep_until((begun + DENIAL_DELAY).into()));
+async fn confirm_nxdomain(denial: Vec<u8>, from: usize, mut flights: PendingReplies, started: Instant) -> Vec<u8> {
+    let mut end = std::pin::pin!(sleep_until((started + NXDOMAIN_DELAY).into()));
     while flights.is_waiting_before(from) {
         let reply = tokio::select! {
             Some((_, reply)) = flights.next() => reply,
             () = &mut end => break,
         };
-        if let Some(reply) = reply.filter(|reply| Worth::of(reply) == Worth::Answer) {
+        if let Some(reply) = reply.filter(|reply| ReplyRank::of(reply) == ReplyRank::Answer) {
             return reply;
         }
     }
     denial
 }
 
-/// If no file is readable, acts as if it were empty, as the C libraries do.
-fn read(files: &[PathBuf], own: &[SocketAddr], now: Instant) -> List {
-    let text = files.iter().find_map(|file| {
-        let mut text = Vec::new();
-        let read = File::open(file).and_then(|file| file.take(MAX_FILE).read_to_end(&mut text));
-        let failed =
-            |error: &_| debug!(file = %file.display(), %error, "the list of upstream DNS servers cannot be read");
-        read.inspect_err(failed).ok().map(|_| text)
-    });
-    let text = text.unwrap_or_default();
+/// Reads the servers from the first readable file. If there is none, acts as if it were empty, as the C libraries do.
+fn read(files: &[PathBuf], own: &[SocketAddr], now: Instant) -> ServerList {
+    let text = files.iter().find_map(|file| read_file(file)).unwrap_or_default();
     let servers = resolv_conf::servers(&text).into_iter();
     let others = servers.filter(|server| !own.iter().any(|own| is_own(*server, *own)));
-    List { looked: now, servers: others.collect(), tcp_only: resolv_conf::is_tcp_only(&text) }
+    ServerList { read_at: now, servers: others.collect(), tcp_only: resolv_conf::is_tcp_only(&text) }
+}
+
+fn read_file(file: &Path) -> Option<Vec<u8>> {
+    let mut text = Vec::new();
+    if let Err(error) = File::open(file).and_then(|opened| opened.take(MAX_RESOLV_CONF_SIZE).read_to_end(&mut text)) {
+        debug!(file = %file.display(), %error, "the list of upstream DNS servers cannot be read");
+        return None;
+    }
+    Some(text)
 }
 
 fn report(files: &[PathBuf], servers: &[SocketAddr]) {
@@ -209,16 +213,23 @@ fn report(files: &[PathBuf], servers: &[SocketAddr]) {
     }
 }
 
-/// Whether what is sent to `server` would come back to where we listen.
+/// Returns whether a query sent to `server` would arrive at the resolver's own address `own`.
 fn is_own(server: SocketAddr, own: SocketAddr) -> bool {
-    let everywhere = || own.ip().is_unspecified() && is_here(server.ip());
-    // What is sent to no address in particular goes to this host.
-    let anywhere = server.ip().is_unspecified() && (own.ip().is_loopback() || everywhere());
-    server.port() == own.port() && (server.ip() == own.ip() || anywhere || everywhere())
+    if server.port() != own.port() {
+        return false;
+    }
+    if server.ip() == own.ip() {
+        return true;
+    }
+    if own.ip().is_unspecified() {
+        return is_local_address(server.ip());
+    }
+    // A packet sent to the unspecified address goes to this host.
+    server.ip().is_unspecified() && own.ip().is_loopback()
 }
 
-/// Whether an address is local: the kernel then uses it as the source for packets sent to it.
-fn is_here(addr: IpAddr) -> bool {
+/// Returns whether an address is local: the kernel then uses it as the source for packets sent to it.
+fn is_local_address(addr: IpAddr) -> bool {
     let any = exchange::any(addr);
     let source = UdpSocket::bind((any, 0)).and_then(|socket| {
         socket.connect((addr, 1))?;
@@ -227,14 +238,14 @@ fn is_here(addr: IpAddr) -> bool {
     addr.is_loopback() || addr.is_unspecified() || source.is_ok_and(|source| source.ip() == addr)
 }
 
-/// How long after a query an NXDOMAIN waits for earlier servers: longer than a retransmission takes, and within the
-/// four seconds of Docker's resolver.
-const DENIAL_DELAY: Duration = Duration::from_secs(2);
-/// How often the file is read again.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// What is read of the file; C libraries know nothing that needs as much.
-const MAX_FILE: u64 = 1 << 16;
-/// Sockets open to upstream servers.
+/// The time after a query until which an NXDOMAIN waits for earlier servers: longer than a retransmission takes, and
+/// within the four seconds of Docker's resolver.
+const NXDOMAIN_DELAY: Duration = Duration::from_secs(2);
+/// The interval at which `resolv.conf` is read again.
+const RESOLV_CONF_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// The most bytes that are read of `resolv.conf`, far more than any setting of the C libraries needs.
+const MAX_RESOLV_CONF_SIZE: u64 = 1 << 16;
+/// The most sockets that may be open to upstream servers.
 const MAX_SOCKETS: usize = 384;
 
 #[cfg(test)]

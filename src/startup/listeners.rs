@@ -1,6 +1,6 @@
 //! The router's ports: those for peers, and the pages that all local users may read.
 //!
-//! They are bound first and served later, since a predecessor may be serving them meanwhile.
+//! The ports are bound first and served later, since a predecessor may be serving them meanwhile.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -17,7 +17,7 @@ use weft_wire::lane::Lanes;
 use crate::config::Config;
 use crate::daemon::{Handle, streams};
 use crate::handover::gate::Gate;
-use crate::handover::{Kept, Sockets};
+use crate::handover::{KeptSocket, Sockets};
 use crate::http::frontend::Frontend;
 use crate::http::status_page::flows::RecentFlows;
 use crate::http::{self, status_page};
@@ -26,7 +26,7 @@ use crate::http::{self, status_page};
 pub(crate) struct Listeners {
     control: TcpListener,
     pages: Vec<(SocketAddr, TcpListener, axum::Router)>,
-    kept: Vec<Kept>,
+    kept: Vec<KeptSocket>,
 }
 
 impl Listeners {
@@ -39,11 +39,13 @@ impl Listeners {
         sockets: &Sockets,
     ) -> anyhow::Result<(Self, UdpSockets)> {
         let addr = streams::listen_address(config.host.address, config.peer.mesh.port);
-        let in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
+
         let listen = || streams::listen(addr, sockets.share_port(Type::STREAM, addr.port()));
-        let control = retry_while_busy(in_use, || sockets.open(format!("tcp {addr}"), listen)).await;
+        let control = retry_while_busy(is_address_in_use, || sockets.open(format!("tcp {addr}"), listen)).await;
         let (control, kept) = control.map_err(|error| streams::not_listening("TCP", addr, error))?;
-        let (mut udp, mut all_kept) = (Vec::new(), vec![kept]);
+        let mut all_kept = vec![kept];
+
+        let mut udp = Vec::new();
         for number in 0..config.host.threads.get() {
             let bind = || match udp.first() {
                 Some(first) => bind_beside(first),
@@ -54,11 +56,13 @@ impl Listeners {
                     bind_shared(addr, is_moved)
                 }
             };
-            let socket = retry_while_busy(in_use, || sockets.open(format!("udp {addr} {number}"), bind)).await;
+            let socket =
+                retry_while_busy(is_address_in_use, || sockets.open(format!("udp {addr} {number}"), bind)).await;
             let (socket, kept) = socket.map_err(|error| streams::not_listening("UDP", addr, error))?;
             udp.push(socket);
             all_kept.push(kept);
         }
+
         let main = udp.first().context("there is no thread to receive frames")?;
         let mut lanes = vec![main.try_clone()?];
         for lane in Lanes::FURTHER.iter() {
@@ -67,6 +71,7 @@ impl Listeners {
             lanes.push(socket);
             all_kept.push(kept);
         }
+
         let mut pages = Vec::new();
         for (flag, addr, routes) in wanted_pages(settings, frontend, config, daemon) {
             let listen = || listen_for_pages(addr, sockets.share_port(Type::STREAM, addr.port()));
@@ -79,8 +84,8 @@ impl Listeners {
         Ok((Self { control, pages, kept: all_kept }, UdpSockets { receiving: udp, lanes }))
     }
 
-    /// Serves them until the runtime ends.
-    pub(crate) fn serve(self, daemon: &Handle, gate: &Gate) -> io::Result<Vec<Kept>> {
+    /// Serves the listeners until the runtime stops. Returns the guards that keep all ports registered for a successor.
+    pub(crate) fn serve(self, daemon: &Handle, gate: &Gate) -> io::Result<Vec<KeptSocket>> {
         let control = tokio::net::TcpListener::from_std(self.control)?;
         tokio::spawn(streams::accept_all(control, daemon.0.clone()));
         for (addr, listener, routes) in self.pages {
@@ -91,7 +96,7 @@ impl Listeners {
     }
 }
 
-/// Each with the flag that gives its address.
+/// Returns the address and routes of each configured status port, with the flag that sets the address.
 fn wanted_pages(
     settings: &Settings,
     frontend: &'static dyn Frontend,
@@ -99,10 +104,7 @@ fn wanted_pages(
     daemon: &Handle,
 ) -> Vec<(&'static str, SocketAddr, axum::Router)> {
     let pages = http::pages(daemon.clone(), RecentFlows::new(&config.host.socket, frontend));
-    let status = match config.host.is_status_private {
-        true => status_page::private(pages.clone()),
-        false => pages.clone(),
-    };
+    let status = if config.host.is_status_private { status_page::private(pages.clone()) } else { pages.clone() };
     let all = [
         ("--status-addr", config.host.status_addr, status),
         ("--http-addr", settings.http_addr, http::weave::pages(daemon.clone(), frontend)),
@@ -111,10 +113,14 @@ fn wanted_pages(
     all.into_iter().filter_map(|(flag, addr, routes)| Some((flag, addr?, routes))).collect()
 }
 
-fn listen_for_pages(addr: SocketAddr, beside: bool) -> io::Result<TcpListener> {
+fn is_address_in_use(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::AddrInUse
+}
+
+fn listen_for_pages(addr: SocketAddr, shares_port: bool) -> io::Result<TcpListener> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
-    socket.set_reuseport(beside)?;
+    socket.set_reuseport(shares_port)?;
     socket.bind(addr)?;
     socket.listen(1024)?.into_std()
 }

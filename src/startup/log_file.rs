@@ -9,7 +9,7 @@ use anyhow::Context;
 use crate::log;
 use crate::state::make_directory;
 
-const NAME: &str = "weft.log";
+const LOG_FILE: &str = "weft.log";
 
 /// Opens the log for appending: in the state directory or, if that is not writable, beside the control socket. An
 /// unwritable log is no reason to keep containers off the network.
@@ -19,14 +19,14 @@ const NAME: &str = "weft.log";
 pub fn open(state_dir: &Path, socket: &Path) -> anyhow::Result<(PathBuf, File)> {
     open_in(state_dir).or_else(|error| {
         let fallback = fallback_dir(socket);
-        let made = fs::create_dir_all(fallback).map_err(anyhow::Error::from);
-        made.and_then(|()| open_in(fallback)).map_err(|_| error)
+        let created = fs::create_dir_all(fallback).map_err(anyhow::Error::from);
+        created.and_then(|()| open_in(fallback)).map_err(|_| error)
     })
 }
 
-/// The paths that [`open`] may have chosen.
+/// Returns the paths that [`open`] may have chosen.
 pub(super) fn paths(state_dir: &Path, socket: &Path) -> [PathBuf; 2] {
-    [state_dir.join(NAME), fallback_dir(socket).join(NAME)]
+    [state_dir.join(LOG_FILE), fallback_dir(socket).join(LOG_FILE)]
 }
 
 fn fallback_dir(socket: &Path) -> &Path {
@@ -34,16 +34,18 @@ fn fallback_dir(socket: &Path) -> &Path {
 }
 
 fn open_in(dir: &Path) -> anyhow::Result<(PathBuf, File)> {
-    let path = dir.join(NAME);
-    let open = || -> anyhow::Result<File> {
-        make_directory(dir)?;
-        let log = File::options().create(true).append(true).read(true).mode(0o600).open(&path)?;
-        log::file::shorten(&log, &path)?;
-        log::file::try_out(&log)?;
-        Ok(log)
-    };
-    let log = open().with_context(|| {
+    let path = dir.join(LOG_FILE);
+
+    let log = open_for_append(dir, &path).with_context(|| {
         format!("cannot write the router's log {}: run weft as root, or choose another --state-dir", path.display())
     })?;
     Ok((path, log))
+}
+
+fn open_for_append(dir: &Path, path: &Path) -> anyhow::Result<File> {
+    make_directory(dir)?;
+    let log = File::options().create(true).append(true).read(true).mode(0o600).open(path)?;
+    log::file::rotate_if_long(&log, path)?;
+    log::file::check_free_space(&log)?;
+    Ok(log)
 }

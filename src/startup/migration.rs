@@ -11,8 +11,8 @@ use weft_settings::weave::MIGRATION_JOURNAL;
 use crate::daemon::{Daemon, Handle};
 use crate::host::clock::now;
 
-/// How often to check whether the journal is gone. The command that has removed it waits for that.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which the router checks whether the journal is gone. The command that removes it waits for that.
+const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Raises the warning if the state directory has a journal, and clears it when the journal is removed.
 pub(super) fn warn_while_unfinished(daemon: &mut Daemon, handle: Handle, state_dir: &Path) {
@@ -23,7 +23,7 @@ pub(super) fn warn_while_unfinished(daemon: &mut Daemon, handle: Handle, state_d
     daemon.peer.handle(Input::Warning(HostWarning::HalfMoved), now());
     tokio::spawn(async move {
         while exists(journal.clone()).await {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
         }
         let _ = handle.call(|daemon, now| daemon.peer.handle(Input::WarningOver(HostWarning::HalfMoved), now)).await;
     });

@@ -1,12 +1,12 @@
 //! Assembles and runs a router: the startup order, and the ways it can fail.
 //!
 //! Settings, permissions and the absence of a second router are checked before the host is touched. All that can fail is
-//! done before a predecessor is told to stop. The control socket comes up last, so that clients always find a complete
+//! done before a predecessor is asked to stop. The control socket comes up last, so that clients always find a complete
 //! router.
 
-mod found;
 pub mod join;
 mod listeners;
+mod loaded_state;
 pub mod log_file;
 mod migration;
 mod recovery;
@@ -34,18 +34,18 @@ use weft_settings::{Password, Settings};
 use weft_wire::NetworkKey;
 use weft_wire::PeerUid;
 
-use self::found::Found;
 use self::listeners::Listeners;
+use self::loaded_state::LoadedState;
 use self::runtime_files::{Api, RuntimeFiles};
 use crate::config::adoption::Adopted;
-use crate::config::{Config, Run};
+use crate::config::{Config, RunIdentity};
 use crate::daemon::settings::reload;
 use crate::daemon::streams::Streams;
-use crate::daemon::{Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiting, dns_address, inherited_taps};
+use crate::daemon::{Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiters, dns_address, inherited_taps};
 use crate::docker::sockets::DockerSockets;
 use crate::docker::{plugin, proxy};
 use crate::handover::gate::Gate;
-use crate::handover::{Kept, Predecessor, PredecessorGone, Sessions, Sockets, Successor};
+use crate::handover::{KeptSocket, Predecessor, PredecessorGone, Sessions, Sockets, Successor};
 use crate::host::clock::now;
 use crate::host::machine_identity::AnotherMachine;
 use crate::host::random;
@@ -57,17 +57,17 @@ use crate::process::program::{is_service, stand_by, start_over};
 use crate::resolver::{self, Resolver};
 use crate::state::{Launched, TrustState, Writer};
 
-/// Events that may wait for the loop; a sender waits when there are more.
+/// The capacity of the event loop's mailbox. A sender waits when it is full.
 const MAX_EVENTS: usize = 1024;
-/// How long an exiting router waits for firewall tools that it started. Less than its successor waits for the lock.
-const TOOLS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that an exiting router waits for its firewall tools: less than its successor waits for the lock.
+const FIREWALL_TOOLS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Another router runs here.
+/// The error that another router runs on this host, with the evidence for it.
 #[derive(Debug, thiserror::Error)]
 #[error("weft is already running ({0}); you can replace it with `weft restart`, or stop it with `weft stop`")]
 pub struct AlreadyRunning(pub String);
 
-/// What a router is launched with.
+/// The settings and other inputs with which a router is launched.
 pub struct Launch<'a> {
     /// The settings, with those of the network.
     pub settings: &'a Settings,
@@ -85,7 +85,7 @@ pub struct Launch<'a> {
     pub frontend: &'static dyn Frontend,
 }
 
-/// A launch whose key is derived.
+/// A launch, with the pre-shared key that was derived from its password.
 struct Starter<'a> {
     launch: &'a Launch<'a>,
     psk: Option<Psk>,
@@ -99,19 +99,19 @@ struct Assembled {
     listeners: Listeners,
 }
 
-/// A router that runs.
+/// A running router, with the files and ports that it holds.
 struct Running {
     daemon: Daemon,
     files: RuntimeFiles,
-    _ports: Vec<Kept>,
+    _ports: Vec<KeptSocket>,
 }
 
-/// How a router's run has ended.
-enum End {
+/// The outcome of a router's run.
+enum RunOutcome {
     Stopped,
     Replaced,
-    /// The process is to begin a new one, and why.
-    Again(String),
+    /// The process has to re-execute itself, for this reason.
+    Restart(String),
 }
 
 /// Runs the router in this process until it is stopped or replaced. The state stays locked until the process ends.
@@ -132,9 +132,9 @@ pub fn run(launch: &Launch<'_>) -> anyhow::Result<()> {
     if let Err(error) = confined {
         warn!(%error, "the router keeps capabilities that it does not use");
     }
-    let done = run_with_log(launch);
+    let result = run_with_log(launch);
     log::flush();
-    done
+    result
 }
 
 fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
@@ -148,20 +148,22 @@ fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
     if let Err(error) = weft_linux::system::process::raise_file_limit() {
         debug!(%error, "the limit of open files stays");
     }
-    let derive = |password: &Password| Psk::derive(password.as_str(), &settings.cluster);
-    let psk = password.map(derive).transpose()?;
+    let psk = password.map(|password| Psk::derive(password.as_str(), &settings.cluster)).transpose()?;
     let runtime = executor::new()?;
     // The router of a pod or a container is replaced by a second one, whose password may be newer.
     let replaces_container = settings.takeover && !settings.detached && !is_service();
-    if let (true, Some(password)) = (replaces_container || settings.takeover && settings.kubernetes, password) {
-        runtime.block_on(announce_password(socket, password));
+    if replaces_container || settings.takeover && settings.kubernetes {
+        if let Some(password) = password {
+            runtime.block_on(announce_password(socket, password));
+        }
     }
+
     let end = Starter { launch, psk }.run(&runtime);
-    runtime.shutdown_timeout(TOOLS_TIMEOUT);
-    let again: fn(Option<&Password>) -> anyhow::Error = match end {
-        Ok(End::Replaced) if replaces_container => stand_by,
-        Ok(End::Stopped | End::Replaced) => return Ok(()),
-        Ok(End::Again(why)) => {
+    runtime.shutdown_timeout(FIREWALL_TOOLS_TIMEOUT);
+    let re_execute: fn(Option<&Password>) -> anyhow::Error = match end {
+        Ok(RunOutcome::Replaced) if replaces_container => stand_by,
+        Ok(RunOutcome::Stopped | RunOutcome::Replaced) => return Ok(()),
+        Ok(RunOutcome::Restart(why)) => {
             warn!("{why}: starting again");
             start_over
         }
@@ -181,11 +183,11 @@ fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
     if let Err(error) = weft_linux::system::priority::restore() {
         debug!(%error, "the event loop keeps its priority");
     }
-    Err(again(password))
+    Err(re_execute(password))
 }
 
-/// Has the router that is about to be replaced tell the other hosts of our password. If it has just been changed,
-/// they would refuse us otherwise.
+/// Makes the router that is about to be replaced announce this router's password to the other hosts. If the password
+/// has just been changed, they would otherwise refuse this router.
 async fn announce_password(socket: &Path, password: &Password) {
     let request = weft_api::types::AddPassword { password: password.as_str().to_owned() };
     match weft_api::Client::new(socket).add_password(&request).await {
@@ -197,7 +199,7 @@ async fn announce_password(socket: &Path, password: &Password) {
 }
 
 impl Starter<'_> {
-    fn run(&self, runtime: &Runtime) -> anyhow::Result<End> {
+    fn run(&self, runtime: &Runtime) -> anyhow::Result<RunOutcome> {
         let predecessor = match Predecessor::of_service() {
             None if self.launch.settings.takeover => {
                 runtime.block_on(Predecessor::ask(self.launch.socket, random::number()?))?
@@ -207,10 +209,11 @@ impl Starter<'_> {
         let has_ended = predecessor.as_ref().is_some_and(Predecessor::has_ended);
         let mut router = match runtime.block_on(self.start(predecessor)) {
             Err(error) if has_ended => {
-                return Ok(End::Again(format!("what the last router left cannot be used ({error:#})")));
+                return Ok(RunOutcome::Restart(format!("what the last router left cannot be used ({error:#})")));
             }
             started => started?,
         };
+
         let was_signalled = loop {
             let successor = match runtime.block_on(router.daemon.run())? {
                 Ending::Handover(successor) => successor,
@@ -229,10 +232,10 @@ impl Starter<'_> {
                     if !is_running {
                         router.files.remove_pid();
                     }
-                    return Ok(End::Replaced);
+                    return Ok(RunOutcome::Replaced);
                 }
                 Succession::Failed => {
-                    return Ok(End::Again("the new router has ended while it took over".to_owned()));
+                    return Ok(RunOutcome::Restart("the new router has ended while it took over".to_owned()));
                 }
             }
         };
@@ -242,7 +245,7 @@ impl Starter<'_> {
         } else {
             router.files.close();
         }
-        Ok(End::Stopped)
+        Ok(RunOutcome::Stopped)
     }
 
     async fn start(&self, mut predecessor: Option<Predecessor>) -> anyhow::Result<Running> {
@@ -251,6 +254,7 @@ impl Starter<'_> {
         let sockets = sockets.unwrap_or_default();
         let Assembled { config, mut daemon, handle, listeners } = self.assemble(handover, &sockets).await?;
         listen_to_signals(&handle, self.launch.settings.takeover && is_service())?;
+
         let sessions = match &mut predecessor {
             Some(predecessor) => predecessor.sessions()?,
             None => Sessions { next_flood: random::number()? as u32, ..Sessions::default() },
@@ -262,6 +266,7 @@ impl Starter<'_> {
             daemon.prepare().await?;
         }
         migration::warn_while_unfinished(&mut daemon, handle.clone(), &config.host.state_dir);
+
         let api = Api { daemon: handle, sockets: sockets.clone(), gate };
         let files = RuntimeFiles::open(&config.host.socket, &config.host.state_dir, api)?;
         if let Some(predecessor) = predecessor {
@@ -281,19 +286,20 @@ impl Starter<'_> {
         Ok(Running { daemon, files, _ports })
     }
 
-    /// Makes the peer and all that it acts on. Nothing is read from or sent to the network yet.
+    /// Creates the peer and the resources that it acts on. Nothing is read from or sent to the network yet.
     async fn assemble(&self, handover: Option<Handover>, sockets: &Sockets) -> anyhow::Result<Assembled> {
         let settings = self.launch.settings;
-        let mut found = Found::open(&settings.state_dir, sockets).await?;
-        let run = Run {
-            own: found.identity.peer_name(),
+        let mut loaded = LoadedState::open(&settings.state_dir, sockets).await?;
+        let run = RunIdentity {
+            own_name: loaded.identity.peer_name(),
             uid: PeerUid(random::number()?),
-            generation: run_number(now().unix_seconds(), random::number()?, found.state.generation),
-            password: self.psk.is_some() || found.state.trust.is_some(),
+            generation: run_number(now().unix_seconds(), random::number()?, loaded.state.generation),
+            password: self.psk.is_some() || loaded.state.trust.is_some(),
         };
         let mut config = Config::new(settings, self.launch.socket, run)?;
-        config.peer.copied_state = found.set_aside.as_ref().map(|path| path.display().to_string());
-        let disk_failure = found.begin_run(&config, handover.as_ref()).await?;
+        config.peer.copied_state = loaded.set_aside.as_ref().map(|path| path.display().to_string());
+        let disk_failure = loaded.begin_run(&config, handover.as_ref()).await?;
+
         let (events, mailbox) = mpsc::channel(MAX_EVENTS);
         let handle = Handle(events.clone());
         let taps = inherited_taps(sockets);
@@ -307,11 +313,12 @@ impl Starter<'_> {
             let netlink = started.kernel.netlink();
             resolver::address::reserve(&netlink, &config.peer.bridge, dns.address(), &config.ranges()).await?;
         }
+
         let kubernetes = config.kubernetes.clone().map(Kubernetes::start).transpose()?;
         let start = Start {
-            identity: found.identity.clone(),
+            identity: loaded.identity.clone(),
             password: self.psk.clone(),
-            state: found.for_peer()?,
+            state: loaded.for_peer()?,
             disk_failure,
             ports: started.ports,
             addresses: started.addresses,
@@ -320,25 +327,27 @@ impl Starter<'_> {
             seeds: [random::seed()?, random::seed()?],
         };
         let peer = Peer::new(config.peer.clone(), start, now())?;
-        if found.state.trust.as_ref().is_some_and(TrustState::is_ephemeral) {
-            tokio::spawn(join::readmission::run(handle.clone(), found.identity.clone(), config.host.socket.clone()));
+        if loaded.state.trust.as_ref().is_some_and(TrustState::is_ephemeral) {
+            tokio::spawn(join::readmission::run(handle.clone(), loaded.identity.clone(), config.host.socket.clone()));
         }
+
         let names = Arc::new(ArcSwap::from_pointee(peer.status().resolvable_names()));
         let resolver = config.dns.clone().map(|dns| Resolver::start(dns, names, sockets.clone())).transpose()?;
         if let Some(resolver) = &resolver {
             resolver.set_names(peer.status().resolvable_names(), peer.status().awaits_names());
         }
+
         let forwarding = Forwarding::empty(config.peer.name, dns_address(&config.peer));
         let (data, data_plane) = DataPlane::new(started.tap, udp, forwarding)?;
         let io = Io {
             streams: Streams::new(events, config.host.address, config.peer.mesh.port),
             forwarder: Forwarder::new(data),
             kernel: started.kernel,
-            writer: Writer::start(found.store, found.state, found.doubt)?,
+            writer: Writer::start(loaded.store, loaded.state, loaded.unconfirmed_machine)?,
             resolver,
             kubernetes,
             state_dir: config.host.state_dir.clone(),
-            waiting: Waiting::default(),
+            waiting: Waiters::default(),
             sockets: sockets.clone(),
             gate: Gate::default(),
         };
@@ -348,10 +357,12 @@ impl Starter<'_> {
     }
 }
 
-/// Starts what needs a complete router, and tells the service manager.
+/// Saves the launch settings, starts the Docker helpers, which need a complete router, and notifies the service
+/// manager.
 fn announce(launch: &Launch<'_>, config: &Config) {
     let settings = launch.settings;
-    let (peer, socket) = (&config.peer, &config.host.socket);
+    let peer = &config.peer;
+    let socket = &config.host.socket;
     let mut launched = Launched::new(settings, peer.mesh.password);
     launched.exact_password = launch.is_password_exact;
     if let Err(error) = launched.save(&config.host.state_dir) {
@@ -375,10 +386,11 @@ fn announce(launch: &Launch<'_>, config: &Config) {
 /// it too. A service that `may_be_restarted` cannot tell that from a stop, so it always leaves a handover.
 fn listen_to_signals(daemon: &Handle, may_be_restarted: bool) -> io::Result<()> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        let (mut signals, daemon) = (signal(kind)?, daemon.clone());
+        let mut signals = signal(kind)?;
+        let daemon = daemon.clone();
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
-                let next = may_be_restarted.then(Successor::of_service).and_then(Result::ok);
+                let next = if may_be_restarted { Successor::of_service().ok() } else { None };
                 daemon.end(next.map_or(Ending::Signal, Ending::Handover)).await;
             }
         });
@@ -387,7 +399,8 @@ fn listen_to_signals(daemon: &Handle, may_be_restarted: bool) -> io::Result<()> 
         // Log rotation scripts send these. Once a handler is registered, the signal no longer kills the process.
         drop(signal(kind)?);
     }
-    let (mut hangups, daemon) = (signal(SignalKind::hangup())?, daemon.clone());
+    let mut hangups = signal(SignalKind::hangup())?;
+    let daemon = daemon.clone();
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
             if io::stdin().is_terminal() {
@@ -404,7 +417,7 @@ fn start_plugin(settings: &Settings, socket: &Path) {
     if settings.no_plugin {
         return;
     }
-    if !plugin::docker_is_here() {
+    if !plugin::is_docker_installed() {
         info!("no Docker on this host: the network plugin will start once Docker is installed");
     }
     plugin::keep_running(socket.to_owned(), settings);

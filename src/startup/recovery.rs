@@ -21,13 +21,14 @@ use weft_linux::{Netlink, NetlinkError};
 use weft_wire::NetworkKey;
 
 use crate::config::Config;
-use crate::state::recovery::{Recovery, Survivor};
+use crate::state::recovery::{RecoveredContainer, Recovery};
 use crate::state::{BindingState, ExposedState, Links, State};
 
-/// How long Docker may take to list its endpoints. It may be waiting for this router to start.
-const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that Docker has to list its endpoints. Docker may itself be waiting for this router to start.
+const DOCKER_ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Adds what runs on this host to the state. `copy` is the last run's, and `is_new` whether the state was just made.
+/// Adds the containers that run on this host to the state. `copy` is the last run's runtime copy, and `is_new` is true
+/// if the state was just created.
 ///
 /// # Errors
 /// The kernel does not list its links, or a pool of the state is damaged.
@@ -51,8 +52,8 @@ pub(crate) async fn recover(
         recover_exposed(&netlink, config, &mut recovery, is_new).await;
     }
     if !unknown.is_empty() {
-        for survivor in survivors(&netlink, config, recovery.state, &unknown).await? {
-            recovery.adopt(survivor, &ports);
+        for recovered in find_containers(&netlink, config, recovery.state, &unknown).await? {
+            recovery.adopt(recovered, &ports);
         }
     }
     recovery.finish();
@@ -62,9 +63,9 @@ pub(crate) async fn recover(
 /// Holds the bridge's addresses that are in our ranges; the others are not weft's. Only for a new state are they taken
 /// to be exposed, as somebody may have added them by hand.
 async fn recover_exposed(netlink: &Netlink, config: &Config, recovery: &mut Recovery<'_>, is_new: bool) {
-    let found = netlink.lasting_addresses(&config.peer.bridge).await;
+    let addresses = netlink.lasting_addresses(&config.peer.bridge).await;
     let ranges = config.ranges();
-    for cidr in found.unwrap_or_default() {
+    for cidr in addresses.unwrap_or_default() {
         if !ranges.iter().any(|range| range.contains(cidr.addr())) {
             continue;
         }
@@ -75,54 +76,58 @@ async fn recover_exposed(netlink: &Netlink, config: &Config, recovery: &mut Reco
     }
 }
 
-/// The containers behind these ports, as far as the kernel knows better than the state.
-async fn survivors(
+/// Reads the containers behind these ports from the kernel, as far as it knows more than the state.
+async fn find_containers(
     netlink: &Netlink,
     config: &Config,
     state: &State,
     ports: &BTreeSet<String>,
-) -> Result<Vec<Survivor>, NetlinkError> {
+) -> Result<Vec<RecoveredContainer>, NetlinkError> {
     let networks = networks(netlink, &config.peer.bridge).await?;
-    let mut found = survey(netlink, ports, &networks.keys().cloned().collect()).await?;
-    let known = |found: &FoundInterface| state.bindings.iter().find(|known| known.port == found.port);
-    found.retain(|found| found.is_recorded || known(found).is_none());
+    let mut interfaces = survey(netlink, ports, &networks.keys().cloned().collect()).await?;
+    let known = |interface: &FoundInterface| state.bindings.iter().find(|known| known.port == interface.port);
+    interfaces.retain(|interface| interface.is_recorded || known(interface).is_none());
     let mut endpoints = BTreeMap::new();
-    if found.iter().any(|found| known(found).is_none() && !endpoint_addresses(found).is_empty()) {
-        let listed = timeout(DOCKER_TIMEOUT, endpoints_by_port()).await;
+    if interfaces.iter().any(|interface| known(interface).is_none() && !endpoint_addresses(interface).is_empty()) {
+        let listed = timeout(DOCKER_ENDPOINTS_TIMEOUT, endpoints_by_port()).await;
         endpoints = listed.ok().and_then(Result::ok).unwrap_or_default();
     }
-    let survivors = found.iter().filter_map(|found| {
-        let endpoint = known(found).map(|known| &known.container).or(endpoints.get(&found.port));
-        survivor(found, networks.get(&found.bridge)?, endpoint)
+    let containers = interfaces.iter().filter_map(|interface| {
+        let endpoint = known(interface).map(|known| &known.container).or(endpoints.get(&interface.port));
+        recovered_container(interface, networks.get(&interface.bridge)?, endpoint)
     });
-    Ok(survivors.collect())
+    Ok(containers.collect())
 }
 
-/// The networks that have a bridge on this host, by its name.
+/// Returns the networks that have a bridge on this host, by the bridge's name.
 async fn networks(netlink: &Netlink, default: &str) -> Result<BTreeMap<String, NetworkKey>, NetlinkError> {
     let mut networks = BTreeMap::from([(default.to_owned(), NetworkKey::Default)]);
     let prefix = bridge::note_of(default);
-    // Their TAPs have the same note, but no ports.
+    // The networks' TAPs have the same alias, but no ports.
     for link in netlink.list_noted(&prefix).await? {
-        let note = netlink.note(&link).await?.unwrap_or_default();
-        if let Some(key) = note.strip_prefix(&prefix).and_then(|key| key.parse().ok()) {
+        let alias = netlink.note(&link).await?.unwrap_or_default();
+        if let Some(key) = alias.strip_prefix(&prefix).and_then(|key| key.parse().ok()) {
             networks.insert(link, key);
         }
     }
     Ok(networks)
 }
 
-/// Interprets an interface. The note at its port is the container's id, or for an endpoint of a Docker network its
-/// addresses; `endpoint` is then its id, if that is known.
-fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&String>) -> Option<Survivor> {
-    let digits = found.port.trim_start_matches(HOST_PREFIX);
-    let noted = endpoint_addresses(found);
-    let (container, holder, mut addresses, has_engine) = if noted.is_empty() {
-        let id = ContainerId::new(&found.note).or_else(|_| ContainerId::new(&found.port)).ok()?;
-        (id.to_string(), id.clone(), found.addresses.clone(), is_engine_id(id.as_str()))
+/// Builds a container's record from its interface. The alias of its port is the container's id, or for an endpoint of a
+/// Docker network its addresses; `endpoint` is then its id, if that is known.
+fn recovered_container(
+    interface: &FoundInterface,
+    network: &NetworkKey,
+    endpoint: Option<&String>,
+) -> Option<RecoveredContainer> {
+    let digits = interface.port.trim_start_matches(HOST_PREFIX);
+    let alias_addresses = endpoint_addresses(interface);
+    let (container, holder, mut addresses, has_engine) = if alias_addresses.is_empty() {
+        let id = ContainerId::new(&interface.note).or_else(|_| ContainerId::new(&interface.port)).ok()?;
+        (id.to_string(), id.clone(), interface.addresses.clone(), is_engine_id(id.as_str()))
     } else {
         let id = endpoint.cloned().unwrap_or_else(|| format!("{ENDPOINT_PREFIX}{digits}"));
-        (id, Owner::DockerAddress.id(digits).ok()?, noted, endpoint.is_some())
+        (id, Owner::DockerAddress.id(digits).ok()?, alias_addresses, endpoint.is_some())
     };
     if addresses.is_empty() {
         warn!(
@@ -132,24 +137,28 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
     }
     addresses.truncate(Bind::MAX_ADDRESSES);
     // A swarm's addresses are held by its manager.
-    let held = addresses.iter().filter(|_| !matches!(network, NetworkKey::Swarm(_)));
-    Some(Survivor {
-        allocations: held.map(|cidr| allocation(&holder, *cidr)).collect(),
-        links: (*network != NetworkKey::Default).then(|| Links::of_bridge(found.bridge.clone())),
+    let allocations = if matches!(network, NetworkKey::Swarm(_)) {
+        Vec::new()
+    } else {
+        addresses.iter().map(|cidr| allocation(&holder, *cidr)).collect()
+    };
+    Some(RecoveredContainer {
+        allocations,
+        links: (*network != NetworkKey::Default).then(|| Links::of_bridge(interface.bridge.clone())),
         binding: BindingState {
             container,
             network: network.to_string(),
-            mac: found.mac.to_string(),
-            port: found.port.clone(),
+            mac: interface.mac.to_string(),
+            port: interface.port.clone(),
             addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
         },
         has_engine,
     })
 }
 
-/// The addresses in the note at a port; only an endpoint of a Docker network has any.
-fn endpoint_addresses(found: &FoundInterface) -> Vec<Cidr> {
-    found.note.split(' ').filter_map(|word| word.parse().ok()).collect()
+/// Returns the addresses in the alias of a port. Only an endpoint of a Docker network has any.
+fn endpoint_addresses(interface: &FoundInterface) -> Vec<Cidr> {
+    interface.note.split(' ').filter_map(|word| word.parse().ok()).collect()
 }
 
 fn allocation(holder: &ContainerId, cidr: Cidr) -> Allocation {

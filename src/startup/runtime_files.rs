@@ -22,8 +22,8 @@ use crate::handover::gate::Gate;
 use crate::host::socket;
 use crate::http;
 
-/// How often to check that the files exist.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which missing runtime files are recreated.
+const RUNTIME_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The files that exist only while the router runs.
 pub(crate) struct RuntimeFiles {
@@ -48,8 +48,14 @@ impl RuntimeFiles {
             warn!(%error, "cannot save which bridges are joined: a reboot will lose the list");
         }
         let inode = Arc::new(AtomicU64::new(inode));
-        let upkeep =
-            tokio::spawn(keep(socket.to_owned(), pid_file.clone(), state_dir.to_owned(), api, serving, inode.clone()));
+        let upkeep = tokio::spawn(recreate_missing_files(
+            socket.to_owned(),
+            pid_file.clone(),
+            state_dir.to_owned(),
+            api,
+            serving,
+            inode.clone(),
+        ));
         Ok(Self { socket: socket.to_owned(), pid_file, inode, upkeep })
     }
 
@@ -71,7 +77,7 @@ impl RuntimeFiles {
     }
 }
 
-/// What the control socket is served with.
+/// The handles that are needed to serve the control socket.
 pub(crate) struct Api {
     pub(crate) daemon: Handle,
     pub(crate) sockets: Sockets,
@@ -81,10 +87,11 @@ pub(crate) struct Api {
 impl Api {
     fn serve(&self, path: &Path) -> io::Result<(JoinHandle<()>, u64)> {
         let (listener, kept) = self.sockets.open("api".to_owned(), || socket::listen(path)?.into_std())?;
-        // Callers are told which process called this last.
+        // Clients see the credentials of the process that last called `listen`, which must not be the predecessor.
         socket2::SockRef::from(&listener).listen(i32::MAX)?;
         let listener = self.gate.guard(tokio::net::UnixListener::from_std(listener)?);
-        let (inode, daemon) = (fs::symlink_metadata(path)?.ino(), self.daemon.clone());
+        let inode = fs::symlink_metadata(path)?.ino();
+        let daemon = self.daemon.clone();
         let serving = tokio::spawn(async move {
             let _kept = kept;
             http::serve(listener, daemon).await;
@@ -93,12 +100,17 @@ impl Api {
     }
 }
 
+fn is_missing(path: &Path) -> bool {
+    fs::symlink_metadata(path)
+        .is_err_and(|error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory))
+}
+
 fn write_pid(path: &Path) -> io::Result<()> {
     fs::write(path, format!("{}\n", std::process::id()))
 }
 
 /// Recreates missing files. A file that something else put in their place is left alone.
-async fn keep(
+async fn recreate_missing_files(
     socket: PathBuf,
     pid_file: PathBuf,
     state_dir: PathBuf,
@@ -106,35 +118,31 @@ async fn keep(
     mut serving: JoinHandle<()>,
     inode: Arc<AtomicU64>,
 ) {
-    let is_gone = |path: &Path| {
-        let error = fs::symlink_metadata(path).err().map(|error| error.kind());
-        matches!(error, Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory))
-    };
     let list = bridge_link::list_beside(&socket);
     let mut has_failed = false;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let mut done = Ok(());
-        if is_gone(&socket) || socket::is_displaced(&socket) {
-            done = api.serve(&socket).map(|(fresh, number)| {
+        tokio::time::sleep(RUNTIME_FILES_CHECK_INTERVAL).await;
+        let mut result = Ok(());
+        if is_missing(&socket) || socket::is_displaced(&socket) {
+            result = api.serve(&socket).map(|(fresh, new_inode)| {
                 info!(path = %socket.display(), "the control socket is gone: recreating it");
                 // Calls that are under way go on.
                 std::mem::replace(&mut serving, fresh).abort();
-                inode.store(number, Ordering::Relaxed);
+                inode.store(new_inode, Ordering::Relaxed);
             });
         }
-        if is_gone(&pid_file) {
-            done = done.and_then(|()| write_pid(&pid_file));
+        if is_missing(&pid_file) {
+            result = result.and_then(|()| write_pid(&pid_file));
         }
-        if is_gone(&list) {
-            done = done.and_then(|()| bridge_link::lead(&list, &state_dir));
+        if is_missing(&list) {
+            result = result.and_then(|()| bridge_link::lead(&list, &state_dir));
         }
-        if let Err(error) = &done {
+        if let Err(error) = &result {
             if !has_failed {
                 warn!(%error, "cannot restore the control socket or a file next to it");
             }
         }
-        has_failed = done.is_err();
+        has_failed = result.is_err();
     }
 }
 
@@ -146,7 +154,7 @@ mod tests {
     use super::*;
 
     /// Waits until somebody answers at the socket.
-    async fn answers(socket: &Path, after: &str) {
+    async fn wait_for_socket(socket: &Path, after: &str) {
         let until = Instant::now() + Duration::from_secs(20);
         while UnixStream::connect(socket).is_err() {
             assert!(Instant::now() < until, "nobody answers after {after}");
@@ -155,26 +163,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whatever_becomes_of_the_files_a_router_can_be_commanded() {
+    async fn the_control_socket_is_recreated_after_it_is_deleted_or_displaced() {
         let dir = tempfile::tempdir().unwrap();
-        let place = dir.path().join("weft");
-        let socket = place.join("weft.sock");
+        let run_dir = dir.path().join("weft");
+        let socket = run_dir.join("weft.sock");
         let (inputs, _node) = tokio::sync::mpsc::channel(1);
         let api = Api { daemon: Handle(inputs), sockets: Sockets::default(), gate: Gate::default() };
         let files = RuntimeFiles::open(&socket, dir.path(), api).unwrap();
         fs::remove_file(&socket).unwrap();
-        answers(&socket, "the socket was deleted").await;
-        fs::remove_dir_all(&place).unwrap();
-        answers(&socket, "the directory was deleted").await;
-        fs::remove_dir_all(&place).unwrap();
-        fs::write(&place, "somebody's").unwrap();
-        answers(&socket, "a file took the place of the directory").await;
-        // It is somebody's, and stays.
+        wait_for_socket(&socket, "the socket was deleted").await;
+        fs::remove_dir_all(&run_dir).unwrap();
+        wait_for_socket(&socket, "the directory was deleted").await;
+        fs::remove_dir_all(&run_dir).unwrap();
+        fs::write(&run_dir, "somebody's").unwrap();
+        wait_for_socket(&socket, "a file took the place of the directory").await;
+        // The foreign file is kept under another name.
         let beside = fs::read_to_string(dir.path().join("weft.1")).unwrap();
         assert_eq!(beside, "somebody's");
         fs::remove_file(&socket).unwrap();
         fs::create_dir(&socket).unwrap();
-        answers(&socket, "a directory took the place of the socket").await;
+        wait_for_socket(&socket, "a directory took the place of the socket").await;
         files.close();
     }
 }

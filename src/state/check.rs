@@ -1,6 +1,6 @@
 //! Finds invalid data in a state, and dangerous changes to it.
 //!
-//! At a start the router ignores much of what is invalid. Here somebody can correct it.
+//! At startup the router ignores much invalid data. These checks report it, so that an operator can correct it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -22,53 +22,63 @@ use weft_wire::{MacAddr, NetworkKey, PeerName};
 use super::{PoolState, SharedState, State};
 
 /// The length of a key in bytes.
-const KEY: usize = 32;
+const KEY_LEN: usize = 32;
 
-/// What is invalid, each with its place.
+/// Returns a message for each invalid value in a state, prefixed with its section.
 pub(super) fn problems(state: &State) -> Vec<String> {
     let bindings = &state.bindings;
-    let keys = { state.passwords.values() }.filter_map(|password| password.key.as_ref());
+    let keys = state.passwords.values().filter_map(|password| password.key.as_ref());
     let mut found: Vec<String> = [
-        flaws("secret", [&state.secret], key),
-        flaws("passwords", keys, key),
-        flaws("trust", state.trust.iter().flat_map(|it| it.psks.iter().chain(&it.network_key)), key),
-        flaws("targets", &state.targets, is::<Target>),
-        flaws("names", state.names.iter().map(|name| &name.name), name),
-        flaws("suspended_names", state.suspended_names.iter().map(|name| &name.name), name),
-        flaws("attachments", { state.attachments.values().flatten() }.map(|kept| &kept.network), is::<NetworkKey>),
-        flaws("exposed", state.exposed.iter().map(|e| &e.cidr), is::<Cidr>),
-        flaws("bindings", bindings.iter().map(|b| &b.network), is::<NetworkKey>),
-        flaws("bindings", bindings.iter().map(|b| &b.mac), is::<MacAddr>),
-        flaws("networks", state.networks.keys(), is::<NetworkKey>),
-        flaws("kubernetes_nodes", state.kubernetes_nodes.keys(), is::<PeerName>),
+        invalid_values("secret", [&state.secret], key),
+        invalid_values("passwords", keys, key),
+        invalid_values("trust", state.trust.iter().flat_map(|trust| trust.psks.iter().chain(&trust.network_key)), key),
+        invalid_values("targets", &state.targets, parses_as::<Target>),
+        invalid_values("names", state.names.iter().map(|name| &name.name), name),
+        invalid_values("suspended_names", state.suspended_names.iter().map(|name| &name.name), name),
+        invalid_values(
+            "attachments",
+            state.attachments.values().flatten().map(|kept| &kept.network),
+            parses_as::<NetworkKey>,
+        ),
+        invalid_values("exposed", state.exposed.iter().map(|exposed| &exposed.cidr), parses_as::<Cidr>),
+        invalid_values("bindings", bindings.iter().map(|binding| &binding.network), parses_as::<NetworkKey>),
+        invalid_values("bindings", bindings.iter().map(|binding| &binding.mac), parses_as::<MacAddr>),
+        invalid_values("networks", state.networks.keys(), parses_as::<NetworkKey>),
+        invalid_values("kubernetes_nodes", state.kubernetes_nodes.keys(), parses_as::<PeerName>),
         objects::<Policy>("policies", &state.policies),
         objects::<Gateway>("gateways", &state.gateways),
         objects::<Service>("services", &state.services),
     ]
     .concat();
     for (range, pool) in &state.pools {
-        let place = format!("pools: {range}");
+        let section = format!("pools: {range}");
         match pool.saved() {
             Ok(saved) if saved.pool.to_string() != *range => {
-                found.push(format!("{place}: what is in it is of {}", saved.pool));
+                found.push(format!("{section}: what is in it is of {}", saved.pool));
             }
-            Ok(saved) => found.extend(allocator(saved).err().map(|why| format!("{place}: {why}"))),
-            Err(error) => found.push(format!("{place}: {error}")),
+            Ok(saved) => found.extend(allocator(saved).err().map(|why| format!("{section}: {why}"))),
+            Err(error) => found.push(format!("{section}: {error}")),
         }
     }
     found
 }
 
-/// Which changes are dangerous to the network. Without a state before, only some can be found.
+/// Returns a message for each change that is dangerous to the network. Without the earlier state, only some can be
+/// found.
 pub(super) fn dangers(before: Option<&State>, after: &State) -> Vec<String> {
-    let (was, is) = (before.map(allocated), allocated(after));
-    let was_held = |addr: &IpAddr| was.as_ref().is_none_or(|was| was.contains(addr));
-    let freed = in_use(after).filter(|(addr, _)| was_held(addr) && !is.contains(addr));
-    let freed =
-        freed.map(|(addr, user)| format!("{addr} may be given to another container, while {user} still has it"));
-    let pools = before.into_iter().flat_map(|before| &before.pools);
-    let changed = pools.filter_map(|(range, pool)| danger(range, pool, after.pools.get(range)));
-    freed.chain(changed).collect()
+    let allocated_before = before.map(allocated);
+    let allocated_after = allocated(after);
+    let mut dangers = Vec::new();
+    for (addr, user) in in_use(after) {
+        let was_allocated = allocated_before.as_ref().is_none_or(|allocated| allocated.contains(&addr));
+        if was_allocated && !allocated_after.contains(&addr) {
+            dangers.push(format!("{addr} may be given to another container, while {user} still has it"));
+        }
+    }
+    for (range, pool) in before.into_iter().flat_map(|before| &before.pools) {
+        dangers.extend(danger(range, pool, after.pools.get(range)));
+    }
+    dangers
 }
 
 fn danger(range: &str, before: &PoolState, after: Option<&PoolState>) -> Option<String> {
@@ -78,27 +88,29 @@ fn danger(range: &str, before: &PoolState, after: Option<&PoolState>) -> Option<
         ));
     };
     // A damaged pool is reported by [`problems`].
-    let (was, is) = (before.saved().ok()?, after.saved().ok()?);
-    if was.us != is.us {
-        let us = is.us;
+    let before = before.saved().ok()?;
+    let after = after.saved().ok()?;
+    if before.us != after.us {
+        let us = after.us;
         return Some(format!("{range} is said to be the state of {us}: only a router of that name starts with it"));
     }
-    (was.ring != is.ring).then(|| {
-        format!(
-            "the ring of {range} is another one: it is agreed on by all hosts, and if one alone changes it, two containers \
+    if before.ring == after.ring {
+        return None;
+    }
+    Some(format!(
+        "the ring of {range} is another one: it is agreed on by all hosts, and if one alone changes it, two containers \
              may get one address; `weft host remove` takes over what a dead peer owned"
-        )
-    })
+    ))
 }
 
-/// The allocated addresses.
+/// Returns the addresses that are allocated in any pool.
 fn allocated(state: &State) -> BTreeSet<IpAddr> {
     let pools = state.pools.values().filter_map(|pool| pool.saved().ok());
     let held = pools.flat_map(|saved| saved.allocations);
     held.map(|held| held.addr.into()).collect()
 }
 
-/// The addresses of interfaces, and what has each.
+/// Returns the addresses of interfaces, each with its container or "this host".
 fn in_use(state: &State) -> impl Iterator<Item = (IpAddr, &str)> {
     let of_containers = state.bindings.iter().flat_map(|binding| {
         let addresses = binding.addresses.iter();
@@ -107,16 +119,16 @@ fn in_use(state: &State) -> impl Iterator<Item = (IpAddr, &str)> {
     of_containers.chain(state.exposed_addresses().map(|addr| (addr, "this host")))
 }
 
-fn flaws<'a>(
-    place: &str,
+fn invalid_values<'a>(
+    section: &str,
     texts: impl IntoIterator<Item = &'a String>,
     check: impl Fn(&str) -> Result<(), String>,
 ) -> Vec<String> {
     let wrong = texts.into_iter().filter_map(|text| check(text).err());
-    wrong.map(|why| format!("{place}: {why}")).collect()
+    wrong.map(|why| format!("{section}: {why}")).collect()
 }
 
-fn is<T: FromStr<Err: Display>>(text: &str) -> Result<(), String> {
+fn parses_as<T: FromStr<Err: Display>>(text: &str) -> Result<(), String> {
     let parsed = text.parse::<T>();
     parsed.map(drop).map_err(|why| match why.to_string() {
         why if why.contains(text) => why,
@@ -125,12 +137,13 @@ fn is<T: FromStr<Err: Display>>(text: &str) -> Result<(), String> {
 }
 
 fn key(text: &str) -> Result<(), String> {
-    let is_key = unhex(text).is_some_and(|key| key.len() == KEY);
-    let otherwise = || format!("a key has {} hex digits; this one was damaged", KEY * 2);
-    is_key.then_some(()).ok_or_else(otherwise)
+    if unhex(text).is_some_and(|key| key.len() == KEY_LEN) {
+        return Ok(());
+    }
+    Err(format!("a key has {} hex digits; this one was damaged", KEY_LEN * 2))
 }
 
-/// Any domain will do: weft's own is an argument of the next `launch`.
+/// Checks a fully qualified name. Any domain will do: weft's own is an argument of the next `launch`.
 fn name(text: &str) -> Result<(), String> {
     let (_, domain) = text.split_once('.').unwrap_or_default();
     let domain: Domain =
@@ -138,18 +151,20 @@ fn name(text: &str) -> Result<(), String> {
     Name::new(text, &domain).map(drop).map_err(|why| why.to_string())
 }
 
-/// Objects that do not parse. Those of a later release do not either, but this one has not written them.
-fn objects<T: Object>(place: &str, kept: &BTreeMap<String, SharedState>) -> Vec<String> {
-    let is_wrong = |(id, kept): &(&String, &SharedState)| {
-        let manifest = kept.manifest.as_ref();
-        let object = manifest.map(|manifest| T::decode(&manifest.to_string()));
-        object.is_some_and(|object| object.is_none_or(|object| object.id() != **id))
-    };
-    let wrong = kept.iter().filter(is_wrong);
-    wrong.map(|(id, _)| format!("{place}: {id}: its manifest is invalid")).collect()
+/// Returns a message for each object that does not parse. Those of a later release would not either, but this release
+/// has not written them.
+fn objects<T: Object>(section: &str, kept: &BTreeMap<String, SharedState>) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (id, stored) in kept {
+        let Some(manifest) = &stored.manifest else { continue };
+        if T::decode(&manifest.to_string()).is_none_or(|object| object.id() != *id) {
+            problems.push(format!("{section}: {id}: its manifest is invalid"));
+        }
+    }
+    problems
 }
 
-/// Whether the allocator can start with this.
+/// Checks that the allocator can start with a saved pool.
 fn allocator(saved: Saved) -> Result<(), weft_ipam::LoadError> {
     let settings = PoolsConfig {
         us: saved.us,
@@ -173,7 +188,7 @@ mod tests {
 
     const RANGE: &str = "10.32.0.0/12";
 
-    /// The state with what is saved of its one pool changed.
+    /// Returns the released state with a change to its only pool.
     fn with_pool(change: impl Fn(&mut Saved)) -> State {
         let mut state = released();
         let pool = state.pools.get_mut(RANGE).unwrap();
@@ -184,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_found_with_its_place() {
+    fn invalid_data_is_reported_with_its_section() {
         assert_eq!(problems(&released()), Vec::<String>::new());
         let twice = with_pool(|saved| saved.allocations.push(saved.allocations[0].clone()));
         let mut texts = released();
@@ -196,7 +211,7 @@ mod tests {
         let object = SharedState { since: 1, manifest: Some(serde_json::json!({ "spec": 7 }).into()), signature: None };
         texts.policies.insert("default/web".to_owned(), object);
         let found = [problems(&twice), problems(&texts)].concat();
-        let places = [
+        let prefixes = [
             "pools: 10.32.0.0/12: the saved allocation of 10.37.213.137 ",
             "secret: a key has 64 hex digits",
             "targets: ",
@@ -205,14 +220,14 @@ mod tests {
             "bindings: ",
             "policies: default/web: ",
         ];
-        assert_eq!(found.len(), places.len(), "{found:#?}");
-        for (found, place) in found.iter().zip(places) {
-            assert!(found.starts_with(place), "{found}");
+        assert_eq!(found.len(), prefixes.len(), "{found:#?}");
+        for (found, section) in found.iter().zip(prefixes) {
+            assert!(found.starts_with(section), "{found}");
         }
     }
 
     #[test]
-    fn what_may_do_harm_is_told_from_what_does_none() {
+    fn only_dangerous_edits_are_reported_as_dangers() {
         let before = released();
         let harm = |after: &State| dangers(Some(&before), after).concat();
         let mut renamed = released();

@@ -11,12 +11,12 @@ use weft_linux::system::files::remove_if_present;
 use weft_settings::paths::runtime_copy_beside;
 
 use super::editable_text::{self, LeaveOut, Nicknames};
-use super::store::{look, parse};
+use super::store::{parse, read_unlocked};
 use super::{State, StateError, Store, check};
 use crate::host::clock::now;
 
-/// How long a router may take to say what peers are called.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a running router has to report the nicknames of peers.
+const NICKNAMES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The person who edits the state.
 pub trait Operator {
@@ -25,13 +25,13 @@ pub trait Operator {
     /// # Errors
     /// The edit was given up, or could not begin.
     fn edit(&mut self, text: &str) -> anyhow::Result<String>;
-    /// Whether to edit a text again that was not accepted, because of these problems if there are any.
+    /// Returns whether to edit a rejected text again. `problems` is empty if it was rejected only for its dangers.
     fn tries_again(&mut self, problems: &[String]) -> bool;
-    /// Whether to write a valid state despite these dangers.
+    /// Returns whether to write a valid state despite these dangers.
     fn accepts(&mut self, dangers: &[String]) -> bool;
 }
 
-/// The state in a directory as readable JSON. A router on the socket contributes the names of peers.
+/// Returns the state in a directory as readable JSON. A router on the socket contributes the names of peers.
 ///
 /// # Errors
 /// There is no state, or it cannot be read.
@@ -42,7 +42,7 @@ pub fn readable(dir: &Path, socket: &Path, with_secrets: bool) -> anyhow::Result
 }
 
 fn stored_text(dir: &Path) -> anyhow::Result<String> {
-    look(dir)?.with_context(|| {
+    read_unlocked(dir)?.with_context(|| {
         format!(
             "there is no state in {}: weft did not run on this host yet, or with another --state-dir",
             dir.display()
@@ -50,7 +50,7 @@ fn stored_text(dir: &Path) -> anyhow::Result<String> {
     })
 }
 
-/// Has the state edited. If it was changed, returns the path of the copy of the previous file.
+/// Lets the operator edit the state. If it was changed, returns the path of the copy of the previous file.
 ///
 /// # Errors
 /// There is no state, it cannot be read or written, or it is in use.
@@ -74,19 +74,19 @@ pub fn edit(dir: &Path, socket: &Path, operator: &mut impl Operator) -> anyhow::
     let Some(state) = edited(text, before.as_ref(), dir, operator)? else {
         return Ok(None);
     };
-    let kept = store.keep_copy(now().unix_seconds())?;
+    let backup = store.keep_copy(now().unix_seconds())?;
     store.save(&state)?;
-    let is_overruled = |before: &State| {
+    let differs_from_runtime_copy = before.is_some_and(|before| {
         before.policies != state.policies
             || before.operator_labels != state.operator_labels
             || before.engine_labels != state.engine_labels
-    };
+    });
     // The next start would take these from the last run's copy, and so undo the edit.
-    if before.as_ref().is_some_and(is_overruled) {
+    if differs_from_runtime_copy {
         let copy = runtime_copy_beside(socket);
         remove_if_present(&copy).with_context(|| format!("cannot delete {}", copy.display()))?;
     }
-    Ok(Some(kept))
+    Ok(Some(backup))
 }
 
 /// Lets the user edit the previous state or an invalid text; `None` if they leave it unchanged.
@@ -99,7 +99,7 @@ fn edited(
     let known = before.map(check::problems).unwrap_or_default();
     let (mut text, mut complaints) = match before {
         Some(state) => {
-            let nicknames = nicknames_kept(state);
+            let nicknames = stored_nicknames(state);
             (editable_text::write(state, &nicknames, LeaveOut::Promises)?, known.clone())
         }
         None => {
@@ -118,7 +118,7 @@ fn edited(
             Ok(state) => {
                 let mut found = check::problems(&state);
                 found.retain(|problem| !known.contains(problem));
-                if found.is_empty() && is_meant(before, &state, operator) {
+                if found.is_empty() && is_confirmed(before, &state, operator) {
                     return Ok(Some(state));
                 }
                 found
@@ -131,24 +131,24 @@ fn edited(
     }
 }
 
-/// Whether a change does no harm, or is wanted all the same.
-fn is_meant(before: Option<&State>, after: &State, operator: &mut impl Operator) -> bool {
+/// Returns whether a change is harmless, or the operator accepts its dangers.
+fn is_confirmed(before: Option<&State>, after: &State, operator: &mut impl Operator) -> bool {
     let dangers = check::dangers(before, after);
     dangers.is_empty() || operator.accepts(&dangers)
 }
 
-/// The peers' nicknames: from the router if it is running, or else from the state.
+/// Returns the peers' nicknames: from the router if it is running, or else from the state.
 fn nicknames(state: &State, socket: &Path) -> Nicknames {
-    let mut nicknames = nicknames_kept(state);
+    let mut nicknames = stored_nicknames(state);
     let client = Client::new(socket);
-    let asked = block_on(async { timeout(ANSWER_TIMEOUT, client.status()).await });
+    let asked = block_on(async { timeout(NICKNAMES_TIMEOUT, client.status()).await });
     let report = asked.ok().and_then(|answer| answer.ok()?.ok());
     let peers = report.into_iter().flat_map(|report| report.router.peers);
     nicknames.extend(peers.map(|peer| (peer.name, peer.nickname)));
     nicknames
 }
 
-fn nicknames_kept(state: &State) -> Nicknames {
+fn stored_nicknames(state: &State) -> Nicknames {
     let nodes = state.kubernetes_nodes.iter().filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
     let mut nicknames: Nicknames = nodes.collect();
     for saved in state.pools.values().filter_map(|pool| pool.saved().ok()) {

@@ -12,10 +12,10 @@ use weft_wire::PeerName;
 use super::store::parse;
 use super::{Form, PoolState, State, StateError, TrustState};
 
-/// What stands for a secret that is left out.
+/// The placeholder for a secret that is left out.
 const HIDDEN: &str = "(hidden)";
-/// The first character of lines for the person who edits the text.
-const REMARK: char = '#';
+/// The first character of comment lines, which are for the person who edits the text.
+const COMMENT_MARK: char = '#';
 const HEADING: [&str; 2] = [
     "What weft keeps on this host. Save it and leave the editor to have it checked and written; the file as it was is kept.",
     "(hidden) stands for a secret, which stays as it is. Lines that begin with # are left out.",
@@ -26,18 +26,18 @@ const MAX_LINE: usize = 240;
 /// The nicknames of peers.
 pub(super) type Nicknames = BTreeMap<PeerName, String>;
 
-/// What is left out of a text.
+/// The parts of the state that are left out of its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LeaveOut {
-    /// Nothing.
+    /// The text has the whole state.
     Nothing,
     /// The host's key, the network's, and those made from passwords.
     Secrets,
-    /// Also the promises of this host, which must not be edited.
+    /// The secrets, and this host's Paxos promises, which must not be edited.
     Promises,
 }
 
-/// The text of a state, with all address pools readable. A damaged pool stays as it is.
+/// Returns the text of a state, with all address pools readable. A damaged pool stays as it is.
 ///
 /// # Errors
 /// The state cannot be written as JSON.
@@ -54,11 +54,11 @@ pub(super) fn write(state: &State, nicknames: &Nicknames, leave_out: LeaveOut) -
         }
     }
     if leave_out >= LeaveOut::Secrets {
-        let keys = shown.passwords.values_mut();
-        let keys = keys.filter_map(|password| password.key.as_mut());
-        keys.chain([&mut shown.secret])
-            .chain(shown.trust.iter_mut().flat_map(TrustState::secrets_mut))
-            .for_each(|secret| HIDDEN.clone_into(secret));
+        let password_keys = shown.passwords.values_mut().filter_map(|password| password.key.as_mut());
+        let trust_secrets = shown.trust.iter_mut().flat_map(TrustState::secrets_mut);
+        for secret in password_keys.chain([&mut shown.secret]).chain(trust_secrets) {
+            HIDDEN.clone_into(secret);
+        }
         for manifest in shown.invitations.values_mut().filter_map(|invitation| invitation.manifest.as_mut()) {
             if let Some(psk) = std::sync::Arc::make_mut(manifest).get_mut("psk") {
                 *psk = HIDDEN.into();
@@ -66,19 +66,21 @@ pub(super) fn write(state: &State, nicknames: &Nicknames, leave_out: LeaveOut) -
         }
     }
     let text = serde_json::to_string_pretty(&shown)?;
-    Ok(joined(&with_nicknames(&text, nicknames)))
+    Ok(join_short_values(&with_nicknames(&text, nicknames)))
 }
 
-/// Indented JSON with nicknames in brackets behind the names of peers, as far as address pools have them: there
-/// they are read as [`PeerName`], which ignores the brackets.
+/// Adds nicknames in brackets behind the names of peers in indented JSON. Only the address pools are changed: there the
+/// names are read as [`PeerName`], which ignores the brackets.
 fn with_nicknames(json: &str, nicknames: &Nicknames) -> String {
-    let mut part = "";
+    let mut section = "";
     let lines = json.lines().map(|line| {
         if !line.starts_with("   ") {
-            part = line;
+            section = line;
         }
-        let is_peer = part.starts_with("  \"pools\"") && !line.contains("\"container\": ");
-        let text = line.rsplit('"').nth(1).filter(|_| is_peer);
+        if !section.starts_with("  \"pools\"") || line.contains("\"container\": ") {
+            return line.to_owned();
+        }
+        let text = line.rsplit('"').nth(1);
         let nickname = text.and_then(|text| nicknames.get(&text.parse::<PeerName>().ok()?));
         let Some((name, nickname)) = text.zip(nickname) else {
             return line.to_owned();
@@ -89,25 +91,24 @@ fn with_nicknames(json: &str, nicknames: &Nicknames) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// A text as it is edited: with instructions above it, and with what is wrong.
+/// Prefixes a text with comment lines that give instructions and list its problems.
 pub(super) fn headed(complaints: &[String], text: &str) -> String {
     let complaints = complaints.iter().map(|why| why.replace('\n', " "));
     let heading = HEADING.map(str::to_owned).into_iter().chain(complaints);
-    let heading: String = heading.map(|line| format!("{REMARK} {line}\n")).collect();
+    let heading: String = heading.map(|line| format!("{COMMENT_MARK} {line}\n")).collect();
     heading + text
 }
 
-/// The text without these lines.
+/// Returns an edited text without its comment lines.
 pub(super) fn body(headed: &str) -> String {
-    let lines = headed.lines();
-    let lines = lines.filter(|line| !line.trim_start().starts_with(REMARK));
+    let lines = headed.lines().filter(|line| !line.trim_start().starts_with(COMMENT_MARK));
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// The state that a text makes. What the text leaves out stays as it was `before`.
+/// Parses an edited text. The parts that it leaves out are taken from `before`.
 ///
 /// # Errors
-/// What is wrong with the text, and in which line of the edited file.
+/// A description of the problem, with its line in the edited file.
 pub(super) fn read(text: &str, before: Option<&State>, dir: &Path) -> Result<State, String> {
     let above = "\n".repeat(HEADING.len() + 1);
     let text = without_last_commas(text);
@@ -170,8 +171,9 @@ fn without_last_commas(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Indented JSON with each innermost list or object, and each item of a list, on one line, if it is short enough.
-fn joined(json: &str) -> String {
+/// Joins each innermost list or object of indented JSON, and each item of a list, into one line if that is short
+/// enough.
+fn join_short_values(json: &str) -> String {
     let lines: Vec<&str> = json.lines().collect();
     let mut rest = lines.as_slice();
     let mut text = String::new();
@@ -188,14 +190,18 @@ fn joined(json: &str) -> String {
     text
 }
 
-/// The lines after the first one of an innermost list or object, or of an item of a list.
+/// Returns the remaining lines of an innermost list or object, or of an item of a list, that starts with `first`.
 fn inner<'a>(first: &str, after: &'a [&'a str]) -> Option<&'a [&'a str]> {
-    let depth = |line: &str| line.len() - line.trim_start().len();
     let end = after.iter().position(|line| depth(line) <= depth(first))?;
     let inner = after.get(..=end)?;
     let is_item = first.trim_start().len() == 1;
     let joins = opens(first) && (is_item || !inner.iter().any(|line| opens(line)));
     joins.then_some(inner)
+}
+
+/// Returns the indentation of a line.
+fn depth(line: &str) -> usize {
+    line.len() - line.trim_start().len()
 }
 
 fn opens(line: &str) -> bool {

@@ -1,7 +1,7 @@
 //! The settings of the last launch. A host that has taken them from its network keeps them. Any other is warned if a
 //! launch omits some: a manual upgrade usually runs in a new shell, without the original variables.
 //!
-//! They are in a separate file, since the previous release would reject a state file with extra fields.
+//! The settings are in a separate file, since the previous release would reject a state file with extra fields.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,19 +12,19 @@ use weft_settings::{Settings, Source};
 
 use super::private_file;
 
-/// `weft reset` deletes both.
+/// The file in the state directory. `weft reset` deletes it and its temporary file.
 const FILE: &str = "launched.json";
-const FRESH: &str = ".state-launched";
+const TEMP_FILE: &str = ".state-launched";
 
 /// The settings of a run that its peers depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Launched {
-    /// Whether it had the network's password, or a certificate.
+    /// True if the run had the network's password, or a certificate.
     pub password: bool,
-    /// Whether it is known that the password was read as it was written. Releases before 0.3.0 do not say.
+    /// True if the password is known to have been read exactly as written. Releases before 0.3.0 do not record this.
     #[serde(default)]
     pub(crate) exact_password: bool,
-    /// Whether they are the network's.
+    /// True if the settings were adopted from the network.
     #[serde(default)]
     pub(crate) adopted: bool,
     /// The settings that must be the same on all hosts, by name.
@@ -43,22 +43,22 @@ impl Launched {
         }
     }
 
-    /// A run of which it is only known that it had a password or a certificate.
+    /// Returns the record of a run of which it is only known that it had a password or a certificate.
     pub(crate) fn with_password() -> Self {
         Self { password: true, ..Self::default() }
     }
 
-    /// The next launch is to have the network's settings.
+    /// Returns a record that gives the next launch the network's settings.
     pub(crate) fn adopting(settings: BTreeMap<String, String>, password: bool) -> Self {
         Self { password, exact_password: false, adopted: true, settings }
     }
 
-    /// Whether the run may have had its password from a line that is read otherwise than it is written.
+    /// Returns whether the run may have read its password differently from how it is written.
     pub fn may_have_altered_password(&self) -> bool {
         self.password && !self.exact_password
     }
 
-    /// The last run with this state directory; none if there was none, or nothing is known of it.
+    /// Loads the record of the last run with this state directory, or returns `None` if nothing is known of one.
     pub fn last(dir: &Path) -> Option<Self> {
         private_file::load(dir, FILE).ok()?.or_else(|| {
             // Up to release 0.1.0 only a password that took the place of another left a trace.
@@ -67,16 +67,16 @@ impl Launched {
         })
     }
 
-    /// The shared settings of that run, by name.
+    /// Returns the run's shared settings, by name.
     pub(crate) fn into_settings(self) -> BTreeMap<String, String> {
         self.settings
     }
 
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
-        private_file::save(dir, FRESH, FILE, self)
+        private_file::save(dir, TEMP_FILE, FILE, self)
     }
 
-    /// The flags of that run that are missing among these settings, where the default is something else.
+    /// Returns the flags of the recorded run that these settings omit, if the default differs from the recorded value.
     pub fn missing(&self, now: &Settings) -> Vec<String> {
         let mut flags = Vec::new();
         for value in now.values().iter().filter(|value| value.source == Source::Default) {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_next_launch_leaves_out_is_known() {
+    fn flags_omitted_by_the_next_launch_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Launched::last(dir.path()), None);
         let given = settings(&[("port", "7000"), ("ipalloc-range", ""), ("log-level", "debug")]);
@@ -133,14 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_before_tells_of_a_password_that_took_the_place_of_another() {
+    fn an_old_state_with_a_replaced_password_implies_a_password() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         for mut state in [released(), sample()] {
             store.save(&state).unwrap();
             assert_eq!(Launched::last(dir.path()), None);
-            let (key, since) = (None, 1);
-            let password = PasswordState { key, since };
+            let password = PasswordState { key: None, since: 1 };
             state.passwords.insert("5be1c07d".to_owned(), password);
             store.save(&state).unwrap();
             assert!(Launched::last(dir.path()).unwrap().password);

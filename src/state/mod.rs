@@ -1,4 +1,4 @@
-//! What survives a restart of the router: one JSON file in the state directory.
+//! The state that survives a restart of the router: one JSON file in the state directory.
 //!
 //! One file, so that the ring, the allocations and everything else change in one transaction; text,
 //! so that it can be read at 3 a.m. The peer defines its sections; `store` reads and writes it, and `writer` does so
@@ -6,7 +6,7 @@
 //! to do, because starting empty would hand out addresses a second time.
 //!
 //! ```text
-//!   state.json ──store──▶ State ──draft, readable──▶ text ──editor──▶ text ──draft, check──▶ State
+//!   state.json ──store──▶ State ──editable_text──▶ text ──editor──▶ text ──editable_text, check──▶ State
 //! ```
 //!
 //! The second half is `weft state`, in [`edit`].
@@ -33,12 +33,12 @@ use weft_peer::state::{FORMAT, Form, RingError};
 
 pub use launched::Launched;
 pub(crate) use runtime_copy::RuntimeCopy;
-pub(crate) use store::{StateError, Store, make as make_directory};
+pub(crate) use store::{StateError, Store, make_directory};
 pub(crate) use writer::{Outcome, Writer};
 
-/// The state in a directory as it is now, whether or not a router has it open.
+/// Reads the current state in a directory, whether or not a router has it open.
 pub(crate) fn peek(dir: &Path) -> Option<State> {
-    store::parse(dir, &store::look(dir).ok()??).ok()
+    store::parse(dir, &store::read_unlocked(dir).ok()??).ok()
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
         state
     }
 
-    /// As the first release wrote it.
+    /// Returns a state as the first release wrote it.
     pub(super) fn released() -> State {
         serde_json::from_str(include_str!("released.json")).unwrap()
     }
@@ -118,15 +118,14 @@ mod tests {
             *pool = PoolState::new(&pool.saved().unwrap());
         }
         // The record is indented less, and names no machine so that every host takes it for its own.
-        let written = serde_json::to_string_pretty(&state).unwrap();
-        let written = written.lines().map(str::trim);
-        let written: Vec<_> = written.filter(|l| *l != "\"machine\": null,").collect();
+        let text = serde_json::to_string_pretty(&state).unwrap();
+        let written: Vec<_> = text.lines().map(str::trim).filter(|line| *line != "\"machine\": null,").collect();
         assert_eq!(written, recorded.lines().map(str::trim).collect::<Vec<_>>());
         state
     }
 
     #[test]
-    fn the_key_is_found_again() {
+    fn the_identity_is_restored_from_the_secret_unless_that_is_damaged() {
         let state = sample();
         let again = state.identity().unwrap();
         assert_eq!(State::new(&again).secret, state.secret);
@@ -135,16 +134,16 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_of_another_format_or_damaged_is_refused_with_what_to_do() {
-        let kept = |text: &str| PoolState { saved: Form::Packed(text.to_owned()) };
+    fn a_damaged_ring_or_one_of_another_format_is_refused_with_advice() {
+        let packed = |text: &str| PoolState { saved: Form::Packed(text.to_owned()) };
         // The start of what the allocator writes, and formats that it does not.
         for (text, found) in [("57524e4702", 2), ("57524e47ff", 0xff)] {
-            let other = kept(text).saved().unwrap_err();
+            let other = packed(text).saved().unwrap_err();
             assert_eq!(other, RingError::Format { found });
             assert!(other.to_string().contains("use the version that wrote it"));
         }
         for text in ["", "57", "57524e4703", "no hex"] {
-            let damaged = kept(text).saved().unwrap_err().to_string();
+            let damaged = packed(text).saved().unwrap_err().to_string();
             assert!(damaged.contains("put back a good copy"), "{damaged}");
         }
     }

@@ -8,19 +8,19 @@ use weft_peer::state::Neighbours;
 
 use super::private_file;
 
-/// `weft reset` deletes both.
+/// The file in the state directory. `weft reset` deletes it and its temporary file.
 const FILE: &str = "neighbours.json";
-const FRESH: &str = ".state-neighbours";
+const TEMP_FILE: &str = ".state-neighbours";
 
 /// Loads the last run's neighbours; none if the file is missing or damaged, since it is only a hint.
 pub(crate) fn load(dir: &Path) -> Neighbours {
-    let read = private_file::load(dir, FILE);
-    let read = read.inspect_err(|error| warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours"));
+    let read = private_file::load(dir, FILE)
+        .inspect_err(|error| warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours"));
     read.ok().flatten().unwrap_or_default()
 }
 
 pub(crate) fn save(dir: &Path, neighbours: &Neighbours) -> io::Result<()> {
-    private_file::save(dir, FRESH, FILE, neighbours)
+    private_file::save(dir, TEMP_FILE, FILE, neighbours)
 }
 
 /// Forgets the neighbours of a former network.
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_are_known_to_the_next_run_and_a_damaged_file_harms_nobody() {
+    fn saved_neighbours_are_loaded_and_a_damaged_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()), Neighbours::new());
         let known = Neighbours::from([(PeerName::from_bytes([2; 6]), "[fd00::1]:6783".parse().unwrap())]);

@@ -9,10 +9,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_linux::system::files::{self, Durability};
 
-/// Only the owner may read or write.
+/// The file mode that lets only the owner read or write.
 const MODE: u32 = 0o600;
 
-/// Reads what [`save`] wrote; nothing if there is no such file.
+/// Reads a file that [`save`] wrote. Returns `None` if it does not exist.
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
     match files::read(dir.join(name), files::MAX_RECORDS) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -20,22 +20,22 @@ pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Op
     }
 }
 
-/// Replaces a file of a directory with a value as JSON, by way of `fresh` beside it.
-pub(crate) fn save(dir: &Path, fresh: &str, name: &str, value: &impl Serialize) -> io::Result<()> {
-    replace(&File::open(dir)?, fresh, name, &serde_json::to_vec(value)?)
+/// Replaces a file of a directory with a value as JSON, by way of `temp_name` beside it.
+pub(crate) fn save(dir: &Path, temp_name: &str, name: &str, value: &impl Serialize) -> io::Result<()> {
+    replace(&File::open(dir)?, temp_name, name, &serde_json::to_vec(value)?)
 }
 
-/// Replaces a file in a directory via the temporary file `fresh`. It is durable once the directory is synced.
-pub(crate) fn replace(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
-    files::replace(&within(dir, name), &within(dir, fresh), MODE, Durability::Synced, |file| file.write_all(text))
+/// Replaces a file in a directory via the temporary file `temp_name`. It is durable once the directory is synced.
+pub(crate) fn replace(dir: &File, temp_name: &str, name: &str, text: &[u8]) -> io::Result<()> {
+    files::replace(&within(dir, name), &within(dir, temp_name), MODE, Durability::Synced, |file| file.write_all(text))
 }
 
-/// The same without waiting for the disk, for a file that need not outlast a power cut.
-pub(super) fn replace_unsynced(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
-    files::replace(&within(dir, name), &within(dir, fresh), MODE, Durability::Unsynced, |file| file.write_all(text))
+/// Replaces a file like [`replace`], but without waiting for the disk, for a file that need not outlast a power cut.
+pub(super) fn replace_unsynced(dir: &File, temp_name: &str, name: &str, text: &[u8]) -> io::Result<()> {
+    files::replace(&within(dir, name), &within(dir, temp_name), MODE, Durability::Unsynced, |file| file.write_all(text))
 }
 
-/// The path of a file in an open directory, even if that has moved.
+/// Returns the path of a file in an open directory, which is valid even if the directory has moved.
 pub(super) fn within(dir: &File, name: &str) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/{name}", dir.as_raw_fd()))
 }

@@ -17,11 +17,11 @@ use super::{BindingState, Links, PoolState, RingError, State};
 
 /// A running container's interface that only the kernel knows of.
 #[derive(Debug)]
-pub(crate) struct Survivor {
+pub(crate) struct RecoveredContainer {
     pub(crate) binding: BindingState,
     /// The links of its network; none for the default one.
     pub(crate) links: Option<Links>,
-    /// Its addresses and who is to hold them.
+    /// The interface's addresses, each with its holder.
     pub(crate) allocations: Vec<Allocation>,
     /// Whether Docker's engine will report its labels again.
     pub(crate) has_engine: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Recovery<'a> {
 }
 
 impl<'a> Recovery<'a> {
-    /// Begins with the state of the peer `us`, which has these configured pools.
+    /// Starts the recovery with the state of the peer `us`, which has these configured pools.
     ///
     /// # Errors
     /// A pool of the state is damaged.
@@ -51,16 +51,19 @@ impl<'a> Recovery<'a> {
 
     /// Takes from the last run's copy the containers whose `ports` exist, and the exposed addresses that the host has.
     pub(crate) fn merge(&mut self, copy: &State, ports: &BTreeSet<String>, host: &BTreeSet<IpAddr>) {
-        let running = copy.bindings.iter().filter(|binding| ports.contains(&binding.port));
-        let running: Vec<&BindingState> = running.collect();
-        let exposed = copy.exposed.iter().filter_map(|exposed| {
-            let addr = exposed.cidr.parse::<weft_api::Cidr>().ok()?.addr();
-            host.contains(&addr).then_some((addr, exposed))
-        });
-        let exposed: BTreeMap<_, _> = exposed.collect();
+        let running: Vec<&BindingState> =
+            copy.bindings.iter().filter(|binding| ports.contains(&binding.port)).collect();
+        let exposed: BTreeMap<_, _> = copy
+            .exposed
+            .iter()
+            .filter_map(|exposed| {
+                let addr = exposed.cidr.parse::<weft_api::Cidr>().ok()?.addr();
+                host.contains(&addr).then_some((addr, exposed))
+            })
+            .collect();
         let addresses = running.iter().flat_map(|binding| &binding.addresses).chain(exposed.keys());
         let addresses: BTreeSet<Addr> = addresses.map(|addr| Addr::from(*addr)).collect();
-        let containers: BTreeSet<&str> = running.iter().map(|b| b.container.as_str()).collect();
+        let containers: BTreeSet<&str> = running.iter().map(|binding| binding.container.as_str()).collect();
         self.merge_allocations(copy, |held| {
             addresses.contains(&held.addr) || containers.contains(held.container.as_str())
         });
@@ -73,9 +76,13 @@ impl<'a> Recovery<'a> {
         for binding in &running {
             self.merge_container(copy, binding);
         }
-        // Without them these containers would be open until a peer sends them again, if there is a peer. A removal is
-        // not copied: to undo one may be why the state was restored.
-        for (id, policy) in copy.policies.iter().filter(|_| !running.is_empty()) {
+
+        if running.is_empty() {
+            return;
+        }
+        // Without the policies these containers would be open until a peer sends them again, if there is a peer. A
+        // removal is not copied: to undo one may be why the state was restored.
+        for (id, policy) in &copy.policies {
             let is_newer = self.state.policies.get(id).is_none_or(|old| old.since < policy.since);
             if is_newer && policy.manifest.is_some() {
                 self.state.policies.insert(id.clone(), policy.clone());
@@ -83,7 +90,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Makes the allocations that are `in_use` those of the copy.
+    /// Replaces the allocations that are `in_use` with those of the copy.
     fn merge_allocations(&mut self, copy: &State, in_use: impl Fn(&Allocation) -> bool) {
         let mut wanted = BTreeMap::new();
         for saved in copy.pools.values().filter_map(|pool| pool.saved().ok()) {
@@ -101,7 +108,8 @@ impl<'a> Recovery<'a> {
     }
 
     fn merge_container(&mut self, copy: &State, binding: &BindingState) {
-        let (state, id) = (&mut *self.state, &binding.container);
+        let state = &mut *self.state;
+        let id = &binding.container;
         copy_entry(&copy.operator_labels, &mut state.operator_labels, id);
         copy_entry(&copy.engine_labels, &mut state.engine_labels, id);
         copy_entry(&copy.attachments, &mut state.attachments, id);
@@ -124,8 +132,8 @@ impl<'a> Recovery<'a> {
 
     /// Adds an interface that is missing from the copy too, or completes the addresses of one that the state has.
     /// `ports` are those that exist.
-    pub(crate) fn adopt(&mut self, survivor: Survivor, ports: &BTreeSet<String>) {
-        let Survivor { mut binding, links, allocations, has_engine } = survivor;
+    pub(crate) fn adopt(&mut self, recovered: RecoveredContainer, ports: &BTreeSet<String>) {
+        let RecoveredContainer { mut binding, links, allocations, has_engine } = recovered;
         let before = self.state.bindings.iter().find(|known| known.port == binding.port).cloned();
         let same = before.as_ref().filter(|known| known.mac == binding.mac);
         let known = same.map(|known| known.addresses.clone()).unwrap_or_default();
@@ -135,7 +143,7 @@ impl<'a> Recovery<'a> {
             }
             binding.container.clone_from(&same.container);
         } else {
-            // It was attached since the state was written, perhaps with other labels.
+            // The container was attached after the state was written, perhaps with other labels.
             self.state.operator_labels.remove(&binding.container);
             self.state.engine_labels.remove(&binding.container);
             if !has_engine {
@@ -143,18 +151,20 @@ impl<'a> Recovery<'a> {
                 self.state.engine_labels.insert(binding.container.clone(), lost);
             }
         }
+
         let gone = before.into_iter().flat_map(|before| before.addresses);
         for addr in gone.filter(|addr| !binding.addresses.contains(addr)) {
             self.release(|held| held.addr == Addr::from(addr) && held.container.as_str() == binding.container);
         }
         let others =
             self.state.bindings.iter().filter(|other| other.port != binding.port && ports.contains(&other.port));
-        // What a container says of its interface does not take an address from another one that runs.
+        // An address that a container has put on its interface is not taken from another running container.
         let taken = others.flat_map(|other| &other.addresses).chain(&known);
         let taken: BTreeSet<Addr> = taken.map(|addr| Addr::from(*addr)).collect();
         for held in allocations.into_iter().filter(|held| !taken.contains(&held.addr)) {
             self.hold(held, None);
         }
+
         if links.is_some() {
             let network = self.state.networks.entry(binding.network.clone()).or_default();
             network.links = links;
@@ -213,16 +223,16 @@ impl<'a> Recovery<'a> {
     fn release(&mut self, stale: impl Fn(&Allocation) -> bool) {
         for saved in &mut self.pools {
             for held in saved.allocations.iter().filter(|held| stale(held)) {
-                let is_its = |container: &str, addr: IpAddr| {
+                let is_released = |container: &str, addr: IpAddr| {
                     container == held.container.as_str() && Addr::from(addr) == held.addr
                 };
                 let state = &mut *self.state;
                 for names in [&mut state.names, &mut state.suspended_names] {
-                    names.retain(|name| !is_its(&name.container, name.addr));
+                    names.retain(|name| !is_released(&name.container, name.addr));
                 }
                 state.exposed.retain(|exposed| {
                     let cidr = exposed.cidr.parse::<weft_api::Cidr>();
-                    !cidr.is_ok_and(|cidr| is_its(ContainerId::EXPOSE, cidr.addr()))
+                    !cidr.is_ok_and(|cidr| is_released(ContainerId::EXPOSE, cidr.addr()))
                 });
                 self.dirty.insert(saved.pool);
             }
@@ -238,7 +248,7 @@ impl<'a> Recovery<'a> {
     }
 }
 
-/// Makes one entry of a map as it is in another, or absent.
+/// Copies one entry of a map to another, or removes it there if the source lacks it.
 fn copy_entry<T: Clone>(from: &BTreeMap<String, T>, to: &mut BTreeMap<String, T>, key: &str) {
     match from.get(key) {
         Some(value) => to.insert(key.to_owned(), value.clone()),

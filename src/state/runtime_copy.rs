@@ -17,7 +17,7 @@ use weft_wire::PeerName;
 
 use super::{State, private_file};
 
-/// Where the copy is, and which peer writes it.
+/// The path of the runtime copy, and the peer that writes it.
 #[derive(Debug, Clone)]
 pub(crate) struct RuntimeCopy {
     path: PathBuf,
@@ -31,13 +31,13 @@ struct Contents {
 }
 
 impl RuntimeCopy {
-    /// That of the router with this control socket and name.
+    /// Returns the runtime copy of the router with this control socket and peer name.
     pub(crate) fn new(socket: &Path, peer: PeerName) -> Self {
         let path = runtime_copy_beside(socket);
         Self { path, peer }
     }
 
-    /// The copy, unless there is none or a release that writes none has run with `state` since.
+    /// Loads the copy, unless there is none or a release that writes none has run with `state` since.
     pub(crate) fn load(&self, state: &State) -> Option<State> {
         let contents = match self.read() {
             Ok(contents) => contents,
@@ -98,10 +98,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_copy_has_no_secret_and_yields_to_a_later_run_of_the_same_peer() {
+    fn the_copy_has_no_secret_and_is_ignored_after_a_later_run_of_the_same_peer() {
         let dir = tempfile::TempDir::new().unwrap();
-        let of = |peer: &str| RuntimeCopy::new(&dir.path().join("weft.sock"), peer.parse().unwrap());
-        let (own, other) = (of("02:00:00:00:00:01"), of("02:00:00:00:00:02"));
+        let copy_of = |peer: &str| RuntimeCopy::new(&dir.path().join("weft.sock"), peer.parse().unwrap());
+        let own = copy_of("02:00:00:00:00:01");
+        let other = copy_of("02:00:00:00:00:02");
         let run = |generation| State { generation, secret: "5ec7e7".to_owned(), ..State::default() };
         own.save(&run(7));
         assert_eq!(own.load(&run(7)).unwrap().secret, "");

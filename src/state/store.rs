@@ -25,24 +25,24 @@ use super::{History, history};
 
 const FILE: &str = "state.json";
 /// The temporary file; there are no other writers, so one name is enough.
-const FRESH: &str = ".state.new";
+const TEMP_FILE: &str = ".state.new";
 const LOCK: &str = "lock";
 /// The file name prefix of a state that was another machine's.
-const SET_ASIDE: &str = "cloned-";
+const CLONE_PREFIX: &str = "cloned-";
 /// The file name prefix of a backup made before an edit.
-const COPY: &str = "before-edit-";
+const BACKUP_PREFIX: &str = "before-edit-";
 
-/// Why the state is unavailable.
+/// The reason why the state is unavailable.
 #[derive(Debug, Error)]
 pub(crate) enum StateError {
     /// The directory or file cannot be used.
     #[error("cannot {action} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory that the operation was on.
         path: PathBuf,
-        /// How it failed.
+        /// The system's error.
         source: io::Error,
     },
     /// Another router holds the directory.
@@ -56,7 +56,7 @@ pub(crate) enum StateError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         reason: String,
     },
     /// The file was written by another version of weft.
@@ -69,14 +69,14 @@ pub(crate) enum StateError {
     },
 }
 
-/// Whether the directory that we hold is still at its path.
+/// The relation of the open state directory to its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// Where it was.
-    Here,
-    /// Another one is in its place: something was mounted there.
+pub(crate) enum DirectoryStatus {
+    /// The path still leads to the open directory.
+    InPlace,
+    /// The path leads to another directory, for example because something was mounted there.
     Covered,
-    /// Somebody deleted it or moved it away.
+    /// The directory was deleted or moved away.
     Gone,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct Store {
     path: PathBuf,
     dir: File,
     lock: File,
-    /// What is written along with the state, if a router holds the directory.
+    /// The runtime copy that is written along with the state, if a router holds the directory.
     pub(crate) runtime_copy: Option<RuntimeCopy>,
 }
 
@@ -94,25 +94,25 @@ pub(crate) struct Store {
 ///
 /// # Errors
 /// [`StateError::Io`]: it cannot be made.
-pub(crate) fn make(dir: &Path) -> Result<(), StateError> {
+pub(crate) fn make_directory(dir: &Path) -> Result<(), StateError> {
     if dir.is_dir() {
         return Ok(());
     }
     let parent = dir.parent().map_or(Ok(()), fs::create_dir_all);
-    let made = parent.and_then(|()| DirBuilder::new().mode(0o700).create(dir));
-    match made {
+    let created = parent.and_then(|()| DirBuilder::new().mode(0o700).create(dir));
+    match created {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed("create", dir)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 impl Store {
-    /// Makes the directory if need be and locks it.
+    /// Creates the directory if need be, and locks it.
     ///
     /// # Errors
     /// [`StateError::Locked`] if another router runs on it; [`StateError::Io`] if it cannot be used.
     pub(crate) fn open(path: &Path) -> Result<Self, StateError> {
-        make(path)?;
+        make_directory(path)?;
         let dir = File::open(path).map_err(failed("open", path))?;
         let lock = File::options()
             .create(true)
@@ -120,30 +120,30 @@ impl Store {
             .write(true)
             .mode(0o600)
             .open(within(&dir, LOCK))
-            // On a disk that is read-only for now, the file of the last run does.
+            // On a disk that is read-only for now, the last run's lock file is enough.
             .or_else(|error| File::open(within(&dir, LOCK)).map_err(|_| error))
             .map_err(failed("open", &path.join(LOCK)))?;
-        match try_lock(&lock).map_err(failed("lock", &path.join(LOCK)))? {
-            true => Ok(Self { path: path.to_owned(), dir, lock, runtime_copy: None }),
-            false => Err(StateError::Locked(path.to_owned())),
+        if !try_lock(&lock).map_err(failed("lock", &path.join(LOCK)))? {
+            return Err(StateError::Locked(path.to_owned()));
         }
+        Ok(Self { path: path.to_owned(), dir, lock, runtime_copy: None })
     }
 
     /// Like [`Self::open`], but gives a router that is exiting the time to do so.
     pub(crate) async fn open_when_free(path: &Path) -> Result<Self, StateError> {
-        let is_held = |error: &_| matches!(error, StateError::Locked(_));
-        retry_while_busy(is_held, || Self::open(path)).await
+        retry_while_busy(|error| matches!(error, StateError::Locked(_)), || Self::open(path)).await
     }
 
     /// Shares the directory with the predecessor that has passed this lock on; `None` if it is another directory's.
     pub(crate) fn inherit(path: &Path, lock: File) -> Option<Self> {
         let dir = File::open(path).ok()?;
-        let id = |found: Metadata| (found.dev(), found.ino());
-        let is_its_lock = id(fs::metadata(within(&dir, LOCK)).ok()?) == id(lock.metadata().ok()?);
-        is_its_lock.then(|| Self { path: path.to_owned(), dir, lock, runtime_copy: None })
+        if file_id(&fs::metadata(within(&dir, LOCK)).ok()?) != file_id(&lock.metadata().ok()?) {
+            return None;
+        }
+        Some(Self { path: path.to_owned(), dir, lock, runtime_copy: None })
     }
 
-    /// A handle that keeps the directory locked even after the store is dropped.
+    /// Returns a handle that keeps the directory locked even after the store is dropped.
     ///
     /// # Errors
     /// [`StateError::Io`]: the process has too many open files.
@@ -165,7 +165,7 @@ impl Store {
         Ok(Some(state))
     }
 
-    /// The file's contents, valid or not; `None` if it does not exist.
+    /// Returns the state file's contents, valid or not, or `None` if it does not exist.
     ///
     /// # Errors
     /// [`StateError::Damaged`] if it is not text, or another user may have planted it.
@@ -181,8 +181,7 @@ impl Store {
         if let Some(copy) = &self.runtime_copy {
             copy.save(state);
         }
-        let written = serde_json::to_vec_pretty(state).map_err(io::Error::from);
-        let written = written.and_then(|mut text| {
+        let written = serde_json::to_vec_pretty(state).map_err(io::Error::from).and_then(|mut text| {
             text.push(b'\n');
             self.replace(FILE, &text)
         });
@@ -199,26 +198,27 @@ impl Store {
         written.map_err(failed("write", &self.path.join(history::FILE)))
     }
 
-    /// Keeps the state beside the next one, because it is a copy of another machine's; returns where.
+    /// Makes a copy of a state that was cloned from another machine, and returns the copy's path.
     ///
     /// # Errors
     /// [`StateError::Io`]
     pub(crate) fn set_aside(&self) -> Result<PathBuf, StateError> {
-        // By its own time: until a next one can be written, each start does this again.
+        // The copy is named by the file's modification time, since each start repeats this until a new state can be
+        // written.
         let found = fs::metadata(within(&self.dir, FILE));
-        self.copy(SET_ASIDE, found.map_or(0, |found| found.mtime()))
+        self.copy(CLONE_PREFIX, found.map_or(0, |found| found.mtime()))
     }
 
-    /// Keeps a copy of the file beside it, for whoever wants it back; returns where.
+    /// Makes a backup of the state file beside it, and returns the backup's path.
     ///
     /// # Errors
     /// [`StateError::Io`]
     pub(super) fn keep_copy(&self, unix_seconds: u64) -> Result<PathBuf, StateError> {
-        self.copy(COPY, unix_seconds)
+        self.copy(BACKUP_PREFIX, unix_seconds)
     }
 
-    fn copy(&self, begin: &str, unix_seconds: impl Display) -> Result<PathBuf, StateError> {
-        let name = format!("{begin}{unix_seconds}.json");
+    fn copy(&self, prefix: &str, unix_seconds: impl Display) -> Result<PathBuf, StateError> {
+        let name = format!("{prefix}{unix_seconds}.json");
         let kept = self.path.join(&name);
         files::read(within(&self.dir, FILE), files::MAX_RECORDS)
             .and_then(|bytes| self.replace(&name, &bytes))
@@ -226,22 +226,22 @@ impl Store {
         Ok(kept)
     }
 
-    /// Whether the directory's path still leads to it.
-    pub(crate) fn place(&self) -> Place {
+    /// Checks whether the directory's path still leads to it.
+    pub(crate) fn directory_status(&self) -> DirectoryStatus {
         let Ok(ours) = self.dir.metadata() else {
-            return Place::Here;
+            return DirectoryStatus::InPlace;
         };
-        let id = |found: &Metadata| (found.dev(), found.ino());
+
         match fs::metadata(&self.path) {
-            Ok(there) if id(&there) == id(&ours) => Place::Here,
-            Ok(_) if ours.nlink() > 0 => Place::Covered,
-            Ok(_) => Place::Gone,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Place::Gone,
-            Err(_) => Place::Here,
+            Ok(at_path) if file_id(&at_path) == file_id(&ours) => DirectoryStatus::InPlace,
+            Ok(_) if ours.nlink() > 0 => DirectoryStatus::Covered,
+            Ok(_) => DirectoryStatus::Gone,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => DirectoryStatus::Gone,
+            Err(_) => DirectoryStatus::InPlace,
         }
     }
 
-    /// Whether there is a state in it.
+    /// Returns whether the directory has a state file.
     pub(crate) fn has_state(&self) -> bool {
         let found = fs::metadata(within(&self.dir, FILE));
         !found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -252,16 +252,16 @@ impl Store {
     }
 
     fn replace(&self, name: &str, text: &[u8]) -> io::Result<()> {
-        private_file::replace(&self.dir, FRESH, name, text)?;
+        private_file::replace(&self.dir, TEMP_FILE, name, text)?;
         self.dir.sync_all()
     }
 }
 
-/// The contents of a directory's state file, even if it is locked; `None` if there is none.
+/// Returns the contents of a directory's state file, even if it is locked, or `None` if there is none.
 ///
 /// # Errors
 /// As [`Store::text`].
-pub(super) fn look(path: &Path) -> Result<Option<String>, StateError> {
+pub(super) fn read_unlocked(path: &Path) -> Result<Option<String>, StateError> {
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         dir => text(&dir.map_err(failed("open", path))?, path),
@@ -275,7 +275,7 @@ fn text(dir: &File, path: &Path) -> Result<Option<String>, StateError> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(failed("read", &file)(source)),
     };
-    // Whoever looked into it may have saved it as their editor does. A code page would hide that it is damaged.
+    // An editor may have saved the file as UTF-16 or with a BOM. Accepting a code page too would hide damage.
     if !bytes.contains(&0) && std::str::from_utf8(&bytes).is_err() {
         return Err(damaged(path, "it is not text"));
     }
@@ -285,11 +285,15 @@ fn text(dir: &File, path: &Path) -> Result<Option<String>, StateError> {
     Ok(Some(decoded(&bytes)))
 }
 
-/// Whether another user may have planted the state: in a world-writable directory such as `/tmp`, it must be ours.
+/// Returns whether another user may have planted the state: in a world-writable directory such as `/tmp`, it must be
+/// ours.
 fn is_planted(dir: &File) -> bool {
-    let is_open = |dir: Metadata| dir.mode() & 0o002 != 0;
-    let owner = |path: PathBuf| fs::metadata(path).map(|found| found.uid()).ok();
-    dir.metadata().is_ok_and(is_open) && owner(within(dir, FILE)) != owner("/proc/self".into())
+    let is_world_writable = dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o002 != 0);
+    is_world_writable && owner(&within(dir, FILE)) != owner(Path::new("/proc/self"))
+}
+
+fn owner(path: &Path) -> Option<u32> {
+    Some(fs::metadata(path).ok()?.uid())
 }
 
 /// Parses the current or future contents of a directory's state file.
@@ -302,6 +306,11 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<State, StateError> {
         return Err(StateError::Format { path: path.join(FILE), found: any.format });
     }
     serde_json::from_str(text).map_err(|error| damaged(path, error))
+}
+
+/// Returns the device and inode numbers, which identify a file.
+fn file_id(metadata: &Metadata) -> (u64, u64) {
+    (metadata.dev(), metadata.ino())
 }
 
 fn damaged(path: &Path, reason: impl ToString) -> StateError {
@@ -330,13 +339,16 @@ mod tests {
 
     /// Opens a directory again. A process that another test has forked holds the earlier lock until its `exec`.
     fn reopen(dir: &Path) -> Store {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(Store::open_when_free(dir)).unwrap()
     }
 
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().mode() & 0o7777
+    }
+
     #[test]
-    fn what_is_saved_is_loaded() {
+    fn a_saved_state_is_loaded_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("weft")).unwrap();
         assert!(store.load().unwrap().is_none());
@@ -356,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_as_editors_save_it() {
+    fn a_file_with_a_bom_crlf_or_utf16_is_read() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         store.save(&sample()).unwrap();
@@ -367,7 +379,7 @@ mod tests {
             fs::write(&path, saved).unwrap();
             assert_eq!(store.load().unwrap(), Some(sample()));
         }
-        // What is damaged is not taken for another encoding.
+        // A damaged file is not mistaken for another encoding.
         store.save(&sample()).unwrap();
         let mut damaged = fs::read(&path).unwrap();
         let at = damaged.windows(6).position(|part| part == b"host2:").unwrap();
@@ -387,7 +399,7 @@ mod tests {
         for _ in 0..2 {
             let kept = store.set_aside().unwrap();
             assert_eq!(kept, dir.path().join("cloned-1800000000.json"));
-            // Whom it knew is not forgotten if the next start fails.
+            // The original stays, so its targets are not forgotten if the next start fails.
             assert_eq!(store.load().unwrap(), Some(sample()));
             let text = fs::read_to_string(kept).unwrap();
             assert_eq!(serde_json::from_str::<State>(&text).unwrap(), sample());
@@ -395,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_before_the_machine_was_noted_is_read() {
+    fn a_state_without_machine_marks_is_read() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         let mut text = serde_json::to_value(sample()).unwrap();
@@ -405,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_reads_the_key() {
+    fn only_the_owner_can_read_the_state_file() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         store.save(&sample()).unwrap();
@@ -414,9 +426,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_directory_of_our_own_is_restricted() {
+    fn only_a_directory_that_weft_creates_gets_restricted_permissions() {
         let dir = tempfile::tempdir().unwrap();
-        let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
+
         for shared in [0o755, 0o1777] {
             fs::set_permissions(dir.path(), fs::Permissions::from_mode(shared)).unwrap();
             let store = reopen(dir.path());
@@ -433,19 +445,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_in_the_place_of_the_directory_is_not_written_to() {
+    fn a_directory_that_replaces_the_state_directory_is_not_written_to() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, moved) = (dir.path().join("weft"), dir.path().join("under"));
+        let path = dir.path().join("weft");
+        let moved = dir.path().join("under");
         let store = Store::open(&path).unwrap();
-        assert_eq!(store.place(), Place::Here);
+        assert_eq!(store.directory_status(), DirectoryStatus::InPlace);
         fs::rename(&path, &moved).unwrap();
-        assert_eq!(store.place(), Place::Gone);
+        assert_eq!(store.directory_status(), DirectoryStatus::Gone);
         fs::create_dir(&path).unwrap();
-        assert_eq!(store.place(), Place::Covered);
+        assert_eq!(store.directory_status(), DirectoryStatus::Covered);
         store.save(&sample()).unwrap();
         assert!(!path.join(FILE).exists() && moved.join(FILE).exists());
         fs::remove_dir_all(&moved).unwrap();
-        assert_eq!(store.place(), Place::Gone);
+        assert_eq!(store.directory_status(), DirectoryStatus::Gone);
     }
 
     #[test]
@@ -456,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_cut_anywhere_is_refused_and_left_alone() {
+    fn a_truncated_file_is_refused_and_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         store.save(&sample()).unwrap();
@@ -469,7 +482,7 @@ mod tests {
         }
     }
 
-    /// Writes states without end, and says after each that it is kept.
+    /// Writes states until it is killed, and prints the generation after each save.
     fn write_for_ever(dir: &Path) {
         let store = reopen(dir);
         let mut state = store.load().unwrap().unwrap_or_else(sample);
@@ -484,30 +497,32 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_killed_at_any_moment_leaves_a_whole_state_no_older_than_what_it_said() {
+    fn a_killed_writer_leaves_a_complete_state_no_older_than_its_last_save() {
         use std::io::{BufRead, BufReader};
         use std::process::{Command, Stdio};
-        if let Some(dir) = std::env::var_os(DIR) {
-            return write_for_ever(Path::new(&dir)); // we are the writer
+        if let Some(dir) = std::env::var_os(WRITER_DIR_VARIABLE) {
+            // This process is the writer.
+            write_for_ever(Path::new(&dir));
+            return;
         }
         let dir = tempfile::tempdir().unwrap();
         let mut kept = 0;
         for round in 0..12_u32 {
             let mut child = Command::new(std::env::current_exe().unwrap())
-                .args(["--exact", THIS, "--nocapture"])
-                .env(DIR, dir.path())
+                .args(["--exact", WRITER_TEST_NAME, "--nocapture"])
+                .env(WRITER_DIR_VARIABLE, dir.path())
                 .stdout(Stdio::piped())
                 .stderr(Stdio::null())
                 .spawn()
                 .unwrap();
             let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-            // Whatever is said before the end is read to the end, so nothing is missed.
-            let mut said = 0;
-            while said <= round * 3 {
+            // The output is read to its end after the kill, so no report is missed.
+            let mut reports = 0;
+            while reports <= round * 3 {
                 let line = lines.next().expect("the writer goes on").unwrap();
                 if let Some((_, number)) = line.split_once("kept ") {
                     kept = number.parse::<u64>().unwrap();
-                    said += 1;
+                    reports += 1;
                 }
             }
             std::thread::sleep(std::time::Duration::from_micros((round * 373).into()));
@@ -525,12 +540,12 @@ mod tests {
         }
     }
 
-    const DIR: &str = "WEFT_TEST_STATE_DIR";
-    const THIS: &str =
-        "state::store::tests::a_writer_killed_at_any_moment_leaves_a_whole_state_no_older_than_what_it_said";
+    const WRITER_DIR_VARIABLE: &str = "WEFT_TEST_STATE_DIR";
+    const WRITER_TEST_NAME: &str =
+        "state::store::tests::a_killed_writer_leaves_a_complete_state_no_older_than_its_last_save";
 
     #[test]
-    fn a_file_of_another_format_is_named_so() {
+    fn a_file_of_another_format_gives_a_format_error() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         fs::write(dir.path().join(FILE), r#"{"format": 9, "new": true}"#).unwrap();

@@ -1,8 +1,8 @@
 //! The thread that writes the state to the disk, and may wait for it; the event loop never does.
 //!
-//! It holds the whole state and receives only changes, so the loop pays only for those. One job runs at a time; all
-//! changes made meanwhile form the next one. It also watches what it wrote: it recreates a deleted file or directory,
-//! and reports one that was mounted over.
+//! The thread holds the whole state and receives only changes, so the loop pays only for those. One job runs at a time;
+//! all changes made meanwhile form the next one. The thread also watches what it wrote: it recreates a deleted file or
+//! directory, and reports one that was mounted over.
 
 use std::io;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{info, warn};
 use weft_peer::state::{Changes, Machine, Verdict};
 
-use super::store::{Place, Store};
+use super::store::{DirectoryStatus, Store};
 use super::{History, NameState, PoolState, State, StateError};
 use crate::host::machine_identity;
 
-/// How often to check that the file and directory are still in place.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval at which the writer checks that the state file and its directory are still in place.
+const STATE_FILE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A report from the writer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// A job is done: all changes are on the disk, or none are, and why.
+    /// A job has finished: all changes are on the disk, or else the error says why none are.
     Done(Result<(), String>),
     /// The directory cannot be found by its path any more.
     Covered,
@@ -40,13 +40,13 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Starts the thread with the state as it is on the disk. `doubt` has the marks of the machine it was
+    /// Starts the thread with the state as it is on the disk. `unconfirmed_machine` has the marks of the machine it was
     /// written on, if it was not clear at the start whether that is this one.
-    pub(crate) fn start(store: Store, state: State, doubt: Option<Machine>) -> io::Result<Self> {
-        let (jobs, given) = mpsc::channel();
-        let (outcomes_in, outcomes) = unbounded_channel();
-        let worker = Worker { store, state, history: None, doubt, is_covered: false, outcomes_in };
-        thread::Builder::new().name("weft-disk".to_owned()).spawn(move || worker.run(&given))?;
+    pub(crate) fn start(store: Store, state: State, unconfirmed_machine: Option<Machine>) -> io::Result<Self> {
+        let (jobs, job_receiver) = mpsc::channel();
+        let (outcome_sender, outcomes) = unbounded_channel();
+        let worker = Worker { store, state, history: None, unconfirmed_machine, is_covered: false, outcome_sender };
+        thread::Builder::new().name("weft-disk".to_owned()).spawn(move || worker.run(&job_receiver))?;
         Ok(Self { jobs, outcomes })
     }
 
@@ -56,7 +56,7 @@ impl Writer {
         let _ = self.jobs.send(changes);
     }
 
-    /// The writer's next report.
+    /// Waits for the writer's next report.
     pub(crate) async fn outcome(&mut self) -> Option<Outcome> {
         self.outcomes.recv().await
     }
@@ -68,25 +68,24 @@ struct Worker {
     state: State,
     /// A history that is not on the disk yet.
     history: Option<Arc<History>>,
-    doubt: Option<Machine>,
+    unconfirmed_machine: Option<Machine>,
     is_covered: bool,
-    outcomes_in: UnboundedSender<Outcome>,
+    outcome_sender: UnboundedSender<Outcome>,
 }
 
 impl Worker {
     fn run(mut self, jobs: &mpsc::Receiver<Changes>) {
         loop {
-            let job = match jobs.recv_timeout(CHECK_INTERVAL) {
+            let job = match jobs.recv_timeout(STATE_FILE_CHECK_INTERVAL) {
                 Ok(changes) => Some(changes),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            self.follow_directory();
+            self.reopen_directory_if_gone();
             match job {
                 Some(changes) => {
                     self.apply(changes);
-                    let done = self.save();
-                    let done = done.map_err(|e| format!("{:#}", anyhow::Error::from(e)));
+                    let done = self.save().map_err(|error| format!("{:#}", anyhow::Error::from(error)));
                     self.report(Outcome::Done(done));
                 }
                 None => self.check(),
@@ -94,7 +93,7 @@ impl Worker {
         }
     }
 
-    /// The history goes first: it has the passwords that the state is about to lose.
+    /// Saves the history and the state. The history goes first: it has the passwords that the state is about to lose.
     fn save(&mut self) -> Result<(), StateError> {
         if let Some(history) = &self.history {
             self.store.save_history(history)?;
@@ -104,8 +103,8 @@ impl Worker {
     }
 
     fn report(&self, outcome: Outcome) {
-        // Nobody hears it if the router is ending.
-        let _ = self.outcomes_in.send(outcome);
+        // The receiver is gone if the router is stopping.
+        let _ = self.outcome_sender.send(outcome);
     }
 
     fn apply(&mut self, changes: Changes) {
@@ -127,11 +126,11 @@ impl Worker {
 
     /// If our directory is gone, continues at the path that the next start will use. Another directory that has a state
     /// is never written to.
-    fn follow_directory(&mut self) {
-        match self.store.place() {
-            Place::Here => {}
-            Place::Covered => self.report_covered(),
-            Place::Gone => match Store::open(self.store.path()) {
+    fn reopen_directory_if_gone(&mut self) {
+        match self.store.directory_status() {
+            DirectoryStatus::InPlace => {}
+            DirectoryStatus::Covered => self.report_covered(),
+            DirectoryStatus::Gone => match Store::open(self.store.path()) {
                 Ok(fresh) if fresh.has_state() => self.report_covered(),
                 Err(StateError::Locked(_)) => self.report_covered(),
                 Ok(mut fresh) => {
@@ -152,7 +151,7 @@ impl Worker {
         }
     }
 
-    /// Periodic checks while nothing changes.
+    /// Restores a deleted state file, and rechecks the machine's identity. Runs periodically while nothing changes.
     fn check(&mut self) {
         if !self.store.has_state() {
             match self.save() {
@@ -162,10 +161,10 @@ impl Worker {
                 }
             }
         }
-        let verdict = self.doubt.as_ref().map(|was| was.compare(&machine_identity::read()));
+        let verdict = self.unconfirmed_machine.as_ref().map(|was| was.compare(&machine_identity::read()));
         match verdict {
             Some(Verdict::Another) => self.report(Outcome::AnotherMachine),
-            Some(Verdict::Same) => self.doubt = None,
+            Some(Verdict::Same) => self.unconfirmed_machine = None,
             Some(Verdict::Open) | None => {}
         }
     }
@@ -179,9 +178,9 @@ mod tests {
     use super::super::tests::sample;
     use super::*;
 
-    /// What is on the disk, once it is what is wanted.
+    /// Waits until the state on the disk is the wanted one.
     #[track_caller]
-    fn found(path: &std::path::Path, wanted: &State) {
+    fn wait_for_state(path: &std::path::Path, wanted: &State) {
         let until = Instant::now() + Duration::from_secs(20);
         loop {
             let text = fs::read_to_string(path.join("state.json")).unwrap_or_default();
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_are_written_and_what_is_deleted_is_put_back() {
+    async fn changes_are_written_and_a_deleted_state_is_restored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("weft");
         let mut state = sample();
@@ -202,11 +201,11 @@ mod tests {
         state.targets.push("host3:6783".to_owned());
         writer.write(Changes { sections: Some(Arc::new(state.sections())), ..Changes::default() });
         assert_eq!(writer.outcome().await, Some(Outcome::Done(Ok(()))));
-        found(&path, &state);
+        wait_for_state(&path, &state);
         fs::remove_file(path.join("state.json")).unwrap();
-        found(&path, &state);
+        wait_for_state(&path, &state);
         fs::remove_dir_all(&path).unwrap();
-        found(&path, &state);
+        wait_for_state(&path, &state);
 
         // Nothing is written where something else is by now.
         fs::rename(&path, dir.path().join("under")).unwrap();

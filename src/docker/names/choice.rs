@@ -63,7 +63,7 @@ impl Container {
         Self { ns, sandbox, zone, local_names }
     }
 
-    /// The reply to a query; `None` if it is no query.
+    /// Returns the reply to a query, or `None` if the bytes are not a query or the zone is not known.
     pub(super) async fn resolve(&self, bytes: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let zone = self.zone.borrow().clone()?;
         let query = Query { container: self, resolver: zone.resolver, bytes, transport };
@@ -86,13 +86,14 @@ impl Container {
         self.local_names.borrow().has_address(address)
     }
 
-    /// In a swarm Docker's resolver knows the services and tasks of all nodes, and this process does not.
+    /// Returns whether the container may be in a swarm, where Docker's resolver knows the services and tasks of all
+    /// nodes, and this process does not.
     fn may_be_in_swarm(&self) -> bool {
         !self.sandbox.borrow().note.is_local
     }
 
-    /// Whether an address that Docker gives for a bare label is meant for this container.
-    fn takes_from_docker(&self, address: IpAddr) -> bool {
+    /// Returns whether an address that Docker gives for a bare label is meant for this container.
+    fn accepts_from_docker(&self, address: IpAddr) -> bool {
         let is_of_swarm = self.may_be_in_swarm() && self.is_on_weft(address) && !self.is_local(address);
         is_of_swarm || self.local_names.borrow().is_meant_for(&self.sandbox.borrow().note.addresses, address)
     }
@@ -102,11 +103,11 @@ impl Query<'_> {
     async fn resolve_bare(&self, label: &str, is_ipv6: bool) -> Option<Vec<u8>> {
         let container = self.container;
         // Docker forwards a name that it does not know, so it is not asked first for those of other hosts.
-        let mut of_docker = None;
+        let mut docker_addresses = None;
         if container.may_be_in_swarm() || container.local_names.borrow().has_name(label) {
-            of_docker = self.addresses_from_docker().await;
+            docker_addresses = self.addresses_from_docker().await;
             if let Some(reply) =
-                self.select(of_docker.as_deref(), is_ipv6, |address| container.takes_from_docker(address))
+                self.select(docker_addresses.as_deref(), is_ipv6, |address| container.accepts_from_docker(address))
             {
                 return Some(reply);
             }
@@ -115,26 +116,27 @@ impl Query<'_> {
         let selected = match Outcome::of(&reply) {
             Outcome::Refused => return self.ask_docker(DOCKER_TIMEOUT).await,
             // The containers of this host come first, whatever their project.
-            Outcome::Addresses(of_weft) => {
-                self.select(of_docker.as_deref(), is_ipv6, |address| of_weft.iter().any(|(own, _)| *own == address))
-            }
+            Outcome::Addresses(weft_addresses) => self.select(docker_addresses.as_deref(), is_ipv6, |address| {
+                weft_addresses.iter().any(|(own, _)| *own == address)
+            }),
             // The client's project has the name, but not on weft. A container of it may be on another network.
             Outcome::NoName => self.select(self.addresses_from_docker().await.as_deref(), is_ipv6, |address| {
-                container.takes_from_docker(address) || container.may_be_in_swarm() && !container.is_on_weft(address)
+                container.accepts_from_docker(address) || container.may_be_in_swarm() && !container.is_on_weft(address)
             }),
             Outcome::Failed => None,
         };
         selected.or(Some(reply))
     }
 
-    /// A reply with those of Docker's addresses that pass, if any do. Docker's word that a name has no IPv6 address counts too.
+    /// Builds a reply from those of Docker's addresses that pass, if any do. Docker's answer that a name has no IPv6
+    /// address is passed on too.
     fn select(
         &self,
-        of_docker: Option<&[(IpAddr, u32)]>,
+        docker_addresses: Option<&[(IpAddr, u32)]>,
         is_ipv6: bool,
         passes: impl Fn(IpAddr) -> bool,
     ) -> Option<Vec<u8>> {
-        let all = of_docker?;
+        let all = docker_addresses?;
         let selected: Vec<_> = all.iter().copied().filter(|(address, _)| passes(*address)).collect();
         if selected.is_empty() && !(is_ipv6 && all.is_empty()) {
             return None;
@@ -142,9 +144,10 @@ impl Query<'_> {
         reply_with(self.bytes, self.transport, &selected)
     }
 
-    /// The addresses that Docker has at hand for the name; `None` if it does not say that the name exists.
+    /// Returns the addresses that Docker knows for the name without asking other servers, or `None` if it does not
+    /// confirm that the name exists.
     async fn addresses_from_docker(&self) -> Option<Vec<(IpAddr, u32)>> {
-        match Outcome::of(&self.ask_docker(DOCKER_OWN_TIMEOUT).await?) {
+        match Outcome::of(&self.ask_docker(DOCKER_LOCAL_NAME_TIMEOUT).await?) {
             Outcome::Addresses(addresses) => Some(addresses),
             Outcome::NoName | Outcome::Refused | Outcome::Failed => None,
         }
@@ -167,9 +170,11 @@ impl Query<'_> {
     }
 
     async fn ask(&self, query: &[u8], from: Ipv4Addr, server: SocketAddr, limit: Duration) -> Option<Vec<u8>> {
-        let reply = timeout(limit, self.exchange(query, (from, 0).into(), server)).await;
-        let reply = reply.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        reply.inspect_err(|error| debug!(%server, %error, "no reply to a container's query")).ok()
+        timeout(limit, self.exchange(query, (from, 0).into(), server))
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            .inspect_err(|error| debug!(%server, %error, "no reply to a container's query"))
+            .ok()
     }
 
     async fn exchange(&self, query: &[u8], from: SocketAddr, server: SocketAddr) -> io::Result<Vec<u8>> {
@@ -188,9 +193,9 @@ impl Query<'_> {
     }
 }
 
-/// How long Docker's resolver may take for a name that it knows. If it takes longer, it is asking others.
-const DOCKER_OWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it may take for any name: it gives each of three servers four seconds.
+/// The timeout of Docker's resolver for a name that it knows. If it takes longer, it is asking other servers.
+const DOCKER_LOCAL_NAME_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of Docker's resolver for any name: it gives each of three servers four seconds.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(13);
-/// How long weft's resolver may take. The C libraries give up on a query after five seconds.
+/// The timeout of weft's resolver. The C libraries give up on a query after five seconds.
 const WEFT_TIMEOUT: Duration = Duration::from_millis(3500);

@@ -14,7 +14,7 @@
 //! sockets. They are opened as soon as the namespace exists, while Docker has yet to run `iptables` there several times,
 //! to move the interfaces, and to start the first process.
 //!
-//! This file follows the containers, `serving` reads their queries, and `choice` decides who answers.
+//! This file tracks the containers, `serving` reads their queries, and `choice` decides which resolver answers.
 
 mod choice;
 mod serving;
@@ -40,26 +40,26 @@ use weft_linux::system::executor;
 
 use self::choice::{Container, Zone};
 
-/// The running forwarder.
+/// A handle to the thread that forwards containers' DNS queries.
 #[derive(Debug)]
 pub(super) struct Forwarder {
     end: oneshot::Sender<Ending>,
     thread: thread::JoinHandle<()>,
 }
 
-/// Why the plugin process ends.
+/// The reason why the plugin process exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// A newer one takes the containers over.
+    /// A newer plugin process takes the containers over.
     Replaced,
-    /// None follows.
+    /// No other plugin process follows.
     Stopped,
 }
 
-/// What the tasks of all containers share.
+/// The state that the tasks of all containers share.
 #[derive(Debug, Clone)]
 struct Shared {
-    /// `None` until the router has told it, and while its resolver is switched off.
+    /// weft's resolver and domain: `None` until the router has reported them, and while its resolver is switched off.
     zone: watch::Receiver<Option<Zone>>,
     local_names: watch::Receiver<LocalNames>,
     /// Limits the queries and connections of all containers together.
@@ -67,7 +67,7 @@ struct Shared {
 }
 
 /// The task that serves one sandbox, for as long as the sender exists.
-struct Served {
+struct SandboxTask {
     sandbox: watch::Sender<Sandbox>,
     task: JoinHandle<()>,
 }
@@ -85,7 +85,7 @@ impl Forwarder {
         Ok(Self { end, thread })
     }
 
-    /// Ends the forwarder, and waits for that.
+    /// Stops the forwarder, and waits for its thread.
     pub(super) fn end(self, ending: Ending) {
         // A thread that has ended already has logged why.
         let _ = self.end.send(ending);
@@ -100,7 +100,7 @@ async fn run(
 ) -> anyhow::Result<()> {
     spawn_blocking(load_kernel_modules);
     let (zone_sender, zone) = watch::channel(None);
-    tokio::spawn(follow_zone(router, zone_sender));
+    tokio::spawn(fetch_zone(router, zone_sender));
     let shared = Shared { zone, local_names, permits: Arc::new(Semaphore::new(MAX_QUERIES)) };
     let mut sandboxes = Sandboxes::new(HOST_PREFIX)?;
     let mut served = BTreeMap::new();
@@ -111,14 +111,14 @@ async fn run(
         }
         tokio::select! {
             () = sandboxes.changed() => {}
-            () = sleep(IDLE_INTERVAL) => {}
+            () = sleep(SANDBOX_RESCAN_INTERVAL) => {}
             ending = &mut ended => break ending.unwrap_or(Ending::Stopped),
         }
     };
     if ending == Ending::Replaced {
         // The tables are left alone: those that do not go with this process are the successor's by then.
         let count = u32::try_from(served.len()).unwrap_or(u32::MAX);
-        sleep(SUCCESSOR_TIME.saturating_mul(count)).await;
+        sleep(TAKEOVER_TIME_PER_CONTAINER.saturating_mul(count)).await;
         return Ok(());
     }
     let tasks: Vec<_> = served.into_values().map(|served| served.task).collect();
@@ -128,8 +128,8 @@ async fn run(
     Ok(())
 }
 
-/// Starts a task for each new sandbox, tells the others what has changed, and ends those whose sandbox is gone.
-fn reconcile(served: &mut BTreeMap<String, Served>, mut present: BTreeMap<String, Sandbox>, shared: &Shared) {
+/// Starts a task for each new sandbox, updates the existing tasks, and stops those whose sandbox is gone.
+fn reconcile(served: &mut BTreeMap<String, SandboxTask>, mut present: BTreeMap<String, Sandbox>, shared: &Shared) {
     present.retain(|_, sandbox| sandbox.note.has_ipv4());
     served.retain(|key, _| present.contains_key(key));
     for (key, sandbox) in present {
@@ -137,7 +137,7 @@ fn reconcile(served: &mut BTreeMap<String, Served>, mut present: BTreeMap<String
             known.sandbox.send_replace(sandbox);
         } else {
             let (sender, receiver) = watch::channel(sandbox);
-            served.insert(key, Served { sandbox: sender, task: tokio::spawn(serve(receiver, shared.clone())) });
+            served.insert(key, SandboxTask { sandbox: sender, task: tokio::spawn(serve(receiver, shared.clone())) });
         }
     }
 }
@@ -147,7 +147,7 @@ async fn serve(sandbox: watch::Receiver<Sandbox>, mut shared: Shared) {
     let mut changes = sandbox.clone();
     let mut gone = std::pin::pin!(async move { while changes.changed().await.is_ok() {} });
     let installed = async {
-        // Until then a predecessor answers better, or else Docker no worse.
+        // Until the zone is known, a predecessor gives better answers, and Docker gives no worse ones.
         let _ = shared.zone.wait_for(Option::is_some).await;
         install(&sandbox).await
     };
@@ -171,7 +171,7 @@ type Installed = (Arc<NetNs>, Redirect, std::net::UdpSocket, std::net::TcpListen
 
 /// Redirects a sandbox's queries, and tries until that succeeds.
 async fn install(sandbox: &watch::Receiver<Sandbox>) -> Installed {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut is_logged = false;
     let mut failures = 0_u32;
     loop {
@@ -186,14 +186,14 @@ async fn install(sandbox: &watch::Receiver<Sandbox>) -> Installed {
             },
             None => "its namespace is not found: in a container, weft needs `--pid=host`".to_owned(),
         };
-        if begun.elapsed() < START_TIME && failures < MAX_QUICK_ATTEMPTS {
-            sleep(START_INTERVAL).await;
+        if started.elapsed() < NAMESPACE_POLL_DURATION && failures < MAX_QUICK_ATTEMPTS {
+            sleep(NAMESPACE_POLL_INTERVAL).await;
             continue;
         }
         if !std::mem::replace(&mut is_logged, true) {
             warn!(sandbox = present.note.key, error, "a container does not resolve the names of other hosts");
         }
-        sleep(RETRY_INTERVAL).await;
+        sleep(REDIRECT_RETRY_INTERVAL).await;
     }
 }
 
@@ -213,11 +213,11 @@ fn load_kernel_modules() {
 }
 
 /// Asks the router for its resolver until it answers. A router that starts with other settings starts a new plugin.
-async fn follow_zone(router: Client, zone: watch::Sender<Option<Zone>>) {
+async fn fetch_zone(router: Client, zone: watch::Sender<Option<Zone>>) {
     let network = loop {
         match router.network().await {
             Ok(network) => break network,
-            Err(_) => sleep(ROUTER_INTERVAL).await,
+            Err(_) => sleep(ROUTER_RETRY_INTERVAL).await,
         }
     };
     if let Some((address, domain)) = network.dns.zip(network.domain.and_then(|domain| domain.parse().ok())) {
@@ -226,17 +226,18 @@ async fn follow_zone(router: Client, zone: watch::Sender<Option<Zone>>) {
     zone.closed().await;
 }
 
-/// How often a starting container's namespace is looked for, and for how long; then less often.
-const START_INTERVAL: Duration = Duration::from_millis(3);
-const START_TIME: Duration = Duration::from_secs(60);
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a namespace that exists is tried at the quick pace. Its loopback may be about to come up.
+/// The interval at which a starting container's namespace is looked for.
+const NAMESPACE_POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// The time after which the search for a namespace slows down to [`REDIRECT_RETRY_INTERVAL`].
+const NAMESPACE_POLL_DURATION: Duration = Duration::from_secs(60);
+const REDIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of quick attempts to redirect queries in a namespace that exists. Its loopback may be about to come up.
 const MAX_QUICK_ATTEMPTS: u32 = 200;
-/// How often links are looked at if the kernel announces nothing.
-const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// How often a router that does not answer is asked.
-const ROUTER_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a successor may take for each container.
-const SUCCESSOR_TIME: Duration = Duration::from_millis(100);
+/// The interval at which the host's links are listed if the kernel announces no change.
+const SANDBOX_RESCAN_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause before a router that does not answer is asked again.
+const ROUTER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The time that a replaced plugin keeps serving, per container, so that its successor can take over.
+const TAKEOVER_TIME_PER_CONTAINER: Duration = Duration::from_millis(100);
 /// The most queries and connections of all containers at a time. Each takes a socket or two.
 const MAX_QUERIES: usize = 4096;

@@ -1,4 +1,4 @@
-//! Reads one container's queries and sends the replies. What is under way is limited, for it and for all containers.
+//! Reads one container's queries and sends the replies. Pending queries are limited per container and in total.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) async fn serve(
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
-        // What does not fit waits in the kernel, or is dropped there.
+        // Queries beyond the limit wait in the kernel, or are dropped there.
         while tasks.len() >= MAX_TASKS {
             tasks.join_next().await;
         }
@@ -86,7 +86,7 @@ async fn serve_connection(container: Arc<Container>, mut stream: TcpStream) -> i
 const MAX_TASKS: usize = 512;
 /// The longest query over UDP.
 const MAX_DATAGRAM: usize = 4096;
-/// How long a connection may rest, and a message may take on it.
+/// The time that a TCP connection may be idle, and that one message on it may take.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a socket error, so that a lasting one causes no busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);

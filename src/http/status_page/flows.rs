@@ -13,10 +13,10 @@ use weft_linux::system::executor;
 
 use crate::http::frontend::Frontend;
 
-/// How many are kept: `ROWS` in the page.
+/// The number of flows that are kept: `ROWS` in the page.
 const MAX_FLOWS: usize = 200;
 /// The watch ends this long after the last request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The flows of this host's containers.
 #[derive(Clone)]
@@ -31,23 +31,23 @@ enum State {
     #[default]
     Idle,
     Watching {
-        asked: Instant,
+        last_request: Instant,
         newest_first: VecDeque<Box<RawValue>>,
     },
-    /// Reported to the next request; the one after that starts a new watch.
+    /// The watch has failed. The next request gets the error, and the one after that starts a new watch.
     Failed(String),
 }
 
 impl RecentFlows {
-    /// Those of the router with this control socket. Nothing is watched yet.
+    /// Creates the list of flows for the router with this control socket. Nothing is watched yet.
     pub(crate) fn new(socket: &Path, frontend: &'static dyn Frontend) -> Self {
         Self { router: Client::new(socket), frontend, state: Arc::default() }
     }
 
-    /// The latest flows, newest first. The first request starts the watch, and gets none.
+    /// Returns the latest flows, newest first. The first request starts the watch, and gets none.
     ///
     /// # Errors
-    /// Why frames cannot be watched.
+    /// The reason why frames cannot be watched.
     pub(crate) fn get(&self) -> Result<VecDeque<Box<RawValue>>, String> {
         let mut state = self.state();
         let newest_first = match std::mem::take(&mut *state) {
@@ -58,7 +58,7 @@ impl RecentFlows {
                 VecDeque::new()
             }
         };
-        *state = State::Watching { asked: Instant::now(), newest_first: newest_first.clone() };
+        *state = State::Watching { last_request: Instant::now(), newest_first: newest_first.clone() };
         Ok(newest_first)
     }
 
@@ -76,27 +76,29 @@ impl RecentFlows {
     }
 
     fn watch_until_idle(&self) -> Result<(), String> {
-        let keep = |flow| {
-            if let State::Watching { newest_first, .. } = &mut *self.state() {
-                newest_first.truncate(MAX_FLOWS - 1);
-                newest_first.push_front(flow);
-            }
-        };
+        let show = |flow| self.record(flow);
         let idle = async {
             while self.is_wanted() {
-                sleep(IDLE_TIMEOUT / 5).await;
+                sleep(WATCH_IDLE_TIMEOUT / 5).await;
             }
         };
         executor::new().map_err(|error| error.to_string())?.block_on(async {
             tokio::select! {
-                ended = self.frontend.watch_flows(&self.router, &keep) => ended,
+                ended = self.frontend.watch_flows(&self.router, &show) => ended,
                 () = idle => Ok(()),
             }
         })
     }
 
+    fn record(&self, flow: Box<RawValue>) {
+        if let State::Watching { newest_first, .. } = &mut *self.state() {
+            newest_first.truncate(MAX_FLOWS - 1);
+            newest_first.push_front(flow);
+        }
+    }
+
     fn is_wanted(&self) -> bool {
-        matches!(*self.state(), State::Watching { asked, .. } if asked.elapsed() < IDLE_TIMEOUT)
+        matches!(*self.state(), State::Watching { last_request, .. } if last_request.elapsed() < WATCH_IDLE_TIMEOUT)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

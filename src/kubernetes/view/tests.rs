@@ -1,4 +1,4 @@
-//! What the API server tells, and what is kept of it.
+//! Tests of how updates from the API server change the view.
 
 use std::time::Duration;
 
@@ -17,14 +17,25 @@ fn object<T: Object>(name: &str, more: Value) -> T {
     serde_json::from_value(object).unwrap()
 }
 
+fn connection_reset() -> ApiError {
+    ApiError::Broken("reset".to_owned())
+}
+
+fn fail_policy_watches(view: &mut View, now: Instant) {
+    view.apply(Update::<NetworkPolicy>::Fault(connection_reset()), now);
+    view.apply(Update::<ClusterNetworkPolicy>::Fault(connection_reset()), now);
+    view.apply(Update::<Namespace>::Fault(connection_reset()), now);
+}
+
 fn node(name: &str, ip: &str) -> Node {
     let addresses = json!([{ "type": "InternalIP", "address": ip }]);
     object(name, json!({ "status": { "addresses": addresses } }))
 }
 
 #[test]
-fn only_what_matters_is_a_change() {
-    let (mut view, now) = (View::default(), Instant::now());
+fn a_repeated_update_is_not_a_change() {
+    let mut view = View::default();
+    let now = Instant::now();
     assert!(view.apply(Update::<Node>::All(Vec::new()), now));
     assert!(!view.apply(Update::<Node>::All(Vec::new()), now));
     assert!(view.apply(Update::Set(node("n1", "10.0.0.1")), now));
@@ -37,8 +48,9 @@ fn only_what_matters_is_a_change() {
 }
 
 #[test]
-fn nothing_is_kept_for_the_next_run_before_all_kinds_were_told() {
-    let (mut view, now) = (View::default(), Instant::now());
+fn a_view_is_whole_only_after_all_cached_kinds_are_listed() {
+    let mut view = View::default();
+    let now = Instant::now();
     view.apply(Update::<Node>::All(Vec::new()), now);
     view.apply(Update::<Namespace>::All(Vec::new()), now);
     assert!(!view.is_whole());
@@ -49,14 +61,15 @@ fn nothing_is_kept_for_the_next_run_before_all_kinds_were_told() {
 }
 
 #[test]
-fn a_fault_lasts_until_news_come_and_changes_no_rules() {
-    let (mut view, now) = (View::default(), Instant::now());
-    let policy = || object::<NetworkPolicy>("shop/p", json!({ "spec": { "podSelector": {} } }));
-    view.apply(Update::All(vec![policy()]), now);
+fn a_watch_fault_keeps_the_policies_and_clears_on_recovery() {
+    let mut view = View::default();
+    let now = Instant::now();
+    let policy = object::<NetworkPolicy>("shop/p", json!({ "spec": { "podSelector": {} } }));
+    view.apply(Update::All(vec![policy]), now);
     assert!(view.is_current(Kind::Policies));
-    let fault = || ApiError::Broken("reset".to_owned());
-    assert!(view.apply(Update::<NetworkPolicy>::Fault(fault()), now));
-    view.apply(Update::<Node>::Fault(fault()), now + Duration::from_secs(3));
+
+    assert!(view.apply(Update::<NetworkPolicy>::Fault(connection_reset()), now));
+    view.apply(Update::<Node>::Fault(connection_reset()), now + Duration::from_secs(3));
     assert!(!view.is_current(Kind::Policies) && view.policies.len() == 1);
     let later = now + Duration::from_secs(5);
     let fault = ("the connection ended: reset".to_owned(), (vec!["nodes", "networkpolicies"], now));
@@ -66,19 +79,15 @@ fn a_fault_lasts_until_news_come_and_changes_no_rules() {
 }
 
 #[test]
-fn policies_of_the_last_run_do_only_while_the_server_is_away() {
-    let (mut view, now) = (View::default(), Instant::now());
-    let fault = || ApiError::Broken(String::new());
-    let lose = |view: &mut View| {
-        view.apply(Update::<NetworkPolicy>::Fault(fault()), now);
-        view.apply(Update::<ClusterNetworkPolicy>::Fault(fault()), now);
-        view.apply(Update::<Namespace>::Fault(fault()), now);
-    };
-    lose(&mut view);
+fn cached_policies_are_used_only_while_the_server_is_unreachable() {
+    let mut view = View::default();
+    let now = Instant::now();
+
+    fail_policy_watches(&mut view, now);
     assert!(!view.has_policies());
     let mut view = View { is_resumed: true, ..View::default() };
     assert!(!view.has_policies());
-    lose(&mut view);
+    fail_policy_watches(&mut view, now);
     assert!(view.has_policies());
     let mut view = View::default();
     view.apply(Update::<NetworkPolicy>::All(Vec::new()), now);
@@ -90,8 +99,9 @@ fn policies_of_the_last_run_do_only_while_the_server_is_away() {
 }
 
 #[test]
-fn a_policy_that_is_not_understood_is_closed() {
-    let (mut view, now) = (View::default(), Instant::now());
+fn a_policy_that_is_not_understood_isolates_its_pods() {
+    let mut view = View::default();
+    let now = Instant::now();
     let spec = json!({ "podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{ "weekdays": [1] }] });
     view.apply(Update::Set(object::<NetworkPolicy>("shop/p", json!({ "spec": spec }))), now);
     let info = view.policies.values().next().unwrap();

@@ -24,7 +24,7 @@ pub(crate) async fn by_datagram(query: &[u8], socket: UdpSocket, server: SocketA
     socket.connect(server).await?;
     socket.send(query).await?;
     loop {
-        let Ok(received) = timeout(LOST, next_datagram(&socket)).await else {
+        let Ok(received) = timeout(RETRANSMIT_TIMEOUT, next_datagram(&socket)).await else {
             socket.send(query).await?;
             continue;
         };
@@ -35,7 +35,8 @@ pub(crate) async fn by_datagram(query: &[u8], socket: UdpSocket, server: SocketA
     }
 }
 
-/// Holds no buffer while it waits: hundreds of queries may wait for a silent server, and a reply may have 64 KiB.
+/// Receives the next datagram. No buffer is held while waiting: hundreds of queries may wait for a silent server, and a
+/// reply may have 64 KiB.
 async fn next_datagram(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     socket.peek(&mut [0]).await?;
     let mut datagram = Vec::with_capacity(MAX_MESSAGE);
@@ -44,7 +45,7 @@ async fn next_datagram(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     Ok(datagram)
 }
 
-/// The unspecified address of the same family.
+/// Returns the unspecified address of the same family.
 pub(super) fn any(addr: IpAddr) -> IpAddr {
     if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
@@ -57,37 +58,36 @@ pub(crate) async fn by_connection(query: &[u8], mut stream: TcpStream) -> io::Re
     if is_reply(&reply, query) { Ok(reply) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// Whether these bytes are a response with the query's id.
+/// Returns whether these bytes are a response with the query's id.
 fn is_reply(bytes: &[u8], query: &[u8]) -> bool {
-    let id = |message: &[u8]| message.first_chunk::<2>().copied();
     let response = bytes.get(2).is_some_and(|flags| flags & 0x80 != 0);
-    bytes.len() >= HEADER && response && id(bytes) == id(query)
+    bytes.len() >= HEADER_LEN && response && bytes.first_chunk::<2>() == query.first_chunk::<2>()
 }
 
-/// How useful a reply is, from least to most.
+/// The usefulness of an upstream reply, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Worth {
+pub(super) enum ReplyRank {
     /// The server does not serve us, or not this name.
     Refusal,
-    /// It tried and could not.
+    /// The server tried and failed (SERVFAIL).
     Failure,
-    /// It did not understand the query; the client may retry with a simpler one.
+    /// The server did not understand the query; the client may retry with a simpler one.
     Misunderstanding,
-    /// There is no such name.
+    /// The name does not exist (NXDOMAIN).
     Denial,
-    /// The name's records, or that it has none of this type.
+    /// The reply has the name's records, or says that it has none of this type.
     Answer,
 }
 
-impl Worth {
+impl ReplyRank {
     /// Ranks a reply as the C libraries do: anything but an answer is a reason to try the next server.
     pub(super) fn of(reply: &[u8]) -> Self {
-        let Some([_, _, flags, more, _, _, answers @ .., _, _, _, _]) = reply.first_chunk::<HEADER>() else {
+        let Some([_, _, flags, flags_low, _, _, answers @ .., _, _, _, _]) = reply.first_chunk::<HEADER_LEN>() else {
             return Self::Refusal;
         };
-        match more & 15 {
+        match flags_low & 15 {
             // Neither authoritative nor recursive: a server for other zones.
-            NO_ERROR if *answers == [0, 0] && flags & AUTHORITATIVE == 0 && more & RECURSIVE == 0 => Self::Refusal,
+            NO_ERROR if *answers == [0, 0] && flags & AUTHORITATIVE == 0 && flags_low & RECURSIVE == 0 => Self::Refusal,
             NO_ERROR => Self::Answer,
             NO_SUCH_NAME => Self::Denial,
             FORMAT_ERROR | NOT_IMPLEMENTED => Self::Misunderstanding,
@@ -97,10 +97,10 @@ impl Worth {
     }
 }
 
-/// Bytes of a message's header.
-const HEADER: usize = 12;
-/// After so long a datagram counts as lost and is sent again.
-const LOST: Duration = Duration::from_millis(1500);
+/// The length of a DNS header in bytes.
+const HEADER_LEN: usize = 12;
+/// The time after which a query over UDP is assumed lost, and sent again.
+const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(1500);
 const AUTHORITATIVE: u8 = 4;
 const RECURSIVE: u8 = 0x80;
 const NO_ERROR: u8 = 0;
@@ -128,23 +128,23 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_worth_more_than_any_error() {
-        let worth = |flags, more, answers| Worth::of(&[0, 7, flags, more, 0, 1, 0, answers, 0, 0, 0, 0]);
-        assert_eq!(worth(0x81, 0x80, 1), Worth::Answer);
-        assert_eq!(worth(0x81, 0x80, 0), Worth::Answer, "no records of that type");
-        assert_eq!(worth(0x85, 0x00, 0), Worth::Answer, "the same from who must know");
-        assert_eq!(worth(0x81, 0x83, 0), Worth::Denial, "no such name");
-        assert_eq!(worth(0x81, 0x00, 0), Worth::Refusal, "a referral");
+    fn an_answer_ranks_above_any_error() {
+        let rank = |flags, flags_low, answers| ReplyRank::of(&[0, 7, flags, flags_low, 0, 1, 0, answers, 0, 0, 0, 0]);
+        assert_eq!(rank(0x81, 0x80, 1), ReplyRank::Answer);
+        assert_eq!(rank(0x81, 0x80, 0), ReplyRank::Answer, "no records of that type");
+        assert_eq!(rank(0x85, 0x00, 0), ReplyRank::Answer, "the same from who must know");
+        assert_eq!(rank(0x81, 0x83, 0), ReplyRank::Denial, "no such name");
+        assert_eq!(rank(0x81, 0x00, 0), ReplyRank::Refusal, "a referral");
         for (code, expected) in [
-            (1, Worth::Misunderstanding),
-            (2, Worth::Failure),
-            (4, Worth::Misunderstanding),
-            (5, Worth::Refusal),
-            (9, Worth::Refusal),
+            (1, ReplyRank::Misunderstanding),
+            (2, ReplyRank::Failure),
+            (4, ReplyRank::Misunderstanding),
+            (5, ReplyRank::Refusal),
+            (9, ReplyRank::Refusal),
         ] {
-            assert_eq!(worth(0x81, 0x80 | code, 0), expected);
+            assert_eq!(rank(0x81, 0x80 | code, 0), expected);
         }
-        let worths = [Worth::Refusal, Worth::Failure, Worth::Misunderstanding, Worth::Denial];
-        assert!(worths.is_sorted() && worths[3] < Worth::Answer);
+        let ranks = [ReplyRank::Refusal, ReplyRank::Failure, ReplyRank::Misunderstanding, ReplyRank::Denial];
+        assert!(ranks.is_sorted() && ranks[3] < ReplyRank::Answer);
     }
 }

@@ -9,24 +9,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::silence::Silence;
+use super::silence::SilentServers;
 
-/// One query, indexed by each server's position in the list.
-pub(super) struct Flights {
+/// The pending replies to one query, indexed by each server's position in the list.
+pub(super) struct PendingReplies {
     replies: JoinSet<(usize, Option<Vec<u8>>)>,
     waiting: BTreeMap<usize, (SocketAddr, AbortHandle)>,
-    silence: Arc<Mutex<Silence>>,
+    silence: Arc<Mutex<SilentServers>>,
 }
 
-impl Flights {
-    pub(super) fn new(silence: Arc<Mutex<Silence>>) -> Self {
+impl PendingReplies {
+    pub(super) fn new(silence: Arc<Mutex<SilentServers>>) -> Self {
         Self { replies: JoinSet::new(), waiting: BTreeMap::new(), silence }
     }
 
     /// Asks one more server.
     pub(super) fn add(
         &mut self,
-        place: usize,
+        index: usize,
         server: SocketAddr,
         reply: impl Future<Output = Option<Vec<u8>>> + Send + 'static,
     ) {
@@ -35,15 +35,16 @@ impl Flights {
             let reply = reply.await;
             let mut silence = lock(&silence);
             match reply {
-                Some(_) => silence.end(server),
+                Some(_) => silence.record_reply(server),
                 None => silence.give_up(server, std::time::Instant::now()),
             }
-            (place, reply)
+            (index, reply)
         });
-        self.waiting.insert(place, (server, task));
+        self.waiting.insert(index, (server, task));
     }
 
-    /// The next reply, or that a server gave none; nothing once all are done.
+    /// Waits for the next server to finish, and returns its index and its reply, if any. Returns `None` once all are
+    /// done.
     pub(super) async fn next(&mut self) -> Option<(usize, Option<Vec<u8>>)> {
         // Only we abort tasks, and only once nobody is waiting.
         let done = self.replies.join_next().await?.ok()?;
@@ -51,19 +52,19 @@ impl Flights {
         Some(done)
     }
 
-    /// Whether an earlier server may still reply. One that timed out on a whole query is not waited for.
-    pub(super) fn is_waiting_before(&self, place: usize) -> bool {
+    /// Returns whether an earlier server may still reply. A server that timed out on a whole query is not waited for.
+    pub(super) fn is_waiting_before(&self, index: usize) -> bool {
         let silence = lock(&self.silence);
-        let mut before = self.waiting.range(..place);
+        let mut before = self.waiting.range(..index);
         before.any(|(_, (server, _))| !silence.is_given_up(*server))
     }
 }
 
-impl Drop for Flights {
+impl Drop for PendingReplies {
     fn drop(&mut self) {
         let mut silence = lock(&self.silence);
         for (server, task) in std::mem::take(&mut self.waiting).into_values() {
-            if let Some(task) = silence.listen(server, task) {
+            if let Some(task) = silence.keep_late_query(server, task) {
                 task.abort();
             }
         }
@@ -71,6 +72,6 @@ impl Drop for Flights {
     }
 }
 
-fn lock(silence: &Mutex<Silence>) -> MutexGuard<'_, Silence> {
+fn lock(silence: &Mutex<SilentServers>) -> MutexGuard<'_, SilentServers> {
     silence.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,11 +1,11 @@
 //! Reading `resolv.conf` as the C libraries do, so that containers ask the servers that the host asks.
 //!
-//! The bytes may be of any encoding and have any line end. What is no address is left out, and a file
-//! that names no server, or is not there, means the one on this host.
+//! The file may have any encoding and any line ending. Entries that are not addresses are ignored, and a file that
+//! names no server, or is missing, means the server on this host.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
-/// The servers a `resolv.conf` lists, in its order and each once.
+/// Returns the servers that a `resolv.conf` lists, in its order and each once.
 pub(super) fn servers(text: &[u8]) -> Vec<SocketAddr> {
     let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     let mut servers = Vec::new();
@@ -27,15 +27,15 @@ pub(super) fn servers(text: &[u8]) -> Vec<SocketAddr> {
     servers
 }
 
-/// Whether the servers are to be asked over TCP only (`options use-vc`), because UDP does not get through.
+/// Returns whether the servers are to be queried over TCP only (`options use-vc`), because UDP does not get through.
 pub(super) fn is_tcp_only(text: &[u8]) -> bool {
     let text = String::from_utf8_lossy(text);
     let mut options = text.lines().filter_map(|line| line.strip_prefix("options"));
     options.any(|options| options.split_ascii_whitespace().any(|word| word == "use-vc"))
 }
 
-/// An address as one may be written there. It may also have a port (`10.0.0.1:5353`, `[::1]:5353`),
-/// which C libraries do not know.
+/// Parses the address of a `nameserver` line. It may also have a port (`10.0.0.1:5353`, `[::1]:5353`), which C
+/// libraries do not accept.
 fn server(word: &str) -> Option<SocketAddr> {
     if let Some(addr) = short_ipv4(word) {
         return Some((addr, PORT).into());
@@ -45,23 +45,29 @@ fn server(word: &str) -> Option<SocketAddr> {
         return word.parse().ok();
     };
     // An address is never looked up, only its link is; that one may be missing now and there later.
-    let scoped = || (word, PORT).to_socket_addrs().ok()?.next();
-    let scoped = (plain != word).then(scoped).flatten();
+    if plain != word {
+        if let Some(scoped) = (word, PORT).to_socket_addrs().ok().and_then(|mut addrs| addrs.next()) {
+            return Some(scoped);
+        }
+    }
     // An IPv4-mapped IPv6 address counts as its IPv4 address.
-    Some(scoped.unwrap_or_else(|| SocketAddr::new(IpAddr::V6(addr).to_canonical(), PORT)))
+    Some(SocketAddr::new(IpAddr::V6(addr).to_canonical(), PORT))
 }
 
-/// An IPv4 address in any form of inet_aton(3): one to four numbers, decimal, octal (`010`) or
-/// hexadecimal (`0xa`), of which the last fills all bytes that are left (`127.1`).
+/// Parses an IPv4 address in any form of inet_aton(3): one to four numbers, decimal, octal (`010`) or hexadecimal
+/// (`0xa`), of which the last fills all bytes that are left (`127.1`).
 fn short_ipv4(word: &str) -> Option<Ipv4Addr> {
     let parts: Vec<u32> = word.split('.').map(number).collect::<Option<_>>()?;
-    let (last, first) = parts.split_last().filter(|_| parts.len() <= 4)?;
+    if parts.len() > 4 {
+        return None;
+    }
+    let (last, first) = parts.split_last()?;
     let mut addr = 0;
     for (part, shift) in first.iter().zip([24, 16, 8]) {
         addr |= u32::from(u8::try_from(*part).ok()?) << shift;
     }
-    let room = u32::MAX >> (8 * first.len());
-    (*last <= room).then(|| Ipv4Addr::from(addr | last))
+    let max_last = u32::MAX >> (8 * first.len());
+    (*last <= max_last).then(|| Ipv4Addr::from(addr | last))
 }
 
 fn number(text: &str) -> Option<u32> {
@@ -71,15 +77,18 @@ fn number(text: &str) -> Option<u32> {
         (None, Some(digits)) if !digits.is_empty() => (digits, 8),
         (None, _) => (&*lower, 10),
     };
-    let unsigned = digits.starts_with(|first: char| first.is_ascii_hexdigit());
-    unsigned.then(|| u32::from_str_radix(digits, radix).ok())?
+    // `from_str_radix` would accept a sign.
+    if !digits.starts_with(|first: char| first.is_ascii_hexdigit()) {
+        return None;
+    }
+    u32::from_str_radix(digits, radix).ok()
 }
 
-/// Where DNS servers listen.
+/// The standard DNS port.
 const PORT: u16 = 53;
-/// More than any C library asks; each costs time when those before it are silent.
+/// The most servers that are used: more than any C library queries. Each costs time when those before it are silent.
 const MAX_SERVERS: usize = 8;
-/// What some editors put before UTF-8.
+/// The byte order mark that some editors put before UTF-8.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[cfg(test)]
@@ -94,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_encoding_nor_line_ends_matter() {
+    fn any_encoding_and_line_ending_is_accepted() {
         let text = b"\xef\xbb\xbfnameserver 10.0.0.1\r\n# B\xfcro \xff\xfe\0\r\nnameserver \t10.0.0.2 Z\xfcrich\r\nnameserver 10.0.0.3";
         assert_eq!(read(text), ["10.0.0.1:53", "10.0.0.2:53", "10.0.0.3:53"]);
     }
@@ -122,20 +131,20 @@ mod tests {
     }
 
     #[test]
-    fn without_a_server_the_one_on_this_host_is_meant() {
+    fn an_empty_list_defaults_to_localhost() {
         for text in ["", "search example.com\n", "nameserver\n", "#nameserver 10.0.0.1\n"] {
             assert_eq!(read(text.as_bytes()), ["127.0.0.1:53"], "{text:?}");
         }
     }
 
     #[test]
-    fn only_one_option_matters() {
+    fn only_the_option_use_vc_selects_tcp() {
         assert!(is_tcp_only(b"nameserver ::1\noptions edns0 use-vc\r\n"));
         assert!(!is_tcp_only(b"#options use-vc\noptions timeout:1 attempts:3 rotate\n"));
     }
 
     #[test]
-    fn a_long_list_is_cut() {
+    fn a_long_list_of_servers_is_truncated() {
         let text: String = (0..200).map(|n| format!("nameserver 10.0.0.{n}\n")).collect();
         assert_eq!(read(text.as_bytes()).len(), MAX_SERVERS);
     }

@@ -1,4 +1,4 @@
-//! Servers played by the test on loopback addresses, which the way to them is asked to choose from.
+//! Tests of the choice between upstream servers, with fake servers on loopback addresses.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use super::*;
 
 #[test]
 fn our_own_addresses_are_never_asked() {
-    let file = written(
+    let file = temp_file(
         "nameserver 169.254.67.83\nnameserver ::ffff:169.254.67.83\nnameserver 127.0.0.1\nnameserver 0\nnameserver 203.0.113.1\n",
     );
     let servers = |own: &str| {
@@ -38,18 +38,18 @@ fn the_file_is_read_again_after_a_while_however_it_was_replaced() {
     };
     fs::write(&other, "nameserver 10.0.0.2\n").unwrap();
     fs::rename(&other, &file).unwrap();
-    assert_eq!(first(RELOAD_INTERVAL / 2), "10.0.0.1");
-    assert_eq!(first(RELOAD_INTERVAL * 2), "10.0.0.2");
+    assert_eq!(first(RESOLV_CONF_RELOAD_INTERVAL / 2), "10.0.0.1");
+    assert_eq!(first(RESOLV_CONF_RELOAD_INTERVAL * 2), "10.0.0.2");
     fs::remove_file(&file).unwrap();
-    assert_eq!(first(RELOAD_INTERVAL * 4), "127.0.0.1", "as without a file");
+    assert_eq!(first(RESOLV_CONF_RELOAD_INTERVAL * 4), "127.0.0.1", "as without a file");
     std::os::unix::fs::symlink(&other, &file).unwrap();
-    assert_eq!(first(RELOAD_INTERVAL * 6), "127.0.0.1", "the link dangles");
+    assert_eq!(first(RESOLV_CONF_RELOAD_INTERVAL * 6), "127.0.0.1", "the link dangles");
     fs::write(&other, "nameserver 10.0.0.3\n").unwrap();
-    assert_eq!(first(RELOAD_INTERVAL * 8), "10.0.0.3");
+    assert_eq!(first(RESOLV_CONF_RELOAD_INTERVAL * 8), "10.0.0.3");
 }
 
 #[test]
-fn the_first_file_that_can_be_read_counts() {
+fn the_first_readable_file_is_used() {
     let folder = tempfile::tempdir().unwrap();
     let [hosts, own] = ["host", "own"].map(|name| folder.path().join(name));
     fs::write(&own, "nameserver 10.0.0.1\n").unwrap();
@@ -58,20 +58,20 @@ fn the_first_file_that_can_be_read_counts() {
     let start = Instant::now();
     assert_eq!(first(start), "10.0.0.1");
     fs::write(&hosts, "nameserver 10.0.0.2\n").unwrap();
-    assert_eq!(first(start + RELOAD_INTERVAL * 2), "10.0.0.2");
+    assert_eq!(first(start + RESOLV_CONF_RELOAD_INTERVAL * 2), "10.0.0.2");
 }
 
 #[tokio::test]
-async fn a_later_servers_denial_waits_for_one_that_lost_a_datagram() {
+async fn nxdomain_waits_for_an_earlier_server_that_lost_a_datagram() {
     let first = Server::start_losing(1, Some(0)).await;
     let later = Server::start(Some(NXDOMAIN)).await;
-    assert_eq!(code(&[&first, &later], AMPLE).await, Some(0));
+    assert_eq!(code(&[&first, &later], TEST_TIMEOUT).await, Some(0));
 }
 
 #[tokio::test]
-async fn a_denial_waits_for_no_server_that_never_replies() {
+async fn nxdomain_does_not_wait_for_a_server_that_has_timed_out() {
     let [silent, later] = [Server::start(None).await, Server::start(Some(NXDOMAIN)).await];
-    let (_file, upstream) = upstream(&[&silent, &later], DENIAL_DELAY + DENIAL_DELAY / 4);
+    let (_file, upstream) = upstream(&[&silent, &later], NXDOMAIN_DELAY + NXDOMAIN_DELAY / 4);
     let ask = async || {
         let start = Time::now();
         let reply = upstream.ask(QUERY, Transport::Udp).await.unwrap();
@@ -79,28 +79,28 @@ async fn a_denial_waits_for_no_server_that_never_replies() {
         start.elapsed()
     };
     let first = ask().await;
-    assert!(first >= DENIAL_DELAY, "{first:?}");
-    // The question to the silent one goes on meanwhile, and comes to nothing.
-    sleep(DENIAL_DELAY / 2).await;
+    assert!(first >= NXDOMAIN_DELAY, "{first:?}");
+    // The query to the silent server continues meanwhile, and times out.
+    sleep(NXDOMAIN_DELAY / 2).await;
     let then = ask().await;
-    assert!(then < DENIAL_DELAY, "{then:?}");
+    assert!(then < NXDOMAIN_DELAY, "{then:?}");
 }
 
 #[tokio::test]
-async fn an_answer_without_records_waits_for_no_server_before() {
+async fn nodata_does_not_wait_for_earlier_servers() {
     let [silent, later] = [Server::start(None).await, Server::start(Some(NODATA)).await];
-    let (_file, upstream) = upstream(&[&silent, &later], AMPLE);
+    let (_file, upstream) = upstream(&[&silent, &later], TEST_TIMEOUT);
     let start = Time::now();
     assert!(upstream.ask(QUERY, Transport::Udp).await.is_some());
     let took = start.elapsed();
-    assert!(took < DENIAL_DELAY, "{took:?}");
+    assert!(took < NXDOMAIN_DELAY, "{took:?}");
 }
 
 #[tokio::test]
-async fn a_reply_that_comes_too_late_ends_the_silence() {
+async fn a_late_reply_restores_the_full_head_start() {
     let slow = Server::start_losing(1, Some(0)).await;
     let quick = Server::start(Some(0)).await;
-    let (_file, upstream) = upstream(&[&slow, &quick], AMPLE);
+    let (_file, upstream) = upstream(&[&slow, &quick], TEST_TIMEOUT);
     let head_start = || upstream.silence(|silence| silence.head_start(slow.address, 2, Instant::now()));
     let whole = head_start();
     assert!(upstream.ask(QUERY, Transport::Udp).await.is_some());
@@ -110,7 +110,7 @@ async fn a_reply_that_comes_too_late_ends_the_silence() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    // That it was silent is forgotten by itself later.
+    // The timeout is shorter than the time after which the silence would be forgotten anyway.
     assert!(timeout(Duration::from_secs(10), replied).await.is_ok());
 }
 
@@ -129,14 +129,14 @@ async fn an_error_is_passed_on_only_if_no_server_has_an_answer() {
         (vec![&refuses, &fails], Some(SERVFAIL)),
         (vec![&refuses], Some(REFUSED)),
     ] {
-        assert_eq!(code(&servers, AMPLE).await, expected);
+        assert_eq!(code(&servers, TEST_TIMEOUT).await, expected);
     }
 }
 
 #[tokio::test]
-async fn a_silent_server_holds_up_no_answer_and_is_asked_first_all_the_same() {
+async fn a_silent_server_is_still_asked_first_and_blocks_no_answer() {
     let [silent, knows] = [Server::start(None).await, Server::start(Some(0)).await];
-    let (_file, upstream) = upstream(&[&silent, &knows], AMPLE);
+    let (_file, upstream) = upstream(&[&silent, &knows], TEST_TIMEOUT);
     let mut times = Vec::new();
     for asked in 1..=3 {
         let start = Time::now();
@@ -144,17 +144,17 @@ async fn a_silent_server_holds_up_no_answer_and_is_asked_first_all_the_same() {
         times.push(start.elapsed());
         assert_eq!(silent.asked(), asked);
     }
-    assert!(times.iter().all(|time| *time < AMPLE / 2), "{times:?}");
+    assert!(times.iter().all(|time| *time < TEST_TIMEOUT / 2), "{times:?}");
 }
 
 #[tokio::test]
 async fn a_datagram_that_got_lost_is_sent_again() {
     let server = Server::start_losing(1, Some(0)).await;
-    assert_eq!(code(&[&server], AMPLE).await, Some(0));
+    assert_eq!(code(&[&server], TEST_TIMEOUT).await, Some(0));
 }
 
 #[tokio::test]
-async fn where_nobody_replies_the_errors_of_others_still_count() {
+async fn an_error_is_relayed_if_the_other_server_is_silent() {
     let [silent, refuses] = [Server::start(None).await, Server::start(Some(REFUSED)).await];
     let time_limit = Duration::from_millis(900);
     assert_eq!(code(&[&silent, &refuses], time_limit).await, Some(REFUSED));
@@ -162,7 +162,7 @@ async fn where_nobody_replies_the_errors_of_others_still_count() {
     assert_eq!(code(&[&silent], time_limit).await, None);
 }
 
-/// The response code that is passed on when these servers are there.
+/// Returns the response code that is relayed with these upstream servers.
 async fn code(servers: &[&Server], time_limit: Duration) -> Option<u8> {
     let (_file, upstream) = upstream(servers, time_limit);
     let reply = upstream.ask(QUERY, Transport::Udp).await?;
@@ -171,7 +171,7 @@ async fn code(servers: &[&Server], time_limit: Duration) -> Option<u8> {
 
 fn upstream(servers: &[&Server], time_limit: Duration) -> (tempfile::NamedTempFile, Upstream) {
     let lines = servers.iter().map(|s| format!("nameserver {}\n", s.address));
-    let file = written(&lines.collect::<String>());
+    let file = temp_file(&lines.collect::<String>());
     let upstream = Upstream::new(vec![file.path().to_owned()], Vec::new(), time_limit);
     (file, upstream)
 }
@@ -183,7 +183,7 @@ struct Server {
 }
 
 impl Server {
-    /// One that replies with this code, or not at all.
+    /// Starts a server that replies with this code, or not at all.
     async fn start(code: Option<u8>) -> Self {
         Self::start_losing(0, code).await
     }
@@ -203,9 +203,12 @@ impl Server {
                     *count += 1;
                     *count
                 };
-                if let Some(code) = code.filter(|_| number > lost) {
+                if number <= lost {
+                    continue;
+                }
+                if let Some(code) = code {
                     let mut reply = [&query[..2], &[0x81, 0x80 | code], &query[4..len]].concat();
-                    // What has no error has an answer.
+                    // A reply without an error has one answer.
                     reply[7] = u8::from(code == 0);
                     socket.send_to(&reply, from).await.unwrap();
                 }
@@ -219,19 +222,19 @@ impl Server {
     }
 }
 
-fn written(text: &str) -> tempfile::NamedTempFile {
+fn temp_file(text: &str) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), text).unwrap();
     file
 }
 
-/// For the addresses of `a.b.`.
+/// A query for the IPv4 addresses of `a.b.`.
 const QUERY: &[u8] = &[0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, b'a', 1, b'b', 0, 0, 1, 0, 1];
-/// No error, with a flag beside it (AD) that tells the played server to send no records.
+/// The code NOERROR with the flag AD, which makes the fake server send no records.
 const NODATA: u8 = 0x20;
 const FORMERR: u8 = 1;
 const SERVFAIL: u8 = 2;
 const NXDOMAIN: u8 = 3;
 const REFUSED: u8 = 5;
-/// Longer than anything takes that works, on however busy a machine.
-const AMPLE: Duration = Duration::from_secs(30);
+/// A timeout that no working operation reaches, even on a busy machine.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! Asks the admin hosts that a token names.
+//! Redeems an invitation at the admin hosts that its token names.
 
 use std::time::Duration;
 
@@ -18,24 +18,24 @@ use crate::host::clock::now;
 use crate::host::random;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for an inquiry, which delays the start of a host that may need no answer.
+/// The connect timeout of an inquiry, which delays the start of a host that may need no answer.
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longer than an admin host waits for its disk.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that an admin host has for its verdict: longer than it waits for its disk.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The first and the longest pause of a host that waits for an admin.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_RETRY_PAUSE: Duration = Duration::from_secs(15);
 
-/// A host with a token.
+/// A host that applies to join a network with an invitation's token.
 #[derive(Clone, Copy)]
 pub(super) struct Applicant<'a> {
     pub(super) identity: &'a Identity,
     pub(super) token: &'a Token,
 }
 
-/// Why no admin has given a verdict.
+/// The reason why no admin has admitted this host or given a verdict.
 #[derive(Debug, Error)]
-pub(super) enum Unanswered {
+pub(super) enum JoinError {
     #[error("{0}. `weft invite` on an admin host prints a new one")]
     Refused(String),
     #[error("no host of the invitation answers ({0}): is weft running there, and its TCP port open?")]
@@ -44,28 +44,26 @@ pub(super) enum Unanswered {
 
 impl Applicant<'_> {
     /// Redeems the token; returns the address of the admin that has admitted this host, and its answer.
-    pub(super) async fn redeem(self) -> Result<(String, Joined), Unanswered> {
+    pub(super) async fn redeem(self) -> Result<(String, Joined), JoinError> {
         match self.ask_all(None, CONNECT_TIMEOUT).await {
             Ok((address, Verdict::Admitted(joined))) => Ok((address, *joined)),
-            Ok((address, Verdict::Revoked | Verdict::Unknown)) => {
-                Err(Unanswered::Refused(format!("{address} refuses")))
+            Ok((address, Verdict::Revoked | Verdict::Unknown)) => Err(JoinError::Refused(format!("{address} refuses"))),
+            Err(JoinError::Silent(_)) if now().unix_seconds() >= self.token.expires => {
+                Err(JoinError::Refused("the invitation has expired".to_owned()))
             }
-            Err(Unanswered::Silent(_)) if now().unix_seconds() >= self.token.expires => {
-                Err(Unanswered::Refused("the invitation has expired".to_owned()))
-            }
-            Err(unanswered) => Err(unanswered),
+            Err(error) => Err(error),
         }
     }
 
     /// Redeems the token, and tries again for as long as it is valid and no admin answers.
-    pub(super) async fn redeem_patiently(self, tell: impl FnOnce(&str)) -> Result<(String, Joined), Unanswered> {
-        let mut backoff = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
-        let mut tell = Some(tell);
+    pub(super) async fn redeem_with_retries(self, report: impl FnOnce(&str)) -> Result<(String, Joined), JoinError> {
+        let mut backoff = Backoff::doubling(FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE);
+        let mut report = Some(report);
         loop {
             match self.redeem().await {
-                Err(silence @ Unanswered::Silent(_)) => {
-                    if let Some(tell) = tell.take() {
-                        tell(&format!("{silence} The invitation is still good: trying again until it expires"));
+                Err(silence @ JoinError::Silent(_)) => {
+                    if let Some(report) = report.take() {
+                        report(&format!("{silence} The invitation is still good: trying again until it expires"));
                     }
                     sleep(backoff.next_pause()).await;
                 }
@@ -74,8 +72,8 @@ impl Applicant<'_> {
         }
     }
 
-    /// Asks whether a certificate counts, without using the token up.
-    pub(super) async fn inquire(self, certificate: &Certificate) -> Result<(String, Verdict), Unanswered> {
+    /// Asks whether a certificate is still accepted, without using the token up.
+    pub(super) async fn inquire(self, certificate: &Certificate) -> Result<(String, Verdict), JoinError> {
         self.ask_all(Some(certificate), INQUIRY_TIMEOUT).await
     }
 
@@ -84,7 +82,7 @@ impl Applicant<'_> {
         self,
         certificate: Option<&Certificate>,
         connect_timeout: Duration,
-    ) -> Result<(String, Verdict), Unanswered> {
+    ) -> Result<(String, Verdict), JoinError> {
         let mut dials = JoinSet::new();
         for address in self.token.addresses.clone() {
             dials.spawn(async move { (timeout(connect_timeout, TcpStream::connect(&address)).await, address) });
@@ -92,7 +90,7 @@ impl Applicant<'_> {
         let mut refusals = Vec::new();
         let mut failures = Vec::new();
         while let Some(Ok((dialled, address))) = dials.join_next().await {
-            let asked = async { timeout(ANSWER_TIMEOUT, self.ask(dialled??, certificate)).await? };
+            let asked = async { timeout(VERDICT_TIMEOUT, self.ask(dialled??, certificate)).await? };
             match asked.await {
                 Ok(verdict) => return Ok((address, verdict)),
                 Err(error) => match error.downcast::<Refusal>() {
@@ -101,10 +99,10 @@ impl Applicant<'_> {
                 },
             }
         }
-        // The word of the invitation's own network counts most.
+        // A refusal by the invitation's own network takes precedence.
         match refusals.into_iter().min_by_key(|(refusal, _)| refusal.reason != RefusalReason::Invitation) {
-            Some((refusal, address)) => Err(Unanswered::Refused(format!("{address} refuses: {refusal}"))),
-            None => Err(Unanswered::Silent(failures.join("; "))),
+            Some((refusal, address)) => Err(JoinError::Refused(format!("{address} refuses: {refusal}"))),
+            None => Err(JoinError::Silent(failures.join("; "))),
         }
     }
 

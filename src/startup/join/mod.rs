@@ -4,9 +4,9 @@
 //! | --- | --- |
 //! | another machine's marks | it is set aside, and the host applies with a new key |
 //! | no certificate | the host applies, and drops the address rings that are not the network's |
-//! | a certificate | an admin says whether that counts; the token is used only if it does not |
+//! | a certificate | an admin says whether it is accepted; the token is used only if it is not |
 //!
-//! Invariant: a refusal that the state alone can tell comes before the token is used.
+//! Invariant: a refusal that follows from the state alone comes before the token is used.
 
 mod applicant;
 pub(super) mod readmission;
@@ -15,22 +15,19 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use rand_chacha::ChaCha20Rng;
-use rand_core::SeedableRng;
 use weft_api::{CallError, Client};
 use weft_ipam::{RingId, Saved};
 use weft_peer::state::{TrustState, Verdict as Ownership};
 use weft_peer::{Joined, Verdict};
-use weft_router::Identity;
 use weft_trust::Token;
 
-use self::applicant::{Applicant, Unanswered};
-use super::found::copied_certificate;
-use crate::host::{machine_identity, random};
+use self::applicant::{Applicant, JoinError};
+use super::loaded_state::{copied_certificate, new_state};
+use crate::host::machine_identity;
 use crate::process::stop::wait_until_stopped;
 use crate::state::{Launched, PoolState, State, Store, neighbours};
 
-/// What joining has done.
+/// The result of joining a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// The host has a new certificate or new network keys, and its router is stopped.
@@ -39,12 +36,13 @@ pub enum Outcome {
     Already,
 }
 
-/// Joins the token's network with the state in `dir`. A new host keeps trying until the token expires, and `tell`s why.
+/// Joins the token's network with the state in `dir`. A new host keeps trying until the token expires, and passes the
+/// reason to `report`.
 ///
 /// # Errors
 /// The invitation is refused or has expired, or this host is revoked or in another network.
-pub async fn join(client: &Client, token: &Token, dir: &Path, mut tell: impl FnMut(&str)) -> anyhow::Result<Outcome> {
-    let state = own_state(dir, &mut tell).await?;
+pub async fn join(client: &Client, token: &Token, dir: &Path, mut report: impl FnMut(&str)) -> anyhow::Result<Outcome> {
+    let state = own_state(dir, &mut report).await?;
     let identity = state.identity().with_context(|| format!("the key in {} is damaged", dir.display()))?;
     let applicant = Applicant { identity: &identity, token };
     let is_connected = client.status().await.ok().map(|report| report.router.peers.len() > 1);
@@ -53,7 +51,7 @@ pub async fn join(client: &Client, token: &Token, dir: &Path, mut tell: impl FnM
         None if is_connected == Some(true) => {
             bail!("this host is connected to a network without certificates: to leave that, run `weft reset` first")
         }
-        None => Some(applicant.redeem_patiently(&mut tell).await?),
+        None => Some(applicant.redeem_with_retries(&mut report).await?),
     };
     let trust = admission.as_ref().map(|(_, joined)| &joined.trust).or(state.trust.as_ref());
     if trust.is_some_and(TrustState::is_ephemeral) {
@@ -74,14 +72,14 @@ pub async fn join(client: &Client, token: &Token, dir: &Path, mut tell: impl FnM
         state.targets.clear();
         neighbours::forget(dir).context("cannot forget the hosts of the former network")?;
     }
-    enter(&mut state, address, joined);
+    store_admission(&mut state, address, joined);
     store.save(&state)?;
     Ok(Outcome::Joined)
 }
 
-/// The state of this machine. A new key is saved at once, so that the invitation is valid for this host again if the
-/// answer is lost.
-async fn own_state(dir: &Path, tell: &mut impl FnMut(&str)) -> anyhow::Result<State> {
+/// Returns this machine's state, creating one if there is none or it is a copy. A new key is saved at once, so that the
+/// invitation is valid for this host again if the answer is lost.
+async fn own_state(dir: &Path, report: &mut impl FnMut(&str)) -> anyhow::Result<State> {
     if let Some(state) = crate::state::peek(dir) {
         if machine_identity::settled(&state.machine.clone().unwrap_or_default()).await.1 != Ownership::Another {
             return Ok(state);
@@ -95,18 +93,19 @@ async fn own_state(dir: &Path, tell: &mut impl FnMut(&str)) -> anyhow::Result<St
         let kept = store.set_aside()?;
         // No launch may take this for a host that never was in a network, and admit anybody.
         Launched::with_password().save(dir)?;
-        tell(&format!(
+        report(&format!(
             "the state is a copy of another host's, and is kept as {}; this one gets a new key",
             kept.display()
         ));
     }
-    let mut state = State::new(&Identity::generate(&mut ChaCha20Rng::from_seed(random::seed()?)));
+    let mut state = new_state()?;
     state.machine = Some(machine_identity::read());
     store.save(&state)?;
     Ok(state)
 }
 
-/// What a host with a certificate needs, if anything. `is_connected` is none while its router does not run.
+/// Returns the new admission that a host with a certificate needs, if any. `is_connected` is `None` while its router
+/// does not run.
 async fn return_to_network(
     applicant: Applicant<'_>,
     trust: &TrustState,
@@ -118,14 +117,14 @@ async fn return_to_network(
             "this host was revoked: `weft host revoke --undo` on an admin host takes it back, or `weft reset --force` here gives it a new identity, with which it can join"
         ),
         Ok((_, Verdict::Admitted(_))) if is_same_network => Ok(None),
-        // It has missed the replacement of the network key.
+        // This host has missed the replacement of the network key.
         Ok((address, Verdict::Admitted(joined))) => Ok(Some((address, *joined))),
         _ if !is_same_network => bail!(
             "the invitation is for another network than the one that this host is in: to move it there, run `weft reset` first"
         ),
         Ok((_, Verdict::Unknown)) => Ok(Some(applicant.redeem().await?)),
         // An admin without a roster answers no inquiry. A router that nobody admits may need another certificate.
-        Err(Unanswered::Refused(_)) if is_connected == Some(false) => Ok(Some(applicant.redeem().await?)),
+        Err(JoinError::Refused(_)) if is_connected == Some(false) => Ok(Some(applicant.redeem().await?)),
         Err(_) => Ok(None),
     }
 }
@@ -136,11 +135,11 @@ fn keep_own_rings(state: &mut State, rings: Option<&BTreeMap<String, Option<Ring
     let mut has_own_ring = false;
     for (range, pool) in std::mem::take(&mut state.pools) {
         let saved = pool.saved()?;
-        let theirs = rings.and_then(|rings| rings.get(&range));
-        if saved.ring.as_ref().is_some_and(|ring| theirs == Some(&Some(ring.id))) {
+        let network_ring = rings.and_then(|rings| rings.get(&range));
+        if saved.ring.as_ref().is_some_and(|ring| network_ring == Some(&Some(ring.id))) {
             has_own_ring = true;
             state.pools.insert(range, pool);
-        } else if !saved.allocations.is_empty() && (rings.is_none() || theirs.is_some()) {
+        } else if !saved.allocations.is_empty() && (rings.is_none() || network_ring.is_some()) {
             let without_ring = Saved {
                 ring: None,
                 acceptor: Default::default(),
@@ -154,8 +153,8 @@ fn keep_own_rings(state: &mut State, rings: Option<&BTreeMap<String, Option<Ring
     Ok(has_own_ring)
 }
 
-/// Puts what the admin at this address has given into the state.
-fn enter(state: &mut State, address: String, Joined { trust, settings, .. }: Joined) {
+/// Stores the certificate, keys and settings from the admin at this address, and makes that admin a target.
+fn store_admission(state: &mut State, address: String, Joined { trust, settings, .. }: Joined) {
     state.trust = Some(match state.trust.take() {
         Some(mut before) => {
             before.set_keys(trust.network_keys);

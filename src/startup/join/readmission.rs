@@ -1,4 +1,4 @@
-//! Lists an ephemeral host again that an admin has removed while it was only cut off.
+//! Puts an ephemeral host back on the roster after an admin has removed it while it was only unreachable.
 //!
 //! An admin cannot tell a partition from a host that is gone. So the host keeps its token beside the control socket, which
 //! a boot clears, and redeems it again while it reaches no admin. That changes nothing if it is still listed.
@@ -15,11 +15,11 @@ use weft_router::Identity;
 use weft_settings::paths::token_beside;
 use weft_trust::Token;
 
-use super::applicant::{Applicant, Unanswered};
+use super::applicant::{Applicant, JoinError};
 use crate::daemon::Handle;
 
-/// The pause between two looks at whether an admin is within reach.
-const INTERVAL: Duration = Duration::from_secs(15);
+/// The interval at which the host checks whether an admin is reachable.
+const READMISSION_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Keeps the token for the router with this control socket.
 pub(super) fn keep_token(token: &Token, socket: &Path) -> anyhow::Result<()> {
@@ -29,15 +29,18 @@ pub(super) fn keep_token(token: &Token, socket: &Path) -> anyhow::Result<()> {
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Runs beside the router of an ephemeral host, until that ends.
+/// Redeems the token again whenever this host may be off the roster, until the router stops.
 pub(in crate::startup) async fn run(daemon: Handle, identity: Identity, socket: PathBuf) {
     let mut last_refusal = None;
     loop {
-        sleep(INTERVAL).await;
+        sleep(READMISSION_INTERVAL).await;
         let Ok(may_be_unlisted) = daemon.query(|peer| peer.status().may_be_unlisted()).await else {
             return;
         };
-        let Some(token) = may_be_unlisted.then(|| read_token(&socket)).flatten() else {
+        if !may_be_unlisted {
+            continue;
+        }
+        let Some(token) = read_token(&socket) else {
             continue;
         };
         match (Applicant { identity: &identity, token: &token }).redeem().await {
@@ -47,12 +50,12 @@ pub(in crate::startup) async fn run(daemon: Handle, identity: Identity, socket: 
                     debug!(why = failure.error, "the admin that has listed this host is not dialled");
                 }
             }
-            Err(Unanswered::Refused(why)) => {
+            Err(JoinError::Refused(why)) => {
                 if last_refusal.replace(why.clone()).as_ref() != Some(&why) {
                     warn!("this ephemeral host reaches no admin, and cannot use its invitation again: {why}");
                 }
             }
-            Err(silence @ Unanswered::Silent(_)) => debug!("{silence}"),
+            Err(silence @ JoinError::Silent(_)) => debug!("{silence}"),
         }
     }
 }

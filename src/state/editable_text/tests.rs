@@ -1,4 +1,4 @@
-//! Whatever the state is, its text makes the same again; and what people see and may do wrong.
+//! Tests that a state round-trips through its text, and of the text's layout and error messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,29 +15,29 @@ use super::super::Store;
 use super::super::tests::{released, sample};
 use super::*;
 
-const EACH: [LeaveOut; 3] = [LeaveOut::Nothing, LeaveOut::Secrets, LeaveOut::Promises];
+const ALL_LEAVE_OUTS: [LeaveOut; 3] = [LeaveOut::Nothing, LeaveOut::Secrets, LeaveOut::Promises];
 
-/// Makes states of all kinds.
-struct Any(ChaCha20Rng);
+/// A generator of random states.
+struct Generator(ChaCha20Rng);
 
-impl Any {
-    fn below(&mut self, most: u32) -> u32 {
-        self.0.next_u32() % most
+impl Generator {
+    fn below(&mut self, limit: u32) -> u32 {
+        self.0.next_u32() % limit
     }
 
-    fn list<T>(&mut self, mut one: impl FnMut(&mut Self) -> T) -> Vec<T> {
-        (0..self.below(4)).map(|_| one(self)).collect()
+    fn list<T>(&mut self, mut generate: impl FnMut(&mut Self) -> T) -> Vec<T> {
+        (0..self.below(4)).map(|_| generate(self)).collect()
     }
 
-    fn maybe<T>(&mut self, one: impl FnOnce(&mut Self) -> T) -> Option<T> {
-        (self.below(2) == 0).then(|| one(self))
+    fn maybe<T>(&mut self, generate: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        (self.below(2) == 0).then(|| generate(self))
     }
 
     fn peer(&mut self) -> PeerName {
         PeerName::from_bytes([2, 0, 0, 0, 0, self.below(9) as u8])
     }
 
-    /// One at least.
+    /// Returns a random set of at least one peer.
     fn peers(&mut self) -> BTreeSet<PeerName> {
         let more = self.list(Self::peer);
         more.into_iter().chain([self.peer()]).collect()
@@ -53,27 +53,30 @@ impl Any {
     }
 
     fn acceptor<V>(&mut self, mut value: impl FnMut(&mut Self) -> V) -> Acceptor<V> {
-        let ballot = |any: &mut Self| Ballot { round: any.0.next_u64(), proposer: any.peer() };
-        Acceptor { promised: self.maybe(ballot), accepted: self.maybe(|any| (ballot(any), value(any))) }
+        let ballot = |generator: &mut Self| Ballot { round: generator.0.next_u64(), proposer: generator.peer() };
+        Acceptor {
+            promised: self.maybe(ballot),
+            accepted: self.maybe(|generator| (ballot(generator), value(generator))),
+        }
     }
 
     fn ring(&mut self, pool: Subnet) -> SavedRing {
         let electors = self.peers();
         let removed: BTreeMap<_, _> =
-            { electors.iter() }.filter_map(|peer| self.maybe(|any| (*peer, any.peer()))).collect();
-        let mut tokens: BTreeSet<_> = self.list(|any| any.addr(pool)).into_iter().collect();
+            electors.iter().filter_map(|peer| self.maybe(|generator| (*peer, generator.peer()))).collect();
+        let mut tokens: BTreeSet<_> = self.list(|generator| generator.addr(pool)).into_iter().collect();
         tokens.insert(pool.first());
-        let entry = |any: &mut Self| Entry {
-            // None is of an earlier decision than what was taken over.
-            decision: 3 + any.below(3),
-            version: any.below(9),
-            owner: any.peer(),
-            stamp: any.below(9),
-            free: any.0.next_u32(),
+        let entry = |generator: &mut Self| Entry {
+            // No entry is of an earlier decision than the epoch of a takeover.
+            decision: 3 + generator.below(3),
+            version: generator.below(9),
+            owner: generator.peer(),
+            stamp: generator.below(9),
+            free: generator.0.next_u32(),
         };
-        let claim = |any: &mut Self| {
-            let word = Claim { stamp: any.below(9), held: any.below(2) == 0 };
-            ((any.addr(pool), any.peer()), word)
+        let claim = |generator: &mut Self| {
+            let claim = Claim { stamp: generator.below(9), held: generator.below(2) == 0 };
+            ((generator.addr(pool), generator.peer()), claim)
         };
         let claims: BTreeMap<_, _> = self.list(claim).into_iter().collect();
         let [first, last] = [4, 9].map(|host| Addr::from_bits(pool.first().to_bits() + host));
@@ -83,41 +86,41 @@ impl Any {
             decisions: self.below(9),
             electors: electors.into_iter().collect(),
             removed: removed.into_iter().collect(),
-            epochs: self.maybe(|any| (first, last, 1 + any.below(3))).into_iter().collect(),
+            epochs: self.maybe(|generator| (first, last, 1 + generator.below(3))).into_iter().collect(),
             entries: tokens.into_iter().map(|token| (token, entry(self))).collect(),
-            claims: claims.into_iter().map(|((a, p), word)| (a, p, word)).collect(),
+            claims: claims.into_iter().map(|((a, p), claim)| (a, p, claim)).collect(),
         }
     }
 
     fn saved(&mut self, pool: Subnet) -> Saved {
-        let allocation = |any: &mut Self| Allocation {
-            container: ContainerId::new(["c", "weft:expose", "\"#(é"][any.below(3) as usize]).unwrap(),
-            addr: any.addr(pool),
-            prefix: any.below(32) as u8,
-            conflict: any.maybe(Self::peer),
+        let allocation = |generator: &mut Self| Allocation {
+            container: ContainerId::new(["c", "weft:expose", "\"#(é"][generator.below(3) as usize]).unwrap(),
+            addr: generator.addr(pool),
+            prefix: generator.below(32) as u8,
+            conflict: generator.maybe(Self::peer),
         };
         Saved {
             us: self.peer(),
             pool,
-            ring: self.maybe(|any| any.ring(pool)),
+            ring: self.maybe(|generator| generator.ring(pool)),
             allocations: self.list(allocation),
-            acceptor: self.acceptor(|any| Decree {
-                bits: Digest::from_bytes(any.ring_id().bits.to_be_bytes()),
-                founders: any.peers(),
+            acceptor: self.acceptor(|generator| Decree {
+                bits: Digest::from_bytes(generator.ring_id().bits.to_be_bytes()),
+                founders: generator.peers(),
             }),
             votes: Votes {
-                about: self.maybe(|any| (any.ring_id(), any.below(9))),
-                acceptor: self.acceptor(|any| Decision {
-                    taken: any.peers(),
-                    new_owner: any.peer(),
-                    electors: any.peers(),
-                    spans: vec![(pool.first(), any.addr(pool))],
+                about: self.maybe(|generator| (generator.ring_id(), generator.below(9))),
+                acceptor: self.acceptor(|generator| Decision {
+                    taken: generator.peers(),
+                    new_owner: generator.peer(),
+                    electors: generator.peers(),
+                    spans: vec![(pool.first(), generator.addr(pool))],
                 }),
             },
-            quarantines: self.list(|any| Quarantine {
-                peers: any.peers().into_iter().collect(),
-                addrs: any.list(|any| any.addr(pool)),
-                seconds: any.0.next_u64(),
+            quarantines: self.list(|generator| Quarantine {
+                peers: generator.peers().into_iter().collect(),
+                addrs: generator.list(|generator| generator.addr(pool)),
+                seconds: generator.0.next_u64(),
             }),
         }
     }
@@ -143,15 +146,15 @@ fn dir() -> &'static Path {
 }
 
 #[test]
-fn the_text_of_any_state_makes_the_same_state() {
+fn any_state_round_trips_through_its_text() {
     for seed in 0..300 {
-        let mut any = Any(ChaCha20Rng::seed_from_u64(seed));
-        let state = any.state();
-        let nicknames = Nicknames::from([(any.peer(), "host (one)".to_owned())]);
-        for leave_out in EACH {
+        let mut generator = Generator(ChaCha20Rng::seed_from_u64(seed));
+        let state = generator.state();
+        let nicknames = Nicknames::from([(generator.peer(), "host (one)".to_owned())]);
+        for leave_out in ALL_LEAVE_OUTS {
             let text = write(&state, &nicknames, leave_out).unwrap();
             assert!(!text.contains("\"saved\": \""), "not in clear: {text}");
-            let before = Some(&state).filter(|_| leave_out > LeaveOut::Nothing);
+            let before = if leave_out > LeaveOut::Nothing { Some(&state) } else { None };
             assert_eq!(read(&text, before, dir()), Ok(state.clone()), "{text}");
             assert_eq!(body(&headed(&["why".to_owned()], &text)), text);
         }
@@ -159,11 +162,11 @@ fn the_text_of_any_state_makes_the_same_state() {
 }
 
 #[test]
-fn a_state_of_the_first_release_is_shown_in_clear_and_makes_the_same_again() {
+fn a_state_of_the_first_release_is_readable_and_round_trips() {
     let state = released();
     let us = "36:6c:64:3f:5e:d7".parse().unwrap();
     let nicknames = Nicknames::from([(us, "host1".to_owned())]);
-    for leave_out in EACH {
+    for leave_out in ALL_LEAVE_OUTS {
         let text = write(&state, &nicknames, leave_out).unwrap();
         assert_eq!(read(&text, Some(&state), dir()), Ok(state.clone()));
         for line in [
@@ -178,10 +181,10 @@ fn a_state_of_the_first_release_is_shown_in_clear_and_makes_the_same_again() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_place() {
+fn a_parse_error_names_its_line_or_section() {
     let state = released();
     let text = write(&state, &Nicknames::new(), LeaveOut::Promises).unwrap();
-    for (right, wrong, says) in [
+    for (right, wrong, expected) in [
         ("\"addr\": \"10.37.213.137\", \"p", "\"addr\": \"10.37.213\", \"p", "invalid IP address syntax at line "),
         ("\"prefix\"", "\"prefx\"", "unknown field `prefx`, expected "),
         (
@@ -193,8 +196,8 @@ fn what_is_wrong_is_said_with_its_place() {
         ("\"format\": 1", "\"format\": 2", "reads format 1"),
     ] {
         assert!(text.contains(right), "{right}: {text}");
-        let said = read(&text.replacen(right, wrong, 1), Some(&state), dir()).unwrap_err();
-        assert!(said.contains(says), "{said}");
+        let error = read(&text.replacen(right, wrong, 1), Some(&state), dir()).unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
 
     // The line that is named is the one that an editor shows.
@@ -216,7 +219,7 @@ fn the_last_entry_of_a_list_can_be_deleted_with_its_line() {
 }
 
 #[test]
-fn a_router_starts_with_a_text_that_has_everything_and_with_no_other() {
+fn only_a_complete_text_loads_as_a_state_file() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     for (leave_out, is_whole) in [(LeaveOut::Nothing, true), (LeaveOut::Promises, false)] {

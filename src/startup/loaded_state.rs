@@ -19,35 +19,37 @@ use crate::host::random;
 use crate::state::{Launched, PoolState, RuntimeCopy, State, StateError, Store, history, neighbours};
 
 /// The name of the state's lock among the descriptors of a handover.
-const LOCK: &str = "lock";
+const LOCK_DESCRIPTOR: &str = "lock";
 
-/// The state as it is at the start.
-pub(super) struct Found {
+/// The state directory and its contents at startup.
+pub(super) struct LoadedState {
     pub(super) identity: Identity,
     pub(super) store: Store,
     pub(super) state: State,
-    /// Nobody has heard of this peer yet.
+    /// True if the peer's identity was just generated.
     is_new: bool,
-    /// Where the copy of another host's state is, if it was one.
+    /// The path to which the state was moved if it was a copy of another host's.
     pub(super) set_aside: Option<PathBuf>,
-    /// The marks of the machine it was written on, if it is not clear yet whether that is this one.
-    pub(super) doubt: Option<Machine>,
+    /// The marks of the machine that the state was written on, if it is not clear yet whether that is this one.
+    pub(super) unconfirmed_machine: Option<Machine>,
 }
 
-impl Found {
+impl LoadedState {
     pub(super) async fn open(dir: &Path, sockets: &Sockets) -> anyhow::Result<Self> {
         let store = lock(dir, sockets).await?;
-        let new = || anyhow::Ok(State::new(&Identity::generate(&mut ChaCha20Rng::from_seed(random::seed()?))));
+
         let loaded = store.load()?;
         let is_new = loaded.is_none();
-        let mut state = loaded.map_or_else(new, Ok)?;
+        let mut state = loaded.map_or_else(new_state, Ok)?;
         let before = state.machine.take().unwrap_or_default();
         let (here, verdict) = machine_identity::settled(&before).await;
-        let (mut set_aside, mut doubt) = (None, None);
+
+        let mut set_aside = None;
+        let mut unconfirmed_machine = None;
         state.machine = Some(match verdict {
             Verdict::Same => here.or(before),
             Verdict::Open => {
-                doubt = Some(before.clone());
+                unconfirmed_machine = Some(before.clone());
                 before
             }
             Verdict::Another => {
@@ -58,8 +60,7 @@ impl Found {
                     bail!("{}", copied_certificate(&state));
                 }
                 // The targets are not private to the host we were cloned from.
-                let (targets, stopped_cleanly) = (state.targets, state.stopped_cleanly);
-                state = State { targets, stopped_cleanly, ..new()? };
+                state = State { targets: state.targets, stopped_cleanly: state.stopped_cleanly, ..new_state()? };
                 here
             }
         });
@@ -68,11 +69,12 @@ impl Found {
         if let Some(kept) = &set_aside {
             warn!(name = %identity.peer_name(), kept = %kept.display(), "the state is a copy of another host's: this one starts as a new peer");
         }
-        Ok(Self { identity, store, state, is_new: is_new || set_aside.is_some(), set_aside, doubt })
+        Ok(Self { identity, store, state, is_new: is_new || set_aside.is_some(), set_aside, unconfirmed_machine })
     }
 
-    /// Adds the containers that the state lacks, and writes it with the number of this run. Returns why that failed, if so.
-    /// A predecessor's state lacks nothing, and is its own until it has handed over.
+    /// Adds the containers that the state lacks, and saves it with the number of this run. Returns the error message if
+    /// an existing peer's state cannot be saved. A predecessor's state is left alone: it lacks nothing, and belongs to
+    /// the predecessor until that has handed over.
     pub(super) async fn begin_run(
         &mut self,
         config: &Config,
@@ -96,7 +98,7 @@ impl Found {
         }
     }
 
-    /// The state as the peer takes it.
+    /// Converts the state to the form that the peer starts with.
     pub(super) fn for_peer(&self) -> anyhow::Result<weft_peer::state::State> {
         Ok(weft_peer::state::State {
             pools: self.state.pools.values().map(PoolState::saved).collect::<Result<_, _>>()?,
@@ -108,7 +110,13 @@ impl Found {
     }
 }
 
-/// Why a state with a certificate is not used on another machine than its own, and both ways on.
+/// Creates the state of a new peer, with a fresh key.
+pub(super) fn new_state() -> anyhow::Result<State> {
+    let mut rng = ChaCha20Rng::from_seed(random::seed()?);
+    Ok(State::new(&Identity::generate(&mut rng)))
+}
+
+/// Returns the message that a state with a certificate was copied from another machine, with both remedies.
 pub(super) fn copied_certificate(state: &State) -> String {
     let has_key = state.trust.as_ref().is_some_and(|trust| trust.network_key.is_some());
     let as_new_host = if has_key {
@@ -124,7 +132,7 @@ pub(super) fn copied_certificate(state: &State) -> String {
 
 /// Locks the directory, or shares the predecessor's lock.
 async fn lock(dir: &Path, sockets: &Sockets) -> anyhow::Result<Store> {
-    let store = match sockets.take::<File>(LOCK) {
+    let store = match sockets.take::<File>(LOCK_DESCRIPTOR) {
         Some(lock) => Store::inherit(dir, lock).with_context(|| {
             format!("the running router's state is not in {}: give the same --state-dir", dir.display())
         })?,
@@ -137,6 +145,6 @@ async fn lock(dir: &Path, sockets: &Sockets) -> anyhow::Result<Store> {
     };
     // Only the process's end releases it. Whoever gets it next then finds the TAPs free, and no firewall tool of ours
     // about to write a rule.
-    std::mem::forget(sockets.keep(LOCK.to_owned(), &store.share_lock()?)?);
+    std::mem::forget(sockets.keep(LOCK_DESCRIPTOR.to_owned(), &store.share_lock()?)?);
     Ok(store)
 }
