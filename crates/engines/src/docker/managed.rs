@@ -23,15 +23,15 @@ pub const NAME: &str = "weft2";
 /// The result of installing or removing the plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Managed {
-    /// It was created and enabled.
+    /// The plugin was created and enabled.
     Made,
-    /// It existed and was already enabled.
+    /// The plugin already existed and was enabled.
     Unchanged,
-    /// It already existed and is now enabled.
+    /// The plugin already existed and has now been enabled.
     Enabled,
-    /// It was removed.
+    /// The plugin was removed.
     Removed,
-    /// Docker did not have it.
+    /// There was no plugin to remove.
     Absent,
 }
 
@@ -55,7 +55,7 @@ pub async fn install(name: &str, router: &Path) -> anyhow::Result<Managed> {
 /// Removes the plugin.
 ///
 /// # Errors
-/// Docker refuses because networks use the plugin.
+/// Fails if Docker refuses, as it does while networks use the plugin.
 pub async fn undo(name: &str) -> anyhow::Result<Managed> {
     let docker = Docker::open().await?;
     let Some(enabled) = docker.plugin_is_enabled(name).await? else {
@@ -68,55 +68,62 @@ pub async fn undo(name: &str) -> anyhow::Result<Managed> {
     Ok(Managed::Removed)
 }
 
-/// What Docker makes the plugin of.
+/// Builds the tar archive from which Docker creates the plugin.
 fn archive(router: &Path) -> anyhow::Result<Vec<u8>> {
-    let read = |path: &Path| fs::read(path).map_err(cannot("read", path));
-    let own = Path::new(OWN);
+    let own = Path::new(OWN_PROGRAM);
     let maps = read(Path::new("/proc/self/maps"))?;
     let program = fs::read_link(own).map_err(cannot("read", own))?;
     let libraries = libraries(&String::from_utf8_lossy(&maps), &program);
+
     let mut archive = Builder::new(Vec::new());
-    let mut add = |name: &str, kind, mode, data: &[u8]| {
-        let mut header = Header::new_ustar();
-        header.set_entry_type(kind);
-        header.set_mode(mode);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_size(data.len() as u64);
-        archive.append_data(&mut header, name, data)
-    };
     let config = config(router, loader(&libraries).as_deref()).to_string();
-    add("config.json", EntryType::Regular, 0o644, config.as_bytes())?;
+    append(&mut archive, "config.json", EntryType::Regular, 0o644, config.as_bytes())?;
     for folder in ["rootfs", "rootfs/lib"] {
-        add(folder, EntryType::Directory, 0o755, &[])?;
+        append(&mut archive, folder, EntryType::Directory, 0o755, &[])?;
     }
-    add("rootfs/weft", EntryType::Regular, 0o755, &read(own)?)?;
+    append(&mut archive, "rootfs/weft", EntryType::Regular, 0o755, &read(own)?)?;
     for library in &libraries {
         let name = library.file_name().unwrap_or_default().to_string_lossy();
         let name = format!("rootfs/lib/{name}");
-        add(&name, EntryType::Regular, 0o755, &read(library)?)?;
+        append(&mut archive, &name, EntryType::Regular, 0o755, &read(library)?)?;
     }
     Ok(archive.into_inner()?)
 }
 
-/// The files whose code is in a process's memory beside its program: none if it is linked statically.
-fn libraries(maps: &str, program: &Path) -> BTreeSet<PathBuf> {
-    let code = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let executable = fields.nth(1)?.contains('x');
-        let path = PathBuf::from(fields.nth(3)?);
-        (executable && path.is_absolute() && path != program).then_some(path)
-    };
-    maps.lines().filter_map(code).collect()
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    fs::read(path).map_err(cannot("read", path))
 }
 
-/// Which of the libraries starts the program and loads the others.
+/// Appends an entry owned by root to a tar archive.
+fn append(archive: &mut Builder<Vec<u8>>, name: &str, kind: EntryType, mode: u32, data: &[u8]) -> std::io::Result<()> {
+    let mut header = Header::new_ustar();
+    header.set_entry_type(kind);
+    header.set_mode(mode);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(data.len() as u64);
+    archive.append_data(&mut header, name, data)
+}
+
+/// Returns the shared libraries listed in a `/proc/PID/maps`. A statically linked program has none.
+fn libraries(maps: &str, program: &Path) -> BTreeSet<PathBuf> {
+    maps.lines()
+        .filter_map(|line| {
+            let mut fields = line.split_whitespace();
+            let executable = fields.nth(1)?.contains('x');
+            let path = PathBuf::from(fields.nth(3)?);
+            (executable && path.is_absolute() && path != program).then_some(path)
+        })
+        .collect()
+}
+
+/// Returns the path that the dynamic loader has inside the plugin, if it is among the libraries.
 fn loader(libraries: &BTreeSet<PathBuf>) -> Option<String> {
     let mut names = libraries.iter().filter_map(|path| path.file_name()?.to_str());
     names.find(|name| name.starts_with("ld-")).map(|name| format!("/lib/{name}"))
 }
 
-/// What Docker is told of the plugin.
+/// Returns the plugin's `config.json`.
 fn config(router: &Path, loader: Option<&str>) -> Value {
     let (mount, socket) = mount(router);
     let mut entrypoint = Vec::new();
@@ -124,9 +131,9 @@ fn config(router: &Path, loader: Option<&str>) -> Value {
         entrypoint.extend([loader, "--library-path", "/lib"]);
     }
     let socket = socket.to_string_lossy();
-    let ours = format!("/run/docker/plugins/{SOCKET}");
+    let plugin_socket = format!("/run/docker/plugins/{PLUGIN_SOCKET}");
     entrypoint.extend(["/weft", "--socket", &socket]);
-    entrypoint.extend(["plugin", "--swarm", "--plugin-socket", &ours]);
+    entrypoint.extend(["plugin", "--swarm", "--plugin-socket", &plugin_socket]);
     json!({
         "description": concat!("weft ", env!("CARGO_PKG_VERSION"), ": networks of a swarm on weft"),
         "documentation": "",
@@ -134,7 +141,7 @@ fn config(router: &Path, loader: Option<&str>) -> Value {
         "workdir": "/",
         "interface": {
             "types": ["docker.networkdriver/1.0", "docker.ipamdriver/1.0"],
-            "socket": SOCKET,
+            "socket": PLUGIN_SOCKET,
         },
         "network": { "type": "host" },
         "pidhost": false,
@@ -146,7 +153,7 @@ fn config(router: &Path, loader: Option<&str>) -> Value {
             "name": "router",
             "description": "where the router's socket is",
             "source": mount,
-            "destination": MOUNTED,
+            "destination": MOUNT_POINT,
             "type": "none",
             "options": ["rbind", "ro"],
             "settable": null,
@@ -155,25 +162,25 @@ fn config(router: &Path, loader: Option<&str>) -> Value {
     })
 }
 
-/// Which directory of the host the plugin gets, and where the router's socket is for it then.
+/// Returns the host's directory to mount into the plugin, and the path of the router's socket inside the plugin.
 fn mount(router: &Path) -> (PathBuf, PathBuf) {
     let rest = ["/run", "/var/run"]
         .iter()
         .find_map(|run| router.strip_prefix(run).ok())
-        .filter(|rest| rest.components().all(|c| matches!(c, Component::Normal(_))));
+        .filter(|rest| rest.components().all(|component| matches!(component, Component::Normal(_))));
     if let Some(rest) = rest {
-        return ("/run".into(), Path::new(MOUNTED).join(rest));
+        return ("/run".into(), Path::new(MOUNT_POINT).join(rest));
     }
-    let (folder, name) = (router.parent(), router.file_name().unwrap_or_default());
-    let folder = folder.unwrap_or_else(|| Path::new("/"));
-    (folder.to_owned(), Path::new(MOUNTED).join(name))
+    let folder = router.parent().unwrap_or_else(|| Path::new("/"));
+    let name = router.file_name().unwrap_or_default();
+    (folder.to_owned(), Path::new(MOUNT_POINT).join(name))
 }
 
-const OWN: &str = "/proc/self/exe";
-/// What the plugin's socket is called, in a directory that it has for itself.
-const SOCKET: &str = "weft.sock";
-/// Where the host's directory is in the plugin.
-const MOUNTED: &str = "/host";
+const OWN_PROGRAM: &str = "/proc/self/exe";
+/// The file name of the plugin's socket, in a directory that Docker gives to this plugin alone.
+const PLUGIN_SOCKET: &str = "weft.sock";
+/// The path at which the host's directory is mounted inside the plugin.
+const MOUNT_POINT: &str = "/host";
 
 #[cfg(test)]
 mod tests {
@@ -196,7 +203,8 @@ mod tests {
         let mut archive = tar::Archive::new(bytes.as_slice());
         let entries = archive.entries().unwrap().take(4).map(|entry| {
             let header = entry.unwrap().header().clone();
-            let (path, mode) = (header.path().unwrap(), header.mode().unwrap());
+            let path = header.path().unwrap();
+            let mode = header.mode().unwrap();
             format!("{} {mode:o} {}", path.display(), header.uid().unwrap())
         });
         assert_eq!(
@@ -206,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plugin_has_the_libraries_the_program_has() {
+    fn libraries_and_loader_are_found_in_the_memory_map() {
         let found = libraries(MAPS, Path::new("/usr/local/bin/weft"));
         let names: Vec<_> = found.iter().map(|path| path.display().to_string()).collect();
         let folder = "/usr/lib/x86_64-linux-gnu";
@@ -218,23 +226,23 @@ mod tests {
     }
 
     #[test]
-    fn a_plugin_linked_statically_is_started_as_it_is() {
-        let of = |loader| config(Path::new("/run/weft/weft.sock"), loader)["entrypoint"].clone();
-        assert_eq!(of(None)[0], "/weft");
-        assert_eq!(of(Some("/lib/ld.so"))[0], "/lib/ld.so");
-        assert_eq!(of(Some("/lib/ld.so"))[3], "/weft");
+    fn a_statically_linked_plugin_starts_without_a_loader() {
+        let entrypoint = |loader| config(Path::new("/run/weft/weft.sock"), loader)["entrypoint"].clone();
+        assert_eq!(entrypoint(None)[0], "/weft");
+        assert_eq!(entrypoint(Some("/lib/ld.so"))[0], "/lib/ld.so");
+        assert_eq!(entrypoint(Some("/lib/ld.so"))[3], "/weft");
     }
 
     #[test]
     fn the_routers_socket_is_found_through_the_mount() {
-        let at = |path: &str| {
-            let (mount, socket) = mount(Path::new(path));
-            (mount.display().to_string(), socket.display().to_string())
-        };
-        let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
-        assert_eq!(at("/run/weft/weft.sock"), pair("/run", "/host/weft/weft.sock"));
-        assert_eq!(at("/var/run/weft/w.sock"), pair("/run", "/host/weft/w.sock"));
-        assert_eq!(at("/srv/w/w.sock"), pair("/srv/w", "/host/w.sock"));
-        assert_eq!(at("/run/../etc/w.sock"), pair("/run/../etc", "/host/w.sock"));
+        for (router, directory, socket) in [
+            ("/run/weft/weft.sock", "/run", "/host/weft/weft.sock"),
+            ("/var/run/weft/w.sock", "/run", "/host/weft/w.sock"),
+            ("/srv/w/w.sock", "/srv/w", "/host/w.sock"),
+            ("/run/../etc/w.sock", "/run/../etc", "/host/w.sock"),
+        ] {
+            let (mounted, inside) = mount(Path::new(router));
+            assert_eq!((mounted.to_str(), inside.to_str()), (Some(directory), Some(socket)));
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Which DNS servers a Docker container uses.
+//! Finds out whether a Docker container uses a given DNS server.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,37 +10,36 @@ use nix::fcntl::OFlag;
 use serde_json::Value;
 use weft_api::values::decoded;
 
-use crate::docker::runtime::resolv_conf::{EMBEDDED, name_servers};
+use crate::docker::runtime::resolv_conf::{EMBEDDED_RESOLVER, name_servers};
 use crate::docker::setup::{DAEMON_JSON, settings};
 use crate::docker_client::Docker;
 
-/// How much of a `resolv.conf` is read: the container may have made it as long as it likes.
-const MAX_READ: u64 = 64 * 1024;
+/// The number of bytes read from a container's `resolv.conf`, which the container can make arbitrarily long.
+const MAX_RESOLV_CONF_READ: u64 = 64 * 1024;
 
-/// Whether a container's queries reach this resolver; `None` if unknown.
+/// Returns whether a container's DNS queries reach this resolver, or `None` if that cannot be determined.
 pub async fn is_asked_by(docker: &Docker, container: &str, resolver: Ipv4Addr) -> Option<bool> {
     let (resolv_conf, chosen) = docker.dns_settings(container).await.ok()?;
-    let text = beginning(&resolv_conf)?;
+    let text = read_start(&resolv_conf)?;
     let daemon = settings(Path::new(DAEMON_JSON));
-    Some(asks(&resolver.to_string(), &text, &chosen, &daemon))
+    Some(uses_resolver(&resolver.to_string(), &text, &chosen, &daemon))
 }
 
-/// Docker's own resolver passes questions on to the servers `chosen` for the container, or else to those of the `daemon`.
-fn asks(resolver: &str, resolv_conf: &str, chosen: &[String], daemon: &Value) -> bool {
-    let is_passed_on = match chosen {
+/// Returns whether a `resolv.conf` leads to `resolver`, directly or through Docker's embedded resolver. The latter
+/// forwards to the servers `chosen` for the container, or else to those of the `daemon`.
+fn uses_resolver(resolver: &str, resolv_conf: &str, chosen: &[String], daemon: &Value) -> bool {
+    let is_forwarded = match chosen {
         [] => daemon["dns"].as_array().into_iter().flatten().any(|server| server == resolver),
         chosen => chosen.iter().any(|server| server == resolver),
     };
-    name_servers(resolv_conf).any(|server| server == resolver || (server == EMBEDDED && is_passed_on))
+    name_servers(resolv_conf).any(|server| server == resolver || (server == EMBEDDED_RESOLVER && is_forwarded))
 }
 
-/// The start of a file that somebody may have mounted there, so it may be a pipe as well.
-fn beginning(path: &Path) -> Option<String> {
-    let mut options = File::options();
-    options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
+/// Reads the start of a file without blocking, since the user may have mounted a pipe there.
+fn read_start(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
-    let file = options.open(path).ok()?;
-    file.take(MAX_READ).read_to_end(&mut bytes).ok()?;
+    let file = File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path).ok()?;
+    file.take(MAX_RESOLV_CONF_READ).read_to_end(&mut bytes).ok()?;
     Some(decoded(&bytes))
 }
 
@@ -54,25 +53,28 @@ mod tests {
     fn the_daemons_servers_are_found_in_a_file_that_windows_saved() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "\u{feff}{ \"dns\": [\"169.254.67.83\"] }\r\n").unwrap();
-        let (text, daemon) = (format!("nameserver {EMBEDDED}\n"), settings(file.path()));
-        assert!(asks("169.254.67.83", &text, &[], &daemon));
+        let text = format!("nameserver {EMBEDDED_RESOLVER}\n");
+        let daemon = settings(file.path());
+        assert!(uses_resolver("169.254.67.83", &text, &[], &daemon));
     }
 
     #[test]
     fn a_resolver_is_asked_directly_or_through_dockers_own() {
-        let (ours, other) = ("169.254.67.83", "192.0.2.53");
-        let (set_up, plain) = (json!({ "dns": [ours, other] }), Value::Null);
+        let ours = "169.254.67.83";
+        let other = "192.0.2.53";
+        let set_up = json!({ "dns": [ours, other] });
+        let plain = Value::Null;
         for (server, chosen, daemon, asked) in [
             (ours, None, &plain, true),
             (other, None, &set_up, false),
-            (EMBEDDED, None, &plain, false),
-            (EMBEDDED, None, &set_up, true),
-            (EMBEDDED, Some(ours), &plain, true),
-            (EMBEDDED, Some(other), &set_up, false),
+            (EMBEDDED_RESOLVER, None, &plain, false),
+            (EMBEDDED_RESOLVER, None, &set_up, true),
+            (EMBEDDED_RESOLVER, Some(ours), &plain, true),
+            (EMBEDDED_RESOLVER, Some(other), &set_up, false),
         ] {
             let text = format!("nameserver {server}\n");
             let chosen = Vec::from_iter(chosen.map(str::to_owned));
-            let found = asks(ours, &text, &chosen, daemon);
+            let found = uses_resolver(ours, &text, &chosen, daemon);
             assert_eq!(found, asked, "{server} {chosen:?} {daemon}");
         }
     }

@@ -22,10 +22,10 @@ use crate::docker::runtime::files;
 use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, names_holder};
 use crate::{AddressSpec, Container, Target};
 
-/// How long a container's own address may take.
+/// The time allowed for claiming the address that an adopted container already has.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
-/// How many containers are adopted at a time, so that they share the router's writes to its disk.
-const AT_ONCE: usize = 16;
+/// The number of containers adopted concurrently, so that they share the router's disk writes.
+const CONCURRENT_ADOPTIONS: usize = 16;
 
 /// The result of adoption.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -37,9 +37,9 @@ pub struct Adopted {
 }
 
 impl Adopted {
-    /// Records the result for one container, which may not be on the network at all.
-    fn note(&mut self, name: String, done: Result<bool, impl Display>) {
-        match done {
+    /// Records the result for one container. `Ok(false)` means that the container is not on the network.
+    fn record(&mut self, name: String, result: Result<bool, impl Display>) {
+        match result {
             Ok(false) => {}
             Ok(true) => self.containers.push(name),
             Err(error) => self.left.push(format!("{name}: {error}")),
@@ -50,44 +50,54 @@ impl Adopted {
 /// Takes over all containers of this Docker. They keep the names that the router has under their ids, and get no others.
 pub async fn adopt(router: &Client, docker: &Docker, multicast_route: bool) -> Result<Adopted, DockerError> {
     let mut adopted = Adopted::default();
-    let one = async |id: ContainerId| {
-        // The container may have ended meanwhile. A sidecar sees an interface that belongs to another container.
-        if docker.service(id.as_str()).await.ok()??.namespace_owner().is_some() {
-            return None;
-        }
-        let container = Container::of_id(&id, Some(docker)).await?;
-        let name = container.docker.as_ref()?.name.clone();
-        let done = adopt_one(router, &name, &container, multicast_route).await;
-        Some((name, done))
-    };
-    for ids in docker.running().await?.chunks(AT_ONCE) {
-        let done = join_all(ids.iter().cloned().map(one)).await;
-        for (name, done) in done.into_iter().flatten() {
-            adopted.note(name, done);
+    for ids in docker.running().await?.chunks(CONCURRENT_ADOPTIONS) {
+        let results = join_all(ids.iter().map(|id| adopt_container(router, docker, id, multicast_route))).await;
+        for (name, result) in results.into_iter().flatten() {
+            adopted.record(name, result);
         }
     }
+
     for endpoint in docker.running_endpoints().await? {
-        let done = adopt_endpoint(router, &endpoint).await;
-        if matches!(done, Ok(true)) {
-            // If this fails, they go when the container stops.
+        let result = adopt_endpoint(router, &endpoint).await;
+        if matches!(result, Ok(true)) {
+            // If this fails, the names are still removed when the container stops.
             let _ = hand_names_over(router, docker, &endpoint).await;
         }
-        adopted.note(endpoint.container, done);
+        adopted.record(endpoint.container, result);
     }
     Ok(adopted)
 }
 
-/// Files the names that Docker gives a container on its networks under the endpoint, so that they end with it.
+/// Adopts one container, and returns its name with the result. Returns `None` if the container has exited meanwhile, or
+/// is a sidecar, whose interface belongs to another container.
+async fn adopt_container(
+    router: &Client,
+    docker: &Docker,
+    id: &ContainerId,
+    multicast_route: bool,
+) -> Option<(String, Result<bool, AttachError>)> {
+    if docker.service(id.as_str()).await.ok()??.namespace_owner().is_some() {
+        return None;
+    }
+    let container = Container::of_id(id, Some(docker)).await?;
+    let name = container.docker.as_ref()?.name.clone();
+    let result = adopt_interface(router, &name, &container, multicast_route).await;
+    Some((name, result))
+}
+
+/// Moves a container's Docker names from the container's record to the endpoint's, so that they are removed with it.
 async fn hand_names_over(router: &Client, docker: &Docker, endpoint: &RunningEndpoint) -> anyhow::Result<()> {
-    let (records, container) = (router.endpoints().await?, docker.inspect(&endpoint.container).await?);
+    let records = router.endpoints().await?;
+    let container = docker.inspect(&endpoint.container).await?;
     let (Some(domain), Some(holder)) = (&records.network.domain, names_holder(&endpoint.id)) else {
         return Ok(());
     };
-    let of_docker = of_container(&container.names.at(&endpoint.id), domain);
+    let docker_names = of_container(&container.names.at(&endpoint.id), domain);
     for record in records.names().filter(|record| record.container == container.id) {
-        let (name, addr) = (&record.name, record.addr);
-        let is_its = endpoint.addresses.iter().any(|cidr| cidr.addr() == addr);
-        if is_its && of_docker.iter().any(|known| known == name) {
+        let name = &record.name;
+        let addr = record.addr;
+        let is_endpoint_address = endpoint.addresses.iter().any(|cidr| cidr.addr() == addr);
+        if is_endpoint_address && docker_names.iter().any(|known| known == name) {
             add_name(router, &holder, name, addr).await?;
             remove_names(router, &container.id, Some(name), Some(addr)).await?;
         }
@@ -95,46 +105,48 @@ async fn hand_names_over(router: &Client, docker: &Docker, endpoint: &RunningEnd
     Ok(())
 }
 
-/// Has the running containers that ask weft's resolver ask another one, for a host that leaves weft; returns their
-/// names. That lasts until they are started again.
+/// Replaces the name server `from` with `to` in the `resolv.conf` of running containers, for a host that leaves weft.
+/// Returns the names of the changed containers. The change lasts until they restart.
 ///
 /// # Errors
-/// Docker does not answer.
+/// Fails if Docker does not answer.
 pub async fn redirect_resolvers(docker: &Docker, from: IpAddr, to: IpAddr) -> Result<Vec<String>, DockerError> {
     let [from, to] = [from, to].map(|server| format!("nameserver {server}\n"));
     let mut redirected = Vec::new();
-    for container in docker.containers().await?.iter().filter(|it| it.running) {
+    for container in docker.containers().await?.iter().filter(|container| container.running) {
         let Ok((file, _)) = docker.dns_settings(container.id.as_str()).await else {
             continue;
         };
-        let mut asks = false;
-        let change = |text: &str| {
-            asks = text.contains(&from);
-            asks.then(|| text.replace(&from, &to))
-        };
-        // A file elsewhere is one that the user has mounted.
-        let is_own = file.parent().is_some_and(|dir| dir.ends_with(container.id.as_str()));
-        if is_own && files::rewrite(&file, change).is_ok() && asks {
+        // A file outside the container's directory is one that the user has mounted.
+        if !file.parent().is_some_and(|dir| dir.ends_with(container.id.as_str())) {
+            continue;
+        }
+        let mut uses_old_server = false;
+        let rewritten = files::rewrite(&file, |text| {
+            uses_old_server = text.contains(&from);
+            if uses_old_server { Some(text.replace(&from, &to)) } else { None }
+        });
+        if rewritten.is_ok() && uses_old_server {
             redirected.push(container.name.trim_start_matches('/').to_owned());
         }
     }
     Ok(redirected)
 }
 
-/// The ids by which the router knows the endpoints of running containers, by the host's ends that they would have.
+/// Maps the name of the host-side veth that each running Docker endpoint would have to the router's id for it.
 ///
 /// # Errors
-/// Docker does not answer.
+/// Fails if Docker does not answer.
 pub async fn endpoints_by_port() -> Result<BTreeMap<String, String>, DockerError> {
     let endpoints = Docker::open().await?.running_endpoints().await?;
-    let named = endpoints
+    let pairs = endpoints
         .iter()
         .filter_map(|endpoint| Some((host_end(&endpoint.id)?, format!("{ENDPOINT_PREFIX}{}", endpoint.id))));
-    Ok(named.collect())
+    Ok(pairs.collect())
 }
 
-/// Whether the container has an interface of the network's, and is ours now.
-async fn adopt_one(
+/// Registers a container's existing interface with the router. Returns false if it has none on the network.
+async fn adopt_interface(
     router: &Client,
     name: &str,
     container: &Container,

@@ -1,5 +1,5 @@
 //! Containers that Weave Net's proxy created. Their first process waits for the interface before it runs their
-//! program, and at each start somebody must attach them.
+//! program, so they must be attached at each start.
 
 use std::time::Duration;
 
@@ -11,18 +11,20 @@ use crate::docker::runtime::bundle::{addresses, wanted_cidr};
 use crate::docker::runtime::hosts;
 use crate::docker_client::{Docker, Service};
 
-/// That first process.
+/// The entry point that Weave Net's proxy gives a container; it waits for the interface.
 const PROGRAM: &str = "/w/w";
-/// How long an address may take; other containers wait meanwhile.
+/// The time allowed for allocating a container's address. Short, because other containers wait meanwhile.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether a container is one of these, with a network namespace of its own.
+/// Returns whether a container has Weave Net's waiting entry point and a network namespace of its own.
 pub fn waits(container: &Service) -> bool {
     container.program == PROGRAM && container.network_mode != "host" && container.namespace_owner().is_none()
 }
 
-/// The addresses to attach a started container with: those that it holds. One that waits gets some if it has none, and
-/// its host name leads to them before its program can ask.
+/// Returns the addresses with which to attach a started container: those that it holds.
+///
+/// A container with Weave Net's waiting entry point is allocated addresses if it has none, and its host name is mapped
+/// to them before its program runs.
 pub(crate) async fn prepare(
     router: &Client,
     docker: &Docker,
@@ -38,6 +40,7 @@ pub(crate) async fn prepare(
     if network.bridge != weft_wire::weave::BRIDGE {
         return Ok(held);
     }
+
     if held.is_empty() {
         let wanted = addresses(wanted_cidr(container.variables.iter().map(String::as_str)))?;
         make_ranges(router, &wanted).await?;

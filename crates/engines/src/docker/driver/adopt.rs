@@ -7,20 +7,21 @@ use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
 use super::ipam::{new_holder, reserve};
-use super::link::Ends;
+use super::link::VethPair;
 use super::{PluginError, network};
 use crate::attach::HOST_PREFIX;
 use crate::docker_client::RunningEndpoint;
 
-/// What the host's ends began with; the rest is as with ours.
-const THEIR_PREFIX: &str = "vethwl";
+/// The prefix of Weave Net's host-side veth names. The rest of the name is the same as weft's.
+const WEAVE_HOST_PREFIX: &str = "vethwl";
 
-/// Takes an endpoint over, or does the rest of that. Returns whether the endpoint is on the network.
+/// Adopts an endpoint of Weave Net's, or completes an interrupted adoption. Returns whether the endpoint is on the
+/// network.
 pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) -> Result<bool, PluginError> {
     let links = Netlink::new()?;
-    let Ends { host, .. } = Ends::of(&endpoint.id)?;
-    let before = host.replacen(HOST_PREFIX, THEIR_PREFIX, 1);
-    let is_renamed = !links.exists(&before).await?;
+    let VethPair { host, .. } = VethPair::of(&endpoint.id)?;
+    let weave_name = host.replacen(HOST_PREFIX, WEAVE_HOST_PREFIX, 1);
+    let is_renamed = !links.exists(&weave_name).await?;
     if is_renamed && !links.exists(&host).await? {
         return Ok(false);
     }
@@ -37,12 +38,12 @@ pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) 
         }
     }
     if !is_renamed {
-        links.rename(&before, &host).await?;
+        links.rename(&weave_name, &host).await?;
     }
     let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();
-    let note = format!("{} {}", endpoint.sandbox, addresses.join(" "));
-    links.set_note(&host, &note).await?;
-    // Others learn where it is from what it sends, if not from this.
+    let alias = format!("{} {}", endpoint.sandbox, addresses.join(" "));
+    links.set_note(&host, &alias).await?;
+    // If this fails, other peers learn the endpoint's location from the frames that it sends.
     let _ = router.attach(&holder, &request.made(&[])).await;
     Ok(true)
 }
@@ -59,18 +60,19 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn an_endpoint_of_weave_nets_is_one_of_ours_afterwards() {
+    fn a_weave_net_endpoint_is_renamed_and_registered_by_adoption() {
         on_a_host(|| async {
-            let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+            let router = FakeRouter::start();
+            let docker = FakeDocker::start();
             let links = Netlink::new().unwrap();
             links.add_veth("vethwlcb91aa370", "ethwe0").await.unwrap();
             links.set_master("vethwlcb91aa370", "weft").await.unwrap();
             links.set_up("vethwlcb91aa370").await.unwrap();
             docker.put(ID, "c1", true, "");
-            let end = json!({
+            let endpoint = json!({
                 "EndpointID": ENDPOINT, "IPAddress": "10.32.0.9", "IPPrefixLen": 16, "MacAddress": "02:00:00:00:00:09",
             });
-            let settings = json!({ "SandboxKey": "/run/docker/netns/c", "Networks": { "weave": end } });
+            let settings = json!({ "SandboxKey": "/run/docker/netns/c", "Networks": { "weave": endpoint } });
             docker.contents().containers.get_mut(ID).unwrap()["NetworkSettings"] = settings;
             let api = docker.open().await;
             for _ in 0..2 {
@@ -79,8 +81,8 @@ mod tests {
             }
             assert_eq!(router.held(), [cidr("10.32.0.9/16")]);
             assert_eq!(router.bindings()[0].port, "weftplcb91aa370");
-            let note = links.note("weftplcb91aa370").await.unwrap();
-            assert_eq!(note.as_deref(), Some("/run/docker/netns/c 10.32.0.9/16"));
+            let alias = links.note("weftplcb91aa370").await.unwrap();
+            assert_eq!(alias.as_deref(), Some("/run/docker/netns/c 10.32.0.9/16"));
         });
     }
 }

@@ -18,43 +18,45 @@ use super::{DRIVER, is_our_driver};
 use crate::docker_client::model::Network;
 use crate::docker_client::{Docker, DockerError};
 
-/// Its default name.
+/// The default name of the Docker network that weft creates.
 pub const DOCKER_NETWORK: &str = "weft";
-/// How long Docker may take to remove a network.
-const REMOVING: Duration = Duration::from_secs(10);
+/// The time allowed for Docker to remove weft's network.
+const NETWORK_REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether the error is transient.
-pub(super) fn passes(trouble: &anyhow::Error) -> bool {
-    match trouble.downcast_ref::<DockerError>() {
-        Some(error) => !error.is_refusal(),
-        None => trouble.is::<CallError>(),
+/// Returns whether an error of [`reconcile_network`] may go away if the call is retried.
+pub(super) fn is_transient(error: &anyhow::Error) -> bool {
+    match error.downcast_ref::<DockerError>() {
+        Some(docker_error) => !docker_error.is_refusal(),
+        None => error.is::<CallError>(),
     }
 }
 
-/// One of that name and of our driver.
+/// An existing Docker network that has the wanted name and weft's driver.
 struct Candidate {
     id: String,
     subnet: String,
-    /// A container is on it, which may be stopped.
-    used: bool,
-    /// Somebody made it otherwise than we do.
-    chosen: bool,
+    /// True if a container, running or stopped, is on the network.
+    is_used: bool,
+    /// True if the network has settings that weft does not give it, so a user created it.
+    is_customised: bool,
 }
 
 impl Candidate {
     async fn of(docker: &Docker, network: Network) -> Result<Self, DockerError> {
-        let (id, config) = (network.id, network.ipam.config);
-        let chosen = config.len() != 1 || network.internal || !network.options.is_empty() || !network.labels.is_empty();
+        let id = network.id;
+        let config = network.ipam.config;
+        let is_customised =
+            config.len() != 1 || network.internal || !network.options.is_empty() || !network.labels.is_empty();
         Ok(Self {
-            used: docker.is_network_used(&id).await?,
-            subnet: { config.into_iter() }.find_map(|config| config.subnet).unwrap_or_default(),
-            chosen,
+            is_used: docker.is_network_used(&id).await?,
+            subnet: config.into_iter().find_map(|config| config.subnet).unwrap_or_default(),
+            is_customised,
             id,
         })
     }
 
-    const fn may_go(&self) -> bool {
-        !self.used && !self.chosen
+    const fn is_removable(&self) -> bool {
+        !self.is_used && !self.is_customised
     }
 }
 
@@ -65,7 +67,9 @@ pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &s
         .find(|subnet| subnet.addr().is_ipv4())
         .context("no range of IPv4 addresses is set (--ipalloc-range), and this network needs one")?;
     let wanted = subnet.to_string();
-    let (mut ours, mut foreign) = (Vec::new(), None);
+
+    let mut ours = Vec::new();
+    let mut foreign = None;
     for network in docker.networks_called(name).await? {
         if is_our_driver(&network.driver) {
             ours.push(Candidate::of(docker, network).await?);
@@ -76,33 +80,35 @@ pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &s
             ));
         }
     }
-    // The one that stays comes first.
-    ours.sort_by_key(|one| (!one.used, !one.chosen, one.subnet != wanted));
-    let mut left: Vec<Candidate> = Vec::new();
-    for one in ours {
-        if one.may_go() && (!left.is_empty() || one.subnet != wanted) {
-            docker.remove_network(&one.id).await?;
-            info!(id = one.id, "removed a surplus Docker network {name}");
+
+    // Sort the network that is to be kept first.
+    ours.sort_by_key(|candidate| (!candidate.is_used, !candidate.is_customised, candidate.subnet != wanted));
+    let mut kept: Vec<Candidate> = Vec::new();
+    for candidate in ours {
+        if candidate.is_removable() && (!kept.is_empty() || candidate.subnet != wanted) {
+            docker.remove_network(&candidate.id).await?;
+            info!(id = candidate.id, "removed a surplus Docker network {name}");
         } else {
-            left.push(one);
+            kept.push(candidate);
         }
     }
     if let Some(foreign) = foreign {
         return Err(foreign);
     }
-    let id = match &*left {
+
+    let id = match &*kept {
         [] => {
             let id = docker.create_network(name, DRIVER, subnet).await?;
             info!(%subnet, "Docker has the network {name}");
             id
         }
-        [one] if one.chosen || one.subnet == wanted => one.id.clone(),
-        [one] => bail!(
+        [candidate] if candidate.is_customised || candidate.subnet == wanted => candidate.id.clone(),
+        [candidate] => bail!(
             "it has the subnet {}, but new addresses are of {wanted}: remove the containers that are on it, and it is recreated",
-            one.subnet
+            candidate.subnet
         ),
         _ => {
-            let ids: Vec<_> = left.into_iter().map(|one| one.id).collect();
+            let ids: Vec<_> = kept.into_iter().map(|candidate| candidate.id).collect();
             bail!(
                 "there are several of that name with containers on them, {}: remove the containers of all but one, and the duplicates are removed automatically",
                 ids.join(", ")
@@ -118,7 +124,7 @@ pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &s
 /// Removes all networks of that name that belong to this plugin.
 ///
 /// # Errors
-/// Docker does not answer in time, or refuses: containers are on the network.
+/// Fails if Docker does not answer in time, or refuses because containers are on the network.
 pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<()> {
     let remove = async {
         let docker = match Docker::open_at(socket).await {
@@ -132,7 +138,9 @@ pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<
         }
         Ok(())
     };
-    timeout(REMOVING, remove).await.with_context(|| format!("Docker does not answer within {REMOVING:?}"))?
+    timeout(NETWORK_REMOVAL_TIMEOUT, remove)
+        .await
+        .with_context(|| format!("Docker does not answer within {NETWORK_REMOVAL_TIMEOUT:?}"))?
 }
 
 #[cfg(test)]
@@ -153,50 +161,53 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn there_is_one_with_the_default_subnet_whatever_became_of_it() {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+    async fn reconciling_leaves_exactly_one_network_with_the_default_subnet() {
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let api = docker.open().await;
-        for there in [
+        for existing in [
             vec![],
             vec![network("a", "weft", "10.32.0.0/16"), network("b", "weft", "10.32.0.0/16")],
             vec![network("a", "weft", "10.48.0.0/16"), network("b", "weft", "10.32.0.0/16")],
             vec![network("a", "weft", "10.48.0.0/16")],
         ] {
-            docker.contents().networks = there;
+            docker.contents().networks = existing;
             for _ in 0..2 {
                 reconcile_network(&api, &router.client, DOCKER_NETWORK).await.unwrap();
                 assert_eq!(ids(&docker).len(), 1);
             }
-            let made = docker.contents().networks[0].clone();
-            assert_eq!(made["IPAM"]["Config"][0]["Subnet"], "10.32.0.0/16");
-            assert_eq!(made["Driver"], "weft");
+            let created = docker.contents().networks[0].clone();
+            assert_eq!(created["IPAM"]["Config"][0]["Subnet"], "10.32.0.0/16");
+            assert_eq!(created["Driver"], "weft");
         }
     }
 
     #[tokio::test]
-    async fn what_docker_itself_refuses_does_not_pass_and_what_weft_does() {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+    async fn dockers_refusals_are_permanent_and_plugin_errors_are_transient() {
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let api = docker.open().await;
-        // Podman's answer, and Docker's that a plugin's errors come with.
-        for (why, passes) in [
+        // The first error is Podman's; the others are plugin errors as Docker reports them.
+        for (why, is_transient) in [
             ("unsupported driver weft: invalid argument", false),
             ("weft: the router does not answer", true),
             ("failed to create network: weft: there was no address", true),
             ("error looking up plugin: plugin \"weft\" not found", true),
         ] {
             docker.contents().refuse_networks = Some(why);
-            let made = reconcile_network(&api, &router.client, DOCKER_NETWORK).await;
-            assert_eq!(super::passes(&made.unwrap_err()), passes, "{why}");
+            let created = reconcile_network(&api, &router.client, DOCKER_NETWORK).await;
+            assert_eq!(super::is_transient(&created.unwrap_err()), is_transient, "{why}");
         }
     }
 
     #[tokio::test]
-    async fn what_is_used_or_somebody_elses_stays() {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+    async fn used_customised_and_foreign_networks_are_kept() {
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let api = docker.open().await;
         let message = async || {
-            let done = reconcile_network(&api, &router.client, DOCKER_NETWORK).await;
-            done.err().map(|trouble| trouble.to_string()).unwrap_or_default()
+            let result = reconcile_network(&api, &router.client, DOCKER_NETWORK).await;
+            result.err().map(|error| error.to_string()).unwrap_or_default()
         };
         let foreign = network("a", "bridge", "172.18.0.0/16");
         docker.contents().networks = vec![foreign];
@@ -207,13 +218,13 @@ mod tests {
         let container = json!({ "Id": "c", "State": "exited",
             "NetworkSettings": { "Networks": { "weft": { "NetworkID": "b" } } } });
         docker.contents().containers.insert("c", container);
-        let mut chosen = network("c", "weft", "10.50.0.0/16");
-        chosen["Options"] = json!({ "weft.network": "blue" });
+        let mut is_customised = network("c", "weft", "10.50.0.0/16");
+        is_customised["Options"] = json!({ "weft.network": "blue" });
         let two = [network("a", "weft", "10.32.0.0/16"), network("b", "weft", "10.48.0.0/16")];
         docker.contents().networks = two.to_vec();
         assert!(message().await.contains("10.48.0.0/16"));
         assert_eq!(ids(&docker), ["b"]);
-        docker.contents().networks.push(chosen);
+        docker.contents().networks.push(is_customised);
         assert!(message().await.contains("b, c"));
         assert_eq!(ids(&docker), ["b", "c"]);
     }

@@ -17,56 +17,57 @@ use weft_api::endpoint::{AddressSpec, Attach, Detach, Owner};
 use weft_api::{CallError, Called, Cidr, Client, ContainerId};
 use weft_wire::NetworkKey;
 
-use super::pool::{Pool, Space};
+use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
-use super::{PART, Plugin, PluginError, Role};
+use super::{Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR};
 
-/// The longest time in which dockerd creates a network; it needs far less between its calls.
-const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The part of a call's time that is kept for the error message if no address comes.
-const SPARE: Duration = Duration::from_millis(250);
-/// How often to check whether another network has been created.
-const POLL: Duration = Duration::from_millis(20);
+/// The time for which a requested pool is assumed to belong to a network being created. dockerd needs far less.
+const NETWORK_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The part of a call's time limit that is left for reporting that no address could be allocated.
+const ALLOCATION_TIMEOUT_MARGIN: Duration = Duration::from_millis(250);
+/// The interval between checks of whether dockerd has finished creating another network with the same subnet.
+const PENDING_POOL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Plugin {
-    pub(super) async fn request_pool(&self, asked: RequestPool) -> Result<Value, PluginError> {
-        let space: Space = asked.address_space.parse()?;
-        let subnet = match asked.pool.as_str() {
-            "" => self.choose_subnet(space, asked.v6).await?,
+    pub(super) async fn request_pool(&self, request: RequestPool) -> Result<Value, PluginError> {
+        let space: AddressSpace = request.address_space.parse()?;
+        let subnet = match request.pool.as_str() {
+            "" => self.choose_subnet(space, request.v6).await?,
             text => text.parse().map_err(anyhow::Error::from)?,
         };
-        let range = Some(asked.sub_pool.as_str())
-            .filter(|text| !text.is_empty())
-            .map(str::parse)
-            .transpose()
-            .map_err(anyhow::Error::from)?;
+        let range = match request.sub_pool.as_str() {
+            "" => None,
+            text => Some(text.parse().map_err(anyhow::Error::from)?),
+        };
         let pool = Pool::new(space, subnet, range, getrandom::u32()?)?;
         let pool_id = pool.to_string();
-        self.begin_making(&pool_id);
+        self.mark_pool_pending(&pool_id);
         Ok(json!({ "PoolID": pool_id, "Pool": subnet.to_string(), "Data": {} }))
     }
 
-    /// Nothing was taken for a pool, so there is nothing to give back.
+    /// Forgets a pending pool. A pool reserves nothing in the router, so there is nothing else to release.
     pub(super) fn release_pool(&self, released: &ReleasePool) {
-        if let Ok(mut fresh) = self.fresh.lock() {
-            fresh.remove(&released.pool_id);
+        if let Ok(mut pending_pools) = self.pending_pools.lock() {
+            pending_pools.remove(&released.pool_id);
         }
     }
 
-    pub(super) async fn request_address(&self, asked: RequestAddress) -> Result<Value, PluginError> {
-        let pool: Pool = asked.pool_id.parse()?;
-        let gateway = asked.is_gateway();
-        let wanted = chosen(&asked.address)?;
+    pub(super) async fn request_address(&self, request: RequestAddress) -> Result<Value, PluginError> {
+        let pool: Pool = request.pool_id.parse()?;
+        let is_gateway = request.is_gateway();
+        let wanted = parse_address(&request.address)?;
         let addr = match wanted {
             Some(addr) if !pool.subnet.contains(addr) => {
                 let pool = Box::new(pool);
-                return Err(PluginError::Elsewhere { addr, pool });
+                return Err(PluginError::OutsideSubnet { addr, pool });
             }
-            None if gateway => pool.subnet.addr(),
-            Some(addr) if gateway && addr == pool.subnet.addr() => addr,
+            None if is_gateway => pool.subnet.addr(),
+            Some(addr) if is_gateway && addr == pool.subnet.addr() => addr,
             Some(addr) if self.is_held_by_manager(&pool) => addr,
             Some(addr) => {
-                let shared = gateway || pool.space == Space::Global || self.is_being_made(|fresh| *fresh == pool);
+                let shared = is_gateway
+                    || pool.space == AddressSpace::Global
+                    || self.has_pending_pool(|pending| *pending == pool);
                 self.claim(&pool, addr, shared).await?;
                 addr
             }
@@ -75,19 +76,19 @@ impl Plugin {
         Ok(json!({ "Address": pool.with_prefix(addr), "Data": {} }))
     }
 
-    pub(super) async fn release_address(&self, asked: RequestAddress) -> Result<(), PluginError> {
-        let pool: Pool = asked.pool_id.parse()?;
-        let Some(addr) = chosen(&asked.address)? else {
+    pub(super) async fn release_address(&self, request: RequestAddress) -> Result<(), PluginError> {
+        let pool: Pool = request.pool_id.parse()?;
+        let Some(addr) = parse_address(&request.address)? else {
             return Ok(());
         };
         if addr == pool.subnet.addr() || self.is_held_by_manager(&pool) {
             return Ok(());
         }
-        // It is left over if this fails.
+        // If the release fails, the address stays held, and a later request can reuse it.
         self.reserved_addresses.request_scan();
         let router = self.router().await?;
         for holder in router.holders(addr).await?.iter().filter(|id| is_ours(id)) {
-            if !self.keeps(router, holder, addr).await? {
+            if !self.keep_if_needed(router, holder, addr).await? {
                 router.detach(holder, &Detach::Addresses(vec![addr])).await?;
             }
         }
@@ -99,8 +100,8 @@ impl Plugin {
     async fn allocate(&self, pool: &Pool) -> Result<IpAddr, PluginError> {
         let router = self.router().await?;
         let holder = new_holder(owner(pool, false))?;
-        self.reserved_addresses.begin(&holder);
-        let limit = self.time_limit.saturating_sub(SPARE);
+        self.reserved_addresses.mark_in_flight(&holder);
+        let limit = self.time_limit.saturating_sub(ALLOCATION_TIMEOUT_MARGIN);
         let allocated = async {
             router.add_pool(pool.subnet).await?;
             match self.reclaim(pool, None).await? {
@@ -111,13 +112,13 @@ impl Plugin {
         if let Some(addr) = timeout(limit, allocated).await.unwrap_or(Ok(None))? {
             return Ok(addr);
         }
-        // The router takes the request back, unless it has answered just now.
+        // The router cancels the request, unless it has just answered; then the address stays held and can be reused.
         self.reserved_addresses.request_scan();
         Err(PluginError::NoAddress { range: pool.range.to_string(), limit })
     }
 
-    /// Just this address. One that is set aside in the network on every host (`shared`) may be held by
-    /// another host already.
+    /// Claims a specific address. A `shared` address is reserved on every host of the network, so it is no error if
+    /// another host already holds it.
     async fn claim(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
         let router = self.router().await?;
         let holder = new_holder(owner(pool, shared))?;
@@ -126,7 +127,7 @@ impl Plugin {
         if !shared && self.reclaim(pool, Some(addr)).await?.is_some() {
             return Ok(());
         }
-        self.reserved_addresses.begin(&holder);
+        self.reserved_addresses.mark_in_flight(&holder);
         match reserve(router, &holder, AddressSpec::Exact(cidr)).await {
             Ok(_) => {}
             Err(CallError::Refused { status: 409, refusal }) if shared => {
@@ -137,25 +138,26 @@ impl Plugin {
         Ok(())
     }
 
-    /// Whether the addresses of a pool were asked for before, by the manager of a swarm: then a node asks
-    /// for the one it was told, and has nothing to give back.
+    /// Returns whether a swarm's manager holds this pool's addresses. A node then only repeats the address that it was
+    /// assigned, and has nothing to release.
     fn is_held_by_manager(&self, pool: &Pool) -> bool {
-        self.role == Role::Swarm && pool.space == Space::Local
+        self.role == Role::Swarm && pool.space == AddressSpace::Local
     }
 
-    /// The default subnet, for a network without its own. If Docker rejects an answer it asks again indefinitely and
-    /// releases nothing until satisfied, so the same subnet is never offered twice. Waits for other networks that are
-    /// being created.
-    async fn choose_subnet(&self, space: Space, v6: bool) -> Result<Cidr, PluginError> {
+    /// Returns the default subnet, for a network created without `--subnet`.
+    ///
+    /// If Docker rejects a subnet, it asks again indefinitely and releases nothing until satisfied. So a subnet is not
+    /// offered while it is pending: the call waits for the other network to be created, or fails.
+    async fn choose_subnet(&self, space: AddressSpace, v6: bool) -> Result<Cidr, PluginError> {
         let subnet = self.default_subnet(v6).await?;
         // A swarm's manager asks once.
-        if space == Space::Local {
-            let deadline = Instant::now() + self.time_limit / PART;
-            while self.is_being_made(|pool| pool.subnet == subnet) {
+        if space == AddressSpace::Local {
+            let deadline = Instant::now() + self.time_limit / SHORT_TIMEOUT_DIVISOR;
+            while self.has_pending_pool(|pool| pool.subnet == subnet) {
                 if Instant::now() > deadline {
-                    return Err(PluginError::NotTaken(subnet));
+                    return Err(PluginError::SubnetRejected(subnet));
                 }
-                sleep(POLL).await;
+                sleep(PENDING_POOL_POLL_INTERVAL).await;
             }
         }
         Ok(subnet)
@@ -163,55 +165,54 @@ impl Plugin {
 
     async fn default_subnet(&self, v6: bool) -> Result<Cidr, PluginError> {
         let network = self.router().await?.network().await?;
-        let mut subnets = network.default_subnets();
-        subnets.find(|subnet| subnet.addr().is_ipv6() == v6).ok_or(if v6 {
-            PluginError::NoPool6
-        } else {
-            PluginError::NoPool
-        })
-    }
-
-    fn begin_making(&self, pool_id: &str) {
-        if let Ok(mut fresh) = self.fresh.lock() {
-            fresh.retain(|_, since| since.elapsed() < CREATE_TIMEOUT);
-            fresh.insert(pool_id.to_owned(), Instant::now());
+        let subnet = network.default_subnets().find(|subnet| subnet.addr().is_ipv6() == v6);
+        match subnet {
+            Some(subnet) => Ok(subnet),
+            None if v6 => Err(PluginError::NoPool6),
+            None => Err(PluginError::NoPool),
         }
     }
 
-    /// Whether a network with such a pool is just being made.
-    fn is_being_made(&self, which: impl Fn(&Pool) -> bool) -> bool {
-        self.fresh.lock().is_ok_and(|fresh| {
-            fresh
+    fn mark_pool_pending(&self, pool_id: &str) {
+        if let Ok(mut pending_pools) = self.pending_pools.lock() {
+            pending_pools.retain(|_, since| since.elapsed() < NETWORK_CREATION_TIMEOUT);
+            pending_pools.insert(pool_id.to_owned(), Instant::now());
+        }
+    }
+
+    /// Returns whether dockerd is creating a network whose pool matches the predicate.
+    fn has_pending_pool(&self, predicate: impl Fn(&Pool) -> bool) -> bool {
+        self.pending_pools.lock().is_ok_and(|pending_pools| {
+            pending_pools
                 .iter()
-                .filter(|(_, since)| since.elapsed() < CREATE_TIMEOUT)
-                .any(|(id, _)| id.parse().is_ok_and(|pool| which(&pool)))
+                .filter(|(_, since)| since.elapsed() < NETWORK_CREATION_TIMEOUT)
+                .any(|(id, _)| id.parse().is_ok_and(|pool| predicate(&pool)))
         })
     }
 
-    /// A network is made: what is asked for in its subnet from here on is for containers.
-    pub(super) fn end_making(&self, subnet: &str) {
-        if let Ok(mut fresh) = self.fresh.lock() {
-            let of_subnet = |id: &str| id.parse().is_ok_and(|pool: Pool| pool.subnet.to_string() == subnet);
-            fresh.retain(|id, _| !of_subnet(id));
+    /// Records that the network with this subnet has been created. Later requests for its addresses are for containers.
+    pub(super) fn clear_pending_pools(&self, subnet: &str) {
+        if let Ok(mut pending_pools) = self.pending_pools.lock() {
+            pending_pools.retain(|id, _| !id.parse().is_ok_and(|pool: Pool| pool.subnet.to_string() == subnet));
         }
     }
 }
 
-/// Whose record holds an address of a pool.
+/// Returns the owner of the router's record for an address of this pool.
 const fn owner(pool: &Pool, shared: bool) -> Owner {
     match pool.space {
-        Space::Global => Owner::SwarmAddress,
-        Space::Local if shared => Owner::DockerReserved,
-        Space::Local => Owner::DockerAddress,
+        AddressSpace::Global => Owner::SwarmAddress,
+        AddressSpace::Local if shared => Owner::DockerReserved,
+        AddressSpace::Local => Owner::DockerAddress,
     }
 }
 
-/// Whether an address is held for one of Docker's networks.
+/// Returns whether a record holds an address for one of Docker's networks.
 fn is_ours(id: &ContainerId) -> bool {
     matches!(Owner::of(id.as_str()), Owner::DockerAddress | Owner::DockerReserved | Owner::SwarmAddress)
 }
 
-/// The id of a new record for one address.
+/// Generates a random id for the record that will hold one address.
 pub(super) fn new_holder(owner: Owner) -> Result<ContainerId, PluginError> {
     Ok(owner.id(&format!("{:016x}", getrandom::u64()?)).map_err(anyhow::Error::from)?)
 }
@@ -222,8 +223,8 @@ pub(super) async fn reserve(router: &Client, holder: &ContainerId, spec: Address
     Ok(reserved.addresses.first().map(|cidr| cidr.addr()))
 }
 
-/// The address named in a call, if one is. dockerd leaves the prefix length out.
-fn chosen(text: &str) -> Result<Option<IpAddr>, PluginError> {
+/// Parses the optional address in a request. dockerd leaves out the prefix length; one that is present is ignored.
+fn parse_address(text: &str) -> Result<Option<IpAddr>, PluginError> {
     let addr = text.split_once('/').map_or(text, |(addr, _)| addr);
     if addr.is_empty() {
         return Ok(None);

@@ -41,10 +41,9 @@ async fn register_network(
     id: &ContainerId,
     default: &types::Network,
 ) -> Result<(), PluginError> {
-    let options = network.options.iter();
-    let options = NetworkOptions::read(options.map(|(name, value)| (&**name, &**value)))?;
+    let options = NetworkOptions::read(network.options.iter().map(|(name, value)| (name.as_str(), value.as_str())))?;
     let subnets = network.ipam.config.iter().filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
-    // As dockerd told of them when it made the network: those of IPv4 first.
+    // Use the order of dockerd's `CreateNetwork` call: IPv4 subnets first.
     let first = subnets.min_by_key(|subnet| subnet.addr().is_ipv6());
     let key = options.key(first, default)?;
     let multicast = options.multicast;
@@ -60,8 +59,9 @@ mod tests {
     use crate::testing::{FakeDocker, FakeRouter};
 
     #[tokio::test]
-    async fn the_router_hears_of_networks_that_it_does_not_know_but_of_none_of_a_swarm() {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+    async fn unknown_networks_are_registered_except_those_of_a_swarm() {
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let network = |id: &str, scope: &str, subnet: &str| {
             json!({ "Id": id, "Name": id, "Driver": "weft", "Scope": scope,
                 "IPAM": { "Config": [{ "Subnet": subnet }] } })

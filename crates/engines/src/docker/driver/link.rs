@@ -1,12 +1,11 @@
-//! An endpoint's interface: a veth pair made in the host's namespace, one end on the bridge; dockerd
-//! moves the other into the container.
+//! An endpoint's interface: a veth pair created in the host's namespace, with one end on the bridge. dockerd moves the
+//! other end into the container.
 //!
 //! Both names are derived from the endpoint's id, so an end left behind by a crash can be found. The host's end has
 //! weft's usual prefix, so `weft reset` finds it too.
 //!
-//! The note on the host's end lists the endpoint's addresses, and is a [`SandboxNote`] once a container has joined.
-//! The note on the container's end records what Docker will configure, so that it can
-//! be restored.
+//! The alias of the host's end lists the endpoint's addresses, and is a [`SandboxNote`] once a container has joined.
+//! The alias of the container's end records what Docker will configure, so that it can be restored.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,31 +20,31 @@ use weft_wire::MacAddr;
 use super::{PluginError, Role};
 use crate::attach::{HOST_PREFIX, overlap};
 
-/// What the container's ends begin with while they are on the host.
+/// The name prefix of the container's end of a veth pair while it is still in the host's namespace.
 const GUEST_PREFIX: &str = "weftpg";
-/// How many digits of an endpoint's id are in the names: all that fit, 36 bits.
-const DIGITS: usize = 9;
+/// The number of hex digits of an endpoint's id in its veth names: all that fit, 36 bits.
+const ID_DIGITS: usize = 9;
 
-/// The names of both ends.
+/// The names of both ends of an endpoint's veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ends {
+pub(super) struct VethPair {
     pub(super) host: String,
     pub(super) guest: String,
 }
 
-impl Ends {
-    /// Those of an endpoint.
+impl VethPair {
+    /// Derives the veth names from a Docker endpoint id.
     pub(super) fn of(endpoint: &str) -> Result<Self, PluginError> {
-        let digits = endpoint.get(..DIGITS).unwrap_or(endpoint);
+        let digits = endpoint.get(..ID_DIGITS).unwrap_or(endpoint);
         if digits.is_empty() || !digits.bytes().all(|c| c.is_ascii_alphanumeric()) {
             return Err(PluginError::Endpoint(endpoint.to_owned()));
         }
         Ok(Self { host: format!("{HOST_PREFIX}{digits}"), guest: format!("{GUEST_PREFIX}{digits}") })
     }
 
-    /// Makes the pair, in the place of one that may be there. The note at the host's end says which
-    /// addresses are the endpoint's, as long as there is an interface that may have them.
-    pub(super) async fn make(
+    /// Creates the veth pair, replacing any existing one. The alias of the host's end lists the endpoint's addresses,
+    /// so they are known to be in use for as long as the interface exists.
+    pub(super) async fn create(
         &self,
         bridge: &str,
         mtu: u16,
@@ -58,78 +57,91 @@ impl Ends {
         }
         links.del_link(&self.host).await?;
         links.add_veth(&self.host, &self.guest).await?;
-        let done = async {
-            let texts: Vec<String> = addresses.iter().map(Cidr::to_string).collect();
-            links.set_note(&self.host, &texts.join(" ")).await?;
-            for end in [&self.host, &self.guest] {
-                links.set_mtu(end, mtu.into()).await?;
-            }
-            links.set_no_own_addresses(&self.host).await?;
-            links.allow_big_tcp(&self.host).await;
-            links.set_master(&self.host, bridge).await?;
-            links.set_up(&self.host).await?;
-            expect_addresses(&links, &self.guest, mac, mtu.into(), addresses).await?;
-            fdb_keep(&links, mac, &self.host).await
-        };
-        let done = done.await;
-        if done.is_err() {
-            // What is left is replaced by the next try, or removed with the endpoint.
+        if let Err(error) = self.configure(&links, bridge, mtu, mac, addresses).await {
+            // If the deletion fails too, the pair is replaced by the next attempt or removed with the endpoint.
             let _ = links.del_link(&self.host).await;
+            return Err(error.into());
         }
-        Ok(done?)
+        Ok(())
     }
 
-    /// Notes whose interface it becomes, by the container's sandbox; says whether that has another one of
-    /// ours, and which addresses this one has. `None` if there is no such pair.
+    /// Sets up both ends of a new veth pair and adds the host's end to the bridge.
+    async fn configure(
+        &self,
+        links: &Netlink,
+        bridge: &str,
+        mtu: u16,
+        mac: MacAddr,
+        addresses: &[Cidr],
+    ) -> Result<(), NetlinkError> {
+        let texts: Vec<String> = addresses.iter().map(Cidr::to_string).collect();
+        links.set_note(&self.host, &texts.join(" ")).await?;
+        for end in [&self.host, &self.guest] {
+            links.set_mtu(end, mtu.into()).await?;
+        }
+        links.set_no_own_addresses(&self.host).await?;
+        links.allow_big_tcp(&self.host).await;
+        links.set_master(&self.host, bridge).await?;
+        links.set_up(&self.host).await?;
+        expect_addresses(links, &self.guest, mac, mtu.into(), addresses).await?;
+        fdb_keep(links, mac, &self.host).await
+    }
+
+    /// Records the container's sandbox in the alias of the host's end. Returns whether the sandbox already has another
+    /// weft endpoint, and this endpoint's addresses; or `None` if the veth pair does not exist.
     pub(super) async fn join(&self, sandbox: &str, role: Role) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
         let links = Netlink::new()?;
-        let Some(note) = links.note(&self.host).await? else {
+        let Some(alias) = links.note(&self.host).await? else {
             return Ok(None);
         };
-        let addresses: Vec<Cidr> = noted_addresses(&note).collect();
+        let addresses: Vec<Cidr> = addresses_in_alias(&alias).collect();
         if sandbox.is_empty() {
             return Ok(Some((false, addresses)));
         }
-        let of_sandbox = format!("{sandbox} ");
-        let ends = links.list_noted(&of_sandbox).await?;
-        for end in ends.iter().filter(|end| **end != self.host) {
-            // dockerd would refuse the second route, and not say what to do.
+
+        let sandbox_prefix = format!("{sandbox} ");
+        let sandbox_ports = links.list_noted(&sandbox_prefix).await?;
+        for end in sandbox_ports.iter().filter(|end| **end != self.host) {
+            // dockerd would refuse a second route to the subnet, without saying what to do about it.
             let other = links.note(end).await?.unwrap_or_default();
-            if let Some(has) = noted_addresses(&other).find(|has| addresses.iter().any(|new| overlap(*has, *new))) {
-                return Err(PluginError::NetworksOverlap(has.subnet()));
+            if let Some(existing) =
+                addresses_in_alias(&other).find(|existing| addresses.iter().any(|new| overlap(*existing, *new)))
+            {
+                return Err(PluginError::NetworksOverlap(existing.subnet()));
             }
         }
-        if !note.starts_with(&of_sandbox) {
-            let note =
+
+        if !alias.starts_with(&sandbox_prefix) {
+            let joined =
                 SandboxNote { key: sandbox.to_owned(), addresses: addresses.clone(), is_local: role == Role::Host };
-            links.set_note(&self.host, &note.to_string()).await?;
+            links.set_note(&self.host, &joined.to_string()).await?;
         }
-        Ok(Some((ends.iter().any(|end| *end != self.host), addresses)))
+        Ok(Some((sandbox_ports.iter().any(|end| *end != self.host), addresses)))
     }
 
-    /// Notes which routes Docker will give the container's end, for whoever puts them back.
+    /// Records in the alias of the container's end which routes Docker will add, so that they can be restored if lost.
     pub(super) async fn expect_routes(&self, multicast: bool, dns: Option<Ipv4Addr>) -> Result<(), PluginError> {
         Ok(expect_routes(&Netlink::new()?, &self.guest, multicast, dns).await?)
     }
 
-    /// Takes the pair away, wherever the container's end is by then.
+    /// Deletes the veth pair, whichever namespace the container's end is in.
     pub(super) async fn remove(&self) -> Result<(), PluginError> {
         Ok(Netlink::new()?.del_link(&self.host).await?)
     }
 }
 
-/// What the host's end of an endpoint's interface is called; none if the id cannot be one.
+/// Returns the name of the host's end of an endpoint's veth pair, or `None` if the endpoint id is invalid.
 pub fn host_end(endpoint: &str) -> Option<String> {
-    Some(Ends::of(endpoint).ok()?.host)
+    Some(VethPair::of(endpoint).ok()?.host)
 }
 
-/// The addresses of all endpoints there are, of whatever network.
+/// Returns the addresses of all Docker endpoints on this host, read from the aliases of their interfaces.
 pub(crate) async fn addresses_in_use() -> Result<BTreeSet<IpAddr>, NetlinkError> {
-    let notes = Netlink::new()?.list_notes(HOST_PREFIX).await?;
-    let addresses = notes.iter().flat_map(|note| noted_addresses(note));
+    let aliases = Netlink::new()?.list_notes(HOST_PREFIX).await?;
+    let addresses = aliases.iter().flat_map(|alias| addresses_in_alias(alias));
     Ok(addresses.map(Cidr::addr).collect())
 }
 
-fn noted_addresses(note: &str) -> impl Iterator<Item = Cidr> {
-    note.split(' ').filter_map(|word| word.parse().ok())
+fn addresses_in_alias(alias: &str) -> impl Iterator<Item = Cidr> {
+    alias.split(' ').filter_map(|word| word.parse().ok())
 }

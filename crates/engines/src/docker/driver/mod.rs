@@ -52,62 +52,67 @@ pub use link::host_end;
 use pool::Pool;
 use reserved_addresses::ReservedAddresses;
 pub use swarm::Role;
-use upkeep::Checks;
+use upkeep::NetworkChecks;
 pub use upkeep::READY;
 pub(crate) use upkeep::{Upkeep, needed};
 
-/// How long dockerd waits for an answer at most.
+/// The time limit for each of dockerd's calls to the plugin.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a timeout, the router gets 1/`PART` of that time to show that it responds again.
-const PART: u32 = 10;
-/// What this driver is called, in `docker network create -d weft`: the name of its socket.
+/// The divisor of a call's time limit for shorter waits: for a router that timed out before, and for a pending pool.
+const SHORT_TIMEOUT_DIVISOR: u32 = 10;
+/// The driver's name, as in `docker network create -d weft`. Docker derives it from the name of the plugin's socket.
 pub const DRIVER: &str = "weft";
-/// Where dockerd looks for plugins.
-const PLUGINS: &str = "/run/docker/plugins";
+/// The directory in which dockerd looks for plugin sockets.
+const PLUGIN_DIR: &str = "/run/docker/plugins";
 
-/// Whether a driver of Docker's is this plugin: by the name of its socket, with tags and suffixes behind, or by that
-/// of a link to it.
+/// Returns whether a Docker driver name refers to this plugin: it starts with `weft`, or its socket is a symbolic link
+/// to weft's.
 pub fn is_our_driver(name: &str) -> bool {
-    let link = Path::new(PLUGINS).join(format!("{name}.sock"));
-    let leads_to = || std::fs::read_link(link).is_ok_and(|to| to.ends_with("weft.sock"));
-    name.starts_with(DRIVER) || (!name.contains('/') && leads_to())
+    if name.starts_with(DRIVER) {
+        return true;
+    }
+    if name.contains('/') {
+        return false;
+    }
+    let socket = Path::new(PLUGIN_DIR).join(format!("{name}.sock"));
+    std::fs::read_link(socket).is_ok_and(|target| target.ends_with("weft.sock"))
 }
 
-/// The plugin. It keeps no state that must survive a crash.
+/// Docker's network and IPAM plugin. It keeps no state that must survive a crash.
 #[derive(Debug)]
 pub struct Plugin {
     router: Client,
     role: Role,
     time_limit: Duration,
-    /// Whether the last call to the router timed out.
-    silent: AtomicBool,
-    /// Pools of networks that are being made: since when. An address that is asked for there is no
-    /// container's.
-    fresh: Mutex<BTreeMap<String, Instant>>,
+    /// True if the last call to the router timed out.
+    router_timed_out: AtomicBool,
+    /// The pools of networks that dockerd is creating, by id, with the time of each request. An address requested from
+    /// such a pool is a gateway or auxiliary address, not a container's.
+    pending_pools: Mutex<BTreeMap<String, Instant>>,
     reserved_addresses: ReservedAddresses,
-    checks: Checks,
+    checks: NetworkChecks,
 }
 
-/// An answer to dockerd.
+/// The plugin's HTTP response to dockerd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// HTTP status. Errors use 200 too, because only then does dockerd show their text unchanged.
     pub status: u16,
-    /// JSON.
+    /// The response body, in JSON.
     pub body: Vec<u8>,
 }
 
-/// Why a call was refused. dockerd shows this to the user.
+/// The reason why the plugin refused a call. dockerd shows it to the user.
 #[derive(Debug, Error)]
 pub(crate) enum PluginError {
     #[error("weft: the request cannot be read: {0}")]
     Request(#[from] serde_json::Error),
     #[error("weft: {call} took longer than {limit:?}: see `weft status` and the router's log")]
-    Slow { call: String, limit: Duration },
+    Timeout { call: String, limit: Duration },
     #[error(
         "weft: the router does not answer, in {0:?} now and for longer before: see `weft status` and the router's log"
     )]
-    Silent(Duration),
+    RouterUnresponsive(Duration),
     #[error("weft: there was no address in {range} within {limit:?}: `weft network ranges` says why")]
     NoAddress { range: String, limit: Duration },
     #[error("weft: {0}{hint}", hint = hint(.0))]
@@ -117,7 +122,7 @@ pub(crate) enum PluginError {
     #[error("weft: {0:?} is not an address")]
     Address(String),
     #[error("weft: {addr} is not in the network's subnet {}", .pool.subnet)]
-    Elsewhere { addr: std::net::IpAddr, pool: Box<Pool> },
+    OutsideSubnet { addr: std::net::IpAddr, pool: Box<Pool> },
     #[error("weft: no range of IPv4 addresses is set (--ipalloc-range): name the subnet with --subnet")]
     NoPool,
     #[error(
@@ -137,7 +142,7 @@ pub(crate) enum PluginError {
     #[error(
         "weft: Docker does not take {0}, which this host has a route to or a name server in: name the subnet, with --subnet {0}"
     )]
-    NotTaken(weft_api::Cidr),
+    SubnetRejected(weft_api::Cidr),
     #[error("weft: the option {name} must be {wanted}")]
     Option { name: String, wanted: &'static str },
     #[error("weft: unknown option {0}; valid options: weft.network, weft.multicast")]
@@ -177,7 +182,7 @@ pub(crate) enum PluginError {
 }
 
 impl Plugin {
-    /// A plugin for the router behind this client.
+    /// Creates a plugin that calls the router through this client.
     pub fn new(router: Client, role: Role) -> Self {
         Self::with_timeout(router, role, ANSWER_TIMEOUT)
     }
@@ -187,22 +192,23 @@ impl Plugin {
             router,
             role,
             time_limit,
-            silent: AtomicBool::new(false),
-            fresh: Mutex::default(),
+            router_timed_out: AtomicBool::new(false),
+            pending_pools: Mutex::default(),
             reserved_addresses: ReservedAddresses::default(),
-            checks: Checks::default(),
+            checks: NetworkChecks::default(),
         }
     }
 
-    /// The router, for a call that needs it. One that was silent is asked first whether it is there again.
+    /// Returns the client for the router. After a timeout, first checks briefly that the router responds again.
     async fn router(&self) -> Result<&Client, PluginError> {
-        if self.silent.load(Ordering::Relaxed) {
-            // Any answer will do, an error too: it comes again, in a moment, to the call itself.
-            let limit = self.time_limit / PART;
+        if self.router_timed_out.load(Ordering::Relaxed) {
+            // Any response will do. If it is an error, the actual call will get it too.
+            let limit = self.time_limit / SHORT_TIMEOUT_DIVISOR;
             let impatient = Client::new(self.router.socket());
-            let answered = timeout(limit, impatient.network()).await;
-            answered.map_err(|_| PluginError::Silent(limit)).map(drop)?;
-            self.silent.store(false, Ordering::Relaxed);
+            if timeout(limit, impatient.network()).await.is_err() {
+                return Err(PluginError::RouterUnresponsive(limit));
+            }
+            self.router_timed_out.store(false, Ordering::Relaxed);
         }
         Ok(&self.router)
     }

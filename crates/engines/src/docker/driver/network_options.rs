@@ -1,4 +1,4 @@
-//! What a Docker network is to weft: its options, and the key all hosts know it by.
+//! A Docker network's options, and the key that identifies the network on all hosts.
 //!
 //! The driver never receives a network's name, so the name comes from an option: `-o weft.network=NAME`. Without it, a
 //! network with its own subnet is identified by that subnet; any other is the default network.
@@ -15,11 +15,11 @@ use super::{PluginError, Role};
 /// The options of `docker network create -o`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NetworkOptions {
-    /// `weft.network`.
+    /// The option `weft.network`: the network's name on all hosts.
     pub(crate) name: Option<String>,
-    /// `weft.multicast`: whether containers send multicast there.
+    /// The option `weft.multicast`: true if containers get a multicast route over this network.
     pub(crate) multicast: bool,
-    /// `com.docker.network.driver.mtu`.
+    /// The option `com.docker.network.driver.mtu`, unparsed.
     pub(crate) mtu: Option<String>,
 }
 
@@ -31,7 +31,7 @@ impl NetworkOptions {
         for (name, value) in options {
             match name {
                 "weft.network" => read.name = Some(value.to_owned()),
-                // Weave Net's name for it, too. Without a value it is switched on.
+                // The second name is Weave Net's. An empty value means true.
                 "weft.multicast" | "works.weave.multicast" => {
                     let given = if value.is_empty() { "true" } else { value };
                     read.multicast = given
@@ -48,17 +48,17 @@ impl NetworkOptions {
         Ok(read)
     }
 
-    /// As they come in a call: one level down.
-    pub(super) fn of_call(options: &Options) -> Result<Self, PluginError> {
+    /// Parses the options of a `CreateNetwork` call, which nests them under `com.docker.network.generic`.
+    pub(super) fn from_request(options: &Options) -> Result<Self, PluginError> {
         let generic = options.get("com.docker.network.generic").and_then(Value::as_object).into_iter().flatten();
         Self::read(generic.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?))))
     }
 
-    /// The network of the router's. `subnet` is the first one that Docker names, and those of the default network count
-    /// for none.
+    /// Returns the key of the router's network: from the name if there is one, or else from `subnet`, the Docker
+    /// network's first. A default subnet, or none, selects the default network.
     pub(super) fn key(&self, subnet: Option<Cidr>, default: &Network) -> Result<NetworkKey, NetworkKeyError> {
-        let is_own = |subnet: &Cidr| default.default_subnets().all(|other| other != *subnet);
-        match (&self.name, subnet.filter(is_own)) {
+        let own_subnet = subnet.filter(|subnet| default.default_subnets().all(|other| other != *subnet));
+        match (&self.name, own_subnet) {
             (Some(name), _) => NetworkKey::typed(name),
             (None, Some(subnet)) => NetworkKey::of_subnet(subnet.addr(), subnet.prefix()),
             (None, None) => Ok(NetworkKey::Default),
@@ -66,7 +66,7 @@ impl NetworkOptions {
     }
 }
 
-/// The id under which a network of Docker's uses one of the router's.
+/// Returns the id under which a Docker network is registered as a user of one of the router's networks.
 pub(super) fn user(network: &str, role: Role) -> Result<ContainerId, PluginError> {
     let owner = match role {
         Role::Host => Owner::DockerNetwork,
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_comes_before_the_subnet_and_both_before_the_default() {
+    fn the_network_key_comes_from_the_name_then_the_subnet_then_the_default() {
         let subnet = || Some("10.50.0.0/16".parse().unwrap());
         let named = read(&[("weft.network", "blue")]).unwrap();
         let plain = read(&[("com.example", "1")]).unwrap();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn invalid_and_unknown_weft_options_are_refused() {
         let off = read(&[("weft.multicast", "false")]).unwrap();
         assert!(!off.multicast);
         for wrong in [("weft.multicast", "no"), ("weft.netwrok", "blue")] {

@@ -1,4 +1,4 @@
-//! A subnet that a Docker network takes its addresses from, written into the id dockerd keeps for us.
+//! The address pool of a Docker network, encoded in the pool id that dockerd stores.
 //!
 //! The plugin stores no pools: a pool's id encodes everything about it, so pools survive a restart or crash of the
 //! plugin. Invariant: parsing an id yields the pool it was made from.
@@ -11,29 +11,29 @@ use anyhow::{Context, bail, ensure};
 use weft_api::Cidr;
 
 weft_wire::labelled! {
-    /// Who assigns the addresses of a pool.
+    /// A Docker address space, which determines who assigns the addresses of a pool.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum Space {
-        /// Each host for its own containers.
+    pub(crate) enum AddressSpace {
+        /// Each host assigns addresses to its own containers.
         Local = "weftlocal",
-        /// A swarm's manager for the containers of all hosts.
+        /// A swarm's manager assigns addresses to the containers of all hosts.
         Global = "weftglobal",
     }
 }
 
-/// A pool as its id has it: `SPACE-SUBNET-RANGE-TAG`. Networks that Weave Net made have `weave-SUBNET-RANGE`.
+/// An address pool. Its id is `SPACE-SUBNET-RANGE-TAG`, or `weave-SUBNET-RANGE` if Weave Net created the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pool {
-    pub(crate) space: Space,
-    /// Whose prefix length the addresses have.
+    pub(crate) space: AddressSpace,
+    /// The network's subnet, which gives the addresses their prefix length.
     pub(crate) subnet: Cidr,
     /// The part of the subnet that addresses are taken from.
     pub(crate) range: Cidr,
-    /// Tells two pools of one subnet apart.
+    /// A random number that distinguishes two pools of one subnet.
     pub(crate) tag: u32,
 }
 
-impl FromStr for Space {
+impl FromStr for AddressSpace {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
@@ -46,8 +46,8 @@ impl FromStr for Space {
 }
 
 impl Pool {
-    /// A pool of this subnet, or of this part of it.
-    pub(crate) fn new(space: Space, subnet: Cidr, range: Option<Cidr>, tag: u32) -> anyhow::Result<Self> {
+    /// Creates a pool that allocates from `range`, or from the whole subnet if there is none.
+    pub(crate) fn new(space: AddressSpace, subnet: Cidr, range: Option<Cidr>, tag: u32) -> anyhow::Result<Self> {
         let range = range.unwrap_or(subnet);
         for cidr in [subnet, range] {
             ensure!(cidr.subnet() == cidr, "{cidr} is not a subnet: bits after the first {} are set", cidr.prefix());
@@ -59,7 +59,7 @@ impl Pool {
         Ok(Self { space, subnet, range, tag })
     }
 
-    /// An address with the prefix length of the subnet.
+    /// Formats an address with the prefix length of the pool's subnet.
     pub(crate) fn with_prefix(&self, addr: IpAddr) -> String {
         format!("{addr}/{}", self.subnet.prefix())
     }
@@ -67,8 +67,7 @@ impl Pool {
 
 impl fmt::Display for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (space, tag) = (self.space, self.tag);
-        write!(f, "{space}-{}-{}-{tag:08x}", self.subnet, self.range)
+        write!(f, "{}-{}-{}-{:08x}", self.space, self.subnet, self.range, self.tag)
     }
 }
 
@@ -96,18 +95,18 @@ mod tests {
 
     fn pool(subnet: &str, range: Option<&str>) -> anyhow::Result<Pool> {
         let range = range.map(|range| range.parse().unwrap());
-        Pool::new(Space::Local, subnet.parse().unwrap(), range, 7)
+        Pool::new(AddressSpace::Local, subnet.parse().unwrap(), range, 7)
     }
 
     #[test]
     fn a_pool_that_weave_net_made_is_understood() {
         let theirs: Pool = "weave-10.32.0.0/12-10.40.0.0/16".parse().unwrap();
-        assert_eq!(theirs.space, Space::Local);
+        assert_eq!(theirs.space, AddressSpace::Local);
         assert_eq!(theirs.range, "10.40.0.0/16".parse().unwrap());
     }
 
     #[test]
-    fn an_id_says_all_there_is_to_know() {
+    fn a_pool_id_encodes_space_subnet_range_and_tag() {
         let whole = pool("10.32.0.0/12", None).unwrap();
         assert_eq!(whole.to_string(), "weftlocal-10.32.0.0/12-10.32.0.0/12-00000007");
         let part = pool("fd57:1::/64", Some("fd57:1::8000:0/100")).unwrap();
@@ -134,14 +133,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ids_are_read_back(addr: IpAddr, prefix in 0_u8..=32, tag: u32) {
+        fn pool_ids_round_trip(addr: IpAddr, prefix in 0_u8..=32, tag: u32) {
             let subnet = Cidr::new(addr, prefix).unwrap().subnet();
-            let pool = Pool::new(Space::Global, subnet, None, tag).unwrap();
+            let pool = Pool::new(AddressSpace::Global, subnet, None, tag).unwrap();
             prop_assert_eq!(pool.to_string().parse::<Pool>().unwrap(), pool);
         }
 
         #[test]
-        fn no_text_panics(text in "(weft(local|global))?[0-9a-f.:/-]{0,40}") {
+        fn parsing_arbitrary_pool_ids_never_panics(text in "(weft(local|global))?[0-9a-f.:/-]{0,40}") {
             let _ = text.parse::<Pool>();
         }
     }

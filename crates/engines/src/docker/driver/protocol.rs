@@ -1,44 +1,44 @@
-//! What dockerd asks of a network driver and an IPAM driver, as JSON.
+//! The JSON requests that dockerd sends to a network driver and an IPAM driver.
 //!
 //! The form is libnetwork's remote driver protocol as Docker 20.10 and later speak it: `POST` to
-//! `/<Interface>.<Call>`, often with no body at all. Fields that no call here looks at are left out,
-//! and unknown ones are passed over: newer daemons add some.
+//! `/<Interface>.<Call>`, often with no body at all. Fields that the plugin does not need are left out, and unknown
+//! ones are ignored, since newer daemons add some.
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::docker_client::model::or_default;
 
-/// Options: whatever JSON dockerd sends.
+/// The options of a request, as an arbitrary JSON object.
 pub(crate) type Options = Map<String, Value>;
 
-/// `IpamDriver.RequestPool`.
+/// The body of `IpamDriver.RequestPool`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct RequestPool {
-    /// One of the two spaces we name.
+    /// The name of the plugin's local or global address space.
     pub(crate) address_space: String,
-    /// The subnet asked for; empty = ours to choose.
+    /// The requested subnet; empty if the plugin is to choose.
     pub(crate) pool: String,
-    /// The part of it that addresses come from (`--ip-range`); may be empty.
+    /// The part of the subnet that addresses come from (`--ip-range`); may be empty.
     pub(crate) sub_pool: String,
-    /// Whether an IPv6 subnet is wanted.
+    /// True if an IPv6 subnet is requested.
     pub(crate) v6: bool,
 }
 
-/// `IpamDriver.ReleasePool`.
+/// The body of `IpamDriver.ReleasePool`.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct ReleasePool {
     #[serde(rename = "PoolID")]
     pub(crate) pool_id: String,
 }
 
-/// `IpamDriver.RequestAddress` and `IpamDriver.ReleaseAddress`.
+/// The body of `IpamDriver.RequestAddress` and `IpamDriver.ReleaseAddress`.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct RequestAddress {
     #[serde(rename = "PoolID")]
     pub(crate) pool_id: String,
-    /// The address meant, without a prefix length; empty = ours to choose.
+    /// The address, without a prefix length; empty if the plugin is to choose.
     #[serde(rename = "Address", default)]
     pub(crate) address: String,
     #[serde(rename = "Options", default, deserialize_with = "or_default")]
@@ -46,13 +46,13 @@ pub(crate) struct RequestAddress {
 }
 
 impl RequestAddress {
-    /// Whether the address is for the network's gateway and not for a container.
+    /// Returns whether the address is for the network's gateway and not for a container.
     pub(crate) fn is_gateway(&self) -> bool {
         self.options.get("RequestAddressType").and_then(Value::as_str) == Some("com.docker.network.gateway")
     }
 }
 
-/// `NetworkDriver.CreateNetwork`, and `AllocateNetwork`, which says the same.
+/// The body of `NetworkDriver.CreateNetwork`.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct CreateNetwork {
     #[serde(rename = "NetworkID")]
@@ -66,13 +66,13 @@ pub(crate) struct CreateNetwork {
 }
 
 impl CreateNetwork {
-    /// Its subnets, those of IPv4 first.
+    /// Returns the network's subnets, IPv4 before IPv6.
     pub(crate) fn subnets(&self) -> impl Iterator<Item = &IpamData> {
         self.ipv4.iter().chain(&self.ipv6)
     }
 }
 
-/// What the IPAM driver said of one subnet of a network.
+/// One subnet of a network, as its IPAM driver assigned it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct IpamData {
@@ -80,45 +80,45 @@ pub(crate) struct IpamData {
     pub(crate) pool: String,
 }
 
-/// Every call about a network and nothing else.
+/// The body of a request that only names a network, such as `NetworkDriver.DeleteNetwork`.
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct OfNetwork {
+pub(crate) struct NetworkRequest {
     #[serde(rename = "NetworkID")]
     pub(crate) network: String,
 }
 
-/// `NetworkDriver.CreateEndpoint`.
+/// The body of `NetworkDriver.CreateEndpoint`.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct CreateEndpoint {
     #[serde(rename = "NetworkID")]
     pub(crate) network: String,
     #[serde(rename = "EndpointID")]
     pub(crate) endpoint: String,
-    /// What dockerd has decided on already.
+    /// The addresses and MAC that dockerd has already chosen for the endpoint.
     #[serde(rename = "Interface", default, deserialize_with = "or_default")]
     pub(crate) interface: Interface,
 }
 
-/// An endpoint's addresses; empty = not decided.
+/// An endpoint's addresses. A field is empty if dockerd has not chosen a value.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct Interface {
-    /// With its prefix length.
+    /// The IPv4 address, with its prefix length.
     pub(crate) address: String,
-    /// With its prefix length.
+    /// The IPv6 address, with its prefix length.
     #[serde(rename = "AddressIPv6")]
     pub(crate) address_ipv6: String,
     pub(crate) mac_address: String,
 }
 
-/// `NetworkDriver.Join`, `Leave`, `DeleteEndpoint`.
+/// The body of `NetworkDriver.Join`, `Leave` and `DeleteEndpoint`.
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct OfEndpoint {
+pub(crate) struct EndpointRequest {
     #[serde(rename = "NetworkID")]
     pub(crate) network: String,
     #[serde(rename = "EndpointID")]
     pub(crate) endpoint: String,
-    /// Only of `Join`: the file that is the container's network namespace.
+    /// The path of the container's network namespace; sent only with `Join`.
     #[serde(rename = "SandboxKey", default, deserialize_with = "or_default")]
     pub(crate) sandbox: String,
 }

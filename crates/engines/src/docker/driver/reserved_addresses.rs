@@ -26,117 +26,128 @@ use super::pool::Pool;
 use super::{Plugin, PluginError};
 use crate::docker_client::Docker;
 
-/// The longest time between the request for an address and its interface; dockerd needs far less.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time for which an address stays set aside for the request that got it. dockerd creates the interface far sooner.
+const IN_FLIGHT_LIFETIME: Duration = Duration::from_secs(30);
 
-/// Whether Docker is running.
+/// The last known state of the Docker daemon.
 #[derive(Debug, Clone, Default)]
-pub(super) enum Daemon {
+pub(super) enum DockerStatus {
     /// Docker is not being monitored.
     #[default]
     Unknown,
-    /// It is not serving: it is down, or starting its containers.
-    Away,
-    /// It was up at the last check, but may be stopping.
-    There(Arc<Docker>),
+    /// Docker is not serving its API: it is down, or starting its containers.
+    Unavailable,
+    /// Docker was up at the last check, but may be stopping.
+    Running(Arc<Docker>),
 }
 
-/// The state of these addresses.
+/// The plugin's state for reusing the addresses that are kept for restarting containers.
 #[derive(Debug, Default)]
 pub(super) struct ReservedAddresses {
-    daemon: Mutex<Daemon>,
-    /// There may be addresses that nobody has.
-    left: AtomicBool,
-    /// Under which ids addresses are on their way to an interface, and since when.
-    underway: Mutex<BTreeMap<ContainerId, Instant>>,
-    /// Serialises searches for such addresses, so that one call does not miss an address that another is releasing.
-    turn: tokio::sync::Mutex<()>,
+    docker_status: Mutex<DockerStatus>,
+    /// True if the router may hold addresses that no interface has.
+    needs_scan: AtomicBool,
+    /// The records whose address is about to get an interface or be freed, with the time at which each was marked.
+    in_flight: Mutex<BTreeMap<ContainerId, Instant>>,
+    /// A lock that serialises scans for kept addresses, so that one call does not miss an address that another is
+    /// releasing.
+    scan_lock: tokio::sync::Mutex<()>,
 }
 
 impl ReservedAddresses {
-    /// Notes how Docker is.
-    pub(super) fn see(&self, seen: Daemon) {
-        if matches!(seen, Daemon::Away) {
+    /// Records the state of the Docker daemon. If it is unavailable, the next request scans for kept addresses.
+    pub(super) fn set_docker_status(&self, status: DockerStatus) {
+        if matches!(status, DockerStatus::Unavailable) {
             self.request_scan();
         }
-        if let Ok(mut daemon) = self.daemon.lock() {
-            *daemon = seen;
+        if let Ok(mut docker_status) = self.docker_status.lock() {
+            *docker_status = status;
         }
     }
 
-    /// Whether Docker ends, or starts its containers.
-    async fn docker_is_away(&self) -> bool {
-        let daemon = self.daemon.lock().map(|daemon| daemon.clone());
-        match daemon.unwrap_or_default() {
-            Daemon::Unknown => false,
-            Daemon::Away => true,
-            Daemon::There(docker) => !docker.is_open().await,
+    /// Returns whether Docker is shutting down, or is still starting its containers.
+    async fn is_docker_unavailable(&self) -> bool {
+        let docker_status = self.docker_status.lock().map(|docker_status| docker_status.clone());
+        match docker_status.unwrap_or_default() {
+            DockerStatus::Unknown => false,
+            DockerStatus::Unavailable => true,
+            DockerStatus::Running(docker) => !docker.is_open().await,
         }
     }
 
-    /// Takes an id whose address is to get an interface, or is to be freed; `false` if somebody has it.
-    pub(super) fn begin(&self, id: &ContainerId) -> bool {
-        let Ok(mut underway) = self.underway.lock() else {
+    /// Marks a record's address as about to get an interface or be freed. Returns false if it is already marked.
+    pub(super) fn mark_in_flight(&self, id: &ContainerId) -> bool {
+        let Ok(mut in_flight) = self.in_flight.lock() else {
             return false;
         };
-        underway.retain(|_, since| since.elapsed() < ATTACH_TIMEOUT);
-        let free = !underway.contains_key(id);
-        if free {
-            underway.insert(id.clone(), Instant::now());
+        in_flight.retain(|_, since| since.elapsed() < IN_FLIGHT_LIFETIME);
+        let is_free = !in_flight.contains_key(id);
+        if is_free {
+            in_flight.insert(id.clone(), Instant::now());
         }
-        free
+        is_free
     }
 
-    /// Has the next request look for addresses that nobody has.
+    /// Makes the next address request scan for held addresses that no interface has.
     pub(super) fn request_scan(&self) {
-        self.left.store(true, Ordering::Relaxed);
+        self.needs_scan.store(true, Ordering::Relaxed);
     }
 
-    fn end(&self, id: &ContainerId) {
-        if let Ok(mut underway) = self.underway.lock() {
-            underway.remove(id);
+    fn clear_in_flight(&self, id: &ContainerId) {
+        if let Ok(mut in_flight) = self.in_flight.lock() {
+            in_flight.remove(id);
         }
     }
 }
 
 impl Plugin {
-    /// Whether an address that dockerd gives back stays with its holder, for a container that comes again.
-    pub(super) async fn keeps(&self, router: &Client, holder: &ContainerId, addr: IpAddr) -> Result<bool, CallError> {
+    /// Decides whether an address that dockerd releases stays held for a restarting container, and returns true if so.
+    pub(super) async fn keep_if_needed(
+        &self,
+        router: &Client,
+        holder: &ContainerId,
+        addr: IpAddr,
+    ) -> Result<bool, CallError> {
         if Owner::of(holder.as_str()) != Owner::DockerAddress {
             return Ok(false);
         }
-        let kept = self.reserved_addresses.docker_is_away().await || router.endpoints().await?.is_fenced(addr);
+        let kept = self.reserved_addresses.is_docker_unavailable().await || router.endpoints().await?.is_fenced(addr);
         if kept {
             info!(%addr, "Docker released the address; it is kept for a container that restarts");
-            self.reserved_addresses.end(holder);
+            self.reserved_addresses.clear_in_flight(holder);
             self.reserved_addresses.request_scan();
         } else {
-            // Nobody comes back for it from here on.
-            self.reserved_addresses.begin(holder);
+            // Prevent a concurrent request from reclaiming the address while it is freed.
+            self.reserved_addresses.mark_in_flight(holder);
         }
         Ok(kept)
     }
 
-    /// An address of the pool that was kept: just the one that is wanted, or any.
+    /// Reuses a kept address of the pool: the `wanted` one, or any if none is specified.
     pub(super) async fn reclaim(&self, pool: &Pool, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, PluginError> {
-        let _turn = self.reserved_addresses.turn.lock().await;
-        if !self.reserved_addresses.left.swap(false, Ordering::Relaxed) {
+        let _scan_guard = self.reserved_addresses.scan_lock.lock().await;
+        if !self.reserved_addresses.needs_scan.swap(false, Ordering::Relaxed) {
             return Ok(None);
         }
         let router = self.router().await?;
         // The order matters: an interface created meanwhile belongs to an address not yet seen.
         let records = router.endpoints().await?;
         let used = addresses_in_use().await?;
-        let held = records.of(Owner::DockerAddress).flat_map(|one| one.addresses.iter().map(|cidr| (&one.id, *cidr)));
-        for (holder, cidr) in Vec::from_iter(held.filter(|(_, cidr)| !used.contains(&cidr.addr()))) {
+        let unused: Vec<_> = records
+            .of(Owner::DockerAddress)
+            .flat_map(|record| record.addresses.iter().map(|cidr| (&record.id, *cidr)))
+            .filter(|(_, cidr)| !used.contains(&cidr.addr()))
+            .collect();
+
+        for (holder, cidr) in unused {
             // There may be more such addresses.
             self.reserved_addresses.request_scan();
             let addr = cidr.addr();
             let fits = wanted.map_or(pool.range.contains(addr), |wanted| wanted == addr);
-            if !fits || !self.reserved_addresses.begin(holder) {
+            if !fits || !self.reserved_addresses.mark_in_flight(holder) {
                 continue;
             }
-            // It is its holder's already, so there is nothing to wait for; unless another host has it now.
+            // The record already holds the address, so this does not wait. It is refused if another host has it now.
             match reserve(router, holder, AddressSpec::Exact(cidr)).await {
                 Ok(_) => return Ok(Some(addr)),
                 Err(CallError::Refused { .. }) => {}

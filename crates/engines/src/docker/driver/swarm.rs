@@ -1,4 +1,4 @@
-//! What is different on the networks of a swarm, which its managers make for all its nodes.
+//! The plugin's behaviour on swarm networks, which a manager creates for all nodes.
 //!
 //! ```text
 //!   manager   RequestPool, RequestAddress (gateway), AllocateNetwork, RequestAddress for each task
@@ -11,18 +11,17 @@
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-/// For whom the plugin works, which Docker is told once.
+/// The mode of the plugin: local or swarm. Docker asks for it once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// For the daemon of this host, which makes networks of its own: a plugin of the first kind, found by
-    /// its socket.
+    /// The plugin serves the local networks of this host's daemon. It is a legacy plugin, found by its socket.
     Host,
-    /// For a swarm: Docker takes only a plugin that it runs itself.
+    /// The plugin serves a swarm. Docker accepts only a managed plugin for that.
     Swarm,
 }
 
 impl Role {
-    /// The scope of this driver's networks, as Docker names it.
+    /// Returns Docker's name for the scope of this driver's networks.
     pub(super) const fn scope(self) -> &'static str {
         match self {
             Self::Host => "local",
@@ -31,7 +30,7 @@ impl Role {
     }
 }
 
-/// `NetworkDriver.AllocateNetwork`, as far as it is ours.
+/// The part of a `NetworkDriver.AllocateNetwork` request that the plugin uses.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct AllocateNetwork {
@@ -39,10 +38,10 @@ pub(super) struct AllocateNetwork {
     options: Option<Map<String, Value>>,
 }
 
-/// A network costs nothing until a node makes it. What the user said must reach the nodes: all of them get these options
-/// in `CreateNetwork`, and no others.
-pub(super) fn allocate_network(asked: AllocateNetwork) -> Value {
-    let mut options = asked.options.unwrap_or_default();
+/// Handles `AllocateNetwork`, which allocates nothing. Returns the user's options, since the nodes receive exactly
+/// these in `CreateNetwork`.
+pub(super) fn allocate_network(request: AllocateNetwork) -> Value {
+    let mut options = request.options.unwrap_or_default();
     options.retain(|_, value| value.is_string());
     json!({ "Options": options })
 }

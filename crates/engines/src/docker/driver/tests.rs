@@ -1,4 +1,4 @@
-//! Calls as dockerd was seen to make them, in the order it makes them, again, and in other orders.
+//! Tests of the plugin with calls recorded from dockerd: in their usual order, repeated, and reordered.
 
 mod holding;
 
@@ -12,55 +12,53 @@ use weft_api::{Cidr, ContainerId};
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
-use super::reserved_addresses::Daemon;
+use super::reserved_addresses::DockerStatus;
 use super::*;
 use crate::testing::{FakeRouter, cidr, on_a_host};
 
 const NETWORK: &str = "e4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd";
 const ENDPOINT: &str = "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";
 
-/// dockerd, as far as a plugin knows it.
+/// A fake dockerd that calls the plugin directly.
 struct Dockerd(Plugin);
 
 impl Dockerd {
-    /// It has made one network some time before.
+    /// Creates a local daemon that already has one network.
     fn of(router: &FakeRouter) -> Self {
-        Self::made(router, Role::Host)
+        Self::created(router, Role::Host)
     }
 
-    /// On a node of a swarm.
+    /// Creates the daemon of a swarm node that already has one network.
     fn of_swarm(router: &FakeRouter) -> Self {
-        Self::made(router, Role::Swarm)
+        Self::created(router, Role::Swarm)
     }
 
-    fn made(router: &FakeRouter, role: Role) -> Self {
+    fn created(router: &FakeRouter, role: Role) -> Self {
         let user = super::network_options::user(NETWORK, role).unwrap();
-        let made = ((user, NetworkKey::Default), true);
-        router.books().users.extend([made]);
+        router.books().users.insert((user, NetworkKey::Default), true);
         Self(Plugin::new(router.client.clone(), role))
     }
 
     async fn call(&self, call: &str, body: Value) -> Value {
-        let (path, body) = (format!("/{call}"), body.to_string());
-        let answer = self.0.answer(&path, body.as_bytes()).await;
+        let answer = self.0.answer(&format!("/{call}"), body.to_string().as_bytes()).await;
         serde_json::from_slice(&answer.body).unwrap()
     }
 
-    /// A call that must succeed.
+    /// Makes a call that must succeed, and returns the response.
     async fn ok(&self, call: &str, body: Value) -> Value {
         let answer = self.call(call, body).await;
         assert!(answer.get("Err").is_none(), "{call}: {answer}");
         answer
     }
 
-    /// Why a call is refused, which stands where drivers of either kind have it.
+    /// Makes a call that must fail, and returns the error, which must be under the keys of both kinds of driver.
     async fn refused(&self, call: &str, body: Value) -> String {
         let answer = self.call(call, body).await;
         assert_eq!(answer["Err"], answer["Error"], "{call}: {answer}");
         answer["Err"].as_str().unwrap().to_owned()
     }
 
-    /// The id of a pool.
+    /// Requests a pool in the local address space and returns its id.
     async fn pool(&self, pool: &str, range: &str) -> String {
         self.pool_in("weftlocal", pool, range).await
     }
@@ -78,7 +76,7 @@ impl Dockerd {
         answer["Address"].as_str().unwrap().to_owned()
     }
 
-    /// Makes a network as `docker network create -d weft --ipam-driver weft` does; its pool's id.
+    /// Creates a network as `docker network create -d weft --ipam-driver weft` does, and returns its pool's id.
     async fn network(&self) -> String {
         let pool = self.pool("", "").await;
         self.ok("IpamDriver.RequestAddress", gateway(&pool, "")).await;
@@ -114,7 +112,7 @@ fn released(pool: &str, address: &str) -> Value {
     json!({ "PoolID": pool, "Address": address })
 }
 
-/// The addresses of containers whose records Docker's next report would leave out.
+/// Returns the held addresses whose records the next report to the router would leave out.
 async fn unneeded(router: &FakeRouter) -> Vec<Cidr> {
     let records = router.client.endpoints().await.unwrap();
     let used = addresses_in_use().await.unwrap();
@@ -123,13 +121,13 @@ async fn unneeded(router: &FakeRouter) -> Vec<Cidr> {
     others.flat_map(|record| record.addresses.clone()).collect()
 }
 
-/// The links a container's interface is made of.
-async fn ends() -> Vec<String> {
+/// Returns the names of all endpoints' veth ends in the host's namespace.
+async fn veth_names() -> Vec<String> {
     Netlink::new().unwrap().list_links("weftp").await.unwrap()
 }
 
 #[tokio::test]
-async fn dockerd_is_told_what_the_plugin_is() {
+async fn the_plugin_reports_its_capabilities_and_rejects_unknown_calls() {
     let dockerd = Dockerd::of(&FakeRouter::start());
     for (call, field) in [
         ("Plugin.Activate", "Implements"),
@@ -137,7 +135,7 @@ async fn dockerd_is_told_what_the_plugin_is() {
         ("IpamDriver.GetCapabilities", "RequiresRequestReplay"),
         ("IpamDriver.GetDefaultAddressSpaces", "LocalDefaultAddressSpace"),
     ] {
-        // These come without a body.
+        // dockerd sends these calls without a body.
         let answer = dockerd.0.answer(&format!("/{call}"), b"").await;
         let value: Value = serde_json::from_slice(&answer.body).unwrap();
         assert!(answer.status == 200 && value.get(field).is_some(), "{call}: {value}");
@@ -148,7 +146,7 @@ async fn dockerd_is_told_what_the_plugin_is() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
+fn a_container_gets_an_interface_an_address_and_a_route_to_the_resolver() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
@@ -157,8 +155,8 @@ fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
 
         let address = dockerd.address(&pool, "").await;
         assert_eq!(router.held(), [cidr(&address)]);
-        let made = dockerd.endpoint(&address).await;
-        assert_eq!(made["Interface"]["MacAddress"], "02:57:0a:20:00:01");
+        let created = dockerd.endpoint(&address).await;
+        assert_eq!(created["Interface"]["MacAddress"], "02:57:0a:20:00:01");
         let [binding] = &router.bindings()[..] else {
             panic!("{:?}", router.bindings());
         };
@@ -173,16 +171,16 @@ fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
             "Destination": "169.254.67.83/32", "RouteType": 1, "NextHop": "" })
         );
         assert_eq!(joined.get("Gateway"), None, "the gateway is Docker's own");
-        assert_eq!(ends().await, ["weftpgcb91aa370", "weftplcb91aa370"]);
-        // By this it is put back what the container loses.
-        let note = Netlink::new().unwrap().note("weftpgcb91aa370").await;
+        assert_eq!(veth_names().await, ["weftpgcb91aa370", "weftplcb91aa370"]);
+        // The alias records the configuration, so that it can be restored if the container loses it.
+        let alias = Netlink::new().unwrap().note("weftpgcb91aa370").await;
         let given = "10.32.0.1/16 multicast awaited dns=169.254.67.83 mtu=1376";
-        assert_eq!(note.unwrap().unwrap(), format!("weft: 02:57:0a:20:00:01 {given}"));
+        assert_eq!(alias.unwrap().unwrap(), format!("weft: 02:57:0a:20:00:01 {given}"));
 
         dockerd.ok("NetworkDriver.Leave", join()).await;
         dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
         dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.1")).await;
-        assert_eq!((router.held(), ends().await), (vec![], vec![]));
+        assert_eq!((router.held(), veth_names().await), (vec![], vec![]));
         assert_eq!(router.bindings(), []);
         dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.0")).await;
         dockerd.ok("IpamDriver.ReleasePool", json!({ "PoolID": pool })).await;
@@ -192,7 +190,7 @@ fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
 
 #[test]
 #[ignore = "needs root"]
-fn calls_may_come_twice_and_to_a_plugin_that_was_started_anew() {
+fn calls_are_idempotent_across_plugin_restarts() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let pool = Dockerd::of(&router).network().await;
@@ -202,23 +200,23 @@ fn calls_may_come_twice_and_to_a_plugin_that_was_started_anew() {
             dockerd.ok("NetworkDriver.CreateNetwork", network()).await;
             dockerd.endpoint(&address).await;
             dockerd.ok("NetworkDriver.Join", join()).await;
-            assert_eq!(ends().await.len(), 2);
+            assert_eq!(veth_names().await.len(), 2);
         }
         for _ in 0..2 {
-            // After a crash dockerd gives back what it remembers; there need not be a Leave.
+            // After a crash dockerd releases what it remembers, possibly without a Leave first.
             let dockerd = Dockerd::of(&router);
             dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
             dockerd.ok("NetworkDriver.Leave", join()).await;
             dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.1")).await;
             dockerd.ok("NetworkDriver.DeleteNetwork", json!({ "NetworkID": NETWORK })).await;
-            assert_eq!((router.held(), ends().await), (vec![], vec![]));
+            assert_eq!((router.held(), veth_names().await), (vec![], vec![]));
         }
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn what_cannot_be_put_right_is_refused_with_its_reason() {
+fn a_missing_interface_or_bridge_and_invalid_ids_are_refused() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
@@ -233,13 +231,13 @@ fn what_cannot_be_put_right_is_refused_with_its_reason() {
             let message = dockerd.refused("NetworkDriver.Join", body).await;
             assert!(message.contains("cannot be the id of an endpoint"), "{message}");
         }
-        assert_eq!(ends().await, [""; 0]);
+        assert_eq!(veth_names().await, [""; 0]);
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_network_is_the_one_its_options_and_subnet_say() {
+fn options_and_subnet_select_the_routers_network() {
     on_a_host(|| async {
         let links = Netlink::new().unwrap();
         links.add_bridge("weft-other").await.unwrap();
@@ -252,10 +250,10 @@ fn a_network_is_the_one_its_options_and_subnet_say() {
             let dockerd = Dockerd::of(&router);
             router.books().users.clear();
             let pool = dockerd.pool(subnet, "").await;
-            let mut made = network();
-            made["IPv4Data"][0]["Pool"] = subnet.into();
-            made["Options"]["com.docker.network.generic"] = options;
-            dockerd.ok("NetworkDriver.CreateNetwork", made).await;
+            let mut created = network();
+            created["IPv4Data"][0]["Pool"] = subnet.into();
+            created["Options"]["com.docker.network.generic"] = options;
+            dockerd.ok("NetworkDriver.CreateNetwork", created).await;
             let keys: Vec<_> = router.books().users.keys().map(|(_, key)| key.to_string()).collect();
             assert_eq!(keys, [key]);
             dockerd.endpoint(&dockerd.address(&pool, "").await).await;
@@ -266,7 +264,7 @@ fn a_network_is_the_one_its_options_and_subnet_say() {
             dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
             dockerd.ok("NetworkDriver.DeleteNetwork", join()).await;
             assert!(router.books().users.is_empty());
-            // It must not come up on another network.
+            // The container must not come up on another network.
             let message = dockerd.refused("NetworkDriver.Join", join()).await;
             assert!(message.contains("no interface") || message.contains("does not know"), "{message}");
         }
@@ -280,8 +278,8 @@ async fn the_default_network_is_known_by_its_ipv6_subnet_too() {
     let dockerd = Dockerd::of(&router);
     router.books().users.clear();
     let data = json!([{ "AddressSpace": "weftlocal", "Pool": "fd57:1::/64" }]);
-    let made = json!({ "NetworkID": NETWORK, "IPv4Data": null, "IPv6Data": data });
-    dockerd.ok("NetworkDriver.CreateNetwork", made).await;
+    let created = json!({ "NetworkID": NETWORK, "IPv4Data": null, "IPv6Data": data });
+    dockerd.ok("NetworkDriver.CreateNetwork", created).await;
     let books = router.books();
     let keys: Vec<_> = books.users.keys().map(|(_, key)| key).collect();
     assert_eq!(keys, [&NetworkKey::Default]);
@@ -296,19 +294,19 @@ async fn options_that_cannot_be_met_are_refused_and_multicast_may_be_left_out() 
         (json!({ "weft.colour": "blue" }), "weft.colour"),
         (json!({ "weft.network": "a b" }), "cannot be the name"),
     ] {
-        let mut made = network();
-        made["Options"]["com.docker.network.generic"] = options;
-        let message = dockerd.refused("NetworkDriver.CreateNetwork", made).await;
+        let mut created = network();
+        created["Options"]["com.docker.network.generic"] = options;
+        let message = dockerd.refused("NetworkDriver.CreateNetwork", created).await;
         assert!(message.contains(why), "{message}");
     }
-    let mut made = network();
-    made["Options"]["com.docker.network.generic"] = json!({ "weft.multicast": "false" });
-    dockerd.ok("NetworkDriver.CreateNetwork", made).await;
+    let mut created = network();
+    created["Options"]["com.docker.network.generic"] = json!({ "weft.multicast": "false" });
+    dockerd.ok("NetworkDriver.CreateNetwork", created).await;
     assert_eq!(router.books().users.values().collect::<Vec<_>>(), [&false]);
 }
 
 #[tokio::test]
-async fn an_address_that_was_chosen_is_had_once() {
+async fn a_requested_address_is_given_to_only_one_container() {
     let router = FakeRouter::start();
     let dockerd = Dockerd::of(&router);
     let pool = dockerd.network().await;
@@ -324,16 +322,17 @@ async fn an_address_that_was_chosen_is_had_once() {
 }
 
 #[tokio::test]
-async fn addresses_set_aside_on_one_host_may_be_set_aside_on_the_next() {
+async fn gateway_and_auxiliary_addresses_can_be_reserved_on_several_hosts() {
     let router = FakeRouter::start();
-    let (one, other) = (Dockerd::of(&router), Dockerd::of(&router));
+    let one = Dockerd::of(&router);
+    let other = Dockerd::of(&router);
     for dockerd in [&one, &other] {
         let pool = dockerd.pool("10.32.0.0/16", "10.32.4.0/24").await;
         let chosen = gateway(&pool, "10.32.255.254");
         dockerd.ok("IpamDriver.RequestAddress", chosen).await;
         assert_eq!(dockerd.address(&pool, "10.32.9.9").await, "10.32.9.9/16");
         dockerd.ok("NetworkDriver.CreateNetwork", network()).await;
-        // From here on it would be a container's.
+        // Once the network exists, a request for this address is for a container.
         let message = dockerd.refused("IpamDriver.RequestAddress", released(&pool, "10.32.9.9"));
         assert_eq!(message.await, "weft: ip:10.32.9.9/16: another container has it");
         assert!(dockerd.address(&pool, "").await.starts_with("10.32.4."));
@@ -341,7 +340,7 @@ async fn addresses_set_aside_on_one_host_may_be_set_aside_on_the_next() {
 }
 
 #[tokio::test]
-async fn ipv6_addresses_are_held_like_others() {
+async fn ipv6_addresses_are_allocated_claimed_and_released() {
     let router = FakeRouter::start();
     let dockerd = Dockerd::of(&router);
     let pool = dockerd.pool("fd57:1::/64", "fd57:1::8000:0:0:0/66").await;
@@ -349,28 +348,27 @@ async fn ipv6_addresses_are_held_like_others() {
     assert_eq!(given, "fd57:1::8000:0:0:1/64");
     dockerd.ok("NetworkDriver.CreateNetwork", network()).await;
     assert_eq!(dockerd.address(&pool, "fd57:1::7").await, "fd57:1::7/64");
-    let held = || router.held().len();
-    assert_eq!(held(), 2);
+    assert_eq!(router.held().len(), 2);
     for addr in ["fd57:1::7", "fd57:1::8000:0:0:1", "fd57:1::"] {
         dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, addr)).await;
     }
-    assert_eq!(held(), 0);
+    assert_eq!(router.held().len(), 0);
 }
 
 #[tokio::test]
-async fn an_ipv6_network_without_a_subnet_has_the_routers_if_there_is_one() {
+async fn an_ipv6_network_without_a_subnet_needs_a_default_ipv6_subnet() {
     let router = FakeRouter::start();
     let dockerd = Dockerd::of(&router);
     let body = || json!({ "AddressSpace": "weftlocal", "V6": true });
     let message = dockerd.refused("IpamDriver.RequestPool", body()).await;
     assert!(message.contains("--ipalloc-range"), "{message}");
     router.books().network.default_subnet6 = Some(cidr("fd57:1::/64"));
-    let made = dockerd.ok("IpamDriver.RequestPool", body()).await;
-    assert_eq!(made["Pool"], "fd57:1::/64");
+    let created = dockerd.ok("IpamDriver.RequestPool", body()).await;
+    assert_eq!(created["Pool"], "fd57:1::/64");
 }
 
 #[tokio::test]
-async fn a_network_with_dockers_own_addresses_is_refused() {
+async fn a_local_network_with_dockers_own_ipam_is_refused() {
     let router = FakeRouter::start();
     let dockerd = Dockerd::of(&router);
     let data = json!({ "AddressSpace": "LocalDefault", "Pool": "172.19.0.0/16" });
@@ -398,7 +396,7 @@ async fn a_swarm_may_assign_the_addresses_of_a_separate_network_outside_the_rang
 }
 
 #[tokio::test]
-async fn without_a_router_the_reason_is_said_and_what_needs_none_is_done() {
+async fn without_a_router_only_calls_that_need_it_fail() {
     let folder = TempDir::new().unwrap();
     let client = Client::new(folder.path().join("weft.sock"));
     let dockerd = Dockerd(Plugin::new(client, Role::Host));
@@ -442,19 +440,19 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
 }
 
 #[tokio::test]
-async fn a_router_that_answers_again_is_asked_as_before() {
+async fn a_router_that_responds_again_clears_the_timeout_state() {
     let router = FakeRouter::start();
     let dockerd = Dockerd::of(&router);
-    dockerd.0.silent.store(true, Ordering::Relaxed);
+    dockerd.0.router_timed_out.store(true, Ordering::Relaxed);
     dockerd.network().await;
-    assert!(!dockerd.0.silent.load(Ordering::Relaxed));
+    assert!(!dockerd.0.router_timed_out.load(Ordering::Relaxed));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn no_body_panics(call in 0_usize..6, body in "[{}\\[\\]\":,a-zA-Z0-9]{0,60}") {
+    fn arbitrary_request_bodies_never_panic(call in 0_usize..6, body in "[{}\\[\\]\":,a-zA-Z0-9]{0,60}") {
         let calls = ["IpamDriver.RequestPool", "IpamDriver.RequestAddress", "IpamDriver.ReleaseAddress",
             "NetworkDriver.CreateNetwork", "NetworkDriver.CreateEndpoint", "NetworkDriver.Join"];
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,5 +1,5 @@
-//! The plugin's part of following Docker: the network `weft`, the router's list of Docker's networks, and the addresses
-//! that a swarm's manager has asked for.
+//! Keeps three things in step with Docker: the network `weft`, the router's list of Docker's networks, and the
+//! addresses that a swarm's manager has requested.
 //!
 //! Docker's events trigger a check of the network, and everything is checked periodically. Missed events do not matter,
 //! since each check reconciles the state.
@@ -14,38 +14,38 @@ use tracing::{debug, info};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
 use weft_api::{Client, ContainerId};
 
-use super::docker_network::{passes, reconcile_network};
-use super::reserved_addresses::Daemon;
+use super::docker_network::{is_transient, reconcile_network};
+use super::reserved_addresses::DockerStatus;
 use super::{Plugin, is_our_driver, known};
 use crate::docker_client::{Docker, DockerError};
 
-/// weft's own call: returns once Docker's network has been checked and, if possible, created.
+/// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created.
 pub const READY: &str = "Weft.Ready";
-/// How often everything is looked at.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between periodic checks of Docker's networks and the swarm's addresses.
+const NETWORK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The retry delay if Docker or the router was down.
-const RETRY: Duration = Duration::from_secs(2);
+const DOCKER_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The shortest time between two checks.
-const MIN_INTERVAL: Duration = Duration::from_millis(100);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Checks of Docker's network: requests for one, and how many have finished.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
-    wanted: Notify,
-    done: watch::Sender<u64>,
+pub(super) struct NetworkChecks {
+    requested: Notify,
+    finished: watch::Sender<u64>,
 }
 
-impl Checks {
-    /// Waits until Docker's network is there, or is known not to come.
+impl NetworkChecks {
+    /// Requests a check, and waits until Docker's network exists or is known not to be coming.
     pub(super) async fn ready(&self) {
-        let mut done = self.done.subscribe();
-        self.wanted.notify_one();
+        let mut finished = self.finished.subscribe();
+        self.requested.notify_one();
         // The sender lives as long as we do.
-        let _ = done.changed().await;
+        let _ = finished.changed().await;
     }
 }
 
-/// Looks after Docker's networks while Docker runs.
+/// The task that reconciles Docker's networks while Docker runs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Upkeep<'a> {
     pub(crate) plugin: &'a Plugin,
@@ -54,51 +54,54 @@ pub(crate) struct Upkeep<'a> {
 }
 
 impl<'a> Upkeep<'a> {
-    /// The plugin's client of the router.
+    /// Returns the plugin's client for the router.
     pub(crate) fn router(self) -> &'a Client {
         &self.plugin.router
     }
 
-    /// Docker has announced that a network came or went.
+    /// Requests a check, after Docker has announced that a network was created or removed.
     pub(crate) fn handle_network_event(self) {
-        self.plugin.checks.wanted.notify_one();
+        self.plugin.checks.requested.notify_one();
     }
 
-    /// Docker does not serve its API: it is down, or starts its containers.
+    /// Records that Docker is not serving its API: it is down, or starting its containers.
     pub(crate) fn handle_docker_away(self) {
-        self.plugin.reserved_addresses.see(Daemon::Away);
+        self.plugin.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
     }
 
-    /// Waits until Docker is worth another try after this error.
+    /// Waits before the next attempt to reach Docker. If Docker is absent or remote, releases the callers of [`READY`].
     pub(crate) async fn wait_for_docker(self, error: &anyhow::Error) {
         if let Some(DockerError::Absent { .. } | DockerError::Remote(_)) = error.downcast_ref() {
-            self.plugin.checks.done.send_modify(|done| *done += 1);
+            self.plugin.checks.finished.send_modify(|count| *count += 1);
         }
-        let _ = timeout(RETRY, self.plugin.checks.wanted.notified()).await;
+        let _ = timeout(DOCKER_RETRY_DELAY, self.plugin.checks.requested.notified()).await;
     }
 
-    /// Checks at once, on request and periodically, for as long as the caller polls it.
+    /// Checks Docker's networks at once, on request and periodically. Never returns.
     pub(crate) async fn reconcile_forever(self, docker: &Arc<Docker>) -> anyhow::Error {
-        self.plugin.reserved_addresses.see(Daemon::There(Arc::clone(docker)));
+        self.plugin.reserved_addresses.set_docker_status(DockerStatus::Running(Arc::clone(docker)));
         let mut last_logged = String::new();
         let mut next_report = Instant::now();
         loop {
             let is_settled = self.check_network(docker, &mut last_logged).await;
             if is_settled {
-                self.plugin.checks.done.send_modify(|done| *done += 1);
+                self.plugin.checks.finished.send_modify(|count| *count += 1);
             }
             if next_report <= Instant::now() {
-                let reported = self.report(docker).await;
-                let reported = reported.inspect_err(|error| debug!(%error, "Docker's networks cannot be checked"));
-                next_report = Instant::now() + if reported.is_ok() { CHECK_INTERVAL } else { RETRY };
+                let reported = self
+                    .report(docker)
+                    .await
+                    .inspect_err(|error| debug!(%error, "Docker's networks cannot be checked"));
+                next_report =
+                    Instant::now() + if reported.is_ok() { NETWORK_CHECK_INTERVAL } else { DOCKER_RETRY_DELAY };
             }
-            let until = if is_settled { next_report - Instant::now() } else { RETRY };
-            sleep(MIN_INTERVAL).await;
-            let _ = timeout(until, self.plugin.checks.wanted.notified()).await;
+            let delay = if is_settled { next_report - Instant::now() } else { DOCKER_RETRY_DELAY };
+            sleep(MIN_CHECK_INTERVAL).await;
+            let _ = timeout(delay, self.plugin.checks.requested.notified()).await;
         }
     }
 
-    /// Makes Docker's network if it is missing; returns whether there is nothing to wait for.
+    /// Creates Docker's network if it is missing. Returns false after a transient error, when a retry is worthwhile.
     async fn check_network(self, docker: &Docker, last_logged: &mut String) -> bool {
         let Some(name) = self.docker_network else {
             return true;
@@ -112,16 +115,16 @@ impl<'a> Upkeep<'a> {
             info!(why, "Docker's network {name} is not maintained for now");
             *last_logged = why;
         }
-        !passes(&error)
+        !is_transient(&error)
     }
 
-    /// Tells the router which networks Docker has, and which addresses its swarm.
+    /// Reports Docker's networks and the addresses that its swarm uses to the router.
     async fn report(self, docker: &Docker) -> anyhow::Result<()> {
         let mut report = Sync::new([Owner::DockerNetwork, Owner::SwarmAddress]);
         report.running = known::register_all(docker, self.router()).await?;
         let records = self.router().endpoints().await?;
         if records.of(Owner::SwarmAddress).next().is_some() {
-            // A node that is no manager any more cannot tell.
+            // A node that is no longer a manager cannot list the swarm's addresses.
             let swarm = docker.swarm_addresses(is_our_driver).await.unwrap_or_default();
             report.running.extend(needed(&records, Owner::SwarmAddress, |addr| !swarm.is_unused(addr)));
         }
@@ -130,11 +133,12 @@ impl<'a> Upkeep<'a> {
     }
 }
 
-/// The records of this owner with an address that is in use, or that a container may have to reclaim because no other
-/// can be had.
+/// Returns the ids of this owner's records that must be kept: those with an address that is in use, or that a container
+/// may have to reclaim because no other can be allocated.
 pub(crate) fn needed(records: &Endpoints, owner: Owner, is_used: impl Fn(IpAddr) -> bool) -> Vec<ContainerId> {
-    let needed = records
+    records
         .of(owner)
-        .filter(|record| record.addresses.iter().any(|cidr| is_used(cidr.addr()) || records.is_fenced(cidr.addr())));
-    needed.map(|record| record.id.clone()).collect()
+        .filter(|record| record.addresses.iter().any(|cidr| is_used(cidr.addr()) || records.is_fenced(cidr.addr())))
+        .map(|record| record.id.clone())
+        .collect()
 }

@@ -1,4 +1,4 @@
-//! Creating a container: the one request that is changed.
+//! Rewrites requests that create a container, and responses that inspect one.
 //!
 //! The body stays a JSON value, and only `HostConfig.Runtime`, `Dns` and `DnsSearch` are set, each only if the caller
 //! left it unset. Keys are matched case-insensitively, as in dockerd (Go's JSON). A body we do not understand is left
@@ -16,7 +16,7 @@ use weft_api::types::Network;
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full, is_runc};
 use crate::docker::driver::is_our_driver;
-use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, refuses, wanted_cidr};
+use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, opts_out, wanted_cidr};
 use crate::docker::runtime::resolv_conf::{self, search_domains};
 use crate::docker_client::model;
 use crate::take_object;
@@ -24,27 +24,29 @@ use crate::take_object;
 impl Proxy {
     pub(super) async fn create(&self, request: Request<Incoming>) -> Result<Response<Body>, ProxyError> {
         let (parts, body) = request.into_parts();
-        let body = Limited::new(body, MAX_BODY).collect().await.map_err(|_| ProxyError::TooLong)?.to_bytes();
-        let Some(mut container) = Container::parse(&body) else {
-            return self.pass(with_body(&parts, body.to_vec())).await;
+        let body = Limited::new(body, MAX_CREATE_BODY_LEN).collect().await.map_err(|_| ProxyError::TooLong)?.to_bytes();
+        let Some(mut container) = CreateRequest::parse(&body) else {
+            return self.forward(with_body(&parts, body.to_vec())).await;
         };
         if self.options.only_asked && container.wanted_cidr().is_none() {
-            return self.pass(with_body(&parts, body.to_vec())).await;
+            return self.forward(with_body(&parts, body.to_vec())).await;
         }
-        match self.share(&container).await? {
-            Share::Nothing => return self.pass(with_body(&parts, body.to_vec())).await,
-            Share::Names => {
-                self.name(&mut container).await;
-                return self.pass(with_body(&parts, container.emit())).await;
+        match self.additions_for(&container).await? {
+            Additions::Nothing => return self.forward(with_body(&parts, body.to_vec())).await,
+            Additions::Resolver => {
+                self.set_resolver_if_available(&mut container).await;
+                return self.forward(with_body(&parts, container.emit())).await;
             }
-            Share::All => {}
+            Additions::RuntimeAndResolver => {}
         }
+
         let network = self.router.network().await.map_err(ProxyError::Router)?;
         self.set_resolver(&mut container, &network);
-        let asked_for_it = !container.set_runtime();
-        container.overrule_image();
+        let caller_chose_runtime = !container.set_runtime();
+        container.override_image_variables();
         self.apply_options(&mut container, parts.uri.query(), &network);
-        if !asked_for_it {
+
+        if !caller_chose_runtime {
             let default = self.daemon.default_runtime().await?;
             if !is_runc(&default) {
                 let warning = format!(
@@ -53,49 +55,50 @@ impl Proxy {
                 return self.create_marked(&parts, container, &warning).await;
             }
         }
-        let answer = self.pass(with_body(&parts, container.emit())).await?;
-        if asked_for_it || answer.status() != StatusCode::BAD_REQUEST {
-            return Ok(answer);
+
+        let response = self.forward(with_body(&parts, container.emit())).await?;
+        if caller_chose_runtime || response.status() != StatusCode::BAD_REQUEST {
+            return Ok(response);
         }
-        self.without_runtime(&parts, container, answer).await
+        self.retry_without_runtime(&parts, container, response).await
     }
 
-    /// What weft must add to a container.
-    async fn share(&self, container: &Container) -> Result<Share, ProxyError> {
-        let network = match container.to_attach() {
-            Attach::No => return Ok(Share::Nothing),
-            Attach::Yes => return Ok(Share::All),
+    /// Decides what weft must add to a new container.
+    async fn additions_for(&self, container: &CreateRequest) -> Result<Additions, ProxyError> {
+        let network = match container.should_attach() {
+            Attach::No => return Ok(Additions::Nothing),
+            Attach::Yes => return Ok(Additions::RuntimeAndResolver),
             Attach::UnlessOnPlugin(network) => network,
         };
-        // A name may hold what a path may not.
+        // A network name may contain characters that are not safe in a URL path.
         let Some(segment) = as_segment(network) else {
-            return Ok(Share::All);
+            return Ok(Additions::RuntimeAndResolver);
         };
         let path = format!("/networks/{segment}");
         match self.look_up::<model::Network>(&path).await? {
-            Some(found) if is_our_driver(&found.driver) => Ok(Share::Names),
-            Some(_) | None => Ok(Share::All),
+            Some(found) if is_our_driver(&found.driver) => Ok(Additions::Resolver),
+            Some(_) | None => Ok(Additions::RuntimeAndResolver),
         }
     }
 
-    /// Has Docker's own resolver, which the container asks, ask weft's. A container that Docker puts on the
-    /// network works without it too, so it is made without it if there is no router.
-    async fn name(&self, container: &mut Container) {
+    /// Points Docker's embedded resolver at weft's for this container. A container that the plugin attaches works
+    /// without that too, so the lack of a router is only logged.
+    async fn set_resolver_if_available(&self, container: &mut CreateRequest) {
         match self.router.network().await {
             Ok(network) => self.set_resolver(container, &network),
             Err(error) => tracing::info!(%error, "a container will not find names of other hosts"),
         }
     }
 
-    /// Applies the options that hold for all containers.
-    fn apply_options(&self, container: &mut Container, query: Option<&str>, network: &Network) {
+    /// Applies the proxy's options, which hold for all containers.
+    fn apply_options(&self, container: &mut CreateRequest, query: Option<&str>, network: &Network) {
         let options = &self.options;
-        for (asked, name) in [
+        for (is_set, name) in [
             (options.no_multicast_route, NO_MULTICAST_ROUTE),
             (options.no_rewrite_hosts, NO_REWRITE_HOSTS),
             (options.without_dns, WITHOUT_DNS),
         ] {
-            if asked {
+            if is_set {
                 container.add_variable(name, "1");
             }
         }
@@ -103,32 +106,35 @@ impl Proxy {
             let mut parts = query.unwrap_or_default().split('&');
             let name = parts.find_map(|part| part.strip_prefix("name="));
             let domain = domain.trim_end_matches('.');
-            let made = names.of(name.unwrap_or_default(), container.find("Labels"), domain);
-            container.set_host_name(made.as_deref(), domain);
+            let host_name = names.of(name.unwrap_or_default(), container.find("Labels"), domain);
+            container.set_host_name(host_name.as_deref(), domain);
         }
     }
 
     /// Shows a container's address on the network in place of Docker's.
     pub(super) async fn inspect(&self, request: Request<Incoming>) -> Result<Response<Body>, ProxyError> {
-        let answer = self.pass(request.map(BodyExt::boxed)).await?;
-        if !answer.status().is_success() {
-            return Ok(answer);
+        let response = self.forward(request.map(BodyExt::boxed)).await?;
+        if !response.status().is_success() {
+            return Ok(response);
         }
-        // Without a router it has Docker's alone.
+        // Without a router, the response keeps Docker's address.
         let records = self.router.endpoints().await.ok();
-        let show = |found: &mut Value| {
-            let id = found["Id"].as_str().and_then(|id| ContainerId::new(id).ok());
-            let endpoint = records.as_ref().zip(id).and_then(|(records, id)| records.get(&id));
-            if let Some((endpoint, cidr)) = endpoint.and_then(|endpoint| Some((endpoint, *endpoint.addresses.first()?)))
-            {
-                let interface = endpoint.interfaces.iter().find(|one| one.addresses.contains(&cidr.addr()));
-                show_address(found, cidr, interface.map(|interface| interface.mac));
+        edit_json_response(response, |inspected| {
+            let Some(id) = inspected["Id"].as_str().and_then(|id| ContainerId::new(id).ok()) else {
+                return;
+            };
+            let Some(endpoint) = records.as_ref().and_then(|records| records.get(&id)) else {
+                return;
+            };
+            if let Some(&cidr) = endpoint.addresses.first() {
+                let interface = endpoint.interfaces.iter().find(|interface| interface.addresses.contains(&cidr.addr()));
+                show_address(inspected, cidr, interface.map(|interface| interface.mac));
             }
-        };
-        changed(answer, show).await
+        })
+        .await
     }
 
-    fn set_resolver(&self, container: &mut Container, network: &Network) {
+    fn set_resolver(&self, container: &mut CreateRequest, network: &Network) {
         if self.options.without_dns {
             return;
         }
@@ -136,19 +142,19 @@ impl Proxy {
         container.set_resolver(network, &search_domains(&host));
     }
 
-    /// Creates the container again without our runtime, if the daemon refused it for not knowing that.
-    async fn without_runtime(
+    /// Creates the container again without weft's runtime, if dockerd refused it because it does not know that runtime.
+    async fn retry_without_runtime(
         &self,
         parts: &Parts,
-        container: Container,
-        answer: Response<Body>,
+        container: CreateRequest,
+        response: Response<Body>,
     ) -> Result<Response<Body>, ProxyError> {
-        let (head, body) = answer.into_parts();
-        let response = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
-        if !is_unknown_runtime(&response) {
-            return Ok(Response::from_parts(head, full(response)));
+        let (head, body) = response.into_parts();
+        let bytes = body.collect().await.map_err(ProxyError::ResponseInterrupted)?.to_bytes();
+        if !is_unknown_runtime(&bytes) {
+            return Ok(Response::from_parts(head, full(bytes)));
         }
-        self.create_marked(parts, container, NO_RUNTIME).await
+        self.create_marked(parts, container, UNKNOWN_RUNTIME_WARNING).await
     }
 
     /// Creates a container with the daemon's default runtime, marked to be attached when it is started, and warns the
@@ -156,37 +162,41 @@ impl Proxy {
     async fn create_marked(
         &self,
         parts: &Parts,
-        mut container: Container,
+        mut container: CreateRequest,
         warning: &str,
     ) -> Result<Response<Body>, ProxyError> {
         container.mark();
-        let answer = self.pass(with_body(parts, container.emit())).await?;
-        if !answer.status().is_success() {
-            return Ok(answer);
+        let response = self.forward(with_body(parts, container.emit())).await?;
+        if !response.status().is_success() {
+            return Ok(response);
         }
-        let warn = |created: &mut Value| {
+        edit_json_response(response, |created| {
             let mut warnings = created["Warnings"].as_array().cloned().unwrap_or_default();
             warnings.push(json!(warning));
             created["Warnings"] = Value::Array(warnings);
-        };
-        changed(answer, warn).await
+        })
+        .await
     }
 }
 
-/// An answer of Docker's with another content. It is an object.
-async fn changed(answer: Response<Body>, change: impl FnOnce(&mut Value)) -> Result<Response<Body>, ProxyError> {
-    let (mut head, body) = answer.into_parts();
-    let response = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
-    let response: Map<_, _> = serde_json::from_slice(&response).map_err(ProxyError::Answer)?;
-    let mut content = Value::Object(response);
+/// Applies `change` to the JSON object in a response from dockerd, and corrects the response's length.
+async fn edit_json_response(
+    response: Response<Body>,
+    change: impl FnOnce(&mut Value),
+) -> Result<Response<Body>, ProxyError> {
+    let (mut head, body) = response.into_parts();
+    let bytes = body.collect().await.map_err(ProxyError::ResponseInterrupted)?.to_bytes();
+    let object: Map<_, _> = serde_json::from_slice(&bytes).map_err(ProxyError::InvalidResponse)?;
+    let mut content = Value::Object(object);
     change(&mut content);
-    let text = content.to_string();
+
+    let json = content.to_string();
     head.headers.remove(TRANSFER_ENCODING);
-    head.headers.insert(CONTENT_LENGTH, HeaderValue::from(text.len()));
-    Ok(Response::from_parts(head, full(text)))
+    head.headers.insert(CONTENT_LENGTH, HeaderValue::from(json.len()));
+    Ok(Response::from_parts(head, full(json)))
 }
 
-/// The request again, with another body.
+/// Builds a request with the given head and a new body.
 fn with_body(parts: &Parts, body: Vec<u8>) -> Request<Body> {
     let mut request = Request::new(full(Vec::new()));
     *request.method_mut() = parts.method.clone();
@@ -199,41 +209,42 @@ fn with_body(parts: &Parts, body: Vec<u8>) -> Request<Body> {
     request.map(|_| full(body))
 }
 
-/// Docker says this in one of two ways, before and since version 23.
+/// Returns whether dockerd's error says that it does not know the runtime. The wording changed in version 23.
 fn is_unknown_runtime(response: &[u8]) -> bool {
     let response = String::from_utf8_lossy(response);
     response.contains("nknown runtime") || response.contains("unknown or invalid runtime")
 }
 
+/// Returns `name` if it can be used as a segment of a URL path without escaping.
 fn as_segment(name: &str) -> Option<&str> {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-');
-    (!name.is_empty() && name.bytes().all(plain)).then_some(name)
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'));
+    if is_plain && !name.is_empty() { Some(name) } else { None }
 }
 
 /// The body of a request to create a container.
 #[derive(Debug, Clone)]
-struct Container(Map<String, Value>);
+struct CreateRequest(Map<String, Value>);
 
-/// What weft adds to a new container.
+/// The settings that the proxy adds to a new container.
 #[derive(Debug, PartialEq, Eq)]
-enum Share {
+enum Additions {
     Nothing,
-    /// The resolver: Docker puts it on the network, by weft's plugin.
-    Names,
-    /// The runtime, and the resolver.
-    All,
+    /// Only the resolver, because weft's Docker plugin attaches the container.
+    Resolver,
+    /// Both weft's runtime and its resolver.
+    RuntimeAndResolver,
 }
 
-/// Whether a container is to be on the network.
+/// The decision whether the proxy attaches a container.
 #[derive(Debug, PartialEq, Eq)]
 enum Attach<'a> {
     Yes,
     No,
-    /// Yes, if this network of Docker's is not our plugin's, which attaches by itself.
+    /// Attach the container unless this Docker network belongs to weft's plugin, which attaches by itself.
     UnlessOnPlugin(&'a str),
 }
 
-impl Container {
+impl CreateRequest {
     fn parse(body: &[u8]) -> Option<Self> {
         serde_json::from_slice(body).ok().map(Self)
     }
@@ -242,20 +253,20 @@ impl Container {
         Value::Object(self.0.clone()).to_string().into_bytes()
     }
 
-    /// The addresses that its environment asks for.
+    /// Returns the value of `WEFT_CIDR`, or else `WEAVE_CIDR`, in the request's environment.
     fn wanted_cidr(&self) -> Option<&str> {
         let env = self.find("Env").and_then(Value::as_array);
         wanted_cidr(env.into_iter().flatten().filter_map(Value::as_str))
     }
 
-    fn to_attach(&self) -> Attach<'_> {
-        if refuses(self.wanted_cidr()) {
+    fn should_attach(&self) -> Attach<'_> {
+        if opts_out(self.wanted_cidr()) {
             return Attach::No;
         }
-        if !matches!(self.text("Runtime"), "" | RUNTIME) {
+        if !matches!(self.host_config_str("Runtime"), "" | RUNTIME) {
             return Attach::No;
         }
-        match self.text("NetworkMode") {
+        match self.host_config_str("NetworkMode") {
             "" | "default" | "bridge" | "none" => Attach::Yes,
             "host" => Attach::No,
             shared if shared.starts_with("container:") => Attach::No,
@@ -263,27 +274,24 @@ impl Container {
         }
     }
 
-    /// Sets the runtime; whether it was not set already.
+    /// Sets the runtime to weft's. Returns true if the caller had not set one.
     fn set_runtime(&mut self) -> bool {
-        let fresh = self.text("Runtime").is_empty();
+        let was_unset = self.host_config_str("Runtime").is_empty();
         self.set_in_host_config("Runtime", json!(RUNTIME));
-        fresh
+        was_unset
     }
 
-    /// Sets a variable that the caller did not set.
+    /// Adds an environment variable, unless the caller set it.
     fn add_variable(&mut self, name: &str, value: &str) {
         let mut env = self.find("Env").and_then(Value::as_array).cloned().unwrap_or_default();
-        let sets = |entry: &Value| {
-            let entry = entry.as_str().unwrap_or_default();
-            entry.split('=').next() == Some(name)
-        };
-        if !env.iter().any(sets) {
+        let is_present = env.iter().any(|entry| entry.as_str().unwrap_or_default().split('=').next() == Some(name));
+        if !is_present {
             env.push(json!(format!("{name}={value}")));
         }
         self.set("Env", json!(env));
     }
 
-    /// Gives it a host name, unless the caller did.
+    /// Sets the container's host name and domain, unless the caller set a host name.
     fn set_host_name(&mut self, name: Option<&str>, domain: &str) {
         let chosen = self.find("Hostname").and_then(Value::as_str);
         if let (Some(name), None | Some("")) = (name, chosen) {
@@ -293,13 +301,13 @@ impl Container {
     }
 
     fn set(&mut self, key: &str, value: Value) {
-        self.0.insert(written(&self.0, key), value);
+        self.0.insert(actual_key(&self.0, key), value);
     }
 
-    /// If the caller set no address or network, the image must not either: its environment applies only to variables
-    /// not set here.
-    fn overrule_image(&mut self) {
-        // It may have been chosen by its name in Weave Net, which the image may set as well.
+    /// Sets `WEFT_CIDR` and `WEFT_NETWORK` explicitly, so that the image cannot choose an address or network. An
+    /// image's environment applies only to variables that the request does not set.
+    fn override_image_variables(&mut self) {
+        // The caller may have used `WEAVE_CIDR`, which the image may set as well.
         let cidr = self.wanted_cidr().unwrap_or_default().to_owned();
         self.add_variable("WEFT_CIDR", &cidr);
         self.add_variable("WEFT_NETWORK", "");
@@ -317,16 +325,16 @@ impl Container {
         if self.is_empty_list("DnsSearch") {
             let domain = domain.trim_end_matches('.');
             let mut searches = vec![domain];
-            searches.extend(host_searches.iter().filter(|d| **d != domain));
+            searches.extend(host_searches.iter().filter(|other| **other != domain));
             self.set_in_host_config("DnsSearch", json!(searches));
         }
     }
 
-    /// Takes our runtime out again, and notes that the container is to be attached when it was started.
+    /// Removes weft's runtime again, and labels the container so that the proxy attaches it after its start.
     fn mark(&mut self) {
         self.set_in_host_config("Runtime", json!(""));
-        in_map(&mut self.0, "Labels", |labels| {
-            labels.insert(MARK.to_owned(), json!("start"));
+        edit_object(&mut self.0, "Labels", |labels| {
+            labels.insert(ATTACH_LABEL.to_owned(), json!("start"));
         });
     }
 
@@ -335,15 +343,15 @@ impl Container {
         list.is_none_or(Vec::is_empty)
     }
 
-    /// A text in `HostConfig`; empty if there is none.
-    fn text(&self, key: &str) -> &str {
+    /// Returns a string field of `HostConfig`, or an empty string if it is missing.
+    fn host_config_str(&self, key: &str) -> &str {
         self.in_host_config(key).and_then(Value::as_str).unwrap_or_default()
     }
 
     fn in_host_config(&self, key: &str) -> Option<&Value> {
         match self.find("HostConfig").and_then(Value::as_object) {
             Some(config) => find(config, key),
-            // Where there is none, dockerd takes what is beside it.
+            // Without a `HostConfig`, dockerd reads these fields from the top level.
             None => self.find(key),
         }
     }
@@ -353,42 +361,43 @@ impl Container {
     }
 
     fn set_in_host_config(&mut self, key: &str, value: Value) {
-        in_map(&mut self.0, "HostConfig", |config| {
-            config.insert(written(config, key), value);
+        edit_object(&mut self.0, "HostConfig", |config| {
+            config.insert(actual_key(config, key), value);
         });
     }
 }
 
-/// The key as it is written there, if it is; the last one counts, as for Go.
-fn written(map: &Map<String, Value>, key: &str) -> String {
-    map.keys().rfind(|k| k.eq_ignore_ascii_case(key)).map_or(key, String::as_str).to_owned()
+/// Returns the spelling that `key` has in the map, ignoring case, or `key` itself if it is missing. The last match
+/// wins, as in Go.
+fn actual_key(map: &Map<String, Value>, key: &str) -> String {
+    map.keys().rfind(|existing| existing.eq_ignore_ascii_case(key)).map_or(key, String::as_str).to_owned()
 }
 
 fn find<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
-    map.get(&written(map, key))
+    map.get(&actual_key(map, key))
 }
 
-/// Changes the map under a key, which is made if there is none.
-fn in_map(outer: &mut Map<String, Value>, key: &str, change: impl FnOnce(&mut Map<String, Value>)) {
-    let key = written(outer, key);
+/// Edits the JSON object under a key, creating it if it is missing.
+fn edit_object(outer: &mut Map<String, Value>, key: &str, change: impl FnOnce(&mut Map<String, Value>)) {
+    let key = actual_key(outer, key);
     let mut inner = take_object(outer, &key);
     change(&mut inner);
     outer.insert(key, Value::Object(inner));
 }
 
-/// The longest body that is looked into, in bytes: a hundred times what compose sends.
-pub(super) const MAX_BODY: usize = 16 << 20;
-/// The label of a container that is attached when it was started.
-pub(super) const MARK: &str = "weft.attach";
+/// The size limit of a request to create a container, in bytes: a hundred times what Compose sends.
+pub(super) const MAX_CREATE_BODY_LEN: usize = 16 << 20;
+/// The label of a container that the proxy attaches after its start.
+pub(super) const ATTACH_LABEL: &str = "weft.attach";
 /// The warning for a client whose daemon does not know the runtime.
-const NO_RUNTIME: &str = "weft: dockerd does not know the runtime \"weft\", so this container is attached a moment after its first process started; `weft setup docker`, once on this host, makes it before";
+const UNKNOWN_RUNTIME_WARNING: &str = "weft: dockerd does not know the runtime \"weft\", so this container is attached a moment after its first process started; `weft setup docker`, once on this host, makes it before";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn container(body: &Value) -> Container {
-        Container::parse(body.to_string().as_bytes()).unwrap()
+    fn container(body: &Value) -> CreateRequest {
+        CreateRequest::parse(body.to_string().as_bytes()).unwrap()
     }
 
     fn network() -> Network {
@@ -407,7 +416,7 @@ mod tests {
         }
     }
 
-    /// What the docker command sends, cut short.
+    /// Returns a shortened version of the request that the `docker` command sends.
     fn body() -> Value {
         json!({
             "Hostname": "", "Env": null, "Cmd": ["sleep", "100"], "Image": "bb:1", "Entrypoint": null,
@@ -420,35 +429,34 @@ mod tests {
         })
     }
 
-    fn with(key: &str, value: Value) -> Container {
+    fn with(key: &str, value: Value) -> CreateRequest {
         let mut body = body();
         body["HostConfig"][key] = value;
         container(&body)
     }
 
     #[test]
-    fn runtime_and_resolver_are_set_and_all_else_stays() {
-        let mut changed = container(&body());
-        assert!(changed.set_runtime());
-        changed.set_resolver(&network(), &["corp.example", "weft.local"]);
+    fn setting_runtime_and_resolver_preserves_other_fields() {
+        let mut request = container(&body());
+        assert!(request.set_runtime());
+        request.set_resolver(&network(), &["corp.example", "weft.local"]);
         let mut expected = body();
         expected["HostConfig"]["Runtime"] = json!("weft");
         expected["HostConfig"]["Dns"] = json!(["169.254.67.83"]);
         expected["HostConfig"]["DnsSearch"] = json!(["weft.local", "corp.example"]);
-        let emitted: Value = serde_json::from_slice(&changed.emit()).unwrap();
+        let emitted: Value = serde_json::from_slice(&request.emit()).unwrap();
         assert_eq!(emitted, expected);
     }
 
     #[test]
     fn an_image_chooses_neither_network_nor_address() {
         let mut plain = container(&body());
-        plain.overrule_image();
+        plain.override_image_variables();
         assert_eq!(plain.0["Env"], json!(["WEFT_CIDR=", "WEFT_NETWORK="]));
-        let chosen = json!({ "env": ["A=1", "WEFT_NETWORK=blue"] });
-        let mut chosen = container(&chosen);
-        chosen.overrule_image();
-        let mut theirs = Container::parse(br#"{ "Env": ["WEAVE_CIDR=10.2.1.9/24"] }"#).unwrap();
-        theirs.overrule_image();
+        let mut chosen = container(&json!({ "env": ["A=1", "WEFT_NETWORK=blue"] }));
+        chosen.override_image_variables();
+        let mut theirs = CreateRequest::parse(br#"{ "Env": ["WEAVE_CIDR=10.2.1.9/24"] }"#).unwrap();
+        theirs.override_image_variables();
         let both = json!(["WEAVE_CIDR=10.2.1.9/24", "WEFT_CIDR=10.2.1.9/24", "WEFT_NETWORK="]);
         assert_eq!(theirs.0["Env"], both);
         let env = json!(["A=1", "WEFT_NETWORK=blue", "WEFT_CIDR="]);
@@ -456,23 +464,22 @@ mod tests {
     }
 
     #[test]
-    fn a_body_without_anything_gets_what_it_needs() {
+    fn a_request_without_host_config_is_handled() {
         let beside = container(&json!({ "Image": "bb:1", "Runtime": "runc" }));
-        assert_eq!(beside.to_attach(), Attach::No);
+        assert_eq!(beside.should_attach(), Attach::No);
         let mut bare = container(&json!({ "Image": "bb:1", "HostConfig": null }));
-        assert_eq!(bare.to_attach(), Attach::Yes);
+        assert_eq!(bare.should_attach(), Attach::Yes);
         bare.set_runtime();
         assert_eq!(Value::Object(bare.0), json!({ "Image": "bb:1", "HostConfig": { "Runtime": "weft" } }));
-        assert!(Container::parse(b"[1]").is_none());
-        assert!(Container::parse(b"{").is_none());
+        assert!(CreateRequest::parse(b"[1]").is_none());
+        assert!(CreateRequest::parse(b"{").is_none());
     }
 
     #[test]
     fn keys_are_found_in_any_case_as_dockerd_finds_them() {
-        let lower = json!({ "env": ["WEFT_CIDR=none"], "hostconfig": { "networkmode": "host" } });
-        let mut lower = container(&lower);
-        assert_eq!(lower.to_attach(), Attach::No);
-        assert_eq!(lower.text("NetworkMode"), "host");
+        let mut lower = container(&json!({ "env": ["WEFT_CIDR=none"], "hostconfig": { "networkmode": "host" } }));
+        assert_eq!(lower.should_attach(), Attach::No);
+        assert_eq!(lower.host_config_str("NetworkMode"), "host");
         lower.set_runtime();
         let expected = json!({ "networkmode": "host", "Runtime": "weft" });
         assert_eq!(lower.0["hostconfig"], expected);
@@ -480,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_chose_is_kept() {
+    fn dns_settings_and_runtime_chosen_by_the_user_are_kept() {
         let mut chosen = with("Dns", json!(["192.0.2.1"]));
         chosen.set_resolver(&network(), &[]);
         assert_eq!(chosen.0, *body_with("Dns", json!(["192.0.2.1"])).as_object().unwrap());
@@ -497,17 +504,17 @@ mod tests {
     #[test]
     fn containers_without_a_network_of_their_own_are_left_alone() {
         for mode in ["host", "container:web"] {
-            assert_eq!(with("NetworkMode", json!(mode)).to_attach(), Attach::No, "{mode}");
+            assert_eq!(with("NetworkMode", json!(mode)).should_attach(), Attach::No, "{mode}");
         }
         for mode in ["", "default", "bridge", "none"] {
-            assert_eq!(with("NetworkMode", json!(mode)).to_attach(), Attach::Yes, "{mode}");
+            assert_eq!(with("NetworkMode", json!(mode)).should_attach(), Attach::Yes, "{mode}");
         }
         let own = with("NetworkMode", json!("shop"));
-        assert_eq!(own.to_attach(), Attach::UnlessOnPlugin("shop"));
-        assert_eq!(with("Runtime", json!("nvidia")).to_attach(), Attach::No);
+        assert_eq!(own.should_attach(), Attach::UnlessOnPlugin("shop"));
+        assert_eq!(with("Runtime", json!("nvidia")).should_attach(), Attach::No);
         let mut refused = body();
         refused["Env"] = json!(["A=1", "WEFT_CIDR=none"]);
-        assert_eq!(container(&refused).to_attach(), Attach::No);
+        assert_eq!(container(&refused).should_attach(), Attach::No);
     }
 
     #[test]
@@ -516,7 +523,7 @@ mod tests {
         marked.set_runtime();
         marked.mark();
         let mut expected = body();
-        expected["Labels"] = json!({ MARK: "start" });
+        expected["Labels"] = json!({ ATTACH_LABEL: "start" });
         assert_eq!(Value::Object(marked.0), expected);
         assert!(is_unknown_runtime(br#"{"message":"Unknown runtime specified weft"}"#));
         assert!(is_unknown_runtime(br#"{"message":"unknown or invalid runtime name: weft"}"#));

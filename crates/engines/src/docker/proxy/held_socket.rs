@@ -12,47 +12,47 @@ use weft_linux::system::files;
 use super::own_socket;
 use crate::cannot;
 
-/// The file of such a socket, which goes when this is dropped.
+/// The file of a listening unix socket that this process created. Dropping this value deletes the file.
 #[derive(Debug)]
 pub struct HeldSocket {
     path: PathBuf,
-    /// Device and number of the file. No other has them while this process listens.
+    /// The file's device and inode numbers. No other file has them while this process listens.
     file: (u64, u64),
 }
 
-/// What became of the file.
+/// The way in which a listening socket lost its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// It was deleted.
+    /// The socket's file was deleted.
     Deleted,
-    /// Another one is there.
+    /// Another file has taken the socket's path.
     Replaced,
 }
 
 impl HeldSocket {
-    /// Listens at a path where nothing is, or in the place of a socket of ours.
+    /// Listens at a path that is free, or replaces one of weft's sockets there.
     ///
     /// # Errors
-    /// Something is there that is not ours, or no socket can be made there.
+    /// Fails if the path has a file that is not weft's, or the socket cannot be created.
     pub fn bind(path: &Path) -> anyhow::Result<(Self, UnixListener)> {
         if fs::symlink_metadata(path).is_ok() && !own_socket::is_own(path) {
             return Err(own_socket::foreign(path));
         }
-        let fresh = path.with_file_name(format!(".{}", std::process::id()));
-        let (listener, file) = files::replace_socket(path, &fresh, None).map_err(cannot("listen on", path))?;
+        let temporary = path.with_file_name(format!(".{}", std::process::id()));
+        let (listener, file) = files::replace_socket(path, &temporary, None).map_err(cannot("listen on", path))?;
         let held = Self { path: path.to_owned(), file: (file.dev(), file.ino()) };
         own_socket::mark_as_ours(&held.path)?;
         Ok((held, listener))
     }
 
-    /// Where it is.
+    /// Returns the socket's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns when the file is deleted or replaced.
     pub async fn lost(&self) -> Loss {
-        let mut checks = tokio::time::interval(POLL_INTERVAL);
+        let mut checks = tokio::time::interval(SOCKET_POLL_INTERVAL);
         loop {
             checks.tick().await;
             if let Some(loss) = self.loss() {
@@ -62,9 +62,10 @@ impl HeldSocket {
     }
 
     fn loss(&self) -> Option<Loss> {
-        match number(&self.path) {
-            Ok(file) => (file != self.file).then_some(Loss::Replaced),
-            Err(error) => (error.kind() == ErrorKind::NotFound).then_some(Loss::Deleted),
+        match inode(&self.path) {
+            Ok(file) if file != self.file => Some(Loss::Replaced),
+            Err(error) if error.kind() == ErrorKind::NotFound => Some(Loss::Deleted),
+            Ok(_) | Err(_) => None,
         }
     }
 }
@@ -83,24 +84,24 @@ impl Drop for HeldSocket {
     }
 }
 
-fn number(path: &Path) -> io::Result<(u64, u64)> {
-    let found = fs::symlink_metadata(path)?;
-    Ok((found.dev(), found.ino()))
+fn inode(path: &Path) -> io::Result<(u64, u64)> {
+    let metadata = fs::symlink_metadata(path)?;
+    Ok((metadata.dev(), metadata.ino()))
 }
 
-/// How often the file is looked at.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between checks that the socket's file still exists.
+const SOCKET_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_socket_is_missed_when_it_is_gone_and_anothers_stays() {
+    async fn deletion_and_replacement_are_detected_and_a_replacement_is_kept() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("x.sock");
         let (held, listener) = HeldSocket::bind(&path).unwrap();
-        let timeout = POLL_INTERVAL * 3;
+        let timeout = SOCKET_POLL_INTERVAL * 3;
         let lost = tokio::time::timeout(timeout, held.lost()).await;
         assert!(lost.is_err(), "{lost:?}");
         fs::remove_file(&path).unwrap();
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_process_that_was_killed_left_is_taken_over() {
+    async fn a_socket_left_by_a_killed_process_is_taken_over() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("x.sock");
         let (held, listener) = HeldSocket::bind(&path).unwrap();

@@ -1,4 +1,4 @@
-//! What dockerd says about its own configuration.
+//! Queries dockerd's `/info` for its runtimes and its data directory.
 
 use std::path::PathBuf;
 
@@ -9,29 +9,29 @@ use crate::docker_client::model::Info;
 use crate::docker_client::{Daemon, DaemonError};
 
 impl Daemon {
-    /// Whether dockerd knows our runtime.
+    /// Returns whether dockerd knows weft's runtime.
     pub async fn knows_runtime(&self) -> Result<bool, DaemonError> {
         Ok(self.info().await?.runtimes.contains_key(RUNTIME))
     }
 
-    /// Whether our runtime is the one of containers that name none.
+    /// Returns whether weft's runtime is dockerd's default runtime.
     pub async fn has_runtime_as_default(&self) -> Result<bool, DaemonError> {
         Ok(self.default_runtime().await? == RUNTIME)
     }
 
-    /// The runtime of containers that name none.
+    /// Returns the name of dockerd's default runtime.
     pub(super) async fn default_runtime(&self) -> Result<String, DaemonError> {
         Ok(self.info().await?.default_runtime)
     }
 
-    /// Where dockerd keeps its containers, as far as it says so.
+    /// Returns dockerd's data directory, if it reports one.
     pub(crate) async fn root(&self) -> Result<Option<PathBuf>, DaemonError> {
         Ok(self.info().await?.root)
     }
 
     async fn info(&self) -> Result<Info, DaemonError> {
         match self.call(Method::GET, "/info").read().await {
-            // Not dockerd's answer but our proxy's, which says why it cannot reach dockerd.
+            // This error comes from weft's proxy, and says why the proxy cannot reach dockerd.
             Err(DaemonError::Refused { message, .. }) if message.starts_with("weft: ") => {
                 Err(DaemonError::Failed(message.trim_start_matches("weft: ").to_owned()))
             }

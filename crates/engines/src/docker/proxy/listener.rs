@@ -1,4 +1,4 @@
-//! Further places where the proxy listens: TCP ports, with TLS or without, and unix sockets.
+//! The proxy's additional listeners: TCP ports, with or without TLS, and unix sockets.
 //!
 //! Anyone who can connect controls Docker, and therefore the host. With `verify`, clients need a certificate from the
 //! same CA, as with dockerd.
@@ -29,45 +29,45 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 use weft_linux::system::files::{MAX_SETTINGS, read};
 
-/// Where dockerd leaves its process number.
+/// The path of dockerd's PID file.
 const DOCKERD_PID: &str = "/var/run/docker.pid";
 /// Timeout for a client's TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where to listen.
+/// An address on which the proxy listens, as given with `-H`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
-    /// At a port.
+    /// A TCP address and port.
     Tcp(SocketAddr),
-    /// At a path.
+    /// The path of a unix socket.
     Unix(PathBuf),
 }
 
 /// The files of a server that speaks TLS, as dockerd's options name them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate of the authority; callers need one of the same if they are verified.
+    /// The CA certificate. If it is set, clients need a certificate from that CA.
     pub authority: Option<PathBuf>,
     /// The server's own certificate.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The server's private key.
     pub key: PathBuf,
 }
 
 /// A listening socket.
 #[derive(Debug)]
 pub enum Listener {
-    /// Over a unix socket.
+    /// A unix socket.
     Unix(UnixListener),
-    /// Over TCP, in clear.
+    /// A TCP port without encryption.
     Tcp(TcpListener),
-    /// Over TCP with TLS.
+    /// A TCP port with TLS.
     Tls(TcpListener, Arc<ServerConfig>),
 }
 
 /// An accepted connection from which nothing has been read.
 #[derive(Debug)]
-pub(super) enum Caller {
+pub(super) enum Connection {
     Unix(UnixStream),
     Tcp(TcpStream),
     Tls(TcpStream, Arc<ServerConfig>),
@@ -78,17 +78,17 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl TlsFiles {
-    /// The files of dockerd's command line and configuration, if it speaks TLS. `settings` reads the configuration,
-    /// from the file that dockerd names, if any.
+    /// Returns the TLS files named in dockerd's command line and configuration, or `None` if it does not use TLS.
+    /// `settings` reads the configuration, from the file that dockerd names, if any.
     ///
     /// # Errors
-    /// It speaks TLS, but does not name all files: the port must not be served in clear then.
+    /// Fails if dockerd uses TLS but does not name all files, since the port must not then be served unencrypted.
     pub fn of_dockerd(settings: impl FnOnce(Option<&Path>) -> Value) -> anyhow::Result<Option<Self>> {
         let pid = fs::read_to_string(DOCKERD_PID).unwrap_or_default();
-        let line = fs::read_to_string(format!("/proc/{}/cmdline", pid.trim()))
-            .ok()
-            .filter(|_| !pid.trim().is_empty())
-            .unwrap_or_default();
+        let line = match pid.trim() {
+            "" => String::new(),
+            pid => fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default(),
+        };
         let words: Vec<&str> = line.split('\0').collect();
         let config = value_of("--config-file", &words);
         Self::of(&words, &settings(config.as_deref()))
@@ -104,7 +104,9 @@ impl TlsFiles {
             .collect();
         let mut words = words.to_vec();
         words.extend(as_flags.iter().map(String::as_str));
-        let (files, verifies) = (Self::among(&words), is_on("--tlsverify", &words));
+
+        let files = Self::from_flags(&words);
+        let verifies = is_on("--tlsverify", &words);
         let is_enough = match &files {
             Some(files) => !verifies || files.authority.is_some(),
             None => !verifies && !is_on("--tls", &words),
@@ -116,23 +118,23 @@ impl TlsFiles {
         Ok(files)
     }
 
-    fn among(words: &[&str]) -> Option<Self> {
+    fn from_flags(words: &[&str]) -> Option<Self> {
         Some(Self {
-            authority: value_of("--tlscacert", words).filter(|_| is_on("--tlsverify", words)),
+            authority: if is_on("--tlsverify", words) { value_of("--tlscacert", words) } else { None },
             certificate: value_of("--tlscert", words)?,
             key: value_of("--tlskey", words)?,
         })
     }
 }
 
-/// The path that follows a flag, in the same word or the next.
+/// Returns the path given with a flag, in the same argument or the next.
 fn value_of(flag: &str, words: &[&str]) -> Option<PathBuf> {
     let mut rest = words.iter();
     let found = rest.find_map(|word| word.strip_prefix(flag))?;
     found.strip_prefix('=').or_else(|| rest.next().copied()).map(PathBuf::from)
 }
 
-/// Whether a switch is on, in any way that Go's flags allow.
+/// Returns whether a boolean flag is switched on, in any spelling that Go's flags allow.
 fn is_on(flag: &str, words: &[&str]) -> bool {
     words
         .iter()
@@ -144,83 +146,87 @@ impl FromStr for Endpoint {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let wrong = || anyhow!("{text:?} is not a listen address: give tcp://IP:PORT or unix:///PATH");
-        if let Some(path) = text.strip_prefix("unix://").or(text.starts_with('/').then_some(text)) {
-            let path = PathBuf::from(path);
-            return path.is_absolute().then_some(Self::Unix(path)).ok_or_else(wrong);
+        let invalid = || anyhow!("{text:?} is not a listen address: give tcp://IP:PORT or unix:///PATH");
+        if text.starts_with("unix://") || text.starts_with('/') {
+            let path = PathBuf::from(text.strip_prefix("unix://").unwrap_or(text));
+            return if path.is_absolute() { Ok(Self::Unix(path)) } else { Err(invalid()) };
         }
+
         let address = text.strip_prefix("tcp://").unwrap_or(text);
         let address = match address.strip_prefix(':') {
             Some(port) => format!("0.0.0.0:{port}"),
             None => address.to_owned(),
         };
-        address.parse().map(Self::Tcp).map_err(|_| wrong())
+        address.parse().map(Self::Tcp).map_err(|_| invalid())
     }
 }
 
 impl Listener {
-    /// Listens at a port; the files make it speak TLS.
+    /// Listens on a TCP port, with TLS if files are given.
     pub async fn open(address: SocketAddr, tls: Option<&TlsFiles>) -> anyhow::Result<Self> {
-        let failed = |error| anyhow!("cannot listen on {address}: {error}");
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
+        let listener =
+            TcpListener::bind(address).await.map_err(|error| anyhow!("cannot listen on {address}: {error}"))?;
         Ok(match tls {
-            Some(files) => Self::Tls(listener, Arc::new(server(files)?)),
+            Some(files) => Self::Tls(listener, Arc::new(tls_config(files)?)),
             None => Self::Tcp(listener),
         })
     }
 
-    pub(super) async fn accept(&self) -> io::Result<Caller> {
+    pub(super) async fn accept(&self) -> io::Result<Connection> {
         Ok(match self {
-            Self::Unix(listener) => Caller::Unix(listener.accept().await?.0),
-            Self::Tcp(listener) => Caller::Tcp(listener.accept().await?.0),
-            Self::Tls(listener, server) => Caller::Tls(listener.accept().await?.0, server.clone()),
+            Self::Unix(listener) => Connection::Unix(listener.accept().await?.0),
+            Self::Tcp(listener) => Connection::Tcp(listener.accept().await?.0),
+            Self::Tls(listener, server) => Connection::Tls(listener.accept().await?.0, server.clone()),
         })
     }
 }
 
-impl Caller {
-    /// The connection, after any TLS handshake.
-    pub(super) async fn greet(self) -> io::Result<Box<dyn Stream>> {
+impl Connection {
+    /// Performs the TLS handshake, if the listener uses TLS, and returns the stream.
+    pub(super) async fn handshake(self) -> io::Result<Box<dyn Stream>> {
         Ok(match self {
             Self::Unix(stream) => Box::new(stream),
             Self::Tcp(stream) => Box::new(stream),
             Self::Tls(stream, server) => {
-                let greeted = TlsAcceptor::from(server).accept(stream);
-                Box::new(timeout(HANDSHAKE, greeted).await??)
+                let accepted = TlsAcceptor::from(server).accept(stream);
+                Box::new(timeout(TLS_HANDSHAKE_TIMEOUT, accepted).await??)
             }
         })
     }
 }
 
-fn server(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
-    fn wrong<E: Display>(file: &Path) -> impl FnOnce(E) -> anyhow::Error {
-        move |why| anyhow!("{}: {why}", file.display())
-    }
-    let certificates = |file: &Path| {
-        let pem = read(file, MAX_SETTINGS).map_err(wrong(file))?;
-        let read = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-        read.map_err(wrong(file))
-    };
-    let chain = certificates(&files.certificate)?;
-    let key = read(&files.key, MAX_SETTINGS).map_err(wrong(&files.key))?;
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(wrong(&files.key))?;
-    #[expect(deprecated, reason = "as above")]
+fn tls_config(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
+    let chain = read_certificates(&files.certificate)?;
+    let key = read(&files.key, MAX_SETTINGS).map_err(file_error(&files.key))?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(file_error(&files.key))?;
+
+    #[expect(deprecated, reason = "ring builds much faster than the alternative; see the import")]
     let provider = Arc::new(default_provider());
     let config = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(wrong(&files.certificate))?;
+        .map_err(file_error(&files.certificate))?;
     let config = match &files.authority {
         None => config.with_no_client_auth(),
         Some(file) => {
             let mut roots = RootCertStore::empty();
-            for certificate in certificates(file)? {
-                roots.add(certificate).map_err(wrong(file))?;
+            for certificate in read_certificates(file)? {
+                roots.add(certificate).map_err(file_error(file))?;
             }
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            config.with_client_cert_verifier(verifier.map_err(wrong(file))?)
+            config.with_client_cert_verifier(verifier.map_err(file_error(file))?)
         }
     };
-    config.with_single_cert(chain, key).map_err(wrong(&files.certificate))
+    config.with_single_cert(chain, key).map_err(file_error(&files.certificate))
+}
+
+fn read_certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let pem = read(file, MAX_SETTINGS).map_err(file_error(file))?;
+    CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().map_err(file_error(file))
+}
+
+/// Returns a function that prefixes an error with the name of this file.
+fn file_error<E: Display>(file: &Path) -> impl FnOnce(E) -> anyhow::Error {
+    move |error| anyhow!("{}: {error}", file.display())
 }
 
 #[cfg(test)]
@@ -228,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_written_as_for_dockerd() {
+    fn listen_addresses_are_parsed_in_dockerds_syntax() {
         let read = |text: &str| text.parse::<Endpoint>().map_err(|error| error.to_string());
         let any: SocketAddr = "0.0.0.0:12375".parse().unwrap();
         for text in ["tcp://0.0.0.0:12375", "0.0.0.0:12375", ":12375"] {
@@ -249,14 +255,14 @@ mod tests {
             certificate: "/c/cert.pem".into(),
             key: "/c/key.pem".into(),
         };
-        assert_eq!(TlsFiles::among(&words), Some(files.clone()));
+        assert_eq!(TlsFiles::from_flags(&words), Some(files.clone()));
         let unverified = TlsFiles { authority: None, ..files };
-        assert_eq!(TlsFiles::among(&words[2..]), Some(unverified));
-        assert_eq!(TlsFiles::among(&["dockerd", "-H", "fd://"]), None);
+        assert_eq!(TlsFiles::from_flags(&words[2..]), Some(unverified));
+        assert_eq!(TlsFiles::from_flags(&["dockerd", "-H", "fd://"]), None);
     }
 
     #[test]
-    fn a_dockerd_with_tls_never_leads_to_a_port_in_clear() {
+    fn incomplete_tls_settings_of_dockerd_are_an_error() {
         let config = serde_json::json!({ "tlsverify": true, "tlscacert": "/ca", "tlscert": "/cert" });
         let files = TlsFiles::of(&["dockerd", "--tlskey", "/key"], &config).unwrap();
         assert_eq!(files.unwrap().authority, Some("/ca".into()));

@@ -50,17 +50,20 @@ use listener::Stream;
 pub use listener::{Endpoint, Listener, TlsFiles};
 pub use options::{CreateOptions, HostNames};
 
-/// Why a request is not passed on.
+/// The reason why the proxy failed a request.
 #[derive(Debug, Error)]
 enum ProxyError {
     #[error("{0}")]
     Daemon(#[from] DaemonError),
     #[error("Docker broke off: {0}")]
-    Broken(#[source] hyper::Error),
-    #[error("the request to create a container is longer than {} bytes, or was not sent to its end", create::MAX_BODY)]
+    ResponseInterrupted(#[source] hyper::Error),
+    #[error(
+        "the request to create a container is longer than {} bytes, or was not sent to its end",
+        create::MAX_CREATE_BODY_LEN
+    )]
     TooLong,
     #[error("an answer of Docker's cannot be read: {0}")]
-    Answer(#[source] serde_json::Error),
+    InvalidResponse(#[source] serde_json::Error),
     #[error(
         "the container cannot be put on the network: {0}. `eval $(weft env --restore)` leaves weft out, and so does -e WEFT_CIDR=none"
     )]
@@ -72,14 +75,14 @@ enum ProxyError {
 impl ProxyError {
     const fn status(&self) -> StatusCode {
         match self {
-            Self::Daemon(_) | Self::Broken(_) | Self::Answer(_) => StatusCode::BAD_GATEWAY,
+            Self::Daemon(_) | Self::ResponseInterrupted(_) | Self::InvalidResponse(_) => StatusCode::BAD_GATEWAY,
             Self::TooLong => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Router(_) | Self::Attach(_) => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }
 
-/// The proxy.
+/// A proxy for Docker's API that attaches the containers created through it.
 #[derive(Debug)]
 pub struct Proxy {
     daemon: Daemon,
@@ -89,7 +92,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// A proxy for this daemon, with the router that attaches.
+    /// Creates a proxy that forwards to `daemon` and attaches containers through `router`.
     pub fn new(daemon: Daemon, router: Client, options: CreateOptions) -> Self {
         let resolv_conf = PathBuf::from("/etc/resolv.conf");
         Self { daemon, router, resolv_conf, options }
@@ -97,36 +100,35 @@ impl Proxy {
 
     /// Serves until the future is dropped.
     pub async fn serve(self: Arc<Self>, listener: Listener) {
-        let proxy = self;
-        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
-            let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                 return;
             };
             match listener.accept().await {
-                Ok(caller) => {
-                    let proxy = Arc::clone(&proxy);
+                Ok(client) => {
+                    let proxy = Arc::clone(&self);
                     tokio::spawn(async move {
-                        match caller.greet().await {
-                            Ok(stream) => proxy.converse(stream).await,
+                        match client.handshake().await {
+                            Ok(stream) => proxy.serve_client(stream).await,
                             Err(error) => debug!(%error, "a client was rejected"),
                         }
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Err(error) => {
-                    // Out of file descriptors, most likely: others must end first.
+                    // Most likely out of file descriptors, so other connections must close first.
                     warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ERROR_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_ERROR_PAUSE).await;
                 }
             }
         }
     }
 
-    /// Serves at a socket of ours until another takes its place. One that somebody deletes is opened again.
+    /// Serves on a unix socket until another program replaces its file. A deleted socket is recreated with `open`.
     ///
     /// # Errors
-    /// It cannot be opened again.
+    /// Fails if the socket cannot be recreated.
     pub async fn serve_at<S: AsRef<HeldSocket>, E>(
         self: Arc<Self>,
         mut opened: (S, UnixListener),
@@ -150,41 +152,44 @@ impl Proxy {
         }
     }
 
-    async fn converse(self: Arc<Self>, mut stream: Box<dyn Stream>) {
-        let begun = match opening::read(&mut stream).await {
-            Ok(begun) => begun,
-            Err(error) => return debug!(%error, "a connection ended before its first request"),
+    async fn serve_client(self: Arc<Self>, mut stream: Box<dyn Stream>) {
+        let initial_bytes = match opening::read(&mut stream).await {
+            Ok(initial_bytes) => initial_bytes,
+            Err(error) => {
+                debug!(%error, "a connection ended before its first request");
+                return;
+            }
         };
-        if let Some(begun) = opening::as_stream(&begun) {
-            if let Err(error) = self.stream(stream, &begun).await {
+        if let Some(initial_bytes) = opening::raw_stream_start(&initial_bytes) {
+            if let Err(error) = self.stream(stream, &initial_bytes).await {
                 debug!(%error, "a stream ended");
             }
             return;
         }
-        let (rest, answers) = tokio::io::split(stream);
-        let stream = tokio::io::join(io::Cursor::new(begun).chain(rest), answers);
-        let answer = service_fn(move |request| {
+
+        let (reader, writer) = tokio::io::split(stream);
+        let stream = tokio::io::join(io::Cursor::new(initial_bytes).chain(reader), writer);
+        let service = service_fn(move |request| {
             let proxy = Arc::clone(&self);
             async move {
-                let mut answer = proxy.answer(request).await;
-                // Only the first request of a connection was looked at before HTTP was.
-                if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-                    let close = HeaderValue::from_static("close");
-                    answer.headers_mut().insert(CONNECTION, close);
+                let mut response = proxy.handle_request(request).await;
+                // Only a connection's first request is checked for a raw stream, so no second one may follow.
+                if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<_, Infallible>(answer)
+                Ok::<_, Infallible>(response)
             }
         });
         let mut server = hyper::server::conn::http1::Builder::new();
         let connection =
-            server.preserve_header_case(true).serve_connection(TokioIo::new(stream), answer).with_upgrades();
+            server.preserve_header_case(true).serve_connection(TokioIo::new(stream), service).with_upgrades();
         if let Err(error) = connection.await {
             debug!(%error, "a connection ended");
         }
     }
 
-    /// Passes a connection on byte by byte.
-    async fn stream(&self, mut caller: Box<dyn Stream>, begun: &[u8]) -> io::Result<()> {
+    /// Relays a connection to dockerd byte for byte, starting with the bytes already read.
+    async fn stream(&self, mut client: Box<dyn Stream>, initial_bytes: &[u8]) -> io::Result<()> {
         let mut daemon = match self.daemon.connect().await {
             Ok(daemon) => daemon,
             Err(error) => {
@@ -193,29 +198,29 @@ impl Proxy {
                     "HTTP/1.1 502 Bad Gateway\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
                     message.len()
                 );
-                return caller.write_all((head + &message).as_bytes()).await;
+                return client.write_all((head + &message).as_bytes()).await;
             }
         };
-        daemon.write_all(begun).await?;
-        copy_bidirectional(&mut caller, &mut daemon).await?;
+        daemon.write_all(initial_bytes).await?;
+        copy_bidirectional(&mut client, &mut daemon).await?;
         Ok(())
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
-        let what = Call::of(request.method(), request.uri().path());
-        let done = match what {
+    async fn handle_request(&self, request: Request<Incoming>) -> Response<Body> {
+        let call = Call::of(request.method(), request.uri().path());
+        let result = match call {
             Call::Create => self.create(request).await,
             Call::Start(container) => self.start(request, &container).await,
             Call::Inspect if self.options.rewrite_inspect => self.inspect(request).await,
-            Call::Inspect | Call::Stream | Call::Other => self.pass(request.map(BodyExt::boxed)).await,
+            Call::Inspect | Call::Stream | Call::Other => self.forward(request.map(BodyExt::boxed)).await,
         };
-        done.unwrap_or_else(|error| {
+        result.unwrap_or_else(|error| {
             info!(%error, "a request was refused");
             refusal(&error)
         })
     }
 
-    /// Asks dockerd for an object; none if it refuses, as for one that is not there.
+    /// Fetches an object from dockerd. Returns `None` if dockerd refuses, as it does for a missing object.
     async fn look_up<T: DeserializeOwned + Default>(&self, path: &str) -> Result<Option<T>, DaemonError> {
         match self.daemon.call(Method::GET, path).read().await {
             Err(DaemonError::Refused { .. }) => Ok(None),
@@ -223,15 +228,15 @@ impl Proxy {
         }
     }
 
-    /// Passes a request on, and its answer back; an upgraded connection too.
-    async fn pass(&self, mut request: Request<Body>) -> Result<Response<Body>, ProxyError> {
+    /// Forwards a request to dockerd and returns the response. An upgraded connection is relayed in a new task.
+    async fn forward(&self, mut request: Request<Body>) -> Result<Response<Body>, ProxyError> {
         let wants_upgrade = request.headers().contains_key(UPGRADE);
-        let caller = wants_upgrade.then(|| hyper::upgrade::on(&mut request));
+        let client = if wants_upgrade { Some(hyper::upgrade::on(&mut request)) } else { None };
         let mut response = self.daemon.send(request).await?;
-        if let (Some(caller), StatusCode::SWITCHING_PROTOCOLS) = (caller, response.status()) {
+        if let (Some(client), StatusCode::SWITCHING_PROTOCOLS) = (client, response.status()) {
             let daemon = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
-                if let Err(error) = join(caller, daemon).await {
+                if let Err(error) = join(client, daemon).await {
                     debug!(%error, "an upgraded connection ended");
                 }
             });
@@ -240,15 +245,15 @@ impl Proxy {
     }
 }
 
-/// What a request asks for, as far as it is our business.
+/// The kind of a Docker API request, as far as the proxy treats it specially.
 #[derive(Debug, PartialEq, Eq)]
 enum Call {
     Create,
-    /// Start or restart of this container.
+    /// A request to start or restart the named container.
     Start(String),
-    /// All about a container.
+    /// A request to inspect a container.
     Inspect,
-    /// What becomes a stream of bytes.
+    /// An `attach` or `exec` request, whose connection becomes a raw byte stream.
     Stream,
     Other,
 }
@@ -276,19 +281,20 @@ impl Call {
 }
 
 fn is_version(segment: &str) -> bool {
-    let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-    segment.strip_prefix('v').is_some_and(|number| number.split('.').all(digits))
+    let Some(number) = segment.strip_prefix('v') else {
+        return false;
+    };
+    number.split('.').all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Bytes both ways until both ends have ended.
-async fn join(caller: hyper::upgrade::OnUpgrade, daemon: hyper::upgrade::OnUpgrade) -> io::Result<()> {
-    let (caller, daemon) = tokio::try_join!(caller, daemon).map_err(io::Error::other)?;
-    let (mut caller, mut daemon) = (TokioIo::new(caller), TokioIo::new(daemon));
-    copy_bidirectional(&mut caller, &mut daemon).await?;
+/// Copies bytes between two upgraded connections until both directions are closed.
+async fn join(client: hyper::upgrade::OnUpgrade, daemon: hyper::upgrade::OnUpgrade) -> io::Result<()> {
+    let (client, daemon) = tokio::try_join!(client, daemon).map_err(io::Error::other)?;
+    copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(daemon)).await?;
     Ok(())
 }
 
-/// An error response in dockerd's format, which clients display.
+/// Builds an error response in dockerd's format, which clients display.
 fn refusal(error: &ProxyError) -> Response<Body> {
     let message = serde_json::json!({ "message": format!("weft: {error}") });
     let mut response = Response::new(full(message.to_string()));
@@ -298,15 +304,16 @@ fn refusal(error: &ProxyError) -> Response<Body> {
     response
 }
 
-/// Whether a runtime of this name is runc, so that weft's, which wraps runc, takes nothing away in its place.
+/// Returns whether the runtime of this name is runc, so that weft's, which wraps runc, can replace it without loss.
 pub(crate) fn is_runc(runtime: &str) -> bool {
     matches!(runtime, "" | "runc" | "io.containerd.runc.v2" | RUNTIME)
 }
 
-/// The runtime in Docker's configuration.
+/// The name of weft's runtime in Docker's configuration.
 pub const RUNTIME: &str = "weft";
-/// Where the proxy listens if the router listens here. In a folder that may be dockerd's too it has a name that
-/// dockerd has not.
+
+/// Returns the path of the proxy's socket for the router with this socket. Outside weft's default directory, the name
+/// is one that cannot collide with dockerd's socket.
 pub fn socket_beside(router: &Path) -> PathBuf {
     let usual = Path::new(routes::DEFAULT_SOCKET);
     let plain = router.strip_prefix("/var").ok().map_or_else(|| router.to_owned(), |rest| Path::new("/").join(rest));
@@ -319,9 +326,10 @@ pub fn socket_beside(router: &Path) -> PathBuf {
     }
 }
 
-/// Callers at a time; each costs two file descriptors.
+/// The limit on concurrent clients of one listener; each costs two file descriptors.
 const MAX_CONNECTIONS: usize = 480;
-const ERROR_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
+/// The pause after a failure to accept a connection.
+const ACCEPT_ERROR_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests;

@@ -10,10 +10,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Call;
 
-/// Reads the head of the first request, or as much as shows that it is none; what follows may be in it.
+/// Reads up to the end of the first request's head, the HTTP/2 preface or the size limit. May return further bytes.
 pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut text = Vec::with_capacity(1024);
-    while end_of_head(&text).is_none() && !text.starts_with(HTTP_2) && text.len() < MAX_HEAD {
+    while end_of_head(&text).is_none() && !text.starts_with(HTTP_2) && text.len() < MAX_HEAD_LEN {
         if stream.read_buf(&mut text).await? == 0 {
             break;
         }
@@ -21,8 +21,8 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Ve
     Ok(text)
 }
 
-/// What dockerd is to be sent first, if all of the connection is to be passed on byte by byte.
-pub(super) fn as_stream(text: &[u8]) -> Option<Vec<u8>> {
+/// Returns the first bytes to send to dockerd if the connection must be relayed as a raw stream, or else `None`.
+pub(super) fn raw_stream_start(text: &[u8]) -> Option<Vec<u8>> {
     if text.starts_with(HTTP_2) {
         return Some(text.to_vec());
     }
@@ -31,42 +31,42 @@ pub(super) fn as_stream(text: &[u8]) -> Option<Vec<u8>> {
     let mut words = first.split(' ');
     let method: Method = words.next()?.parse().ok()?;
     let path = words.next()?.split('?').next()?;
-    let upgrades = |line: &str| line.to_ascii_lowercase().starts_with("upgrade:");
-    if Call::of(&method, path) != Call::Stream || fields.lines().any(upgrades) {
+    let asks_for_upgrade = fields.lines().any(|line| line.to_ascii_lowercase().starts_with("upgrade:"));
+    if Call::of(&method, path) != Call::Stream || asks_for_upgrade {
         return None;
     }
-    // If it does not become a stream, as for a container that is not there, no other request may follow.
+    // If dockerd does not switch to a stream, as for a missing container, no other request may follow.
     let (first, rest) = text.split_at_checked(first.len())?;
     Some([first, b"\r\nConnection: close", rest].concat())
 }
 
 fn end_of_head(text: &[u8]) -> Option<usize> {
-    text.windows(END.len()).position(|window| window == END)
+    text.windows(END_OF_HEAD.len()).position(|window| window == END_OF_HEAD)
 }
 
-const END: &[u8] = b"\r\n\r\n";
+const END_OF_HEAD: &[u8] = b"\r\n\r\n";
 /// The HTTP/2 connection preface.
 const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n";
-/// The longest head that is looked at, in bytes; a longer one is HTTP's to refuse.
-const MAX_HEAD: usize = 64 << 10;
+/// The longest request head that is inspected, in bytes. A longer one is left for the HTTP server to handle.
+const MAX_HEAD_LEN: usize = 64 << 10;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_head_is_read_to_its_end_or_not_at_all() {
+    async fn reading_stops_after_the_head_or_at_the_size_limit() {
         for text in ["GET / HTTP/1.1\r\nHost: d\r\n\r\nbody", "GET /", "", "PRI * HTTP/2.0\r\n\r\nSM"] {
             assert_eq!(read(&mut text.as_bytes()).await.unwrap(), text.as_bytes());
         }
-        let endless = vec![b'x'; 3 * MAX_HEAD];
+        let endless = vec![b'x'; 3 * MAX_HEAD_LEN];
         let read = read(&mut endless.as_slice()).await.unwrap();
-        assert!(read.len() < 2 * MAX_HEAD, "{}", read.len());
+        assert!(read.len() < 2 * MAX_HEAD_LEN, "{}", read.len());
     }
 
     #[test]
-    fn streams_are_told_from_requests() {
-        let sent = |text: &str| as_stream(text.as_bytes()).map(|sent| String::from_utf8(sent).unwrap());
+    fn raw_streams_are_distinguished_from_http_requests() {
+        let sent = |text: &str| raw_stream_start(text.as_bytes()).map(|sent| String::from_utf8(sent).unwrap());
         let attach = "POST /v1.41/containers/c1/attach?stdin=1 HTTP/1.1\r\nHost: d\r\n\r\nhello";
         let closing = "POST /v1.41/containers/c1/attach?stdin=1 HTTP/1.1\r\nConnection: close\r\nHost: d\r\n\r\nhello";
         assert_eq!(sent(attach).as_deref(), Some(closing));

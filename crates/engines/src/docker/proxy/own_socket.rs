@@ -1,8 +1,8 @@
 //! Distinguishes weft's sockets, which it may replace or delete, from those of other programs.
 //!
-//! Each socket that weft creates has a note beside it with its inode. Only a socket that matches its note is removed,
-//! wherever `--socket` and similar options point. Sockets from earlier releases have no note: they count as ours if a
-//! program like this one listens, or if nothing listens and the name is weft's or Weave Net's.
+//! Each socket that weft creates has a marker file beside it with its inode. Only a socket that matches its marker is
+//! removed, wherever `--socket` and similar options point. Sockets from earlier releases have no marker: they are
+//! treated as weft's if a program like this one listens, or if nothing listens and the name is weft's or Weave Net's.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -22,33 +22,33 @@ use crate::{beside, cannot};
 /// weft process still uses it.
 ///
 /// # Errors
-/// Something is there that is not ours, and stays.
+/// Fails, and deletes nothing, if the path has a file that is not weft's.
 pub fn remove(path: &Path) -> anyhow::Result<()> {
     match fs::symlink_metadata(path) {
-        Ok(found) if is_ours(path, &found) => {
+        Ok(metadata) if is_ours(path, &metadata) => {
             delete(path)?;
-            delete(&note_of(path))
+            delete(&marker_path(path))
         }
         Ok(_) => Err(foreign(path)),
-        Err(error) if error.kind() == ErrorKind::NotFound => match fs::read(note_of(path)) {
-            Ok(note) if is_note(&note) => delete(&note_of(path)),
+        Err(error) if error.kind() == ErrorKind::NotFound => match fs::read(marker_path(path)) {
+            Ok(marker) if is_marker(&marker) => delete(&marker_path(path)),
             Ok(_) | Err(_) => Ok(()),
         },
         Err(error) => Err(cannot("look at", path)(error)),
     }
 }
 
-/// Notes that the socket at this path was made by us, just now.
+/// Writes the marker file which records that weft has just created the socket at this path.
 ///
 /// # Errors
-/// The note cannot be written; a later run does not take the socket for ours then.
+/// Fails if the marker cannot be written. A later run may then not recognise the socket as weft's.
 pub fn mark_as_ours(path: &Path) -> anyhow::Result<()> {
-    let made = fs::symlink_metadata(path).map_err(cannot("look at", path))?;
-    let note = note_of(path);
-    fs::write(&note, marks(&made)).map_err(cannot("write", &note))
+    let metadata = fs::symlink_metadata(path).map_err(cannot("look at", path))?;
+    let marker = marker_path(path);
+    fs::write(&marker, marker_text(&metadata)).map_err(cannot("write", &marker))
 }
 
-/// The error for a path occupied by a file that may be another program's.
+/// Returns the error for a path occupied by a file that may be another program's.
 pub fn foreign(path: &Path) -> anyhow::Error {
     anyhow!(
         "{} is there, and weft did not make it: choose another path, or delete it if nothing uses it",
@@ -56,47 +56,46 @@ pub fn foreign(path: &Path) -> anyhow::Error {
     )
 }
 
-/// Whether the socket at this path is ours.
+/// Returns whether the file at this path is a socket that weft created.
 pub fn is_own(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|found| is_ours(path, &found))
+    fs::symlink_metadata(path).is_ok_and(|metadata| is_ours(path, &metadata))
 }
 
-/// Whether nobody listens on the socket at this path.
+/// Returns whether nobody listens on the socket at this path.
 pub fn is_abandoned(path: &Path) -> bool {
     matches!(listener(path), Listener::Nobody)
 }
 
-fn is_ours(path: &Path, found: &Metadata) -> bool {
-    if !found.file_type().is_socket() {
+fn is_ours(path: &Path, metadata: &Metadata) -> bool {
+    if !metadata.file_type().is_socket() {
         return false;
     }
-    match fs::read(note_of(path)) {
-        Ok(note) if is_note(&note) => note == marks(found).as_bytes(),
+    match fs::read(marker_path(path)) {
+        Ok(marker) if is_marker(&marker) => marker == marker_text(metadata).as_bytes(),
         Ok(_) | Err(_) => match listener(path) {
-            Listener::Nobody => is_called_ours(path),
+            Listener::Nobody => has_weft_name(path),
             Listener::Process(pid) => is_our_program(pid),
             Listener::Unknown => false,
         },
     }
 }
 
-/// Distinguishes this file from a later one at the same path. The kernel may reuse the inode, but hardly within one
-/// clock tick.
-fn marks(made: &Metadata) -> String {
-    let (seconds, nanos) = (made.mtime(), made.mtime_nsec());
-    format!("{NOTE}{} {} {seconds}.{nanos:09}\n", made.dev(), made.ino())
+/// Returns the content of a socket's marker file, which distinguishes the socket from a later one at the same path. The
+/// kernel may reuse the inode, but hardly within one clock tick.
+fn marker_text(metadata: &Metadata) -> String {
+    format!("{MARKER_PREFIX}{} {} {}.{:09}\n", metadata.dev(), metadata.ino(), metadata.mtime(), metadata.mtime_nsec())
 }
 
-fn is_note(text: &[u8]) -> bool {
-    text.starts_with(NOTE.as_bytes())
+fn is_marker(text: &[u8]) -> bool {
+    text.starts_with(MARKER_PREFIX.as_bytes())
 }
 
-fn note_of(path: &Path) -> PathBuf {
-    // dockerd takes every socket in its folder of plugins for one, and nothing else.
+fn marker_path(path: &Path) -> PathBuf {
+    // The marker is safe in dockerd's plugin directory: dockerd takes only sockets there for plugins.
     beside(path, ".weft")
 }
 
-/// Who answers on a socket.
+/// The process that listens on a socket.
 enum Listener {
     Nobody,
     Process(i32),
@@ -105,49 +104,52 @@ enum Listener {
 }
 
 fn listener(path: &Path) -> Listener {
-    let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
-    let asked = || {
-        let end = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
-        connect(end.as_raw_fd(), &UnixAddr::new(path)?)?;
-        getsockopt(&end, sockopt::PeerCredentials)
-    };
-    match asked() {
-        Ok(peer) => Listener::Process(peer.pid()),
+    match listener_pid(path) {
+        Ok(pid) => Listener::Process(pid),
         Err(Errno::ECONNREFUSED) => Listener::Nobody,
         Err(_) => Listener::Unknown,
     }
 }
 
-/// Whether a process runs this program, or another version of it.
-fn is_our_program(pid: i32) -> bool {
-    let name = |process: &str| {
-        let path = fs::read_link(format!("/proc/{process}/exe")).ok()?;
-        let name = path.file_name()?.to_string_lossy().into_owned();
-        // The kernel appends this if the program was replaced.
-        let name = name.strip_suffix(" (deleted)").unwrap_or(&name).to_owned();
-        Some(name)
-    };
-    name(&pid.to_string()).is_some_and(|theirs| Some(theirs) == name("self"))
+/// Connects to a socket without blocking, and returns the PID of the listening process.
+fn listener_pid(path: &Path) -> nix::Result<i32> {
+    let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+    let client = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
+    connect(client.as_raw_fd(), &UnixAddr::new(path)?)?;
+    Ok(getsockopt(&client, sockopt::PeerCredentials)?.pid())
 }
 
-/// Whether the path's name marks it as weft's.
-fn is_called_ours(path: &Path) -> bool {
-    let begins = |name: &OsStr| {
-        let name = name.to_string_lossy();
-        PROGRAMS.iter().any(|program| name.starts_with(program))
-    };
-    let ours = |name: Option<&OsStr>| name.is_some_and(begins);
-    ours(path.file_name()) || ours(path.parent().and_then(Path::file_name))
+/// Returns whether a process runs this program, or another version of it.
+fn is_our_program(pid: i32) -> bool {
+    program_name(&pid.to_string()).is_some_and(|theirs| Some(theirs) == program_name("self"))
+}
+
+/// Returns the file name of the program that a process runs. `process` is its directory name in `/proc`.
+fn program_name(process: &str) -> Option<String> {
+    let path = fs::read_link(format!("/proc/{process}/exe")).ok()?;
+    let name = path.file_name()?.to_string_lossy();
+    // The kernel appends this if the program was replaced.
+    Some(name.strip_suffix(" (deleted)").unwrap_or(&name).to_owned())
+}
+
+/// Returns whether the name of a socket, or of its directory, marks it as weft's.
+fn has_weft_name(path: &Path) -> bool {
+    [path.file_name(), path.parent().and_then(Path::file_name)]
+        .into_iter()
+        .flatten()
+        .map(OsStr::to_string_lossy)
+        .any(|name| OWN_NAME_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 fn delete(path: &Path) -> anyhow::Result<()> {
     remove_if_present(path).map_err(cannot("delete", path))
 }
 
-/// The second is what scripts for Weave Net know: `launch -H unix:///var/run/weave/weave.sock`.
-const PROGRAMS: [&str; 2] = ["weft", "weave"];
-/// What a note begins with.
-const NOTE: &str = "made by weft: ";
+/// The name prefixes of weft's sockets. Scripts for Weave Net use the second: `launch -H
+/// unix:///var/run/weave/weave.sock`.
+const OWN_NAME_PREFIXES: [&str; 2] = ["weft", "weave"];
+/// The text with which every marker file starts.
+const MARKER_PREFIX: &str = "made by weft: ";
 
 #[cfg(test)]
 mod tests {
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_we_made_goes_with_its_note_and_a_successor_of_somebody_else_stays() {
+    fn our_socket_is_removed_with_its_marker_and_a_foreign_replacement_is_kept() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("x.sock");
         remove(&path).unwrap();
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_else_is_there_stays() {
+    fn files_links_and_foreign_sockets_are_not_removed() {
         let dir = tempfile::TempDir::new().unwrap();
         let folder = dir.path().join("weft");
         fs::create_dir(&folder).unwrap();
@@ -192,13 +194,13 @@ mod tests {
             assert!(error.to_string().contains("did not make it"), "{error}");
             assert!(fs::symlink_metadata(path).is_ok());
         }
-        // Left by a release that wrote no notes.
+        // This socket was left by a release that wrote no markers.
         remove(&dead).unwrap();
         assert!(!dead.exists());
     }
 
     #[test]
-    fn who_listens_tells_whose_a_socket_without_a_note_is() {
+    fn a_socket_without_a_marker_is_identified_by_its_listener() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("x.sock");
         let _ours = UnixListener::bind(&path).unwrap();

@@ -1,8 +1,8 @@
-//! Where the proxy is: its socket, and the lock that only one at a time holds.
+//! The proxy's socket, and the lock that ensures that only one proxy serves it.
 //!
-//! The lock file contains its holder's PID, so that stopping weft can end a proxy that another router started. It is
-//! next to the socket and outlives the proxy, because a lock whose file is deleted can be held twice. Only a proxy
-//! that replaces another does that.
+//! The lock file contains its holder's PID, so that stopping weft can stop a proxy that another router started. The
+//! file is next to the socket and outlives the proxy, because a lock whose file is deleted can be held twice. Only a
+//! proxy that replaces another deletes it.
 //!
 //! Invariant: dockerd's socket is never taken for ours, wherever the router's socket is.
 
@@ -25,11 +25,11 @@ use super::held_socket::HeldSocket;
 use super::own_socket;
 use crate::cannot;
 
-/// A socket that is ours, until this is dropped.
+/// The proxy's socket together with its lock. Dropping this value deletes the socket and releases the lock.
 #[derive(Debug)]
 pub struct Place {
     socket: HeldSocket,
-    // It is let go of after the socket.
+    // Declared last, so that the lock is released after the socket is deleted.
     _lock: File,
 }
 
@@ -39,39 +39,40 @@ impl Place {
     /// and ends after its last call.
     pub fn take(socket: &Path, docker: &Path, replaces: bool) -> anyhow::Result<(Self, UnixListener)> {
         ensure!(
-            !leads_to(docker, socket),
+            !is_same_path(docker, socket),
             "{} is Docker's own socket, where weft's proxy was to listen: give --docker-socket (WEFT_DOCKER_HOST for `weft proxy`) the socket of dockerd, or --socket another folder",
             socket.display()
         );
         if let Some(dir) = socket.parent() {
             fs::create_dir_all(dir).map_err(cannot("make", dir))?;
         }
+
         let path = lock_of(socket);
         ensure!(
-            !path.exists() || noted(&path).is_some(),
+            !path.exists() || read_lock_file(&path).is_some(),
             "{} is there, and is not the lock of a proxy of weft's: give --socket another folder",
             path.display()
         );
         if replaces && is_taken(socket) {
             fs::remove_file(&path).map_err(cannot("delete", &path))?;
         }
+
         let open = File::options()
             .create(true)
             .truncate(false)
             .read(true)
             .write(true)
-            // Whoever can open it can lock it.
+            // Keep the file private: anybody who can open it can lock it.
             .mode(0o600)
             .open(&path);
         let mut lock = open.map_err(cannot("open", &path))?;
         if !try_lock(&lock).map_err(cannot("lock", &path))? {
             bail!("a proxy listens on {} already", socket.display());
         }
-        let note = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
-        note.map_err(cannot("write", &path))?;
+        lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id())).map_err(cannot("write", &path))?;
+
         let (held, listener) = listen(socket, docker)?;
-        let place = Self { socket: held, _lock: lock };
-        Ok((place, listener))
+        Ok((Self { socket: held, _lock: lock }, listener))
     }
 }
 
@@ -81,7 +82,7 @@ impl AsRef<HeldSocket> for Place {
     }
 }
 
-/// Listens on a socket with the group and mode of Docker's, in a folder that is made if it is missing.
+/// Listens on a socket with the group and mode of Docker's, creating its directory if that is missing.
 ///
 /// # Errors
 /// See [`HeldSocket::bind`].
@@ -90,58 +91,67 @@ pub fn listen(socket: &Path, docker: &Path) -> anyhow::Result<(HeldSocket, UnixL
         fs::create_dir_all(dir).map_err(cannot("make", dir))?;
     }
     let listening = HeldSocket::bind(socket)?;
-    let open = || -> io::Result<()> {
-        let (mode, group) = match fs::metadata(docker) {
-            Ok(docker) => (docker.mode() & 0o666, Some(docker.gid())),
-            Err(_) => (0o600, None),
-        };
-        chown(socket, None, group)?;
-        fs::set_permissions(socket, fs::Permissions::from_mode(mode))
-    };
-    open().map_err(cannot("open", socket))?;
+    copy_access(docker, socket).map_err(cannot("open", socket))?;
     Ok(listening)
 }
 
-/// Whether a path is another, or is a link to where that would be.
-fn leads_to(from: &Path, to: &Path) -> bool {
-    let real = |path: &Path| {
-        fs::canonicalize(path).ok().or_else(|| {
-            let folder = fs::canonicalize(path.parent()?).ok()?;
-            Some(folder.join(path.file_name()?))
-        })
+/// Gives `socket` the group and mode of Docker's socket, or makes it private if Docker's does not exist.
+fn copy_access(docker: &Path, socket: &Path) -> io::Result<()> {
+    let (mode, group) = match fs::metadata(docker) {
+        Ok(docker) => (docker.mode() & 0o666, Some(docker.gid())),
+        Err(_) => (0o600, None),
     };
-    from == to || real(from).is_some_and(|from| Some(from) == real(to))
+    chown(socket, None, group)?;
+    fs::set_permissions(socket, fs::Permissions::from_mode(mode))
 }
 
-/// Whether a proxy holds this place.
+/// Returns whether two paths name the same file after resolving links, even if the file does not exist yet.
+fn is_same_path(from: &Path, to: &Path) -> bool {
+    from == to || resolve(from).is_some_and(|from| Some(from) == resolve(to))
+}
+
+/// Returns the canonical form of a path whose last component may be missing.
+fn resolve(path: &Path) -> Option<PathBuf> {
+    if let Ok(resolved) = fs::canonicalize(path) {
+        return Some(resolved);
+    }
+    let folder = fs::canonicalize(path.parent()?).ok()?;
+    Some(folder.join(path.file_name()?))
+}
+
+/// Returns whether a running proxy holds the lock of this socket.
 pub fn is_taken(socket: &Path) -> bool {
     holder(socket).is_some()
 }
 
-/// Ends the proxy on this socket, if there is one, and waits until it is gone. A socket that is not a proxy's stays.
+/// Stops the proxy on this socket, if there is one, and waits until it has exited. A socket that is not a proxy's
+/// stays.
 pub fn end(socket: &Path) {
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    while let Some(pid) = holder(socket).filter(|_| Instant::now() < deadline) {
-        // It may have gone by itself meanwhile.
+    let deadline = Instant::now() + PROXY_STOP_TIMEOUT;
+    while let Some(pid) = holder(socket) {
+        if Instant::now() >= deadline {
+            break;
+        }
+        // The proxy may have exited by itself meanwhile.
         let _ = kill(pid, Signal::SIGTERM);
-        thread::sleep(POLL);
+        thread::sleep(STOP_POLL_INTERVAL);
     }
     if lock_of(socket).exists() {
         let _ = own_socket::remove(socket);
     }
 }
 
-/// Ends the proxy on this socket, and leaves nothing of it.
+/// Stops the proxy on this socket, and deletes its socket and lock file.
 pub fn clear(socket: &Path) {
     end(socket);
     let lock = lock_of(socket);
-    if noted(&lock).is_some() {
+    if read_lock_file(&lock).is_some() {
         let _ = fs::remove_file(lock);
     }
 }
 
-/// Whether the proxy on this socket runs another program than we do, as after an upgrade, or a router started it with
-/// other arguments than these.
+/// Returns whether the proxy on this socket must be replaced: it runs another executable than this process, as after an
+/// upgrade, or a router started it with other arguments than these.
 pub fn is_other(socket: &Path, arguments: &[OsString]) -> bool {
     is_other_program(socket) || has_other_arguments(socket, arguments)
 }
@@ -150,60 +160,65 @@ fn has_other_arguments(socket: &Path, wanted: &[OsString]) -> bool {
     arguments(socket).is_some_and(|found| found != wanted)
 }
 
-/// The further arguments that a router gave the proxy on this socket; none if there is none, or it was started by hand.
+/// Returns the extra arguments that a router gave the proxy on this socket, or `None` if no proxy runs or it was
+/// started by hand.
 pub fn arguments(socket: &Path) -> Option<Vec<OsString>> {
     let line = fs::read(format!("/proc/{}/cmdline", holder(socket)?)).ok()?;
-    let words: Vec<&[u8]> = line.strip_suffix(b"\0").unwrap_or(&line).split(|b| *b == 0).collect();
+    let words: Vec<&[u8]> = line.strip_suffix(b"\0").unwrap_or(&line).split(|byte| *byte == 0).collect();
     let [_, b"proxy", b"--socket", _, ref rest @ ..] = words[..] else {
         return None;
     };
-    let word = |bytes: &&[u8]| OsStr::from_bytes(bytes).to_owned();
-    Some(rest.iter().map(word).collect())
+    Some(rest.iter().map(|bytes| OsStr::from_bytes(bytes).to_owned()).collect())
 }
 
 fn is_other_program(socket: &Path) -> bool {
-    let program = |pid: &str| fs::read_link(format!("/proc/{pid}/exe")).ok();
-    holder(socket).is_some_and(|pid| program(&pid.to_string()) != program("self"))
+    holder(socket)
+        .is_some_and(|pid| fs::read_link(format!("/proc/{pid}/exe")).ok() != fs::read_link("/proc/self/exe").ok())
 }
 
-/// The process that holds the lock.
+/// Returns the process that holds the lock of this socket.
 fn holder(socket: &Path) -> Option<Pid> {
     let path = lock_of(socket);
     let lock = File::open(&path).ok()?;
     if try_lock_shared(&lock).ok()? {
         return None;
     }
-    noted(&path)?.filter(|pid| *pid > 1).map(Pid::from_raw)
+    read_lock_file(&path)?.filter(|pid| *pid > 1).map(Pid::from_raw)
 }
 
-/// The process number in a lock's file, if one was written yet; none if it is no lock of ours.
-fn noted(lock: &Path) -> Option<Option<i32>> {
+/// Reads the PID from a lock file. Returns `Some(None)` if none is written yet, and `None` if the file is not a proxy's
+/// lock.
+fn read_lock_file(lock: &Path) -> Option<Option<i32>> {
+    let file = File::open(lock).ok()?;
+    if !file.metadata().ok()?.is_file() {
+        return None;
+    }
     let mut text = String::new();
-    let open = File::open(lock).ok().filter(|file| file.metadata().is_ok_and(|kind| kind.is_file()));
-    open?.take(32).read_to_string(&mut text).ok()?;
+    file.take(32).read_to_string(&mut text).ok()?;
     match text.trim() {
         "" => Some(None),
         pid => pid.parse().ok().map(Some),
     }
 }
 
-/// The lock of the proxy on a socket.
+/// Returns the path of the lock file for the proxy on this socket.
 pub fn lock_of(socket: &Path) -> PathBuf {
     socket.with_extension("lock")
 }
 
-/// How long a proxy may take to end.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(10);
+/// The time allowed for a proxy to exit after `SIGTERM`.
+const PROXY_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_one_has_the_place_and_the_next_gets_it() {
+    async fn only_one_proxy_holds_the_socket_at_a_time() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (docker, socket) = (dir.path().join("d.sock"), dir.path().join("docker.sock"));
+        let docker = dir.path().join("d.sock");
+        let socket = dir.path().join("docker.sock");
         assert!(!is_taken(&socket));
         let first = Place::take(&socket, &docker, false).unwrap();
         assert!(is_taken(&socket));
@@ -215,21 +230,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_socket_opens_for_whom_dockers_does() {
+    async fn the_proxy_socket_gets_the_mode_of_dockers_socket() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (docker, socket) = (dir.path().join("d.sock"), dir.path().join("docker.sock"));
+        let docker = dir.path().join("d.sock");
+        let socket = dir.path().join("docker.sock");
         let _daemon = UnixListener::bind(&docker).unwrap();
         fs::set_permissions(&docker, fs::Permissions::from_mode(0o660)).unwrap();
-        let _place = Place::take(&socket, &docker, false).unwrap();
+        let first = Place::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o660);
-        drop(_place);
+        drop(first);
         fs::remove_file(&docker).unwrap();
         let _place = Place::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]
-    fn where_nobody_is_nobody_is_ended() {
+    fn stopping_a_proxy_that_is_not_running_does_nothing() {
         let dir = tempfile::TempDir::new().unwrap();
         end(&dir.path().join("docker.sock"));
     }

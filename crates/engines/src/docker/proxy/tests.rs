@@ -1,4 +1,4 @@
-//! The proxy between a caller and a daemon that both speak plain bytes.
+//! Tests of the proxy between a client and a fake daemon that both write raw HTTP.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,29 +10,31 @@ use tokio::net::{UnixListener, UnixStream};
 use super::*;
 use crate::testing::FakeRouter;
 
-/// What a daemon was asked: the head of each request, and its body.
-type Asked = Arc<Mutex<Vec<(String, String)>>>;
+/// The requests that the fake daemon received, each as head and body.
+type RequestLog = Arc<Mutex<Vec<(String, String)>>>;
 
-/// A caller's connection to a proxy before a daemon that answers with what `reply` says; an answer of
-/// 101 turns the connection into an echo.
-struct Scene {
-    asked: Asked,
+/// A proxy in front of a fake daemon whose responses come from a function. After a 101 response, the daemon echoes what
+/// it receives.
+struct Fixture {
+    requests: RequestLog,
     socket: PathBuf,
-    /// None when it has gone.
+    /// The fake router; `None` once a test has stopped it.
     router: Option<FakeRouter>,
     _dir: TempDir,
 }
 
-impl Scene {
+impl Fixture {
     fn start(reply: impl Fn(&str, &str) -> String + Send + Sync + 'static) -> Self {
         let dir = TempDir::new().unwrap();
-        let (docker, socket) = (dir.path().join("d.sock"), dir.path().join("p.sock"));
-        let asked = Asked::default();
+        let docker = dir.path().join("d.sock");
+        let socket = dir.path().join("p.sock");
+        let requests = RequestLog::default();
         let listener = UnixListener::bind(&docker).unwrap();
-        let (log, reply) = (Arc::clone(&asked), Arc::new(reply));
+        let log = Arc::clone(&requests);
+        let reply = Arc::new(reply);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(answer(stream, Arc::clone(&log), Arc::clone(&reply)));
+                tokio::spawn(serve_fake_daemon(stream, Arc::clone(&log), Arc::clone(&reply)));
             }
         });
         let router = FakeRouter::start();
@@ -40,7 +42,7 @@ impl Scene {
         proxy.resolv_conf = dir.path().join("none");
         let listener = UnixListener::bind(&socket).unwrap();
         tokio::spawn(Arc::new(proxy).serve(Listener::Unix(listener)));
-        Self { asked, socket, router: Some(router), _dir: dir }
+        Self { requests, socket, router: Some(router), _dir: dir }
     }
 
     async fn call(&self, request: &str) -> String {
@@ -55,15 +57,15 @@ impl Scene {
         self.call(&post("/v1.41/containers/create?name=c1", &body.to_string())).await
     }
 
-    fn asked(&self) -> Vec<(String, String)> {
-        let mut asked = self.asked.lock().unwrap().clone();
-        // The proxy's own question for the default runtime.
-        asked.retain(|(head, _)| !head.starts_with("GET /info "));
-        asked
+    fn requests(&self) -> Vec<(String, String)> {
+        let mut requests = self.requests.lock().unwrap().clone();
+        // Leave out the proxy's own query for the default runtime.
+        requests.retain(|(head, _)| !head.starts_with("GET /info "));
+        requests
     }
 }
 
-async fn answer<R: Fn(&str, &str) -> String>(mut stream: UnixStream, log: Asked, reply: Arc<R>) {
+async fn serve_fake_daemon<R: Fn(&str, &str) -> String>(mut stream: UnixStream, log: RequestLog, reply: Arc<R>) {
     let mut text = String::new();
     let mut buffer = [0; 4096];
     let (head, body) = loop {
@@ -101,33 +103,33 @@ fn ok(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\nApi-Version: 1.41\r\nContent-Length: {length}\r\n\r\n{body}")
 }
 
-fn says(status: &str, body: &Value) -> String {
+fn json_response(status: &str, body: &Value) -> String {
     let body = body.to_string();
     format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 #[tokio::test]
-async fn what_is_not_our_business_goes_through_as_it_is() {
-    let scene = Scene::start(|_, _| ok("OK"));
-    let response = scene
+async fn other_requests_are_forwarded_unchanged() {
+    let fixture = Fixture::start(|_, _| ok("OK"));
+    let response = fixture
         .call("GET /v1.41/containers/json?all=1 HTTP/1.1\r\nHost: docker\r\nX-Own: 1\r\nConnection: close\r\n\r\n")
         .await;
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
     assert!(response.contains("Api-Version: 1.41") && response.ends_with("\r\n\r\nOK"), "{response}");
     let chunks = "POST /build?t=x HTTP/1.1\r\nHost: docker\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
-    assert!(scene.call(chunks).await.ends_with("OK"));
-    let asked = scene.asked();
-    assert!(asked[0].0.starts_with("GET /v1.41/containers/json?all=1 HTTP/1.1\r\n"));
-    assert!(asked[0].0.contains("X-Own: 1"), "{asked:?}");
-    assert!(asked[1].1.contains("abc"), "{asked:?}");
+    assert!(fixture.call(chunks).await.ends_with("OK"));
+    let requests = fixture.requests();
+    assert!(requests[0].0.starts_with("GET /v1.41/containers/json?all=1 HTTP/1.1\r\n"));
+    assert!(requests[0].0.contains("X-Own: 1"), "{requests:?}");
+    assert!(requests[1].1.contains("abc"), "{requests:?}");
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_carries_bytes_both_ways_until_both_ends_have_ended() {
-    let scene = Scene::start(|_, _| {
+async fn an_upgraded_connection_is_relayed_in_both_directions_until_closed() {
+    let fixture = Fixture::start(|_, _| {
         "HTTP/1.1 101 UPGRADED\r\nContent-Type: application/vnd.docker.raw-stream\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n".to_owned()
     });
-    let mut stream = UnixStream::connect(&scene.socket).await.unwrap();
+    let mut stream = UnixStream::connect(&fixture.socket).await.unwrap();
     let attach = "POST /v1.41/containers/c1/attach?stream=1 HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0\r\n\r\n";
     stream.write_all(attach.as_bytes()).await.unwrap();
     let mut head = Vec::new();
@@ -150,9 +152,10 @@ async fn an_upgraded_connection_carries_bytes_both_ways_until_both_ends_have_end
 }
 
 #[tokio::test]
-async fn a_stream_comes_through_before_its_end() {
-    let scene = Scene::start(|_, _| "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n".to_owned());
-    let mut stream = UnixStream::connect(&scene.socket).await.unwrap();
+async fn a_streamed_response_is_forwarded_before_it_ends() {
+    let fixture =
+        Fixture::start(|_, _| "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n".to_owned());
+    let mut stream = UnixStream::connect(&fixture.socket).await.unwrap();
     stream.write_all(b"GET /events HTTP/1.1\r\nHost: docker\r\n\r\n").await.unwrap();
     let mut response = String::new();
     while !response.contains("first") {
@@ -162,10 +165,10 @@ async fn a_stream_comes_through_before_its_end() {
 
 #[tokio::test]
 async fn a_container_is_created_with_our_runtime_and_resolver() {
-    let scene = Scene::start(|_, _| says("201 Created", &json!({ "Id": "x", "Warnings": [] })));
-    let response = scene.create(&json!({ "Image": "bb:1", "HostConfig": { "Dns": [] } })).await;
+    let fixture = Fixture::start(|_, _| json_response("201 Created", &json!({ "Id": "x", "Warnings": [] })));
+    let response = fixture.create(&json!({ "Image": "bb:1", "HostConfig": { "Dns": [] } })).await;
     assert!(response.starts_with("HTTP/1.1 201 Created"), "{response}");
-    let (head, body) = scene.asked().remove(0);
+    let (head, body) = fixture.requests().remove(0);
     assert!(head.starts_with("POST /v1.41/containers/create?name=c1 "), "{head}");
     let expected = json!({ "Image": "bb:1", "Env": ["WEFT_CIDR=", "WEFT_NETWORK="], "HostConfig": {
         "Runtime": "weft", "Dns": ["169.254.67.83"], "DnsSearch": ["weft.local"],
@@ -174,86 +177,86 @@ async fn a_container_is_created_with_our_runtime_and_resolver() {
 }
 
 #[tokio::test]
-async fn containers_that_are_not_ours_are_created_as_asked_whatever_the_router_does() {
-    let scene = Scene::start(|_, _| says("201 Created", &json!({ "Id": "x" })));
+async fn host_network_and_malformed_create_requests_are_forwarded_unchanged() {
+    let fixture = Fixture::start(|_, _| json_response("201 Created", &json!({ "Id": "x" })));
     let host = json!({ "HostConfig": { "NetworkMode": "host" } });
     for body in [host, json!([])] {
-        let response = scene.create(&body).await;
+        let response = fixture.create(&body).await;
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");
-        assert_eq!(scene.asked().pop().unwrap().1, body.to_string());
+        assert_eq!(fixture.requests().pop().unwrap().1, body.to_string());
     }
 }
 
 #[tokio::test]
 async fn a_container_on_one_of_the_plugins_networks_gets_the_resolver_if_there_is_one() {
-    let mut scene = Scene::start(|head, _| {
+    let mut fixture = Fixture::start(|head, _| {
         if head.starts_with("GET /networks/shop ") {
-            says("200 OK", &json!({ "Driver": "weft2:latest" }))
+            json_response("200 OK", &json!({ "Driver": "weft2:latest" }))
         } else {
-            says("201 Created", &json!({ "Id": "x" }))
+            json_response("201 Created", &json!({ "Id": "x" }))
         }
     });
-    let asked = json!({ "HostConfig": { "NetworkMode": "shop" } });
+    let request = json!({ "HostConfig": { "NetworkMode": "shop" } });
     let named = json!({ "HostConfig": {
         "NetworkMode": "shop", "Dns": ["169.254.67.83"], "DnsSearch": ["weft.local"],
     } });
-    for expected in [named, asked.clone()] {
-        let response = scene.create(&asked).await;
+    for expected in [named, request.clone()] {
+        let response = fixture.create(&request).await;
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");
-        let body = scene.asked().pop().unwrap().1;
+        let body = fixture.requests().pop().unwrap().1;
         assert_eq!(serde_json::from_str::<Value>(&body).unwrap(), expected);
-        scene.router = None;
+        fixture.router = None;
     }
 }
 
 #[tokio::test]
-async fn a_daemon_that_does_not_know_the_runtime_is_asked_again_without() {
-    let scene = Scene::start(|_, body| {
+async fn creation_is_retried_without_the_runtime_if_dockerd_does_not_know_it() {
+    let fixture = Fixture::start(|_, body| {
         if body.contains("\"weft\"") {
-            says("400 Bad Request", &json!({ "message": "Unknown runtime specified weft" }))
+            json_response("400 Bad Request", &json!({ "message": "Unknown runtime specified weft" }))
         } else {
-            says("201 Created", &json!({ "Id": "x", "Warnings": null }))
+            json_response("201 Created", &json!({ "Id": "x", "Warnings": null }))
         }
     });
-    let response = scene.create(&json!({ "Image": "bb:1" })).await;
+    let response = fixture.create(&json!({ "Image": "bb:1" })).await;
     assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     assert!(response.contains("weft setup docker"), "{response}");
-    let second: Value = serde_json::from_str(&scene.asked()[1].1).unwrap();
+    let second: Value = serde_json::from_str(&fixture.requests()[1].1).unwrap();
     assert_eq!(second["Labels"], json!({ "weft.attach": "start" }));
     assert_eq!(second["HostConfig"]["Runtime"], "");
-    let response = scene.create(&json!({ "HostConfig": { "Runtime": "weft" } })).await;
+    let response = fixture.create(&json!({ "HostConfig": { "Runtime": "weft" } })).await;
     assert!(response.contains("400") && response.contains("Unknown runtime"), "{response}");
 }
 
 #[tokio::test]
 async fn another_default_runtime_is_kept_unless_the_caller_names_ours() {
-    let scene = Scene::start(|head, _| {
+    let fixture = Fixture::start(|head, _| {
         if head.starts_with("GET /info ") {
-            return says("200 OK", &json!({ "DefaultRuntime": "runsc" }));
+            return json_response("200 OK", &json!({ "DefaultRuntime": "runsc" }));
         }
-        says("201 Created", &json!({ "Id": "x" }))
+        json_response("201 Created", &json!({ "Id": "x" }))
     });
-    let created = || serde_json::from_str::<Value>(&scene.asked().pop().unwrap().1).unwrap();
-    let response = scene.create(&json!({ "Image": "bb:1" })).await;
+    let created = || serde_json::from_str::<Value>(&fixture.requests().pop().unwrap().1).unwrap();
+    let response = fixture.create(&json!({ "Image": "bb:1" })).await;
     assert!(response.contains("201") && response.contains("runsc"), "{response}");
     assert_eq!(created()["HostConfig"]["Runtime"], "");
     assert_eq!(created()["Labels"], json!({ "weft.attach": "start" }));
-    scene.create(&json!({ "HostConfig": { "Runtime": "weft" } })).await;
+    fixture.create(&json!({ "HostConfig": { "Runtime": "weft" } })).await;
     assert_eq!(created()["HostConfig"]["Runtime"], "weft");
 }
 
 #[tokio::test]
 async fn without_a_router_containers_for_the_network_are_refused_and_nothing_else() {
-    let mut scene = Scene::start(|_, _| ok("OK"));
-    drop(scene.router.take());
-    let response = scene.create(&json!({ "Image": "bb:1" })).await;
+    let mut fixture = Fixture::start(|_, _| ok("OK"));
+    drop(fixture.router.take());
+    let response = fixture.create(&json!({ "Image": "bb:1" })).await;
     assert!(response.starts_with("HTTP/1.1 500"), "{response}");
     assert!(response.contains("weft launch") && response.contains("weft env --restore"), "{response}");
-    assert!(scene.call("GET /_ping HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n").await.ends_with("OK"));
+    assert!(fixture.call("GET /_ping HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n").await.ends_with("OK"));
 }
 
 #[tokio::test]
-async fn without_docker_the_caller_is_told() {
+async fn without_docker_the_client_gets_a_bad_gateway_error() {
     let dir = TempDir::new().unwrap();
     let router = FakeRouter::start();
     let daemon = Daemon(dir.path().join("none"));
@@ -270,33 +273,33 @@ async fn without_docker_the_caller_is_told() {
 }
 
 #[test]
-fn only_creating_and_starting_are_our_business() {
-    let call = |method: Method, path: &str| Call::of(&method, path);
-    assert_eq!(call(Method::POST, "/containers/create"), Call::Create);
-    assert_eq!(call(Method::POST, "/v1.41/containers/create"), Call::Create);
+fn create_and_start_requests_are_recognised_by_method_and_path() {
+    assert_eq!(Call::of(&Method::POST, "/containers/create"), Call::Create);
+    assert_eq!(Call::of(&Method::POST, "/v1.41/containers/create"), Call::Create);
     let start = Call::Start("c1".to_owned());
-    assert_eq!(call(Method::POST, "/v1.41/containers/c1/start"), start);
-    assert_eq!(call(Method::POST, "/containers/c1/restart"), start);
+    assert_eq!(Call::of(&Method::POST, "/v1.41/containers/c1/start"), start);
+    assert_eq!(Call::of(&Method::POST, "/containers/c1/restart"), start);
     for path in ["/containers/c1/exec", "/vx/containers/create", "/containers/create/x", ""] {
-        assert_eq!(call(Method::POST, path), Call::Other, "{path}");
+        assert_eq!(Call::of(&Method::POST, path), Call::Other, "{path}");
     }
-    assert_eq!(call(Method::GET, "/containers/create"), Call::Other);
+    assert_eq!(Call::of(&Method::GET, "/containers/create"), Call::Other);
 }
 
 #[tokio::test]
-async fn a_stream_that_nobody_asked_an_upgrade_for_goes_through_both_ways() {
+async fn a_raw_stream_without_an_upgrade_is_relayed_in_both_directions() {
     let dir = TempDir::new().unwrap();
-    let (docker, socket) = (dir.path().join("d.sock"), dir.path().join("p.sock"));
+    let docker = dir.path().join("d.sock");
+    let socket = dir.path().join("p.sock");
     let listener = UnixListener::bind(&docker).unwrap();
     let daemon = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
-        let mut heard = [0; 1024];
-        let n = stream.read(&mut heard).await.unwrap();
+        let mut received = [0; 1024];
+        let n = stream.read(&mut received).await.unwrap();
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
         let (mut from, mut to) = stream.split();
         tokio::io::copy(&mut from, &mut to).await.unwrap();
         to.shutdown().await.unwrap();
-        String::from_utf8_lossy(&heard[..n]).into_owned()
+        String::from_utf8_lossy(&received[..n]).into_owned()
     });
     let router = FakeRouter::start();
     let proxy = Proxy::new(Daemon(docker), router.client.clone(), CreateOptions::default());
@@ -312,16 +315,16 @@ async fn a_stream_that_nobody_asked_an_upgrade_for_goes_through_both_ways() {
     let mut echo = String::new();
     stream.read_to_string(&mut echo).await.unwrap();
     assert_eq!(echo, "hello");
-    let heard = daemon.await.unwrap();
-    assert!(heard.starts_with("POST /v1.41/containers/c1/attach"), "{heard}");
+    let received = daemon.await.unwrap();
+    assert!(received.starts_with("POST /v1.41/containers/c1/attach"), "{received}");
 }
 
 #[tokio::test]
-async fn a_socket_that_was_deleted_is_back_and_a_stream_that_had_begun_goes_on() {
-    let scene = Scene::start(|_, _| "HTTP/1.1 101 UPGRADED\r\n\r\n".to_owned());
-    let path = scene.socket.with_file_name("weft-docker.sock");
+async fn a_deleted_socket_is_recreated_and_open_streams_continue() {
+    let fixture = Fixture::start(|_, _| "HTTP/1.1 101 UPGRADED\r\n\r\n".to_owned());
+    let path = fixture.socket.with_file_name("weft-docker.sock");
     let proxy = Proxy::new(
-        Daemon(scene.socket.with_file_name("d.sock")),
+        Daemon(fixture.socket.with_file_name("d.sock")),
         Client::new("/nonexistent"),
         CreateOptions::default(),
     );

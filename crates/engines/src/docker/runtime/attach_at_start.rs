@@ -1,4 +1,4 @@
-//! A container joins the network as its bundle and Docker's records say, before its first process runs.
+//! Attaches a container before its first process runs, according to its OCI bundle and Docker's records.
 
 use std::fs;
 use std::io::{self, Write};
@@ -23,26 +23,26 @@ use crate::docker::driver::is_our_driver;
 use crate::docker_client::{Docker, is_made_up};
 use crate::{Container, DockerNames, Target};
 
-/// The call to the router that failed, if one did.
-pub(super) fn call(error: &anyhow::Error) -> Option<&CallError> {
+/// Returns the failed call to the router that caused an error, if there is one.
+pub(super) fn failed_call(error: &anyhow::Error) -> Option<&CallError> {
     error.chain().find_map(|cause| cause.downcast_ref())
 }
 
-/// Whether there was no router, or none that answers.
+/// Returns whether an error means that no router is running or answering.
 pub(super) fn is_absence(error: &anyhow::Error) -> bool {
-    call(error).is_some_and(CallError::is_absence)
+    failed_call(error).is_some_and(CallError::is_absence)
 }
 
 /// The container, as runc describes it: "State" in the OCI runtime specification.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) id: String,
-    /// Its first process; none after the end.
+    /// The PID of the container's first process; `None` once the container has exited.
     pub(super) pid: Option<u32>,
     pub(super) bundle: PathBuf,
 }
 
-/// Attaches a container as its bundle and Docker's records say.
+/// Attaches a container with the addresses, network and names that its OCI bundle and Docker's records specify.
 pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::Result<()> {
     let bundle = Bundle::open(&state.bundle)?;
     let record = Record::of(Some(&bundle), &state.id);
@@ -54,11 +54,14 @@ pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::
     if on_plugin_network(client, record.as_ref(), &ns).await? {
         return Ok(());
     }
-    let named_by_host = || bundle.hostname().map(|hostname| named(hostname, &state.id));
+
     let container = Container {
         id: ContainerId::new(&state.id)?,
         ns: Some(ns),
-        docker: record.as_ref().map(|r| r.names.clone()).or_else(named_by_host),
+        docker: match &record {
+            Some(record) => Some(record.names.clone()),
+            None => bundle.hostname().map(|hostname| names_from_hostname(hostname, &state.id)),
+        },
     };
     let options = AttachOptions {
         timeout: Some(address_timeout(&network)),
@@ -68,12 +71,13 @@ pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::
     };
     let target = Target::Docker(container.id.short().to_owned());
     let attached = attach_found(client, &target, &container, &addresses, &options).await?;
+
     if let Some(record) = record {
         let addresses: Vec<_> = attached.addresses.iter().map(|cidr| cidr.addr()).collect();
         point_at_resolver(&bundle, &record, &network);
-        name_itself(&bundle, &record, &addresses);
+        add_own_name_to_hosts(&bundle, &record, &addresses);
         let words: Vec<_> = addresses.iter().map(IpAddr::to_string).collect();
-        let _ = fs::write(state.bundle.join(ADDRESSES), words.join(" "));
+        let _ = fs::write(state.bundle.join(ADDRESSES_FILE), words.join(" "));
     }
     Ok(())
 }
@@ -83,21 +87,21 @@ pub(crate) fn address_timeout(network: &Network) -> Duration {
     if network.bridge == weft_wire::weave::BRIDGE { WEAVE_ADDRESS_TIMEOUT } else { ADDRESS_TIMEOUT }
 }
 
-/// Names the container once more: since Docker 28 its `/etc/hosts` is written anew between the hook and the start of its
-/// first process.
-pub(super) fn before_start(bundle: &Path, id: &str) {
-    let Ok(addresses) = fs::read_to_string(bundle.join(ADDRESSES)) else {
+/// Adds the container's own name to its `/etc/hosts` again. Since version 28, Docker rewrites that file between the
+/// hook and the start of the first process.
+pub(super) fn rewrite_hosts_before_start(bundle: &Path, id: &str) {
+    let Ok(addresses) = fs::read_to_string(bundle.join(ADDRESSES_FILE)) else {
         return;
     };
     let addresses: Vec<_> = addresses.split(' ').filter_map(|word| word.parse().ok()).collect();
     if let Ok(bundle) = Bundle::open(bundle) {
         if let Some(record) = Record::of(Some(&bundle), id) {
-            name_itself(&bundle, &record, &addresses);
+            add_own_name_to_hosts(&bundle, &record, &addresses);
         }
     }
 }
 
-/// Whether Docker's plugin puts the container on the network, or did already.
+/// Returns whether weft's Docker plugin has attached the container or is going to.
 async fn on_plugin_network(client: &Client, record: Option<&Record>, ns: &NetNs) -> anyhow::Result<bool> {
     if has_plugin_interface(ns).await {
         return Ok(true);
@@ -106,16 +110,15 @@ async fn on_plugin_network(client: &Client, record: Option<&Record>, ns: &NetNs)
     if networks.is_empty() {
         return Ok(false);
     }
-    let known = client.network_users().await?;
-    let is_known = |network: &DockerNetwork| {
-        known.iter().map(|user| user.as_str().rsplit(':').next()).any(|id| id == Some(&network.id))
-    };
-    Ok(networks.iter().any(is_known) || has_our_driver(networks).await)
+    let users = client.network_users().await?;
+    let is_registered =
+        networks.iter().any(|network| users.iter().any(|user| user.as_str().rsplit(':').next() == Some(&network.id)));
+    Ok(is_registered || has_our_driver(networks).await)
 }
 
-/// Asks Docker about networks the router does not know: whether one of them is our plugin's.
+/// Asks Docker whether one of these networks uses weft's driver. Returns false if Docker does not answer in time.
 async fn has_our_driver(networks: &[DockerNetwork]) -> bool {
-    let ask = async {
+    let lookup = async {
         let Ok(docker) = Docker::open().await else {
             return false;
         };
@@ -127,36 +130,41 @@ async fn has_our_driver(networks: &[DockerNetwork]) -> bool {
         }
         false
     };
-    timeout(answer_timeout(networks), ask).await.unwrap_or_default()
+    timeout(network_lookup_timeout(networks), lookup).await.unwrap_or_default()
 }
 
-/// How long Docker may take to respond. Before a container's first start its network ids are unknown, so only the
-/// response prevents a second interface, which would stop it from starting. dockerd does not respond during its own
-/// startup, but then the container is not new.
-fn answer_timeout(networks: &[DockerNetwork]) -> Duration {
+/// Returns how long to wait for Docker to describe a container's networks.
+///
+/// Before a container's first start its network ids are unknown, so only Docker's response prevents a second interface,
+/// which would stop it from starting. dockerd does not respond during its own startup, but then the container is not
+/// new.
+fn network_lookup_timeout(networks: &[DockerNetwork]) -> Duration {
     let is_first_start = networks.iter().any(|network| network.id.is_empty());
-    if is_first_start { FIRST_ANSWER } else { ANSWER }
+    if is_first_start { FIRST_START_LOOKUP_TIMEOUT } else { NETWORK_LOOKUP_TIMEOUT }
 }
 
-/// A container of which no more is known than its host name.
-fn named(hostname: &str, id: &str) -> DockerNames {
+/// Derives a container's names from its host name, for use when Docker's record of it cannot be read.
+fn names_from_hostname(hostname: &str, id: &str) -> DockerNames {
     DockerNames {
         name: if is_made_up(hostname, id) { id.chars().take(12).collect() } else { hostname.to_owned() },
         ..DockerNames::default()
     }
 }
 
-/// Makes names resolve in a container whose resolvers nobody chose. Best effort: without it, it can
-/// still reach others by address. On networks of its user's Docker's own resolver answers.
+/// Points the container's `resolv.conf` at weft's resolver, unless the user chose name servers or the container is on a
+/// user-defined network, where Docker's own resolver answers. A failure is only reported: the container can still reach
+/// others by address.
 fn point_at_resolver(bundle: &Bundle, record: &Record, network: &Network) {
     let (Some(resolver), Some(domain)) = (network.dns, &network.domain) else {
         return;
     };
-    if record.chose_dns || bundle.keeps_resolvers() || !record.networks.is_empty() {
+    if record.has_custom_dns || bundle.keeps_name_servers() || !record.networks.is_empty() {
         return;
     }
-    let change = |text: &str| with_resolver(text, resolver, domain, record.chose_search);
-    if let Err(error) = files::change(bundle, &record.folder, RESOLV_CONF, change) {
+    let changed = files::change(bundle, &record.folder, RESOLV_CONF, |text| {
+        with_resolver(text, resolver, domain, record.has_custom_search)
+    });
+    if let Err(error) = changed {
         let _ = writeln!(
             io::stderr(),
             "weft: names will not resolve: cannot change the container's {RESOLV_CONF}: {error}"
@@ -165,12 +173,13 @@ fn point_at_resolver(bundle: &Bundle, record: &Record, network: &Network) {
 }
 
 /// Makes the container's own name resolve to its address on the network, unless that is disabled.
-fn name_itself(bundle: &Bundle, record: &Record, addresses: &[IpAddr]) {
+fn add_own_name_to_hosts(bundle: &Bundle, record: &Record, addresses: &[IpAddr]) {
     if bundle.keeps_hosts() {
         return;
     }
-    let change = |text: &str| with_own_name(text, &record.own_names, addresses);
-    if let Err(error) = files::change(bundle, &record.folder, HOSTS, change) {
+    let changed =
+        files::change(bundle, &record.folder, HOSTS, |text| with_own_name(text, &record.own_names, addresses));
+    if let Err(error) = changed {
         let _ = writeln!(
             io::stderr(),
             "weft: the container's own name leads to Docker's address: cannot change its {HOSTS}: {error}"
@@ -178,25 +187,27 @@ fn name_itself(bundle: &Bundle, record: &Record, addresses: &[IpAddr]) {
     }
 }
 
-/// How long an address may take: other peers may have to be asked for space first.
+/// The time that a starting container waits for an address. Other peers may have to be asked for space first.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same in the place of Weave Net, whose scripts may start a container before they launch the other hosts. It is
-/// bounded, because Docker cannot inspect or remove a container while it starts.
+/// The time that a starting container waits for an address when weft replaces Weave Net, whose scripts may start a
+/// container before they launch the other hosts. It is bounded, because Docker cannot inspect or remove a container
+/// while it starts.
 const WEAVE_ADDRESS_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long Docker may take to say what a network is, where much depends on it and elsewhere.
-const FIRST_ANSWER: Duration = Duration::from_secs(10);
-const ANSWER: Duration = Duration::from_secs(1);
-/// The file in the bundle with the addresses a container has.
-const ADDRESSES: &str = "weft-addresses";
+/// The time allowed for Docker to name a network's driver at a container's first start, which fails on a wrong guess.
+const FIRST_START_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time allowed for Docker to name a network's driver at later starts. Short, as dockerd may itself be starting.
+const NETWORK_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The file in the OCI bundle in which the hook records the container's addresses.
+const ADDRESSES_FILE: &str = "weft-addresses";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn docker_gets_time_to_answer_before_the_first_start_of_a_container() {
+    fn network_lookup_waits_longer_at_the_first_start_of_a_container() {
         let network = |id: &str| DockerNetwork { name: "weft".to_owned(), id: id.to_owned() };
-        assert_eq!(answer_timeout(&[network("e4cd"), network("")]), FIRST_ANSWER);
-        assert_eq!(answer_timeout(&[network("e4cd")]), ANSWER);
+        assert_eq!(network_lookup_timeout(&[network("e4cd"), network("")]), FIRST_START_LOOKUP_TIMEOUT);
+        assert_eq!(network_lookup_timeout(&[network("e4cd")]), NETWORK_LOOKUP_TIMEOUT);
     }
 }

@@ -1,7 +1,7 @@
 //! Reads an OCI bundle's `config.json` and adds hooks to it.
 //!
-//! It stays a JSON value, so unknown fields are preserved. Format: the OCI runtime specification 1.0, `config.md` and
-//! `config-linux.md`.
+//! The file stays a JSON value, so unknown fields are preserved. Format: the OCI runtime specification 1.0,
+//! `config.md` and `config-linux.md`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -16,7 +16,7 @@ use weft_wire::NetworkKey;
 
 use crate::{AddressSpec, ParseAddressError, cannot, take_object};
 
-/// A bundle's configuration.
+/// The `config.json` of an OCI bundle.
 #[derive(Debug, Clone)]
 pub struct Bundle {
     path: PathBuf,
@@ -27,46 +27,45 @@ impl Bundle {
     /// Reads the configuration of the bundle in this directory.
     ///
     /// # Errors
-    /// It cannot be read, or is not JSON.
+    /// Fails if the file cannot be read or is not a JSON object.
     pub fn open(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join("config.json");
         let text = files::read(&path, files::MAX_RECORDS).map_err(cannot("read", &path))?;
-        let config = serde_json::from_slice(&text);
-        let config = config.map_err(|error| anyhow!("{} is not a JSON object: {error}", path.display()))?;
+        let config = serde_json::from_slice(&text)
+            .map_err(|error| anyhow!("{} is not a JSON object: {error}", path.display()))?;
         Ok(Self { path, config })
     }
 
-    /// Whether the container gets a network namespace of its own and does not refuse ours: not so with
-    /// the host's network, another container's, or `WEFT_CIDR=none`.
+    /// Returns whether the container should be attached. False if it shares the network namespace of the host or of
+    /// another container, or sets `WEFT_CIDR=none`.
     pub fn wants_network(&self) -> bool {
         let namespaces = self.list("linux", "namespaces");
         let network = namespaces.iter().find(|ns| ns["type"] == "network");
-        let fresh = network.is_some_and(|ns| ns["path"].as_str().is_none_or(str::is_empty));
-        fresh && !refuses(self.weft_cidr())
+        let has_own_namespace = network.is_some_and(|ns| ns["path"].as_str().is_none_or(str::is_empty));
+        has_own_namespace && !opts_out(self.weft_cidr())
     }
 
-    /// What the container's environment asks for, without blanks and quotation marks around it; the last one counts, as for
-    /// a program.
+    /// Returns the container's last `WEFT_CIDR` (or else `WEAVE_CIDR`), without surrounding blanks and quotation marks.
     pub fn weft_cidr(&self) -> Option<&str> {
         wanted_cidr(self.env())
     }
 
-    /// The network its environment asks for.
+    /// Returns the value of `WEFT_NETWORK` in the container's environment.
     pub fn weft_network(&self) -> Option<&str> {
         wanted_network(self.env())
     }
 
-    /// Whether its environment asks for `/etc/hosts` as Docker wrote it.
+    /// Returns whether the container's environment asks to leave `/etc/hosts` as Docker wrote it.
     pub fn keeps_hosts(&self) -> bool {
         is_on(self.env(), NO_REWRITE_HOSTS)
     }
 
-    /// Whether its environment asks for the name servers that Docker gave it.
-    pub fn keeps_resolvers(&self) -> bool {
+    /// Returns whether the container's environment asks to keep the name servers that Docker gave it.
+    pub fn keeps_name_servers(&self) -> bool {
         is_on(self.env(), WITHOUT_DNS)
     }
 
-    /// Whether its environment asks for multicast to go over Docker's networks.
+    /// Returns whether the container's environment asks for multicast to go over Docker's networks.
     pub fn keeps_multicast(&self) -> bool {
         is_on(self.env(), NO_MULTICAST_ROUTE)
     }
@@ -75,31 +74,29 @@ impl Bundle {
         self.list("process", "env").iter().filter_map(Value::as_str)
     }
 
-    /// The host name the container will have.
+    /// Returns the host name that the container will have.
     pub fn hostname(&self) -> Option<&str> {
         self.config.get("hostname")?.as_str()
     }
 
-    /// The file on the host that is mounted at a path in the container.
+    /// Returns the file on the host that is mounted at `destination` in the container.
     pub fn mounted_from(&self, destination: &str) -> Option<&Path> {
         let mounts = self.config.get("mounts")?.as_array()?;
-        let found = mounts.iter().rfind(|m| m["destination"] == destination)?;
-        found["source"].as_str().map(Path::new)
+        let mount = mounts.iter().rfind(|mount| mount["destination"] == destination)?;
+        mount["source"].as_str().map(Path::new)
     }
 
-    /// Adds our hooks behind those that are there: one that attaches before the first process runs,
-    /// one that frees when the last has ended.
+    /// Appends weft's two hooks: one attaches the container before its first process runs, the other detaches it after
+    /// its last process has exited.
     pub fn add_hooks(&mut self, program: &Path, socket: Option<&OsStr>) {
-        let hook = |what: &str| {
-            let mut args = vec!["weft".to_owned(), "hook".to_owned(), what.to_owned()];
-            args.extend(socket.map(|socket| socket.to_string_lossy().into_owned()));
-            json!({ "path": program.to_string_lossy(), "args": args, "timeout": HOOK_SECONDS })
-        };
         let mut hooks = take_object(&mut self.config, "hooks");
-        for (stage, what) in [("createRuntime", ATTACH), ("poststop", FREE)] {
+        for (stage, hook_name) in [("createRuntime", ATTACH), ("poststop", FREE)] {
+            let mut args = vec!["weft".to_owned(), "hook".to_owned(), hook_name.to_owned()];
+            args.extend(socket.map(|socket| socket.to_string_lossy().into_owned()));
+
             // Go writes `null` for an empty list.
-            let mut list = hooks.remove(stage).and_then(|l| l.as_array().cloned()).unwrap_or_default();
-            list.push(hook(what));
+            let mut list = hooks.remove(stage).and_then(|list| list.as_array().cloned()).unwrap_or_default();
+            list.push(json!({ "path": program.to_string_lossy(), "args": args, "timeout": HOOK_TIMEOUT_SECONDS }));
             hooks.insert(stage.to_owned(), Value::Array(list));
         }
         self.config.insert("hooks".to_owned(), Value::Object(hooks));
@@ -109,47 +106,51 @@ impl Bundle {
         self.config.get(outer).and_then(|part| part.get(inner)).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
-    /// Writes it back atomically.
+    /// Replaces the bundle's `config.json` atomically.
     pub fn save(&self) -> anyhow::Result<()> {
-        let fresh = self.path.with_extension("json.weft");
-        let saved = files::replace(&self.path, &fresh, 0o600, Durability::Unsynced, |file| {
+        let temporary = self.path.with_extension("json.weft");
+        files::replace(&self.path, &temporary, 0o600, Durability::Unsynced, |file| {
             file.set_permissions(fs::metadata(&self.path)?.permissions())?;
             file.write_all(Value::Object(self.config.clone()).to_string().as_bytes())
-        });
-        saved.map_err(cannot("write", &self.path))
+        })
+        .map_err(cannot("write", &self.path))
     }
 }
 
-/// Whether an environment, `NAME=VALUE` each, has a switch on; the last one counts.
+/// Returns whether a boolean variable is switched on in a list of `NAME=VALUE` entries.
 pub(crate) fn is_on<'a>(entries: impl DoubleEndedIterator<Item = &'a str>, name: &str) -> bool {
-    let mut values = entries.filter_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
-    let value = unquoted(values.next_back().unwrap_or_default()).to_lowercase();
+    let value = last_value(entries, name).unwrap_or_default().to_lowercase();
     !["", "0", "false", "no", "off", "n", "f"].contains(&value.as_str())
 }
 
-/// What an environment, `NAME=VALUE` each, asks for with `WEFT_CIDR`, or by its name in Weave Net where that is not set.
+/// Returns the value of `WEFT_CIDR`, or else of Weave Net's `WEAVE_CIDR`, from a list of `NAME=VALUE` entries.
 pub(crate) fn wanted_cidr<'a>(entries: impl DoubleEndedIterator<Item = &'a str> + Clone) -> Option<&'a str> {
-    let last = |name| entries.clone().rev().find_map(|entry| entry.strip_prefix(name));
-    let value = last("WEFT_CIDR=").or_else(|| last("WEAVE_CIDR="))?;
-    Some(unquoted(value))
+    last_value(entries.clone(), "WEFT_CIDR").or_else(|| last_value(entries, "WEAVE_CIDR"))
 }
 
-/// Whether the value of `WEFT_CIDR` keeps a container off the network.
-pub(crate) fn refuses(wanted: Option<&str>) -> bool {
+/// Returns whether this value of `WEFT_CIDR` keeps a container off the network.
+pub(crate) fn opts_out(wanted: Option<&str>) -> bool {
     let words = listed(wanted.unwrap_or_default()).map(str::to_lowercase);
-    words.eq([REFUSED])
+    words.eq([OPT_OUT_VALUE])
 }
 
-/// What such an environment asks for with `WEFT_NETWORK`; the last one counts.
+/// Returns the value of `WEFT_NETWORK` from a list of `NAME=VALUE` entries.
 pub(crate) fn wanted_network<'a>(entries: impl DoubleEndedIterator<Item = &'a str>) -> Option<&'a str> {
-    let mut values = entries.filter_map(|entry| entry.strip_prefix("WEFT_NETWORK="));
+    last_value(entries, "WEFT_NETWORK")
+}
+
+/// Returns the unquoted value of a variable in a list of `NAME=VALUE` entries. The last entry of that name wins.
+fn last_value<'a>(entries: impl DoubleEndedIterator<Item = &'a str>, name: &str) -> Option<&'a str> {
+    let mut values = entries.filter_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
     values.next_back().map(unquoted)
 }
 
 /// Parses the value of `WEFT_NETWORK`; empty or unset means the default network.
 pub(crate) fn network(wanted: Option<&str>) -> anyhow::Result<NetworkKey> {
-    let wanted = wanted.filter(|text| !text.is_empty());
-    wanted.map_or(Ok(NetworkKey::Default), NetworkKey::typed).map_err(|error| anyhow!("WEFT_NETWORK: {error}"))
+    match wanted {
+        None | Some("") => Ok(NetworkKey::Default),
+        Some(text) => NetworkKey::typed(text).map_err(|error| anyhow!("WEFT_NETWORK: {error}")),
+    }
 }
 
 /// Parses the value of `WEFT_CIDR`; empty or unset means an address in the default subnet.
@@ -159,18 +160,20 @@ pub(crate) fn addresses(wanted: Option<&str>) -> anyhow::Result<Vec<AddressSpec>
     addresses.map_err(|error| anyhow!("WEFT_CIDR: {error}"))
 }
 
-/// Switches of a container's environment.
+/// The container's environment variable that leaves `/etc/hosts` as Docker wrote it.
 pub(crate) const NO_REWRITE_HOSTS: &str = "WEFT_NO_REWRITE_HOSTS";
+/// The container's environment variable that leaves `/etc/resolv.conf` as Docker wrote it.
 pub(crate) const WITHOUT_DNS: &str = "WEFT_WITHOUT_DNS";
+/// The container's environment variable that leaves out the multicast route over weft.
 pub(crate) const NO_MULTICAST_ROUTE: &str = "WEFT_NO_MULTICAST_ROUTE";
-/// The value of `WEFT_CIDR` that keeps a container off the network, in any case.
-const REFUSED: &str = "none";
-/// The hook that attaches, as `weft hook` knows it.
+/// The value of `WEFT_CIDR` that keeps a container off the network. It is matched case-insensitively.
+const OPT_OUT_VALUE: &str = "none";
+/// The argument of `weft hook` that attaches a container.
 pub(super) const ATTACH: &str = "attach";
-/// The hook that frees.
+/// The argument of `weft hook` that detaches a container after it has exited.
 pub(super) const FREE: &str = "free";
-/// When runc kills a hook, in seconds: later than the hook itself gives up.
-const HOOK_SECONDS: u64 = 360;
+/// The time after which runc kills a hook. It exceeds the hook's own longest timeout.
+const HOOK_TIMEOUT_SECONDS: u64 = 360;
 
 #[cfg(test)]
 mod tests {
@@ -197,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_chooses_addresses_or_none() {
+    fn weft_cidr_selects_addresses_or_opts_out() {
         let with = |env: Value| {
             bundle(json!({
                 "process": { "env": env },
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn hooks_are_added_and_all_else_stays() {
+    fn adding_hooks_preserves_the_rest_of_the_configuration() {
         let dir = tempfile::TempDir::new().unwrap();
         let before = json!({
             "ociVersion": "1.0.2-dev", "unknown": { "deep": [1.5, null, "x"] },
@@ -232,8 +235,7 @@ mod tests {
         bundle.add_hooks(Path::new("/usr/bin/weft"), Some(OsStr::new("/s")));
         bundle.save().unwrap();
         let after = Bundle::open(dir.path()).unwrap().config;
-        let hook =
-            |what| json!({ "path": "/usr/bin/weft", "args": ["weft", "hook", what, "/s"], "timeout": HOOK_SECONDS });
+        let hook = |what| json!({ "path": "/usr/bin/weft", "args": ["weft", "hook", what, "/s"], "timeout": HOOK_TIMEOUT_SECONDS });
         let mut expected = before;
         expected["hooks"]["createRuntime"] = json!([{ "path": "/other" }, hook("attach")]);
         expected["hooks"]["poststop"] = json!([hook("free")]);
@@ -253,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_mount_at_a_path_counts() {
+    fn the_last_mount_at_a_path_wins() {
         let bundle = bundle(json!({ "mounts": [
             { "destination": "/etc/resolv.conf", "source": "/a" },
             { "destination": "/etc/hosts", "source": "/b" },
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_configurations_are_said() {
+    fn a_malformed_configuration_is_an_error() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("config.json");
         for text in ["", "[]", "{", "\u{fffd}"] {
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_asked_for_is_an_address_of_the_default_subnet() {
+    fn weft_cidr_and_weft_network_are_parsed_and_have_defaults() {
         assert_eq!(addresses(None).unwrap(), []);
         assert_eq!(network(None).unwrap(), NetworkKey::Default);
         assert_eq!(network(Some("name:blue")).unwrap().to_string(), "name:blue");

@@ -1,5 +1,4 @@
-//! The few things of runc's command line that matter here: whether it creates a container, from which
-//! bundle, and where runc logs.
+//! Parses the parts of runc's command line that weft needs: the subcommand, the bundle and the log file.
 //!
 //! Invariant: arguments are only read. Anything not understood is left for runc to reject.
 
@@ -7,11 +6,11 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// A call of runc.
+/// A parsed runc command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RuncCommand {
     name: Option<String>,
-    /// The container, where it matters: for `start`.
+    /// The container's id; parsed only for `start`.
     id: Option<String>,
     bundle: Option<PathBuf>,
     log: Option<PathBuf>,
@@ -19,53 +18,57 @@ pub(super) struct RuncCommand {
 
 impl RuncCommand {
     pub(super) fn parse(arguments: &[OsString]) -> Self {
-        let mut call = Self::default();
+        let mut command = Self::default();
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
-            let Some((flag, value)) = flag(argument) else {
-                if call.name.is_some() {
-                    call.id = argument.to_str().filter(|_| call.starts()).map(str::to_owned);
+            let Some((flag, value)) = parse_flag(argument) else {
+                if command.name.is_some() {
+                    if command.starts() {
+                        command.id = argument.to_str().map(str::to_owned);
+                    }
                     break;
                 }
-                call.name = argument.to_str().map(str::to_owned);
-                if !call.creates() && !call.restores() && !call.starts() {
+                command.name = argument.to_str().map(str::to_owned);
+                if !command.creates() && !command.restores() && !command.starts() {
                     break;
                 }
                 continue;
             };
-            let takes = if call.name.is_none() { &GLOBAL[..] } else { &CREATE[..] };
-            if !takes.contains(&flag.as_str()) {
+            let flags_with_value =
+                if command.name.is_none() { &GLOBAL_FLAGS_WITH_VALUE[..] } else { &COMMAND_FLAGS_WITH_VALUE[..] };
+            if !flags_with_value.contains(&flag.as_str()) {
                 continue;
             }
             let value = value.or_else(|| rest.next().map(PathBuf::from));
             match flag.as_str() {
-                "log" => call.log = value,
-                "bundle" | "b" => call.bundle = value,
+                "log" => command.log = value,
+                "bundle" | "b" => command.bundle = value,
                 _ => {}
             }
         }
-        call
+        command
     }
 
-    /// The bundle a container is created from; none if none is created.
-    pub(super) fn creates_from(&self) -> Option<&Path> {
+    /// Returns the bundle's directory if the command is `create` or `run`.
+    pub(super) fn bundle_to_create(&self) -> Option<&Path> {
         let bundle = self.bundle.as_deref().unwrap_or(Path::new("."));
         self.creates().then_some(bundle)
     }
 
-    /// The bundle a container is restored from, as by `docker start --checkpoint`; none if none is.
-    pub(super) fn restores_from(&self) -> Option<&Path> {
+    /// Returns the bundle's directory if the command is `restore`, as for `docker start --checkpoint`.
+    pub(super) fn bundle_to_restore(&self) -> Option<&Path> {
         let bundle = self.bundle.as_deref().unwrap_or(Path::new("."));
         self.restores().then_some(bundle)
     }
 
-    /// The container whose first process is to run now, and its bundle: containerd has runc log there.
-    pub(super) fn starts_in(&self) -> Option<(&str, &Path)> {
-        let (id, bundle) = (self.id.as_deref()?, self.log()?.parent()?);
+    /// Returns the container's id and bundle if the command is `start`. containerd puts runc's log in the bundle.
+    pub(super) fn container_to_start(&self) -> Option<(&str, &Path)> {
+        let id = self.id.as_deref()?;
+        let bundle = self.log()?.parent()?;
         bundle.ends_with(id).then_some((id, bundle))
     }
 
-    /// The file runc logs to.
+    /// Returns the path of runc's log file.
     pub(super) fn log(&self) -> Option<&Path> {
         self.log.as_deref()
     }
@@ -83,20 +86,20 @@ impl RuncCommand {
     }
 }
 
-/// A flag's name, and its value if that is in the same argument. One dash is as good as two to runc.
-fn flag(argument: &OsString) -> Option<(String, Option<PathBuf>)> {
+/// Splits `--name=value` or `--name` into the name and the optional value. runc accepts one dash or two.
+fn parse_flag(argument: &OsString) -> Option<(String, Option<PathBuf>)> {
     let bytes = argument.as_bytes().strip_prefix(b"-")?;
     let bytes = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let mut parts = bytes.splitn(2, |byte| *byte == b'=');
     let name = String::from_utf8_lossy(parts.next()?).into_owned();
-    let value = parts.next().map(|v| PathBuf::from(std::ffi::OsStr::from_bytes(v)));
+    let value = parts.next().map(|value| PathBuf::from(std::ffi::OsStr::from_bytes(value)));
     Some((name, value))
 }
 
-/// Flags before the command that are followed by a value.
-const GLOBAL: [&str; 5] = ["log", "log-format", "root", "criu", "rootless"];
-/// Those of `create` and `run`, and of `restore`.
-const CREATE: [&str; 10] = [
+/// runc's flags before the subcommand that take a value.
+const GLOBAL_FLAGS_WITH_VALUE: [&str; 5] = ["log", "log-format", "root", "criu", "rootless"];
+/// The flags of runc's `create`, `run` and `restore` that take a value.
+const COMMAND_FLAGS_WITH_VALUE: [&str; 10] = [
     "bundle",
     "b",
     "console-socket",
@@ -119,37 +122,37 @@ mod tests {
     }
 
     #[test]
-    fn the_bundle_of_a_container_that_starts_is_known_by_its_log() {
-        let call = parse("--root /r --log /m/c1/log.json --log-format json start c1");
-        assert_eq!(call.starts_in(), Some(("c1", Path::new("/m/c1"))));
-        assert_eq!(parse("--log /var/log/runc.log start c1").starts_in(), None);
-        assert_eq!(parse("--log /m/c1/log.json kill c1 9").starts_in(), None);
+    fn the_bundle_of_a_start_command_is_derived_from_the_log_path() {
+        let command = parse("--root /r --log /m/c1/log.json --log-format json start c1");
+        assert_eq!(command.container_to_start(), Some(("c1", Path::new("/m/c1"))));
+        assert_eq!(parse("--log /var/log/runc.log start c1").container_to_start(), None);
+        assert_eq!(parse("--log /m/c1/log.json kill c1 9").container_to_start(), None);
     }
 
     #[test]
     fn a_checkpoint_is_restored_from_a_bundle() {
-        let call = parse("--root /r restore --image-path /i --detach --bundle /b c1");
-        assert_eq!(call.restores_from(), Some(Path::new("/b")));
-        assert_eq!(call.creates_from(), None);
-        assert_eq!(parse("start c1").restores_from(), None);
+        let command = parse("--root /r restore --image-path /i --detach --bundle /b c1");
+        assert_eq!(command.bundle_to_restore(), Some(Path::new("/b")));
+        assert_eq!(command.bundle_to_create(), None);
+        assert_eq!(parse("start c1").bundle_to_restore(), None);
     }
 
     #[test]
-    fn what_containerd_calls_is_understood() {
-        let call = parse(
+    fn containerds_create_command_is_parsed() {
+        let command = parse(
             "--root /var/run/docker/runtime-runc/moby --log /b/log.json --log-format json \
              --systemd-cgroup create --bundle /b --pid-file /b/init.pid --console-socket /c ff70",
         );
-        assert_eq!(call.creates_from(), Some(Path::new("/b")));
-        assert_eq!(call.log(), Some(Path::new("/b/log.json")));
+        assert_eq!(command.bundle_to_create(), Some(Path::new("/b")));
+        assert_eq!(command.log(), Some(Path::new("/b/log.json")));
     }
 
     #[test]
-    fn every_way_to_write_a_flag_is_understood() {
+    fn every_spelling_of_the_bundle_flag_is_parsed() {
         for text in ["create -b /b c1", "create --bundle=/b c1", "-root=/r create -bundle /b c1", "run -b /b c1"] {
-            assert_eq!(parse(text).creates_from(), Some(Path::new("/b")), "{text}");
+            assert_eq!(parse(text).bundle_to_create(), Some(Path::new("/b")), "{text}");
         }
-        assert_eq!(parse("create c1").creates_from(), Some(Path::new(".")));
+        assert_eq!(parse("create c1").bundle_to_create(), Some(Path::new(".")));
     }
 
     #[test]
@@ -163,7 +166,7 @@ mod tests {
             "start create",
             "--debug kill create 9",
         ] {
-            assert_eq!(parse(text).creates_from(), None, "{text}");
+            assert_eq!(parse(text).bundle_to_create(), None, "{text}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Docker's copies of `resolv.conf` and `hosts` for one container, which it has mounted.
+//! Rewrites the copies of `resolv.conf` and `hosts` that Docker mounts into a container.
 //!
 //! Only these copies are changed, never a file that the user mounted, which may be the host's own. They are rewritten
 //! in place, because the container has that very file mounted.
@@ -14,46 +14,47 @@ use weft_linux::system::files;
 
 use super::bundle::Bundle;
 
-/// Where a container finds its resolvers.
+/// The path of a container's resolver configuration.
 pub(super) const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// Where it finds names that need none, its own among them.
+/// The path of a container's static table of host names, which includes its own name.
 pub(super) const HOSTS: &str = "/etc/hosts";
 
-/// Gives Docker's copy of a file another text, if `change` has one. `docker` is the container's folder at dockerd's.
+/// Rewrites Docker's copy of `file` if `change` returns a new text. Does nothing if the mounted file is outside
+/// `container_dir`, dockerd's directory for the container.
 pub(super) fn change(
     bundle: &Bundle,
-    docker: &Path,
+    container_dir: &Path,
     file: &str,
     change: impl FnOnce(&str) -> Option<String>,
 ) -> io::Result<()> {
     let Some(path) = bundle.mounted_from(file) else {
         return Ok(());
     };
-    if path.parent() != Some(docker) || path.file_name() != Path::new(file).file_name() {
+    if path.parent() != Some(container_dir) || path.file_name() != Path::new(file).file_name() {
         return Ok(());
     }
     rewrite(path, change)
 }
 
-/// The size limit of such a file, in bytes. A `hosts` file that blocks advertisers has several MiB.
-const MAX_FILE: u64 = 16 << 20;
+/// The size limit of a container's `hosts` or `resolv.conf`, in bytes. A `hosts` file that blocks advertisers has
+/// several MiB.
+const MAX_FILE_SIZE: u64 = 16 << 20;
 
-/// Gives a file that a container has mounted another text, if `change` has one.
+/// Rewrites a mounted file in place if `change` returns a new text. Refuses symbolic and hard links.
 pub(crate) fn rewrite(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> io::Result<()> {
-    let mut options = File::options();
-    options.read(true).write(true);
-    let mut open = options.custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)?;
-    let found = open.metadata()?;
-    if !found.is_file() || found.nlink() != 1 {
+    let mut file = File::options().read(true).write(true).custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)?;
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.nlink() != 1 {
         return Err(io::Error::other("it is not a file of its own"));
     }
-    // The container can write to it.
-    let text = files::read_from(&mut open, MAX_FILE)?;
-    if let Some(fresh) = change(&decoded(&text)) {
-        // Never empty: the container may run.
-        open.rewind()?;
-        open.write_all(fresh.as_bytes())?;
-        open.set_len(fresh.len() as u64)?;
+
+    // The size is limited because the container can write to the file.
+    let text = files::read_from(&mut file, MAX_FILE_SIZE)?;
+    if let Some(new_text) = change(&decoded(&text)) {
+        // Truncate last, so that a running container never sees an empty file.
+        file.rewind()?;
+        file.write_all(new_text.as_bytes())?;
+        file.set_len(new_text.len() as u64)?;
     }
     Ok(())
 }
@@ -70,8 +71,8 @@ mod tests {
     #[test]
     fn only_dockers_copy_is_changed() {
         let dir = tempfile::TempDir::new().unwrap();
-        let [docker, other] = ["docker", "etc"].map(|name| dir.path().join(name));
-        let [copy, host] = [&docker, &other].map(|dir| {
+        let [container_dir, other] = ["docker", "etc"].map(|name| dir.path().join(name));
+        let [copy, host] = [&container_dir, &other].map(|dir| {
             fs::create_dir(dir).unwrap();
             let file = dir.join("resolv.conf");
             fs::write(&file, b"a long text of B\xfcro\n").unwrap();
@@ -82,7 +83,7 @@ mod tests {
             let config = json!({ "mounts": [mount] }).to_string();
             fs::write(dir.path().join("config.json"), config).unwrap();
             let bundle = Bundle::open(dir.path()).unwrap();
-            change(&bundle, &docker, RESOLV_CONF, |_| Some("short\n".to_owned()))
+            change(&bundle, &container_dir, RESOLV_CONF, |_| Some("short\n".to_owned()))
         };
         shorten(&host).unwrap();
         assert_eq!(fs::read(&host).unwrap(), b"a long text of B\xfcro\n");

@@ -1,4 +1,4 @@
-//! `weft hook`: what runc runs before a container's first process and after its last.
+//! `weft hook`: the OCI hooks that runc runs before a container's first process and after its last.
 //!
 //! `attach` attaches the container with the same code as `weft attach`. If it fails or times out, the container does
 //! not start and Docker shows the reason from standard error. Only if no router is running does it start anyway, to be
@@ -17,20 +17,19 @@ use weft_api::endpoint::Detach;
 use weft_api::values::one_line;
 use weft_api::{Client, ContainerId, routes};
 
-use super::attach_at_start::{State, attach_container, call, is_absence};
+use super::attach_at_start::{State, attach_container, failed_call, is_absence};
 use super::bundle::{ATTACH, Bundle, FREE};
 use super::late;
 use super::record::Record;
 use crate::attach::names::of_container;
 use crate::calls::hint;
 
-/// Runs a hook; the arguments are which, and the router's socket if it is not the usual one.
+/// Runs a hook. The arguments are the hook's name and, optionally, the path of the router's socket.
 pub fn run(arguments: &[OsString]) -> ExitCode {
     match try_run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // What the router says can be done about it.
-            let hint = call(&error).map(hint);
+            let hint = failed_call(&error).map(hint);
             let text = format!("{error}{}", hint.unwrap_or_default());
             let _ = writeln!(io::stderr(), "weft: {}", one_line(&text));
             ExitCode::FAILURE
@@ -40,13 +39,13 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 
 fn try_run(arguments: &[OsString]) -> anyhow::Result<()> {
     let mut arguments = arguments.iter();
-    let which = arguments.next().and_then(|word| word.to_str());
+    let hook_name = arguments.next().and_then(|word| word.to_str());
     let socket = arguments.next().map_or(Path::new(routes::DEFAULT_SOCKET), Path::new);
     let client = Client::new(socket);
     let runtime = weft_linux::system::executor::new().map_err(|error| anyhow!("cannot start: {error}"))?;
-    match which {
-        Some(ATTACH) => runtime.block_on(attach(&client, state()?)),
-        Some(FREE) => runtime.block_on(free(&client, state()?)),
+    match hook_name {
+        Some(ATTACH) => runtime.block_on(attach(&client, read_state()?)),
+        Some(FREE) => runtime.block_on(free(&client, read_state()?)),
         Some(LATE) => {
             runtime.block_on(late::attach_all(&client));
             Ok(())
@@ -57,24 +56,26 @@ fn try_run(arguments: &[OsString]) -> anyhow::Result<()> {
     }
 }
 
-fn state() -> anyhow::Result<State> {
+fn read_state() -> anyhow::Result<State> {
     let mut text = Vec::new();
-    let read = io::stdin().take(MAX_STATE).read_to_end(&mut text);
-    read.map_err(|error| anyhow!("cannot read the container's state from standard input: {error}"))?;
+    io::stdin()
+        .take(MAX_STATE_SIZE)
+        .read_to_end(&mut text)
+        .map_err(|error| anyhow!("cannot read the container's state from standard input: {error}"))?;
     serde_json::from_slice(&text).map_err(|error| {
         anyhow!("the container's state on standard input is not what the OCI runtime specification says: {error}")
     })
 }
 
 async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
-    // A router that is being started anew is waited for, so that the container's first process finds its network.
-    let client = &if late::is_router_near(client.socket()) { client.patient() } else { client.clone() };
+    // Wait for a router that is restarting, so that the container's first process finds its network.
+    let client = &if late::is_router_expected(client.socket()) { client.patient() } else { client.clone() };
     match attach_container(client, &state).await {
-        Err(absent) if is_absence(&absent) => late::leave(client.socket(), &state).map_err(|error| {
+        Err(absent) if is_absence(&absent) => late::add_pending(client.socket(), &state).map_err(|error| {
             let text = format!("{absent}, and the container cannot wait for it: {error}");
             absent.context(text)
         }),
-        done => done,
+        result => result,
     }
 }
 
@@ -94,10 +95,10 @@ async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     Ok(client.detach(&container, &request).await?)
 }
 
-/// The word for what the router has done about containers that started without it.
+/// The argument of `weft hook` with which a router attaches the containers that started while it was down.
 const LATE: &str = "late";
-/// Maximum size of a state in bytes, ample even with annotations.
-const MAX_STATE: u64 = 1 << 20;
+/// The size limit of the OCI state on standard input, in bytes; ample even with annotations.
+const MAX_STATE_SIZE: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -106,15 +107,14 @@ mod tests {
     use serde_json::json;
     use weft_api::types::AddName;
 
-    use super::super::attach_at_start::before_start;
+    use super::super::attach_at_start::rewrite_hosts_before_start;
     use super::super::files::{HOSTS, RESOLV_CONF};
     use super::*;
     use crate::testing::{FakeRouter, Sleeper, cidr, container, on_a_host, on_interface};
 
     const ID: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 
-    /// A container of Docker's that is being created: its directory with what dockerd writes there,
-    /// which is its bundle too.
+    /// Creates dockerd's directory for a new container. The directory doubles as the container's OCI bundle.
     fn docker_container(auto_remove: bool, env: &[&str]) -> tempfile::TempDir {
         let dir = tempfile::TempDir::new().unwrap();
         let own = dir.path().join(ID);
@@ -159,7 +159,7 @@ mod tests {
             let named = format!("10.32.0.1\t{0}\n10.99.0.5\t{0}\n", &ID[..12]);
             assert_eq!(fs::read_to_string(&hosts).unwrap(), named);
             fs::write(&hosts, "").unwrap();
-            before_start(&dir.path().join(ID), ID);
+            rewrite_hosts_before_start(&dir.path().join(ID), ID);
             assert_eq!(fs::read_to_string(&hosts).unwrap(), named);
             free(&router.client, state(&dir, None)).await.unwrap();
             assert_eq!((router.held(), router.names()), (vec![], vec![]));
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_container_that_stays_keeps_its_address_but_not_its_name() {
+    fn a_stopped_container_keeps_its_address_but_not_its_name() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let ns = container().ns;
@@ -181,7 +181,7 @@ mod tests {
             assert_eq!((router.names(), router.bindings()), (vec![], vec![]));
             attach(&router.client, state(&dir, pid)).await.unwrap();
             assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
-            // A name that people gave it comes back, and one that Docker gave it only if it still does.
+            // A name that the user added returns at the next start. A Docker name returns only if it is still current.
             let name = AddName {
                 name: "chosen.weft.local".to_owned(),
                 container: ContainerId::new(ID).unwrap(),
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_container_on_a_plugin_network_is_left_as_it_is() {
+    fn the_hook_skips_a_container_that_has_a_plugin_interface() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let ns = container().ns;
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_container_that_docker_will_put_on_a_plugins_network_is_left_to_it() {
+    fn the_hook_skips_a_container_that_the_plugin_will_attach() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let user = ContainerId::new("docker-network:e4cd").unwrap();
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn wrong_addresses_are_said_with_the_variable_they_are_in() {
+    fn the_error_for_an_invalid_address_names_the_variable() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let ns = container().ns;
@@ -261,7 +261,7 @@ mod tests {
             attach(&away, state.clone()).await.unwrap();
             assert!(late::is_any_left(away.socket()));
             assert_eq!(on_interface(&ns).await, None);
-            late::leave(router.client.socket(), &state).unwrap();
+            late::add_pending(router.client.socket(), &state).unwrap();
             late::attach_all(&router.client).await;
             assert_eq!(on_interface(&ns).await, Some(vec![cidr("10.32.0.1/16")]));
             assert!(!late::is_any_left(router.client.socket()));

@@ -10,71 +10,70 @@ use anyhow::anyhow;
 use super::files;
 use crate::docker_client::Docker;
 
-/// Maps a running Docker container's name to these addresses, and other names to the given ones. Returns whether the
-/// file could be changed: one that the user mounted is left alone.
+/// Edits a running container's `/etc/hosts`: maps its own name to `addresses`, and adds the entries in `others`.
+/// Returns false, and changes nothing, if the user mounted the file.
 ///
 /// # Errors
-/// Docker does not tell where the file is, or it cannot be written.
+/// Fails if Docker does not report the file's path, or the file cannot be written.
 pub async fn rewrite(
     docker: &Docker,
     container: &str,
     addresses: &[IpAddr],
     others: &[(String, IpAddr)],
 ) -> anyhow::Result<bool> {
-    let found = docker.hosts_file(container).await?;
-    if !found.is_own {
+    let hosts_file = docker.hosts_file(container).await?;
+    if !hosts_file.is_own {
         return Ok(false);
     }
-    let names = own_names(&found.hostname, &found.domain);
-    let change = |text: &str| {
+    let names = own_names(&hosts_file.hostname, &hosts_file.domain);
+    files::rewrite(&hosts_file.path, |text| {
         let own = with_own_name(text, &names, addresses);
-        let mut fresh = own.unwrap_or_else(|| text.to_owned());
+        let mut new_text = own.unwrap_or_else(|| text.to_owned());
         for (name, addr) in others {
             let line = format!("{addr}\t{name}\n");
-            if !fresh.contains(&line) {
-                fresh.push_str(&line);
+            if !new_text.contains(&line) {
+                new_text.push_str(&line);
             }
         }
-        Some(fresh)
-    };
-    let rewritten = files::rewrite(&found.path, change);
-    rewritten.map_err(|error| anyhow!("cannot change /etc/hosts of {container}: {error}"))?;
+        Some(new_text)
+    })
+    .map_err(|error| anyhow!("cannot change /etc/hosts of {container}: {error}"))?;
     Ok(true)
 }
 
-/// The text with the container's names at these addresses before any other line that has one of them; none if it
-/// is to stay as it is.
+/// Returns a `hosts` file with entries that map `names` to `addresses`, inserted before the first line that has one of
+/// the names. Returns `None` if no change is needed.
 pub(super) fn with_own_name(text: &str, names: &[String], addresses: &[IpAddr]) -> Option<String> {
     if names.is_empty() || addresses.is_empty() {
         return None;
     }
-    let line = |addr: &IpAddr| format!("{addr}\t{}\n", names.join(" "));
-    let ours: String = addresses.iter().map(line).collect();
+    let ours: String = addresses.iter().map(|addr| format!("{addr}\t{}\n", names.join(" "))).collect();
     if text.contains(&ours) {
         return None;
     }
-    let mut at = 0;
+
+    let mut offset = 0;
     for line in text.split_inclusive('\n') {
         let entry = line.split('#').next().unwrap_or_default();
         if entry.split_whitespace().skip(1).any(|word| names.iter().any(|name| name == word)) {
             break;
         }
-        at += line.len();
+        offset += line.len();
     }
-    let (before, after) = text.split_at_checked(at)?;
+    let (before, after) = text.split_at_checked(offset)?;
     let gap = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
     Some(format!("{before}{gap}{ours}{after}"))
 }
 
-/// What a container is called in that file: its host name, and the first part of that.
+/// Returns a container's own names in `/etc/hosts`: the fully qualified host name and its first label.
 pub(super) fn own_names(hostname: &str, domain: &str) -> Vec<String> {
     let full = match domain {
         "" => hostname.to_owned(),
         domain => format!("{hostname}.{domain}"),
     };
-    let plain = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
     let short = full.split('.').next().unwrap_or_default().to_owned();
-    let mut names: Vec<String> = [full, short].into_iter().filter(|name| plain(name)).collect();
+    let mut names: Vec<String> =
+        [full, short].into_iter().filter(|name| !name.is_empty() && !name.contains(char::is_whitespace)).collect();
     names.dedup();
     names
 }
@@ -91,12 +90,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_somebody_mounted_stays_as_it_is() {
+    async fn a_hosts_file_that_the_user_mounted_is_not_changed() {
         const ID: &str = "1f0e9c2b7a5d4e3f";
         let docker = FakeDocker::start();
         docker.put(ID, "web", true, "");
         let dir = tempfile::TempDir::new().unwrap();
-        // That of a container whose network this one shares, and one in a volume without a name.
+        // The hosts file of a container whose network this one shares, and a file in an anonymous volume.
         let other = "2f0e9c2b7a5d4e3f".repeat(4);
         let [shared, volume] = ["containers", "volumes"].map(|all| format!("{all}/{other}"));
         for (folder, is_own) in [("etc", false), (ID, true), (shared.as_str(), true), (volume.as_str(), false)] {
@@ -107,8 +106,8 @@ mod tests {
             let path = file.to_str().unwrap().into();
             docker.contents().containers.get_mut(ID).unwrap()["HostsPath"] = path;
             let addresses = ["10.32.0.1".parse().unwrap()];
-            let done = rewrite(&docker.open().await, ID, &addresses, &[]).await;
-            assert_eq!(done.unwrap(), is_own);
+            let result = rewrite(&docker.open().await, ID, &addresses, &[]).await;
+            assert_eq!(result.unwrap(), is_own);
             let text = fs::read_to_string(&file).unwrap();
             assert_eq!(text.contains("10.32.0.1"), is_own, "{text}");
         }
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_the_name_gets_it() {
+    fn a_missing_own_name_is_appended_to_the_hosts_file() {
         let added = "127.0.0.1 localhost\n10.32.0.1\thh.weft.local hh\n";
         assert_eq!(with("127.0.0.1 localhost").as_deref(), Some(added));
         assert_eq!(with("").as_deref(), Some("10.32.0.1\thh.weft.local hh\n"));

@@ -1,8 +1,8 @@
 //! Containers that started while no router was running.
 //!
 //! Docker does not retry a container whose hook failed, even with a restart policy. So the hook lets it start and
-//! leaves a note next to the router's socket. The next router runs `weft hook late`, which retries until each container
-//! is attached or has ended.
+//! leaves a file next to the router's socket. The next router runs `weft hook late`, which retries until each container
+//! is attached or has exited.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -21,116 +21,128 @@ use weft_linux::system::files::{self, Durability};
 use super::attach_at_start::{State, attach_container, is_absence};
 use crate::{beside, read_json};
 
-/// What the hook leaves.
+/// The file that the hook writes for a container that is waiting for a router.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Note {
+struct PendingContainer {
     state: State,
-    /// Its network namespace's inode, since its PID may be reused.
+    /// The inode of the container's network namespace, which identifies it even if its PID is reused.
     namespace: u64,
 }
 
-impl Note {
-    /// Whether the container still runs.
-    fn holds(&self) -> bool {
-        namespace(self.state.pid).is_ok_and(|now| now == self.namespace)
+impl PendingContainer {
+    fn is_running(&self) -> bool {
+        namespace(self.state.pid).is_ok_and(|inode| inode == self.namespace)
+    }
+
+    /// Attaches the container. Succeeds if the container has exited, even during the attempt.
+    async fn attach(&self, client: &Client) -> anyhow::Result<()> {
+        if !self.is_running() {
+            return Ok(());
+        }
+        match attach_container(client, &self.state).await {
+            Err(error) if self.is_running() => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 }
 
-/// Whether a container waits for the router of this socket.
-pub fn is_any_left(router: &Path) -> bool {
-    fs::read_dir(folder(router)).into_iter().flatten().flatten().any(|note| !is_unfinished(&note.file_name()))
+/// Returns whether any container is waiting to be attached by the router with this socket.
+pub fn is_any_left(router_socket: &Path) -> bool {
+    dir_entries(&folder(router_socket)).any(|entry| !is_temporary(&entry.file_name()))
 }
 
-/// Whether there is anything of weft beside its socket: if not, no router will come back within seconds.
-pub(super) fn is_router_near(router: &Path) -> bool {
-    let own = folder(router);
-    router
-        .parent()
-        .and_then(|dir| fs::read_dir(dir).ok())
-        .into_iter()
-        .flatten()
-        .flatten()
-        .any(|entry| entry.path() != own)
+/// Returns whether the socket's directory has any files other than the pending containers. If it has none, no router
+/// will come back within seconds.
+pub(super) fn is_router_expected(router_socket: &Path) -> bool {
+    let pending_folder = folder(router_socket);
+    router_socket.parent().is_some_and(|dir| dir_entries(dir).any(|entry| entry.path() != pending_folder))
 }
 
-/// Has the next router attach a container.
-pub(super) fn leave(router: &Path, state: &State) -> io::Result<()> {
-    let note = Note { namespace: namespace(state.pid)?, state: state.clone() };
-    let folder = folder(router);
-    let mut make = DirBuilder::new();
-    if let Some(dir) = router.parent() {
-        make.recursive(true).mode(0o755).create(dir)?;
+/// Records a container for the next router to attach.
+pub(super) fn add_pending(router_socket: &Path, state: &State) -> io::Result<()> {
+    let pending = PendingContainer { namespace: namespace(state.pid)?, state: state.clone() };
+    let folder = folder(router_socket);
+    let mut builder = DirBuilder::new();
+    if let Some(dir) = router_socket.parent() {
+        builder.recursive(true).mode(0o755).create(dir)?;
     }
-    make.mode(0o700).create(&folder)?;
-    // Whole or not at all: the router may look just now.
-    let path = path(router, &state.id);
-    let mut fresh = OsString::from(UNFINISHED);
-    fresh.push(path.file_name().unwrap_or_default());
-    let text = serde_json::to_vec(&note)?;
-    files::replace(&path, &folder.join(fresh), 0o666, Durability::Unsynced, |file| file.write_all(&text))
+    builder.mode(0o700).create(&folder)?;
+
+    // Write atomically: the router may be reading the directory.
+    let path = path(router_socket, &state.id);
+    let mut temporary = OsString::from(TEMPORARY_PREFIX);
+    temporary.push(path.file_name().unwrap_or_default());
+    let text = serde_json::to_vec(&pending)?;
+    files::replace(&path, &folder.join(temporary), 0o666, Durability::Unsynced, |file| file.write_all(&text))
 }
 
-/// Removes a container's note. The folder stays: another hook may be about to write there.
-pub(super) fn forget(router: &Path, id: &str) {
-    let _ = fs::remove_file(path(router, id));
+/// Removes a container from the pending ones. The folder stays: another hook may be about to write there.
+pub(super) fn forget(router_socket: &Path, id: &str) {
+    let _ = fs::remove_file(path(router_socket, id));
 }
 
-/// Forgets all that wait: there will be no router.
-pub fn forget_all(router: &Path) {
-    for note in notes(router) {
-        forget(router, &note.state.id);
+/// Removes all pending containers and their folder, for a host that will have no router again.
+pub fn forget_all(router_socket: &Path) {
+    for pending in pending_containers(router_socket) {
+        forget(router_socket, &pending.state.id);
     }
-    let _ = fs::remove_dir(folder(router));
+    let _ = fs::remove_dir(folder(router_socket));
 }
 
 /// Attaches all pending containers; returns when none remain or the router is down again.
 pub(super) async fn attach_all(client: &Client) {
-    let router = client.socket();
+    let router_socket = client.socket();
     let mut logged = BTreeMap::new();
     loop {
-        let notes = futures_util::stream::iter(notes(router));
-        let tried = notes.map(|note| async {
-            let done = if note.holds() { attach_container(client, &note.state).await } else { Ok(()) };
-            // The failure may be because the container ended.
-            (done.or_else(|error| if note.holds() { Err(error) } else { Ok(()) }), note.state.id)
-        });
-        let tried: Vec<(anyhow::Result<()>, String)> = tried.buffer_unordered(AT_ONCE).collect().await;
-        for (done, id) in tried {
-            let why = match done {
+        let results: Vec<(anyhow::Result<()>, String)> = futures_util::stream::iter(pending_containers(router_socket))
+            .map(|pending| async move { (pending.attach(client).await, pending.state.id) })
+            .buffer_unordered(CONCURRENT_ATTACHES)
+            .collect()
+            .await;
+        for (result, id) in results {
+            let message = match result {
                 Ok(()) => {
-                    forget(router, &id);
+                    forget(router_socket, &id);
                     continue;
                 }
                 Err(error) if is_absence(&error) => return,
                 Err(error) => error.to_string(),
             };
-            if logged.get(&id) != Some(&why) {
+            if logged.get(&id) != Some(&message) {
                 let short: String = id.chars().take(12).collect();
                 let _ = writeln!(
                     io::stderr(),
                     "weft: the container {short} runs, but is not on the network yet: {}",
-                    one_line(&why)
+                    one_line(&message)
                 );
-                logged.insert(id, why);
+                logged.insert(id, message);
             }
         }
-        if !is_any_left(router) {
+        if !is_any_left(router_socket) {
             return;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(LATE_ATTACH_RETRY_INTERVAL).await;
     }
 }
 
-fn notes(router: &Path) -> Vec<Note> {
-    let folder = folder(router);
-    // Notes in a folder that others can write to may not come from our hook.
-    let ours = fs::symlink_metadata(&folder).is_ok_and(|found| {
-        found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw() && found.mode() & 0o022 == 0
+fn pending_containers(router_socket: &Path) -> Vec<PendingContainer> {
+    let folder = folder(router_socket);
+    // Files in a folder that others can write to may not come from our hook.
+    let is_private = fs::symlink_metadata(&folder).is_ok_and(|metadata| {
+        metadata.is_dir() && metadata.uid() == nix::unistd::geteuid().as_raw() && metadata.mode() & 0o022 == 0
     });
-    let entries = ours.then(|| fs::read_dir(&folder).ok()).flatten();
-    let whole = |entry: &fs::DirEntry| !is_unfinished(&entry.file_name());
-    let read = |entry: fs::DirEntry| read_json(&entry.path());
-    entries.into_iter().flatten().flatten().filter(whole).filter_map(read).collect()
+    if !is_private {
+        return Vec::new();
+    }
+    dir_entries(&folder)
+        .filter(|entry| !is_temporary(&entry.file_name()))
+        .filter_map(|entry| read_json(&entry.path()))
+        .collect()
+}
+
+/// Lists a directory, ignoring errors.
+fn dir_entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
 }
 
 fn namespace(pid: Option<u32>) -> io::Result<u64> {
@@ -138,20 +150,21 @@ fn namespace(pid: Option<u32>) -> io::Result<u64> {
     Ok(fs::metadata(path)?.ino())
 }
 
-fn folder(router: &Path) -> PathBuf {
-    beside(router, ".late")
+fn folder(router_socket: &Path) -> PathBuf {
+    beside(router_socket, ".late")
 }
 
-fn path(router: &Path, id: &str) -> PathBuf {
-    folder(router).join(id.replace('/', "_"))
+fn path(router_socket: &Path, id: &str) -> PathBuf {
+    folder(router_socket).join(id.replace('/', "_"))
 }
 
-fn is_unfinished(name: &OsStr) -> bool {
-    name.as_encoded_bytes().starts_with(UNFINISHED.as_bytes())
+fn is_temporary(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
 }
 
-/// What the name of a note begins with that is being written.
-const UNFINISHED: &str = ".";
-/// How many are attached at a time.
-const AT_ONCE: usize = 8;
-const RETRY: Duration = Duration::from_secs(5);
+/// The prefix of a pending container's file name while the file is being written.
+const TEMPORARY_PREFIX: &str = ".";
+/// The number of pending containers that are attached concurrently.
+const CONCURRENT_ATTACHES: usize = 8;
+/// The pause between attempts to attach the containers that started without a router.
+const LATE_ATTACH_RETRY_INTERVAL: Duration = Duration::from_secs(5);

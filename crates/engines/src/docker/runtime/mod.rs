@@ -40,7 +40,7 @@ pub use bundle::Bundle;
 use command::RuncCommand;
 use weft_api::values::one_line;
 
-/// The name under which the program is this runtime.
+/// The program name under which weft acts as an OCI runtime.
 pub const NAME: &str = "weft-runc";
 
 /// Runs runc with these arguments, which exclude the program name. Returns only on failure.
@@ -58,22 +58,21 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 }
 
 fn prepare(command: &RuncCommand) -> anyhow::Result<()> {
-    if let Some((id, dir)) = command.starts_in() {
-        attach_at_start::before_start(dir, id);
+    if let Some((id, dir)) = command.container_to_start() {
+        attach_at_start::rewrite_hosts_before_start(dir, id);
         return Ok(());
     }
-    if let Some(dir) = command.restores_from() {
-        ensure!(!Bundle::open(dir)?.wants_network(), CHECKPOINT);
+    if let Some(dir) = command.bundle_to_restore() {
+        ensure!(!Bundle::open(dir)?.wants_network(), CHECKPOINT_UNSUPPORTED);
         return Ok(());
     }
-    let Some(dir) = command.creates_from() else {
+    let Some(dir) = command.bundle_to_create() else {
         return Ok(());
     };
     let mut bundle = Bundle::open(dir)?;
     if bundle.wants_network() {
-        let program = env::current_exe();
-        let program = program.map_err(|error| anyhow!("cannot tell where the weft program is: {error}"))?;
-        bundle.add_hooks(&program, env::var_os(SOCKET).as_deref());
+        let program = env::current_exe().map_err(|error| anyhow!("cannot tell where the weft program is: {error}"))?;
+        bundle.add_hooks(&program, env::var_os(SOCKET_VARIABLE).as_deref());
         bundle.save()?;
     }
     Ok(())
@@ -89,37 +88,36 @@ fn report_error(command: &RuncCommand, error: &anyhow::Error) {
     }
 }
 
-/// The real runc: what `WEFT_RUNC` says, or the first in PATH that is not this program.
+/// Returns the path of the real runc: `WEFT_RUNC`, or else the first in `PATH` that is not this program.
 fn runc() -> anyhow::Result<PathBuf> {
     if let Some(runc) = env::var_os("WEFT_RUNC").filter(|path| !path.is_empty()) {
         return Ok(PathBuf::from(runc));
     }
     let path = env::var_os("PATH").unwrap_or_default();
-    let own = fs::metadata("/proc/self/exe").ok().map(|own| (own.dev(), own.ino()));
-    find_runc(&path, own).context(NO_RUNC)
+    let own_inode = fs::metadata("/proc/self/exe").ok().map(|own_inode| (own_inode.dev(), own_inode.ino()));
+    find_runc(&path, own_inode).context(NO_RUNC)
 }
 
-fn find_runc(path: &OsStr, own: Option<(u64, u64)>) -> Option<PathBuf> {
+fn find_runc(path: &OsStr, own_inode: Option<(u64, u64)>) -> Option<PathBuf> {
     let usual = USUAL_DIRS.iter().map(PathBuf::from);
     env::split_paths(path)
         .chain(usual)
         .map(|dir| dir.join("runc"))
-        .into_iter()
-        .find(|candidate| is_other_program(candidate, own))
+        .find(|candidate| is_other_program(candidate, own_inode))
 }
 
-fn is_other_program(path: &Path, own: Option<(u64, u64)>) -> bool {
+fn is_other_program(path: &Path, own_inode: Option<(u64, u64)>) -> bool {
     fs::metadata(path).is_ok_and(|meta| {
-        let runs = meta.is_file() && meta.permissions().mode() & 0o111 != 0;
-        runs && Some((meta.dev(), meta.ino())) != own
+        let is_executable = meta.is_file() && meta.permissions().mode() & 0o111 != 0;
+        is_executable && Some((meta.dev(), meta.ino())) != own_inode
     })
 }
 
-const SOCKET: &str = "WEFT_SOCKET";
+const SOCKET_VARIABLE: &str = "WEFT_SOCKET";
 const NO_RUNC: &str =
     "there is no runc in PATH or the usual directories: install runc, or set WEFT_RUNC in dockerd's environment";
-const CHECKPOINT: &str = "a container of weft's runtime cannot be restored from a checkpoint, since runc does not call weft then: start it without --checkpoint, or make it with --runtime=runc";
-/// Where runc is when PATH does not lead to it: dockerd may run with next to no environment.
+const CHECKPOINT_UNSUPPORTED: &str = "a container of weft's runtime cannot be restored from a checkpoint, since runc does not call weft then: start it without --checkpoint, or make it with --runtime=runc";
+/// The directories searched for runc after `PATH`, because dockerd may run with an almost empty environment.
 const USUAL_DIRS: [&str; 5] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin"];
 
 #[cfg(test)]
@@ -129,7 +127,7 @@ mod tests {
     #[test]
     fn runc_is_found_in_path_and_never_ourselves() {
         let dir = tempfile::TempDir::new().unwrap();
-        let place = |name: &str, mode: u32| {
+        let create_runc = |name: &str, mode: u32| {
             let at = dir.path().join(name);
             fs::create_dir(&at).unwrap();
             let file = at.join("runc");
@@ -137,16 +135,18 @@ mod tests {
             fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
             file
         };
-        let (no_program, us, real) = (place("a", 0o644), place("b", 0o755), place("c", 0o755));
+        let no_program = create_runc("a", 0o644);
+        let us = create_runc("b", 0o755);
+        let real = create_runc("c", 0o755);
         let dirs = [&no_program, &us, &real].map(|file| file.parent().unwrap().to_owned());
         let path = env::join_paths(dirs).unwrap();
-        let own = fs::metadata(&us).unwrap();
-        assert_eq!(find_runc(&path, Some((own.dev(), own.ino()))), Some(real));
+        let own_inode = fs::metadata(&us).unwrap();
+        assert_eq!(find_runc(&path, Some((own_inode.dev(), own_inode.ino()))), Some(real));
         assert_eq!(find_runc(&path, None), Some(us));
     }
 
     #[test]
-    fn a_failure_is_written_where_containerd_looks() {
+    fn a_failure_is_written_to_runcs_log() {
         let dir = tempfile::TempDir::new().unwrap();
         let log = dir.path().join("log.json");
         let arguments =
@@ -172,7 +172,7 @@ mod tests {
             let arguments = ["restore", "--bundle", dir.path().to_str().unwrap(), "c1"];
             prepare(&RuncCommand::parse(&arguments.map(OsString::from)))
         };
-        assert_eq!(restore("net:default").unwrap_err().to_string(), CHECKPOINT);
+        assert_eq!(restore("net:default").unwrap_err().to_string(), CHECKPOINT_UNSUPPORTED);
         restore("none").unwrap();
     }
 }

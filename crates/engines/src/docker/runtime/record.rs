@@ -1,12 +1,12 @@
-//! What dockerd keeps of a container on disk: its names, and what was asked for when it was created.
+//! Reads dockerd's files about a container: its names, and the options that it was created with.
 //!
 //! A hook runs while dockerd holds the container's lock, so calling its API would deadlock; and during startup dockerd
 //! does not respond at all. But `config.v2.json` and `hostconfig.json` are written before a container starts, in the
 //! directory its `resolv.conf` is mounted from. Their format is internal to dockerd, though unchanged since Docker
 //! 1.10, so nothing here is an error: missing data is unknown, and the container is then named after its host name.
 //!
-//! Which networks a container is on is read here too: until Docker 27 its interfaces are there when the hook
-//! runs, and since 28 they come later.
+//! The container's networks are read here too: until Docker 27 its interfaces exist when the hook runs, but since 28
+//! they are added later.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,56 +20,63 @@ use crate::docker_client::model::{Config, EndpointSettings, HostConfig};
 use crate::docker_client::{NameSources, aliases_at};
 use crate::{DockerNames, read_json};
 
-/// A container, as dockerd knows it.
+/// A container's settings, read from dockerd's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
-    /// Where dockerd keeps it.
+    /// dockerd's directory for the container.
     pub(super) folder: PathBuf,
     pub(super) names: DockerNames,
-    /// What it calls itself, unless the user said where that leads to: `--add-host`.
+    /// The container's own names for `/etc/hosts`; empty if the user mapped one of them with `--add-host`.
     pub(super) own_names: Vec<String>,
-    /// The networks that users or plugins made, of those it is on.
+    /// The container's networks, except Docker's built-in ones.
     pub(super) networks: Vec<DockerNetwork>,
-    /// Whether it is removed when it ends: `--rm`.
+    /// True if Docker removes the container when it exits (`--rm`).
     pub(super) auto_remove: bool,
-    /// Whether the user chose resolvers: `--dns`.
-    pub(super) chose_dns: bool,
-    /// Whether the user chose search domains: `--dns-search`.
-    pub(super) chose_search: bool,
+    /// True if the user chose name servers (`--dns`).
+    pub(super) has_custom_dns: bool,
+    /// True if the user chose search domains (`--dns-search`).
+    pub(super) has_custom_search: bool,
 }
 
 /// A network of Docker's that a container is on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DockerNetwork {
-    /// Its name, or what the user called it by.
+    /// The network's name, or whatever the user passed to `--network`.
     pub(super) name: String,
-    /// Docker's id for it; empty before the container's first start.
+    /// Docker's id for the network; empty before the container's first start.
     pub(super) id: String,
 }
 
 impl Record {
-    /// What is known of the container of this bundle.
+    /// Reads dockerd's files about a container. The bundle's mounts show their directory; otherwise the default is
+    /// used.
     pub(super) fn of(bundle: Option<&Bundle>, id: &str) -> Option<Self> {
-        // Any of them may be a file of the user's instead.
+        // Any of these mounts may be a file of the user's instead.
         let mut mounted =
             [RESOLV_CONF, HOSTS, HOSTNAME].into_iter().filter_map(|file| bundle?.mounted_from(file)?.parent());
-        let dir = mounted.find(|dir| dir.ends_with(id) && !dir.is_symlink());
-        let usual = || Path::new(DOCKER_CONTAINERS).join(id);
-        Self::read(&dir.map_or_else(usual, Path::to_owned), id)
+        match mounted.find(|dir| dir.ends_with(id) && !dir.is_symlink()) {
+            Some(dir) => Self::read(dir, id),
+            None => Self::read(&Path::new(DOCKER_CONTAINERS).join(id), id),
+        }
     }
 
     fn read(dir: &Path, id: &str) -> Option<Self> {
         let stored: StoredContainer = read_json(&dir.join("config.v2.json"))?;
         let host: HostConfig = read_json(&dir.join("hostconfig.json"))?;
         let config = stored.config;
-        let ends = stored.network_settings.and_then(|n| n.networks).unwrap_or_default();
-        let networks = networks(&ends, &host.network_mode);
-        let aliases = ends.into_values().flatten().flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
+        let endpoints = stored.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
+        let networks = networks(&endpoints, &host.network_mode);
+        let aliases =
+            endpoints.into_values().flatten().flat_map(|endpoint| aliases_at(endpoint.endpoint_id, endpoint.aliases));
+
         let mut own_names = own_names(&config.hostname, &config.domain);
-        let is_added = |name: &String| host.extra_hosts.iter().any(|host| host.split([':', '=']).next() == Some(name));
-        if own_names.iter().any(is_added) {
+        let is_mapped_by_user = own_names
+            .iter()
+            .any(|name| host.extra_hosts.iter().any(|entry| entry.split([':', '=']).next() == Some(name)));
+        if is_mapped_by_user {
             own_names.clear();
         }
+
         let sources = NameSources {
             id,
             name: &stored.name,
@@ -84,25 +91,27 @@ impl Record {
             networks,
             names: sources.names(),
             auto_remove: host.auto_remove,
-            chose_dns: !host.dns.is_empty(),
-            chose_search: !host.dns_search.is_empty(),
+            has_custom_dns: !host.dns.is_empty(),
+            has_custom_search: !host.dns_search.is_empty(),
         })
     }
 }
 
-/// Those of a container's networks that are not Docker's own three.
-fn networks(ends: &BTreeMap<String, Option<EndpointSettings>>, mode: &str) -> Vec<DockerNetwork> {
-    let id = |end: &Option<EndpointSettings>| end.as_ref().map(|end| end.network_id.clone());
-    let mut networks: Vec<_> =
-        ends.iter().map(|(name, end)| DockerNetwork { name: name.clone(), id: id(end).unwrap_or_default() }).collect();
+/// Returns a container's networks, except Docker's built-in ones. Without endpoints, the network mode names one.
+fn networks(endpoints: &BTreeMap<String, Option<EndpointSettings>>, mode: &str) -> Vec<DockerNetwork> {
+    let mut networks = Vec::new();
+    for (name, endpoint) in endpoints {
+        let id = endpoint.as_ref().map(|endpoint| endpoint.network_id.clone()).unwrap_or_default();
+        networks.push(DockerNetwork { name: name.clone(), id });
+    }
     if networks.is_empty() {
         networks.push(DockerNetwork { name: mode.to_owned(), id: String::new() });
     }
-    networks.retain(|network| !DOCKERS_OWN.contains(&network.name.as_str()));
+    networks.retain(|network| !BUILT_IN_NETWORKS.contains(&network.name.as_str()));
     networks
 }
 
-/// `config.v2.json`. Its parts have the same form as in Docker's API.
+/// The content of dockerd's `config.v2.json`. Its parts have the same form as in Docker's API.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct StoredContainer {
@@ -118,9 +127,9 @@ struct NetworkSettings {
 }
 
 const HOSTNAME: &str = "/etc/hostname";
-/// What needs no network of anybody's: the default bridge, by either name, and no network at all.
-const DOCKERS_OWN: [&str; 4] = ["", "default", "bridge", "none"];
-/// Where dockerd keeps its containers unless told otherwise.
+/// Docker's built-in network modes: the default bridge, by any of its names, and no network at all.
+const BUILT_IN_NETWORKS: [&str; 4] = ["", "default", "bridge", "none"];
+/// dockerd's default directory for containers.
 const DOCKER_CONTAINERS: &str = "/var/lib/docker/containers";
 
 #[cfg(test)]
@@ -150,12 +159,11 @@ mod tests {
     }
 
     fn network(name: &str, id: &str) -> DockerNetwork {
-        let (name, id) = (name.to_owned(), id.to_owned());
-        DockerNetwork { name, id }
+        DockerNetwork { name: name.to_owned(), id: id.to_owned() }
     }
 
     #[test]
-    fn what_dockerd_wrote_is_read() {
+    fn names_networks_and_options_are_read_from_dockerds_files() {
         let config = json!({
             "ID": ID, "Name": "/app01", "State": {},
             "Config": {
@@ -173,22 +181,24 @@ mod tests {
             names: DockerNames {
                 name: "app01".to_owned(),
                 hostname: None,
-                aliases: [("e1", "a"), ("", "app")].map(|(end, alias)| (end.to_owned(), alias.to_owned())).into(),
+                aliases: [("e1", "a"), ("", "app")]
+                    .map(|(endpoint, alias)| (endpoint.to_owned(), alias.to_owned()))
+                    .into(),
                 labels: BTreeMap::from([(SERVICE.to_owned(), "app".to_owned())]),
             },
             auto_remove: true,
-            chose_dns: false,
-            chose_search: true,
+            has_custom_dns: false,
+            has_custom_search: true,
         };
         assert_eq!(read(&config, &host), Some(expected));
     }
 
     #[test]
-    fn what_is_missing_or_other_than_known_is_not_known() {
+    fn missing_fields_get_defaults_and_malformed_files_give_no_record() {
         let config = json!({ "Name": "/app01", "Config": { "Hostname": "www" } });
         let record = read(&config, &json!({ "Dns": null })).unwrap();
         assert_eq!(record.names.hostname.as_deref(), Some("www"));
-        assert!(!record.auto_remove && !record.chose_dns);
+        assert!(!record.auto_remove && !record.has_custom_dns);
         assert_eq!(record.own_names, ["www"]);
         assert_eq!(record.networks, []);
         let host = json!({ "NetworkMode": "shop", "ExtraHosts": ["www:10.0.0.1"] });

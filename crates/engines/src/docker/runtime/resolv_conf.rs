@@ -1,7 +1,7 @@
 //! A container's `resolv.conf`: replaces the servers that Docker copied from the host with weft's resolver.
 //!
-//! Only the text is read and made here. Docker's embedded resolver (127.0.0.11) stays: a container on one of
-//! Docker's own networks would lose the names of its neighbours there.
+//! A file that names Docker's embedded resolver (127.0.0.11) is not changed: a container on a user-defined network
+//! would lose the names of its neighbours there.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -9,42 +9,48 @@ use std::path::Path;
 use weft_api::values::decoded;
 use weft_linux::system::files;
 
-/// The text of such a file, whatever it was saved as; that of one which is not there is empty.
+/// Reads a `resolv.conf` in any encoding. Returns an empty text if the file cannot be read.
 pub(crate) fn read(path: &Path) -> String {
     decoded(&files::read(path, files::MAX_SETTINGS).unwrap_or_default())
 }
 
-/// The text with our resolver as the only one and our domain searched first; none if it is to stay as
-/// it is. Search domains that the user chose stay alone.
-pub(super) fn with_resolver(text: &str, resolver: Ipv4Addr, domain: &str, chose_search: bool) -> Option<String> {
-    if name_servers(text).any(|server| server == EMBEDDED) {
+/// Returns a `resolv.conf` with weft's resolver as the only server, or `None` if no change is needed. weft's domain is
+/// searched first, unless the user chose the search domains.
+pub(super) fn with_resolver(text: &str, resolver: Ipv4Addr, domain: &str, has_custom_search: bool) -> Option<String> {
+    if name_servers(text).any(|server| server == EMBEDDED_RESOLVER) {
         return None;
     }
     let domain = domain.trim_end_matches('.');
     let searched = search_domains(text);
-    let others = searched.iter().copied().filter(|d| d.trim_end_matches('.') != domain && *d != ".");
-    let search: Vec<&str> = if chose_search { searched.clone() } else { [domain].into_iter().chain(others).collect() };
-    let mut fresh = String::new();
+    let others = searched.iter().copied().filter(|other| other.trim_end_matches('.') != domain && *other != ".");
+    let search: Vec<&str> =
+        if has_custom_search { searched.clone() } else { [domain].into_iter().chain(others).collect() };
+
+    let mut new_text = String::new();
     if !search.is_empty() {
-        fresh.push_str(&format!("search {}\n", search.join(" ")));
+        new_text.push_str(&format!("search {}\n", search.join(" ")));
     }
-    fresh.push_str(&format!("nameserver {resolver}\n"));
+    new_text.push_str(&format!("nameserver {resolver}\n"));
     for line in text.lines().filter(|line| value(line, "options").is_some()) {
-        fresh.push_str(line);
-        fresh.push('\n');
+        new_text.push_str(line);
+        new_text.push('\n');
     }
-    (fresh != text).then_some(fresh)
+    (new_text != text).then_some(new_text)
 }
 
-/// The servers a text says to ask.
+/// Returns the name servers listed in a `resolv.conf`.
 pub(crate) fn name_servers(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter_map(|line| value(line, "nameserver"))
 }
 
-/// The domains a text says to search; of several such lines the last counts (resolv.conf(5)).
+/// Returns the search domains of a `resolv.conf`. The last `search` or `domain` line wins (resolv.conf(5)).
 pub(crate) fn search_domains(text: &str) -> Vec<&str> {
-    let value = |line| value(line, "search").or_else(|| value(line, "domain"));
-    text.lines().filter_map(value).next_back().unwrap_or_default().split_whitespace().collect()
+    text.lines()
+        .filter_map(|line| value(line, "search").or_else(|| value(line, "domain")))
+        .next_back()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect()
 }
 
 fn value<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {
@@ -52,8 +58,8 @@ fn value<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {
     rest.starts_with([' ', '\t']).then(|| rest.trim())
 }
 
-/// Docker's own resolver, in containers on networks that a user made.
-pub(crate) const EMBEDDED: &str = "127.0.0.11";
+/// The address of Docker's embedded resolver, which containers on user-defined networks query.
+pub(crate) const EMBEDDED_RESOLVER: &str = "127.0.0.11";
 
 #[cfg(test)]
 mod tests {
@@ -78,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remark_in_another_encoding_costs_no_domain() {
+    fn a_comment_in_another_encoding_does_not_hide_the_search_domains() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("resolv.conf");
         fs::write(&path, b"# B\xfcro\nsearch a.example\n").unwrap();
@@ -92,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn search_domains_the_user_chose_stay_alone() {
+    fn search_domains_that_the_user_chose_are_not_changed() {
         let chosen = with_resolver("search a.example\nnameserver 192.0.2.1\n", OURS, "weft.local.", true);
         assert_eq!(chosen.as_deref(), Some("search a.example\nnameserver 169.254.67.83\n"));
     }

@@ -1,7 +1,7 @@
 //! The dockerd that reads the configuration we write: its flags, and how to make it reload.
 //!
 //! A container may have Docker's socket and see the host's processes, and still have an `/etc` of its own. So a dockerd
-//! counts only if it finds the same folder at the configuration's path as we do.
+//! is accepted only if it sees the same folder at the configuration's path as this process does.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -20,40 +20,37 @@ pub struct Dockerd {
 }
 
 impl Dockerd {
-    /// The one of this pid file, or else any that we see, if it has this configuration.
+    /// Finds a running dockerd that sees this configuration file: the one in the PID file, or else any visible one.
     pub fn find(pid_file: &Path, config: &Path) -> Option<Self> {
-        let noted = fs::read_to_string(pid_file).unwrap_or_default();
-        let noted = noted.trim().parse().ok();
-        let all = pids().map(|pid| pid as i32);
-        // The number in the file may be another program's by now.
-        let mut found = noted
+        let from_file = fs::read_to_string(pid_file).unwrap_or_default().trim().parse().ok();
+        // The PID in the file may be another program's by now.
+        from_file
             .into_iter()
-            .chain(all)
-            .filter(|pid| *pid > 0 && is_called(*pid, DOCKERD))
-            .filter(|pid| has_same_folder(*pid, config));
-        found.next().map(|pid| Self { pid })
+            .chain(pids().map(|pid| pid as i32))
+            .find(|pid| *pid > 0 && has_process_name(*pid, DOCKERD) && has_same_folder(*pid, config))
+            .map(|pid| Self { pid })
     }
 
-    /// Makes it reload its configuration.
+    /// Sends dockerd `SIGHUP`, which makes it reload its configuration.
     ///
     /// # Errors
-    /// We lack permission to signal it.
+    /// Fails if this process may not signal dockerd.
     pub fn reload(self) -> io::Result<()> {
         Ok(kill(Pid::from_raw(self.pid), Signal::SIGHUP)?)
     }
 
-    /// The settings that it was started with as flags, by their names.
+    /// Returns the names of the long flags on dockerd's command line.
     pub fn flags(self) -> Vec<String> {
         let line = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         flags(&String::from_utf8_lossy(&line))
     }
 }
 
-/// Whether somebody answers at Docker's socket whose configuration is not here, as in a container that has the host's
-/// socket. To be asked where no dockerd was found.
+/// Returns whether Docker's socket is served by a dockerd whose configuration is not visible here, as in a container
+/// that has the host's socket. Call this only if [`Dockerd::find`] found nothing.
 pub fn is_elsewhere(socket: &Path, config: &Path) -> bool {
     // systemd holds the socket of a Docker that is stopped, and would start it if we called.
-    let is_stopped = is_called(1, "systemd") && has_same_folder(1, config);
+    let is_stopped = has_process_name(1, "systemd") && has_same_folder(1, config);
     !is_stopped && UnixStream::connect(socket).is_ok()
 }
 
@@ -62,11 +59,11 @@ fn flags(line: &str) -> Vec<String> {
     words.filter_map(|word| word.strip_prefix("--")?.split('=').next()).map(str::to_owned).collect()
 }
 
-fn is_called(pid: i32, name: &str) -> bool {
+fn has_process_name(pid: i32, name: &str) -> bool {
     fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|found| found.trim() == name)
 }
 
-/// Whether a process finds the folder that a file is in, or will be, where we do.
+/// Returns whether a process sees the same directory as this one at the nearest existing ancestor of `file`.
 fn has_same_folder(pid: i32, file: &Path) -> bool {
     let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
     let mut folders = file.ancestors().skip(1);
@@ -76,7 +73,7 @@ fn has_same_folder(pid: i32, file: &Path) -> bool {
     let theirs = PathBuf::from(format!("/proc/{pid}/root{}", folder.display()));
     match fs::metadata(theirs) {
         Ok(theirs) => (theirs.dev(), theirs.ino()) == (ours.dev(), ours.ino()),
-        // For root there is no such limit but in a container. Others cannot write the file, and are told that.
+        // Root is denied access only from inside a container. Other users cannot write the file, and get that error.
         Err(error) => error.kind() == ErrorKind::PermissionDenied && !geteuid().is_root(),
     }
 }
@@ -102,12 +99,13 @@ mod tests {
     }
 
     #[test]
-    fn a_docker_that_answers_without_a_dockerd_here_is_elsewhere() {
+    fn a_socket_that_answers_without_a_local_dockerd_is_elsewhere() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (socket, config) = (dir.path().join("d.sock"), dir.path().join("daemon.json"));
+        let socket = dir.path().join("d.sock");
+        let config = dir.path().join("daemon.json");
         assert!(!is_elsewhere(&socket, &config));
         let held = UnixListener::bind(&socket).unwrap();
-        let has_systemd = is_called(1, "systemd");
+        let has_systemd = has_process_name(1, "systemd");
         assert_eq!(is_elsewhere(&socket, &config), !has_systemd);
         drop(held);
         assert!(!is_elsewhere(&socket, &config));

@@ -12,17 +12,17 @@ use weft_linux::system::files::{self, Durability};
 use super::Setup;
 use crate::{beside, cannot};
 
-/// The ending of the copy that each write leaves.
-pub(super) const BACKUP: &str = ".before-weft";
+/// The suffix of the backup copy that each change of dockerd's configuration leaves.
+pub(super) const BACKUP_SUFFIX: &str = ".before-weft";
 
-/// dockerd's configuration as it is now.
+/// dockerd's configuration file, as it was when it was opened.
 #[derive(Debug)]
 pub(super) struct File {
-    /// Where it is in truth, if the path is a link.
+    /// The file's path, with symbolic links resolved.
     pub(super) path: PathBuf,
-    /// None if there is no file.
+    /// The parsed settings; `None` if the file does not exist.
     pub(super) json: Option<Map<String, Value>>,
-    /// As it was, to the byte.
+    /// The file's exact bytes when it was opened.
     pub(super) before: Vec<u8>,
 }
 
@@ -44,7 +44,7 @@ impl File {
         Ok(Self { path, json, before })
     }
 
-    /// Writes another text, with a copy of the old one beside it.
+    /// Writes new settings if they differ, and keeps a backup of the old file beside it.
     pub(super) fn replace(&self, wanted: Map<String, Value>) -> anyhow::Result<Setup> {
         if self.json.as_ref() == Some(&wanted) {
             return Ok(Setup::Unchanged);
@@ -52,21 +52,21 @@ impl File {
         if let Some(dir) = self.path.parent() {
             fs::create_dir_all(dir).map_err(cannot("make", dir))?;
         }
-        let copy = beside(&self.path, BACKUP);
+        let copy = beside(&self.path, BACKUP_SUFFIX);
         if self.json.is_some() {
             self.put(&copy, &self.before)?;
         }
         self.write(wanted)?;
-        Ok(Setup::Written(self.json.is_some().then_some(copy)))
+        Ok(Setup::Written(if self.json.is_some() { Some(copy) } else { None }))
     }
 
-    /// Writes another text.
+    /// Writes new settings without making a backup.
     pub(super) fn write(&self, wanted: Map<String, Value>) -> anyhow::Result<()> {
         let text = format!("{:#}\n", Value::Object(wanted));
         self.put(&self.path, text.as_bytes())
     }
 
-    /// Writes the text back that was there, or takes the file away if there was none.
+    /// Restores the file's content from when it was opened, or deletes the file if it did not exist then.
     pub(super) fn restore(&self) -> anyhow::Result<()> {
         match self.json {
             Some(_) => self.put(&self.path, &self.before),
@@ -74,44 +74,45 @@ impl File {
         }
     }
 
-    /// Writes a file with the owner and mode of this one.
+    /// Writes `text` to `path` atomically, with the owner and mode of the configuration file.
     pub(super) fn put(&self, path: &Path, text: &[u8]) -> anyhow::Result<()> {
-        let fresh = beside(&self.path, ".weft-new");
-        let fill = |file: &mut fs::File| {
+        let temporary = beside(&self.path, ".weft-new");
+        files::replace(path, &temporary, 0o666, Durability::Synced, |file| {
             if self.json.is_some() {
-                let found = fs::metadata(&self.path)?;
-                // Only root may give a file away.
-                let _ = fchown(&*file, Some(found.uid()), Some(found.gid()));
-                file.set_permissions(found.permissions())?;
+                let metadata = fs::metadata(&self.path)?;
+                // Only root may change a file's owner.
+                let _ = fchown(&*file, Some(metadata.uid()), Some(metadata.gid()));
+                file.set_permissions(metadata.permissions())?;
             }
             file.write_all(text)
-        };
-        files::replace(path, &fresh, 0o666, Durability::Synced, fill).map_err(cannot("write", path))
+        })
+        .map_err(cannot("write", path))
     }
 }
 
-/// The text of a file in whatever encoding its first bytes name, as dockerd reads it since version 23; none if there
-/// is no file. It is written in UTF-8, which all versions read.
+/// Reads a file in the encoding that its byte order mark names, as dockerd does since version 23. Returns `None` if
+/// there is no file. weft writes it back in UTF-8, which all versions read.
 fn read(path: &Path) -> io::Result<Option<String>> {
     let bytes = match files::read(path, files::MAX_SETTINGS) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        String::from_utf16(&units.collect::<Vec<_>>()).ok()
-    };
     let text = match bytes.as_slice() {
         [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         all => String::from_utf8(all.to_vec()).ok(),
     };
-    let odd = || io::Error::other("it is not UTF-8: save it in that encoding");
-    text.ok_or_else(odd).map(Some)
+    text.ok_or_else(|| io::Error::other("it is not UTF-8: save it in that encoding")).map(Some)
 }
 
-/// What a `daemon.json` says, for those who only look; null if there is none, or it cannot be read.
+fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| to_unit([pair[0], pair[1]])).collect();
+    String::from_utf16(&units).ok()
+}
+
+/// Returns the settings in a `daemon.json`, for callers that only read them. Returns null if the file is missing or
+/// invalid.
 pub fn settings(path: &Path) -> Value {
     let text = read(path).ok().flatten().unwrap_or_default();
     serde_json::from_str(&text).unwrap_or_default()
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_encoding_that_editors_choose_is_read() {
+    fn utf8_and_utf16_with_byte_order_marks_are_read() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("daemon.json");
         assert_eq!(read(&path).unwrap(), None);

@@ -23,17 +23,17 @@ use crate::docker::runtime::NAME;
 use crate::{beside, cannot, take_object};
 
 pub use file::settings;
-use file::{BACKUP, File};
-use resolver::Note;
+use file::{BACKUP_SUFFIX, File};
+use resolver::ResolverRecord;
 pub use resolver::{Resolver, domains_of_host, servers_of_host};
 pub use users::users_of_runtime;
 
-/// What is put into the configuration.
+/// The settings that `weft setup docker` puts into dockerd's configuration.
 #[derive(Debug, Clone, Copy)]
 pub struct DaemonSettings<'a> {
     /// The program that is the runtime.
     pub runtime: &'a Path,
-    /// Whether it is the runtime of all containers, where none is named.
+    /// True if weft's runtime is to be dockerd's default runtime.
     pub default: bool,
     /// weft's resolver, if all containers should use it.
     pub resolver: Option<&'a Resolver>,
@@ -42,18 +42,18 @@ pub struct DaemonSettings<'a> {
 /// The result of changing the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Setup {
-    /// It was already correct.
+    /// The configuration was already correct.
     Unchanged,
-    /// The file was written; this is a copy of it as it was, if there was one.
+    /// The file was written. The value is the path of its backup, if the file existed before.
     Written(Option<PathBuf>),
-    /// Nothing else was in the file, so it is gone.
+    /// The file held nothing but weft's settings, so it was deleted.
     Removed,
 }
 
-/// Makes the runtime's name for this program, a link beside it.
+/// Creates the symbolic link `weft-runc` beside this program, and returns its path.
 ///
 /// # Errors
-/// Something else has that name, or the directory cannot be written.
+/// Fails if another program has that name, or the directory cannot be written.
 pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
     let link = program.with_file_name(NAME);
     let own = fs::metadata(program).map_err(cannot("read", program))?;
@@ -64,9 +64,10 @@ pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
         }
         Ok(_) | Err(_) => {
             // A dangling link was left by a program that no longer exists.
-            let fresh = link.with_extension(format!("{}", std::process::id()));
+            let temporary = link.with_extension(format!("{}", std::process::id()));
             let name = program.file_name().unwrap_or_default();
-            files::replace_entry(&link, &fresh, |fresh| symlink(name, fresh)).map_err(cannot("make", &link))?;
+            files::replace_entry(&link, &temporary, |temporary| symlink(name, temporary))
+                .map_err(cannot("make", &link))?;
             Ok(link)
         }
     }
@@ -76,18 +77,18 @@ pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
 #[derive(Debug)]
 pub struct Installed {
     file: File,
-    note: Note,
-    /// The result.
+    resolver_record: ResolverRecord,
+    /// The effect that the installation had on the configuration file.
     pub done: Setup,
 }
 
 impl Installed {
-    /// Puts the configuration back as it was.
+    /// Restores dockerd's configuration to its state before [`install`].
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be written.
     pub fn give_up(&self) -> anyhow::Result<()> {
-        self.note.write(self.note.added.as_ref())?;
+        self.resolver_record.write(self.resolver_record.added.as_ref())?;
         if !self.file.json.as_ref().is_some_and(has_runtime) {
             original::remove(&self.file.path)?;
         }
@@ -98,57 +99,59 @@ impl Installed {
     }
 }
 
-/// Puts what is wanted into dockerd's configuration. `flags` are those that a running dockerd was started with.
+/// Adds the wanted settings to dockerd's configuration. `flags` are the names of the running dockerd's flags.
 ///
 /// # Errors
-/// Existing settings conflict, or the file is unusable; it is then unchanged.
+/// Fails, leaving the file unchanged, if existing settings conflict or the file is unusable.
 pub fn install(config: &Path, wanted: DaemonSettings<'_>, flags: &[String]) -> anyhow::Result<Installed> {
     let file = File::open(config)?;
-    let note = Note::of(&file.path);
+    let resolver_record = ResolverRecord::of(&file.path);
     let mut json = file.json.clone().unwrap_or_default();
     refuse_displacing(&json, wanted, &file.path)?;
     let is_first = !has_runtime(&json);
-    // dockerd takes this one setting from both.
+
+    // dockerd merges the runtimes of its file and its flags, so this cannot conflict.
     change_runtimes(&mut json, |runtimes| {
         let mut entry = take_object(runtimes, RUNTIME);
-        // Arguments for the program under its other name would mean something else.
+        // Arguments that were meant for `weft` would mean something else to `weft-runc`.
         if program_of(&entry) != Some(NAME) {
             entry.clear();
         }
-        entry.insert(PATH.to_owned(), json!(wanted.runtime.to_string_lossy()));
+        entry.insert(PATH_KEY.to_owned(), json!(wanted.runtime.to_string_lossy()));
         runtimes.insert(RUNTIME.to_owned(), Value::Object(entry));
     });
     if wanted.default {
-        json.insert(DEFAULT.to_owned(), json!(RUNTIME));
+        json.insert(DEFAULT_RUNTIME_KEY.to_owned(), json!(RUNTIME));
     }
+
     let added = match wanted.resolver {
         Some(resolver) => {
-            let added = resolver::add(&mut json, resolver, note.added.as_ref());
-            let others = || {
+            let added = resolver::add(&mut json, resolver, resolver_record.added.as_ref()).with_context(|| {
                 format!(
                     "{} has `dns` servers of yours, of which Docker would ask only the first that answers: put weft's there yourself (`weft env --dns-args` says which), or leave --dns out",
                     file.path.display()
                 )
-            };
-            Some(added.with_context(others)?)
+            })?;
+            Some(added)
         }
         None => None,
     };
-    for (flag, asked) in ALSO_FLAGS {
-        // dockerd does not start with a setting that it has from both.
+    for (flag, option) in CONFLICTING_FLAGS {
+        // dockerd refuses to start with a setting that is both in its file and among its flags.
         ensure!(
             !json.contains_key(flag) || !flags.iter().any(|given| given == flag),
-            "dockerd was started with --{flag}, and would not start again if {} set `{flag}` too: take the flag out of what starts dockerd (its unit, or /etc/default/docker) and restart it first, or leave --{asked} out",
+            "dockerd was started with --{flag}, and would not start again if {} set `{flag}` too: take the flag out of what starts dockerd (its unit, or /etc/default/docker) and restart it first, or leave --{option} out",
             file.path.display()
         );
     }
+
     if is_first {
         original::save(&file)?;
     }
     let done = file.replace(json)?;
-    let installed = Installed { file, note, done };
+    let installed = Installed { file, resolver_record, done };
     if let Some(added) = &added {
-        if let Err(error) = installed.note.write(Some(added)) {
+        if let Err(error) = installed.resolver_record.write(Some(added)) {
             installed.give_up()?;
             return Err(error);
         }
@@ -156,7 +159,7 @@ pub fn install(config: &Path, wanted: DaemonSettings<'_>, flags: &[String]) -> a
     Ok(installed)
 }
 
-/// Refuses to take the place of a runtime that is not weft's.
+/// Fails if the wanted settings would displace a runtime that is not weft's.
 fn refuse_displacing(config: &Map<String, Value>, wanted: DaemonSettings<'_>, path: &Path) -> anyhow::Result<()> {
     let path = path.display();
     ensure!(
@@ -166,7 +169,7 @@ fn refuse_displacing(config: &Map<String, Value>, wanted: DaemonSettings<'_>, pa
     let default = default_of(config).unwrap_or_default();
     ensure!(
         !wanted.default || is_runc(default),
-        "{path} makes {default:?} the default runtime, and with weft's new containers would run in plain runc instead: leave --default-runtime out, or first delete `{DEFAULT}` there"
+        "{path} makes {default:?} the default runtime, and with weft's new containers would run in plain runc instead: leave --default-runtime out, or first delete `{DEFAULT_RUNTIME_KEY}` there"
     );
     Ok(())
 }
@@ -175,33 +178,33 @@ fn has_runtime(config: &Map<String, Value>) -> bool {
     runtime_of(config).is_some()
 }
 
-/// Whether the runtime of our name is another program.
+/// Returns whether the configuration's runtime named `weft` is another program.
 fn has_foreign_runtime(config: &Map<String, Value>) -> bool {
     runtime_of(config).is_some_and(|entry| !matches!(program_of(entry), Some(NAME | "weft")))
 }
 
 fn runtime_of(config: &Map<String, Value>) -> Option<&Map<String, Value>> {
-    config.get(RUNTIMES)?.get(RUNTIME)?.as_object()
+    config.get(RUNTIMES_KEY)?.get(RUNTIME)?.as_object()
 }
 
-/// The file name of a runtime's program.
+/// Returns the file name of a runtime's program.
 fn program_of(entry: &Map<String, Value>) -> Option<&str> {
-    entry.get(PATH)?.as_str()?.rsplit('/').next()
+    entry.get(PATH_KEY)?.as_str()?.rsplit('/').next()
 }
 
 fn default_of(config: &Map<String, Value>) -> Option<&str> {
-    config.get(DEFAULT)?.as_str()
+    config.get(DEFAULT_RUNTIME_KEY)?.as_str()
 }
 
-/// The default runtime before ours, according to the latest copy of the configuration that has another or none.
-fn former_default(now: &Map<String, Value>, path: &Path) -> Option<String> {
+/// Returns the default runtime that weft's replaced, from the latest backup in which weft's is not the default.
+fn former_default(current: &Map<String, Value>, path: &Path) -> Option<String> {
     let mut copies =
-        [File::open(&beside(path, BACKUP)).ok(), original::load(path)].into_iter().filter_map(|copy| copy?.json);
+        [File::open(&beside(path, BACKUP_SUFFIX)).ok(), original::load(path)].into_iter().filter_map(|copy| copy?.json);
     let copy = copies.find(|copy| default_of(copy) != Some(RUNTIME))?;
     let former = default_of(&copy)?;
     // dockerd does not start with a default that it does not know. A name with dots is a shim's, and needs no entry.
-    let is_listed = now.get(RUNTIMES).is_some_and(|all| all.get(former).is_some());
-    (is_listed || is_runc(former) || former.contains('.')).then(|| former.to_owned())
+    let is_listed = current.get(RUNTIMES_KEY).is_some_and(|all| all.get(former).is_some());
+    if is_listed || is_runc(former) || former.contains('.') { Some(former.to_owned()) } else { None }
 }
 
 /// Removes the runtime and resolver in two steps: an interim file for a running dockerd to reload, then the final one.
@@ -211,17 +214,18 @@ fn former_default(now: &Map<String, Value>, path: &Path) -> Option<String> {
 #[derive(Debug)]
 pub struct Undo {
     file: File,
-    note: Note,
+    resolver_record: ResolverRecord,
     wanted: Option<Map<String, Value>>,
 }
 
 impl Undo {
-    /// Plans it; nothing is written yet. The runtime is kept, but not as the default, where containers have it still. The
-    /// default before ours comes back. The resolver counts where
-    /// an earlier release added it, which did not note what it added.
+    /// Plans the removal without writing anything. The previous default runtime is restored.
+    ///
+    /// With `keep_runtime`, weft's runtime stays defined, for containers that still use it. `resolver` is removed if an
+    /// earlier release added it, which kept no record of what it added.
     pub fn plan(config: &Path, resolver: &Resolver, keep_runtime: bool) -> anyhow::Result<Self> {
         let file = File::open(config)?;
-        let note = Note::of(&file.path);
+        let resolver_record = ResolverRecord::of(&file.path);
         let mut wanted = file.json.clone();
         if let Some(wanted) = &mut wanted {
             let is_ours = !has_foreign_runtime(wanted);
@@ -232,47 +236,50 @@ impl Undo {
             }
             if is_ours && default_of(wanted) == Some(RUNTIME) {
                 match former_default(wanted, &file.path) {
-                    Some(former) => wanted.insert(DEFAULT.to_owned(), json!(former)),
-                    None => wanted.remove(DEFAULT),
+                    Some(former) => wanted.insert(DEFAULT_RUNTIME_KEY.to_owned(), json!(former)),
+                    None => wanted.remove(DEFAULT_RUNTIME_KEY),
                 };
             }
-            let unnoted = Resolver { searched: Vec::new(), ..resolver.clone() };
-            resolver::remove(wanted, note.added.as_ref().unwrap_or(&unnoted));
+            let unrecorded = Resolver { searched: Vec::new(), ..resolver.clone() };
+            resolver::remove(wanted, resolver_record.added.as_ref().unwrap_or(&unrecorded));
         }
-        Ok(Self { file, note, wanted })
+        Ok(Self { file, resolver_record, wanted })
     }
 
-    /// Where the resolver is taken out, the servers that stay: somebody else's, or the host's of an earlier day.
+    /// Returns the name servers that remain after weft's resolver is removed, or `None` if the plan does not remove it.
+    /// They are the user's, or the host's from when setup ran.
     pub fn other_servers(&self) -> Option<Vec<String>> {
-        let (now, wanted) = (self.file.json.as_ref()?, self.wanted.as_ref()?);
-        let left = resolver::servers(wanted);
-        (left != resolver::servers(now)).then_some(left)
+        let current = resolver::servers(self.file.json.as_ref()?);
+        let remaining = resolver::servers(self.wanted.as_ref()?);
+        if remaining == current { None } else { Some(remaining) }
     }
 
-    /// Writes what a dockerd that runs is to read before [`Undo::finish`]; false if there is nothing for it to read.
+    /// Writes the interim file that a running dockerd must reload before [`Undo::finish`]. Returns false if nothing
+    /// changes.
     ///
     /// # Errors
-    /// The file cannot be written; it is as it was then.
+    /// Fails, leaving the file unchanged, if it cannot be written.
     pub fn write_for_reload(&self) -> anyhow::Result<bool> {
-        let (Some(now), Some(wanted)) = (&self.file.json, &self.wanted) else {
+        let (Some(current), Some(wanted)) = (&self.file.json, &self.wanted) else {
             return Ok(false);
         };
-        if now == wanted {
+        if current == wanted {
             return Ok(false);
         }
-        let mut message = wanted.clone();
-        for (key, none) in [(DEFAULT, json!(DOCKERS_OWN)), (RUNTIMES, json!({}))] {
-            if now.contains_key(key) && !message.contains_key(key) {
-                message.insert(key.to_owned(), none);
+        let mut interim = wanted.clone();
+        for (key, empty_value) in [(DEFAULT_RUNTIME_KEY, json!(DOCKER_DEFAULT_RUNTIME)), (RUNTIMES_KEY, json!({}))] {
+            if current.contains_key(key) && !interim.contains_key(key) {
+                interim.insert(key.to_owned(), empty_value);
             }
         }
-        self.file.write(message)?;
+        self.file.write(interim)?;
         Ok(true)
     }
 
-    /// Writes what stays: the original to the byte, unless somebody changed a setting since. A file of ours alone goes.
+    /// Writes the final configuration: the exact original, unless somebody has changed a setting since. Deletes a file
+    /// that held only weft's settings.
     pub fn finish(self) -> anyhow::Result<Setup> {
-        self.note.write(None)?;
+        self.resolver_record.write(None)?;
         let is_complete = !self.wanted.as_ref().is_some_and(has_runtime);
         let done = self.write()?;
         if is_complete {
@@ -285,9 +292,9 @@ impl Undo {
         let Some(wanted) = self.wanted.clone() else {
             return Ok(Setup::Unchanged);
         };
-        let is_same = |json: &Map<String, Value>| original::is_equivalent(json, &wanted);
-        let original = original::load(&self.file.path);
-        if let Some(original) = original.filter(|file| file.json.as_ref().is_some_and(is_same)) {
+        let original = original::load(&self.file.path)
+            .filter(|file| file.json.as_ref().is_some_and(|json| original::is_equivalent(json, &wanted)));
+        if let Some(original) = original {
             let done = self.file.replace(wanted)?;
             self.file.put(&self.file.path, &original.before)?;
             return Ok(done);
@@ -300,30 +307,32 @@ impl Undo {
         self.file.replace(wanted)
     }
 
-    /// Puts the file back as it was.
+    /// Restores dockerd's configuration to its state before the removal began.
     pub fn give_up(self) -> anyhow::Result<()> {
         self.file.restore()
     }
 }
 
-/// Changes the runtimes; the list goes with the last of them.
+/// Edits the `runtimes` object of the configuration, and removes the object if it ends up empty.
 fn change_runtimes(config: &mut Map<String, Value>, change: impl FnOnce(&mut Map<String, Value>)) {
-    let mut runtimes = take_object(config, RUNTIMES);
+    let mut runtimes = take_object(config, RUNTIMES_KEY);
     change(&mut runtimes);
     if !runtimes.is_empty() {
-        config.insert(RUNTIMES.to_owned(), Value::Object(runtimes));
+        config.insert(RUNTIMES_KEY.to_owned(), Value::Object(runtimes));
     }
 }
 
-/// dockerd's configuration unless it was told otherwise.
+/// The default path of dockerd's configuration.
 pub const DAEMON_JSON: &str = "/etc/docker/daemon.json";
-const RUNTIMES: &str = "runtimes";
-const PATH: &str = "path";
-const DEFAULT: &str = "default-runtime";
-/// Our settings that dockerd does not take from both file and command line, and which option of ours asks for them.
-const ALSO_FLAGS: [(&str, &str); 3] = [(DEFAULT, DEFAULT), (resolver::SERVERS, "dns"), (resolver::SEARCHED, "dns")];
-/// The runtime dockerd has without any setting.
-const DOCKERS_OWN: &str = "runc";
+const RUNTIMES_KEY: &str = "runtimes";
+const PATH_KEY: &str = "path";
+const DEFAULT_RUNTIME_KEY: &str = "default-runtime";
+/// The settings that dockerd refuses to get from both its file and its flags, each with the option of `weft setup
+/// docker` that sets it.
+const CONFLICTING_FLAGS: [(&str, &str); 3] =
+    [(DEFAULT_RUNTIME_KEY, DEFAULT_RUNTIME_KEY), (resolver::SERVERS_KEY, "dns"), (resolver::SEARCH_KEY, "dns")];
+/// The runtime that dockerd uses if none is configured.
+const DOCKER_DEFAULT_RUNTIME: &str = "runc";
 
 #[cfg(test)]
 mod tests {
@@ -368,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_is_added_and_all_else_stays() {
+    fn install_and_undo_preserve_other_settings() {
         let before = json!({
             "log-driver": "json-file", "runtimes": { "nvidia": { "path": "n", "runtimeArgs": [] } },
         });
@@ -388,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_ours_alone_comes_and_goes() {
+    fn a_file_with_only_wefts_settings_is_created_and_deleted() {
         let (dir, _) = file(None);
         let path = dir.path().join("docker/daemon.json");
         assert_eq!(undo(&path, &ours()).unwrap(), Setup::Unchanged);
@@ -400,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dockerd_that_runs_is_told_what_to_forget() {
+    fn the_interim_file_resets_removed_settings_explicitly() {
         let nvidia = json!({ "nvidia": { "path": "n" } });
         for (before, after) in [
             (json!({ "runtimes": nvidia }), json!({ "runtimes": nvidia, "default-runtime": "runc" })),
@@ -422,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_that_containers_have_stays_but_not_as_the_default() {
+    fn a_runtime_still_in_use_is_kept_but_not_as_the_default() {
         let (_dir, path) = file(None);
         install(&path, runtime(true)).unwrap();
         let undo = Undo::plan(&path, &ours(), true).unwrap();
@@ -455,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_written() {
+    fn a_malformed_configuration_is_not_overwritten() {
         let (_dir, path) = file(Some("{ \"log-driver\": "));
         let error = install(&path, runtime(false)).unwrap_err();
         assert!(error.to_string().contains("is not a JSON object"), "{error}");
@@ -488,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn what_dockerd_does_not_take_is_taken_back() {
+    fn giving_up_an_installation_restores_the_file() {
         let (dir, path) = file(None);
         let resolver = ours();
         let with_resolver = DaemonSettings { resolver: Some(&resolver), ..runtime(true) };
@@ -502,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hosts_servers_go_with_ours_though_it_has_others_by_then() {
+    fn undo_removes_the_recorded_host_servers_even_if_the_host_changed() {
         let (_dir, path) = file(Some(r#"{ "debug": true }"#));
         let then = Resolver { others: vec![[192, 0, 2, 53].into()], ..ours() };
         let with_resolver = DaemonSettings { resolver: Some(&then), ..runtime(false) };
@@ -514,7 +523,7 @@ mod tests {
         let again = Undo::plan(&path, &ours(), false).unwrap();
         assert_eq!(again.other_servers(), None);
 
-        // An earlier release left no note.
+        // An earlier release left no record.
         let old = json!({ "dns": ["169.254.67.83", "192.0.2.53"], "dns-search": ["weft.local"] });
         fs::write(&path, old.to_string()).unwrap();
         let plan = Undo::plan(&path, &ours(), false).unwrap();
@@ -522,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn the_program_gets_its_other_name_once() {
+    fn linking_weft_runc_is_idempotent_and_keeps_another_program() {
         let dir = TempDir::new().unwrap();
         let program = dir.path().join("weft");
         fs::write(&program, "").unwrap();
@@ -571,11 +580,11 @@ mod tests {
     #[test]
     fn a_default_that_an_earlier_release_displaced_comes_back() {
         let before = json!({ "default-runtime": "runsc", "runtimes": { "runsc": { "path": "r" } } });
-        let mut now = before.clone();
-        now["default-runtime"] = json!("weft");
-        now["runtimes"]["weft"] = json!({ "path": RUNC });
-        let (_dir, path) = file(Some(&now.to_string()));
-        fs::write(beside(&path, BACKUP), before.to_string()).unwrap();
+        let mut current = before.clone();
+        current["default-runtime"] = json!("weft");
+        current["runtimes"]["weft"] = json!({ "path": RUNC });
+        let (_dir, path) = file(Some(&current.to_string()));
+        fs::write(beside(&path, BACKUP_SUFFIX), before.to_string()).unwrap();
         undo(&path, &ours()).unwrap();
         assert_eq!(read(&path), before);
     }

@@ -12,7 +12,8 @@ use crate::{beside, cannot};
 
 const SUFFIX: &str = ".weft-original";
 
-/// The original of a configuration; none if there was no file, or setup ran in a release that kept none.
+/// Loads the saved original of a configuration. Returns `None` if there was no file, or setup ran in a release that
+/// kept none.
 pub(super) fn load(config: &Path) -> Option<File> {
     File::open(&beside(config, SUFFIX)).ok().filter(|original| original.json.is_some())
 }
@@ -31,12 +32,15 @@ pub(super) fn remove(config: &Path) -> anyhow::Result<()> {
     remove_if_present(&path).map_err(cannot("delete", &path))
 }
 
-/// Whether two configurations mean the same: an empty list is as good as none.
+/// Returns whether two configurations are equal, treating an empty list or object like a missing key.
 pub(super) fn is_equivalent(one: &Map<String, Value>, other: &Map<String, Value>) -> bool {
-    let is_empty =
-        |value: &Value| value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
-    let is_within = |part: &Map<String, Value>, whole: &Map<String, Value>| {
-        part.iter().all(|(key, value)| whole.get(key).map_or_else(|| is_empty(value), |found| found == value))
-    };
-    is_within(one, other) && is_within(other, one)
+    is_subset(one, other) && is_subset(other, one)
+}
+
+/// Returns whether each setting in `part` has the same value in `whole`, or is empty and missing there.
+fn is_subset(part: &Map<String, Value>, whole: &Map<String, Value>) -> bool {
+    part.iter().all(|(key, value)| match whole.get(key) {
+        Some(found) => found == value,
+        None => value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty),
+    })
 }

@@ -4,7 +4,7 @@
 //! forwards other queries; the host's servers follow, for when weft is down. A list that someone else set is left
 //! unchanged, and setup refuses.
 //!
-//! Once these lists are set, containers no longer inherit the host's, so its servers and domains are included. A note
+//! Once these lists are set, containers no longer inherit the host's, so its servers and domains are included. A file
 //! next to the configuration records them, since the host may have different ones by the time they are removed.
 
 use std::net::Ipv4Addr;
@@ -17,12 +17,12 @@ use weft_linux::system::files::{self, remove_if_present};
 use crate::docker::runtime::resolv_conf::{self, name_servers, search_domains};
 use crate::{beside, cannot, read_json};
 
-/// weft's resolver, and what containers get with it.
+/// weft's resolver, with the fallback servers and search domains that containers get along with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolver {
-    /// Where containers reach it.
+    /// The address at which containers reach weft's resolver.
     pub address: Ipv4Addr,
-    /// The domain names are in.
+    /// The DNS domain of containers' names.
     pub domain: String,
     /// The host's name servers, which containers use if weft's does not respond.
     pub others: Vec<Ipv4Addr>,
@@ -30,35 +30,43 @@ pub struct Resolver {
     pub searched: Vec<String>,
 }
 
-/// The name servers of this host that containers reach too.
+/// Returns the host's name servers that containers can reach too.
 pub fn servers_of_host() -> Vec<Ipv4Addr> {
     // systemd's resolver listens on the loopback interface only, and names its own servers there.
-    let files = [RESOLV_CONF, "/run/systemd/resolve/resolv.conf"];
-    let servers = |file| {
+    for file in [RESOLV_CONF, "/run/systemd/resolve/resolv.conf"] {
         let text = resolv_conf::read(Path::new(file));
-        let servers = name_servers(&text).filter_map(|rest| rest.split_whitespace().next()?.parse().ok());
-        let reached = servers.filter(|addr: &Ipv4Addr| !addr.is_loopback() && !addr.is_unspecified());
-        reached.take(MOST - 1).collect::<Vec<_>>()
-    };
-    files.into_iter().map(servers).find(|servers| !servers.is_empty()).unwrap_or_default()
+        let servers: Vec<Ipv4Addr> = name_servers(&text)
+            .filter_map(|rest| rest.split_whitespace().next()?.parse().ok())
+            .filter(|addr: &Ipv4Addr| !addr.is_loopback() && !addr.is_unspecified())
+            .take(MAX_NAME_SERVERS - 1)
+            .collect();
+        if !servers.is_empty() {
+            return servers;
+        }
+    }
+    Vec::new()
 }
 
-/// The domains that this host searches beside weft's, as containers get them.
+/// Returns the host's search domains other than weft's domain `ours`, without trailing dots.
 pub fn domains_of_host(ours: &str) -> Vec<String> {
     domains_beside(ours, &resolv_conf::read(Path::new(RESOLV_CONF)))
 }
 
 fn domains_beside(ours: &str, resolv_conf: &str) -> Vec<String> {
-    let plain = |domain: &str| domain.trim_end_matches('.').to_owned();
-    let found = search_domains(resolv_conf).into_iter().map(plain);
-    // A dot alone stands for none.
-    found.filter(|domain| !domain.is_empty() && *domain != plain(ours)).collect()
+    let ours = ours.trim_end_matches('.');
+    // A lone dot means no domain.
+    search_domains(resolv_conf)
+        .into_iter()
+        .map(|domain| domain.trim_end_matches('.'))
+        .filter(|domain| !domain.is_empty() && *domain != ours)
+        .map(str::to_owned)
+        .collect()
 }
 
-/// Adds the resolver in the place of what was added before; what that is now. None if there is another already, and
-/// nothing was changed.
+/// Adds the resolver to the configuration, replacing what was added `before`, and returns what it added. Returns
+/// `None`, and changes nothing, if the user has set other servers.
 pub(super) fn add(config: &mut Map<String, Value>, resolver: &Resolver, before: Option<&Resolver>) -> Option<Resolver> {
-    let servers = list(config, SERVERS);
+    let servers = list(config, SERVERS_KEY);
     let mut known = [Some(resolver), before].into_iter().flatten();
     if !servers.is_empty() && !known.any(|known| begins_with(&servers, known)) {
         return None;
@@ -66,45 +74,46 @@ pub(super) fn add(config: &mut Map<String, Value>, resolver: &Resolver, before: 
     if let Some(before) = before {
         remove(config, before);
     }
+
     let ours = resolver.address.to_string();
     let mut added = resolver.clone();
     added.others.retain(|other| *other != resolver.address);
     let others = added.others.iter().map(ToString::to_string);
     let mut servers: Vec<_> = [ours].into_iter().chain(others).collect();
-    // Somebody put these behind ours.
-    let theirs = list(config, SERVERS);
-    servers.extend(theirs.into_iter().filter(|one| !added.names(one)));
-    config.insert(SERVERS.to_owned(), json!(servers));
+    // Keep the servers that the user listed after ours.
+    let theirs = list(config, SERVERS_KEY);
+    servers.extend(theirs.into_iter().filter(|server| !added.has_server(server)));
+    config.insert(SERVERS_KEY.to_owned(), json!(servers));
 
-    let mut searched = list(config, SEARCHED);
+    let mut searched = list(config, SEARCH_KEY);
     searched.retain(|domain| domain != resolver.domain());
-    // Where somebody chose domains, containers did not get the host's before either.
+    // If the user chose domains, containers did not get the host's before either.
     if searched.is_empty() {
         searched.clone_from(&added.searched);
     } else {
         added.searched.clear();
     }
     searched.insert(0, resolver.domain().to_owned());
-    config.insert(SEARCHED.to_owned(), json!(searched));
+    config.insert(SEARCH_KEY.to_owned(), json!(searched));
     Some(added)
 }
 
-/// Takes the resolver out, if it is there, and what was added with it; the rest stays.
+/// Removes the resolver, if it is the first server, and everything that was added with it. Other entries stay.
 pub(super) fn remove(config: &mut Map<String, Value>, added: &Resolver) {
-    let mut servers = list(config, SERVERS);
+    let mut servers = list(config, SERVERS_KEY);
     if !begins_with(&servers, added) {
         return;
     }
-    servers.retain(|server| !added.names(server));
-    put(config, SERVERS, servers);
-    let mut searched = list(config, SEARCHED);
+    servers.retain(|server| !added.has_server(server));
+    set_list(config, SERVERS_KEY, servers);
+    let mut searched = list(config, SEARCH_KEY);
     searched.retain(|other| other != added.domain() && !added.searched.contains(other));
-    put(config, SEARCHED, searched);
+    set_list(config, SEARCH_KEY, searched);
 }
 
-/// The servers that all containers ask.
+/// Returns the name servers that dockerd's configuration gives to all containers.
 pub(super) fn servers(config: &Map<String, Value>) -> Vec<String> {
-    list(config, SERVERS)
+    list(config, SERVERS_KEY)
 }
 
 impl Resolver {
@@ -112,7 +121,7 @@ impl Resolver {
         self.domain.trim_end_matches('.')
     }
 
-    fn names(&self, server: &str) -> bool {
+    fn has_server(&self, server: &str) -> bool {
         [&self.address].into_iter().chain(&self.others).any(|known| known.to_string() == server)
     }
 }
@@ -126,31 +135,31 @@ fn list(config: &Map<String, Value>, key: &str) -> Vec<String> {
     values.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// Sets a list; an empty one goes.
-fn put(config: &mut Map<String, Value>, key: &str, list: Vec<String>) {
+/// Sets a list in the configuration, or removes the key if the list is empty.
+fn set_list(config: &mut Map<String, Value>, key: &str, list: Vec<String>) {
     if list.is_empty() {
-        config.remove(key)
+        config.remove(key);
     } else {
-        config.insert(key.to_owned(), json!(list))
-    };
+        config.insert(key.to_owned(), json!(list));
+    }
 }
 
-/// The note of what was added to a configuration.
+/// The file beside dockerd's configuration that records which DNS settings weft added.
 #[derive(Debug)]
-pub(super) struct Note {
+pub(super) struct ResolverRecord {
     path: PathBuf,
-    /// None if nothing was, or if a release did it that left no note.
+    /// The recorded settings; `None` if nothing was added, or a release that kept no record added it.
     pub(super) added: Option<Resolver>,
 }
 
-impl Note {
+impl ResolverRecord {
     pub(super) fn of(config: &Path) -> Self {
         let path = beside(config, ".weft-dns");
         let added = read_json(&path);
         Self { path, added }
     }
 
-    /// Writes another one, or takes it away.
+    /// Records these settings, or deletes the record if there are none.
     pub(super) fn write(&self, added: Option<&Resolver>) -> anyhow::Result<()> {
         let done = match added {
             Some(added) => files::write(&self.path, 0o644, json!(added).to_string().as_bytes()),
@@ -161,10 +170,10 @@ impl Note {
 }
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// As many servers as the C library asks.
-const MOST: usize = 3;
-pub(super) const SERVERS: &str = "dns";
-pub(super) const SEARCHED: &str = "dns-search";
+/// The number of name servers that the C library uses (`MAXNS`).
+const MAX_NAME_SERVERS: usize = 3;
+pub(super) const SERVERS_KEY: &str = "dns";
+pub(super) const SEARCH_KEY: &str = "dns-search";
 
 #[cfg(test)]
 mod tests {
@@ -184,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_resolver_comes_and_goes_and_other_domains_stay() {
+    fn adding_and_removing_the_resolver_keeps_the_users_domains() {
         let before = map(&json!({ "dns-search": ["corp.example"], "debug": true }));
         let mut config = before.clone();
         let mut added = None;
@@ -199,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_keep_the_hosts_domains_until_it_has_others() {
+    fn adding_the_resolver_again_replaces_the_hosts_old_servers_and_domains() {
         let mut config = Map::new();
         let first = add(&mut config, &ours(), None).unwrap();
         let searched = |config: &Map<String, Value>| config["dns-search"].clone();

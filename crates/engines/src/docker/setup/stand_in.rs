@@ -9,64 +9,72 @@ use std::path::{Path, PathBuf};
 
 use weft_linux::system::files;
 
-use super::RUNTIMES;
+use super::RUNTIMES_KEY;
 use super::file::File;
 use crate::cannot;
 use crate::docker::proxy::RUNTIME;
 use crate::docker::runtime::NAME;
 
-/// Where dockerd finds the runtime: as its configuration says, or beside the program.
+/// Returns the path at which dockerd runs weft's runtime: the one in its configuration, or else beside the program.
 pub fn place(config: &Path, program: &Path) -> PathBuf {
     let json = File::open(config).ok().and_then(|file| file.json);
     json.and_then(|json| {
-        let path = json.get(RUNTIMES)?.get(RUNTIME)?.get("path")?.as_str()?;
+        let path = json.get(RUNTIMES_KEY)?.get(RUNTIME)?.get("path")?.as_str()?;
         Some(PathBuf::from(path))
     })
     .filter(|path| path.is_absolute())
     .unwrap_or_else(|| program.with_file_name(NAME))
 }
 
-/// Puts the script in the place of this program, if that is the runtime there or nothing is.
+/// Replaces the runtime at `place` with the stand-in script, if it is this program or a dangling link.
 ///
 /// # Errors
-/// The script cannot be written.
+/// Fails if the script cannot be written.
 pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
-    // Where there was no set-up, there is no link either.
-    let leads_nowhere = fs::metadata(place).is_err() && fs::symlink_metadata(place).is_ok();
-    if !leads_to(place, program) && !leads_nowhere {
+    // If setup never ran, there is no link, and no script is needed.
+    let is_dangling = fs::metadata(place).is_err() && fs::symlink_metadata(place).is_ok();
+    if !is_same_file(place, program) && !is_dangling {
         return Ok(());
     }
     files::write(place, 0o755, SCRIPT.as_bytes()).map_err(cannot("write", place))
 }
 
-/// Takes the link to this program away from there, which would lead nowhere.
+/// Deletes the runtime's link at `place` if it points to this program, which is about to be removed.
 ///
 /// # Errors
-/// It cannot be deleted.
+/// Fails if the link cannot be deleted.
 pub fn unlink(place: &Path, program: &Path) -> anyhow::Result<()> {
     let is_link = fs::symlink_metadata(place).is_ok_and(|found| found.is_symlink());
-    if is_link && leads_to(place, program) { fs::remove_file(place).map_err(cannot("delete", place)) } else { Ok(()) }
+    if is_link && is_same_file(place, program) {
+        fs::remove_file(place).map_err(cannot("delete", place))
+    } else {
+        Ok(())
+    }
 }
 
-/// Whether a file is the script, with which containers start without this program.
+/// Returns whether a file is the stand-in script, with which containers start without this program.
 pub fn is_script(path: &Path) -> bool {
+    let Ok(file) = fs::File::open(path) else {
+        return false;
+    };
     let mut text = String::new();
-    fs::File::open(path)
-        .map(|file| file.take(FIRST_LINES.len() as u64))
-        .is_ok_and(|mut begin| begin.read_to_string(&mut text).is_ok())
-        && text == FIRST_LINES
+    file.take(SCRIPT_HEADER.len() as u64).read_to_string(&mut text).is_ok() && text == SCRIPT_HEADER
 }
 
-fn leads_to(link: &Path, program: &Path) -> bool {
-    let file = |path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
-    matches!((file(link), file(program)), (Ok(link), Ok(program)) if link == program)
+fn is_same_file(link: &Path, program: &Path) -> bool {
+    let (Ok(link), Ok(program)) = (fs::metadata(link), fs::metadata(program)) else {
+        return false;
+    };
+    (link.dev(), link.ino()) == (program.dev(), program.ino())
 }
 
-/// By which the script is known.
-const FIRST_LINES: &str = "#!/bin/sh\n# Left by weft when it was removed.\n";
-/// It deletes twice if need be: a container that ran when weft was removed has a hook which calls weft. Without it `runc
-/// delete` of some releases fails, though it has deleted everything. The second time it says that the container does not
-/// exist, which is what containerd wants to hear.
+/// The first lines of the stand-in script, by which it is recognised.
+const SCRIPT_HEADER: &str = "#!/bin/sh\n# Left by weft when it was removed.\n";
+/// The stand-in script, which runs plain runc.
+///
+/// It retries a failed `delete`: a container that ran when weft was removed has a hook which calls weft. Without weft,
+/// `runc delete` of some releases fails, though it has deleted everything. The second attempt reports that the
+/// container does not exist, which containerd accepts.
 const SCRIPT: &str = r#"#!/bin/sh
 # Left by weft when it was removed.
 #
@@ -91,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_runtime_works_on_when_the_program_is_gone_and_is_replaced_when_it_is_back() {
+    fn the_script_replaces_the_removed_program_until_it_is_linked_again() {
         let dir = tempfile::TempDir::new().unwrap();
         let [program, config] = ["weft", "daemon.json"].map(|name| dir.path().join(name));
         fs::write(&program, "").unwrap();
@@ -111,7 +119,7 @@ mod tests {
         };
         let create = call("echo", &["create", "--bundle", "/a b", "c1"]);
         assert_eq!(create, (true, "create --bundle /a b c1\n".to_owned()));
-        // It fails for want of such a file.
+        // `sh delete` fails because no such file exists, so the script runs it twice.
         let (deleted, message) = call("sh", &["delete", "c1"]);
         assert!(!deleted && message.lines().count() == 2, "{message}");
 

@@ -1,6 +1,6 @@
-//! Containers that have weft's runtime: Docker starts each with the runtime it was made with, for as long as it exists.
+//! Finds the containers that use weft's runtime. Docker always starts a container with the runtime it was created with.
 //!
-//! Docker's lists do not tell the runtime, so dockerd's own records are read, which also works while it is stopped.
+//! Docker's lists do not show the runtime, so dockerd's own files are read, which also works while it is stopped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,29 +11,33 @@ use super::file::settings;
 use crate::docker::proxy::{Daemon, RUNTIME};
 use crate::read_json;
 
-/// The names of all containers with weft's runtime, whether they run or not. `config` is dockerd's configuration, which
-/// may say where it keeps them.
+/// Returns the names of all containers with weft's runtime, running or not. `config` is dockerd's configuration, which
+/// may name its data directory.
 pub async fn users_of_runtime(config: &Path, daemon: &Daemon) -> Vec<String> {
-    let message = daemon.root().await.ok().flatten();
-    let root = message.or_else(|| settings(config)["data-root"].as_str().map(PathBuf::from));
-    users_in(&root.unwrap_or_else(|| PathBuf::from(USUAL)))
+    let reported = daemon.root().await.ok().flatten();
+    let root = reported.or_else(|| settings(config)["data-root"].as_str().map(PathBuf::from));
+    users_in(&root.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_ROOT)))
 }
 
 fn users_in(root: &Path) -> Vec<String> {
-    let name = |dir: &Path| {
-        let host: Value = read_json(&dir.join("hostconfig.json"))?;
-        let config: Value = read_json(&dir.join("config.v2.json"))?;
-        let name = config["Name"].as_str()?.trim_start_matches('/');
-        (host["Runtime"] == RUNTIME).then(|| name.to_owned())
-    };
-    let all = fs::read_dir(root.join("containers")).into_iter().flatten();
-    let mut names: Vec<_> = all.flatten().filter_map(|dir| name(&dir.path())).collect();
+    let entries = fs::read_dir(root.join("containers")).into_iter().flatten().flatten();
+    let mut names: Vec<_> = entries.filter_map(|entry| name_if_user(&entry.path())).collect();
     names.sort();
     names
 }
 
-/// Where dockerd keeps everything unless told otherwise.
-const USUAL: &str = "/var/lib/docker";
+/// Returns the name of the container in this directory of dockerd's, if it uses weft's runtime.
+fn name_if_user(dir: &Path) -> Option<String> {
+    let host: Value = read_json(&dir.join("hostconfig.json"))?;
+    if host["Runtime"] != RUNTIME {
+        return None;
+    }
+    let config: Value = read_json(&dir.join("config.v2.json"))?;
+    Some(config["Name"].as_str()?.trim_start_matches('/').to_owned())
+}
+
+/// dockerd's default data directory.
+const DEFAULT_DATA_ROOT: &str = "/var/lib/docker";
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,5 @@
-//! Registers which names each Compose project has, also while their containers do not run: see [`weft_api::project`].
+//! Registers the names that each Compose project claims, even while its containers are stopped: see
+//! [`weft_api::project`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +12,12 @@ use crate::attach::names::claims;
 use crate::calls::{add_name, remove_names};
 use crate::docker_client::ListedContainer;
 
-/// Makes the registered claims those of the containers that Docker has. `called` has the names of running ones.
+/// Reconciles the registered claims with Docker's containers. `docker_names` has the names of the running ones.
 pub(super) async fn reconcile(
     router: &Client,
     records: &Endpoints,
-    seen: &[ListedContainer],
-    called: &BTreeMap<ListedContainer, DockerNames>,
+    containers: &[ListedContainer],
+    docker_names: &BTreeMap<ListedContainer, DockerNames>,
 ) -> anyhow::Result<()> {
     let Some(domain) = &records.network.domain else {
         return Ok(());
@@ -26,21 +27,24 @@ pub(super) async fn reconcile(
         .flat_map(|holder| &holder.names)
         .filter_map(|record| Some((record.container.clone(), Claim::parse(&record.name, domain)?)))
         .collect();
+
     let mut wanted = BTreeSet::new();
-    for container in seen {
+    for container in containers {
         // Under the container's own id a claim would be suspended with its names.
         let holder = Owner::Compose.id(container.id.short())?;
-        let held = |claim: Claim| (holder.clone(), claim);
-        wanted.extend(container.service.clone().map(held));
-        match called.get(container) {
-            Some(names) => wanted.extend(claims(names, domain).into_iter().map(held)),
-            // Docker's list has no aliases, so they stay as they were when it ran.
+        if let Some(claim) = &container.service {
+            wanted.insert((holder.clone(), claim.clone()));
+        }
+        match docker_names.get(container) {
+            Some(names) => wanted.extend(claims(names, domain).into_iter().map(|claim| (holder.clone(), claim))),
+            // Docker's list has no aliases, so a stopped container keeps the claims that it had while running.
             None => wanted.extend(registered.iter().filter(|(of, _)| *of == holder).cloned()),
         }
     }
+
     for (holder, claim) in wanted.difference(&registered) {
         match add_name(router, holder, &claim.record(domain), CLAIM_ADDRESS).await {
-            // What Docker allows is not always a name. The router logs that.
+            // Docker allows names that are invalid in DNS. The router logs the refusal.
             Ok(()) | Err(CallError::Refused { .. }) => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,4 @@
-//! What Docker's own resolver may answer: the names and addresses of the containers that run on this host.
+//! The names and addresses of this host's running containers, which Docker's embedded resolver may return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use crate::docker_client::ListedContainer;
 /// The running containers on this host's user-defined networks, as of the last comparison with Docker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalNames {
-    /// In lower case.
+    /// The containers' names, host names and aliases in lower case, and their short ids.
     names: BTreeSet<String>,
     /// Each address, with the Compose project of its container.
     projects: BTreeMap<IpAddr, Option<String>>,
@@ -21,29 +21,30 @@ pub struct LocalNames {
 impl LocalNames {
     pub(super) fn new(containers: &BTreeMap<ListedContainer, DockerNames>) -> Self {
         let mut local = Self::default();
-        for (container, called) in containers.iter().filter(|(container, _)| container.has_resolver) {
-            let aliases = called.aliases.iter().map(|(_, alias)| alias);
-            let names = [&called.name].into_iter().chain(&called.hostname).chain(aliases);
+        for (container, names_of_container) in containers.iter().filter(|(container, _)| container.has_resolver) {
+            let aliases = names_of_container.aliases.iter().map(|(_, alias)| alias);
+            let names = [&names_of_container.name].into_iter().chain(&names_of_container.hostname).chain(aliases);
             local.names.extend(names.map(|name| name.to_ascii_lowercase()));
             local.names.insert(container.id.short().to_owned());
             for address in container.endpoints.iter().flat_map(|endpoint| &endpoint.addresses) {
-                local.projects.insert(*address, project_of(&called.labels));
+                local.projects.insert(*address, project_of(&names_of_container.labels));
             }
         }
         local
     }
 
-    /// Whether a container has this name, which is in lower case.
+    /// Returns whether a local container has this name, which must be in lower case.
     pub fn has_name(&self, name: &str) -> bool {
         self.names.contains(name)
     }
 
-    /// Whether a container has this address.
+    /// Returns whether a local container has this address.
     pub fn has_address(&self, address: IpAddr) -> bool {
         self.projects.contains_key(&address)
     }
 
-    /// Whether an address in an answer of Docker's is surely meant for the `client` that has these addresses on weft.
+    /// Returns whether an address in a response from Docker's resolver is certainly meant for the client whose
+    /// addresses on weft are `client`.
     ///
     /// On the networks that the client shares with other projects, it must be a container of its own project. An address
     /// that no container is known to have may be that of an outside server.
@@ -64,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn on_weft_a_member_of_a_project_gets_only_that_projects_containers_from_docker() {
+    fn on_shared_networks_docker_answers_are_accepted_only_within_the_project() {
         let containers = [
             ("10.32.0.1", Some("shop")),
             ("10.32.0.2", Some("shop")),

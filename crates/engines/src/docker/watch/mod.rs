@@ -1,11 +1,11 @@
-//! The one loop that follows Docker's events. It reports to the router all that Docker has, registers the names of
-//! containers on Docker's networks, attaches restarted containers again, and lets the plugin look after its networks.
+//! The loop that watches Docker's events. It reports Docker's containers to the router, registers the names of
+//! containers on Docker's networks, attaches restarted containers again, and lets the plugin reconcile its networks.
 //!
 //! An event only triggers a check. A check compares Docker's containers with the router's records, so events that were
-//! missed do no harm. Which records have ended, the router decides: see [`Sync`].
+//! missed do no harm. The router decides which records have expired: see [`Sync`].
 //!
-//! It runs in the plugin's process: that one is there whenever Docker is, lives on when the router stops,
-//! and may wait for Docker as long as it takes, which the router may not.
+//! The loop runs in the plugin's process, which runs whenever Docker does, outlives the router, and, unlike the router,
+//! may wait for Docker indefinitely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -36,8 +36,8 @@ pub use local_names::LocalNames;
 use naming::Naming;
 use reattach::attach_again;
 
-/// Follows Docker for the life of the process, and waits for it while it is not running. If a name is given, Docker gets
-/// a weft network of that name. `local_names` is kept up to date.
+/// Watches Docker for the life of the process, and waits for it while it is not running. If a name is given, Docker
+/// gets a weft network of that name. `local_names` is kept up to date.
 pub async fn watch(
     plugin: Arc<Plugin>,
     router: Client,
@@ -67,53 +67,68 @@ pub async fn watch(
     }
 }
 
-/// What only Docker's events show.
+/// The facts that only Docker's events reveal, and its list of containers does not.
 #[derive(Debug, Default)]
 struct RecentEvents {
-    /// Containers that ended a moment ago, and when we heard it.
+    /// Containers that exited a moment ago, with the time at which the event arrived.
     ended: BTreeMap<ContainerId, Instant>,
-    /// Containers that started or ended and are yet to be followed, and when we heard it.
-    stirred: BTreeMap<ContainerId, Instant>,
+    /// Containers whose start or exit is yet to be handled, with the time at which the event arrived.
+    pending: BTreeMap<ContainerId, Instant>,
     /// The signals that containers were sent since they started.
     signals: BTreeSet<(ContainerId, i32)>,
     /// Renamed containers and their former names.
     renamed: Vec<(ContainerId, String)>,
 }
 
+impl RecentEvents {
+    fn record(&mut self, event: Event) {
+        if let Event::Began(id) | Event::Ended(id) = &event {
+            self.signals.retain(|(signalled, _)| signalled != id);
+            self.pending.insert(id.clone(), Instant::now());
+        }
+        match event {
+            Event::Signalled(id, signal) => {
+                self.signals.insert((id, signal));
+            }
+            Event::Ended(id) => {
+                self.ended.insert(id, Instant::now());
+            }
+            Event::Began(id) => {
+                self.ended.remove(&id);
+            }
+            Event::Renamed(id, before) => self.renamed.push((id, before)),
+            Event::Changed | Event::Network => {}
+        }
+    }
+}
+
+/// The state of the loop that reconciles Docker's containers with the router's records.
 struct Watch {
     router: Client,
     naming: Naming,
-    news: Arc<Mutex<RecentEvents>>,
+    events: Arc<Mutex<RecentEvents>>,
 }
 
 impl Watch {
     fn new(router: Client) -> Self {
-        Self { router, naming: Naming::default(), news: Arc::default() }
+        Self { router, naming: Naming::default(), events: Arc::default() }
     }
 
     /// Runs a check on each event; returns when the event stream ends.
     async fn until_events_end(&mut self, docker: &Docker, on_network_event: impl Fn()) -> anyhow::Error {
         // Any number of notifications during a check cause one more check.
         let wakeup = Notify::new();
-        let news = Arc::clone(&self.news);
-        let on_event = |event| {
-            if let Ok(mut news) = news.lock() {
-                if let Event::Began(id) | Event::Ended(id) = &event {
-                    news.signals.retain(|(signalled, _)| signalled != id);
-                    news.stirred.insert(id.clone(), Instant::now());
+        let events = Arc::clone(&self.events);
+        let ended = docker.listen(|event| {
+            if let Ok(mut events) = events.lock() {
+                if matches!(event, Event::Network) {
+                    on_network_event();
+                    return;
                 }
-                match event {
-                    Event::Signalled(id, signal) => drop(news.signals.insert((id, signal))),
-                    Event::Ended(id) => drop(news.ended.insert(id, Instant::now())),
-                    Event::Began(id) => drop(news.ended.remove(&id)),
-                    Event::Renamed(id, before) => news.renamed.push((id, before)),
-                    Event::Changed => {}
-                    Event::Network => return on_network_event(),
-                }
+                events.record(event);
             }
             wakeup.notify_one();
-        };
-        let ended = docker.listen(on_event);
+        });
         tokio::select! {
             ended = ended => ended.map_or_else(anyhow::Error::from, |()| anyhow!(NO_EVENTS)),
             never = self.reconcile_forever(docker, &wakeup) => never,
@@ -124,19 +139,19 @@ impl Watch {
         info!("Docker's containers are watched");
         let mut last_logged = String::new();
         let mut woken = false;
-        // Any of them may have started again while nobody was listening.
+        // Any running container may have restarted while nobody was listening.
         let running = docker.running().await.unwrap_or_default().into_iter();
-        let mut stirred: BTreeMap<_, _> = running.map(|id| (id, Instant::now())).collect();
+        let mut pending: BTreeMap<_, _> = running.map(|id| (id, Instant::now())).collect();
         loop {
-            if let Ok(mut news) = self.news.lock() {
-                stirred.append(&mut news.stirred);
+            if let Ok(mut events) = self.events.lock() {
+                pending.append(&mut events.pending);
             }
-            stirred = restarts::follow_all(&self.router, docker, stirred).await;
-            let until = match self.reconcile(docker).await {
-                Ok(_) if !self.just_ended().is_empty() => MIN_INTERVAL,
-                Ok(_) if woken || !stirred.is_empty() => RECHECK_DELAY,
-                Ok(again) => again.unwrap_or(IDLE).min(IDLE),
-                // A daemon that is away ends its events; nothing else here lasts.
+            pending = restarts::handle_all(&self.router, docker, pending).await;
+            let delay = match self.reconcile(docker).await {
+                Ok(_) if !self.just_ended().is_empty() => MIN_CHECK_INTERVAL,
+                Ok(_) if woken || !pending.is_empty() => RECHECK_DELAY,
+                Ok(again) => again.unwrap_or(IDLE_CHECK_INTERVAL).min(IDLE_CHECK_INTERVAL),
+                // If dockerd is gone, the event stream ends and cancels this loop. Other errors are transient.
                 Err(error) => {
                     let why = error.to_string();
                     if why != last_logged {
@@ -146,32 +161,33 @@ impl Watch {
                     RETRY_DELAY
                 }
             };
-            sleep(MIN_INTERVAL).await;
-            woken = timeout(until, wakeup.notified()).await.is_ok();
+            sleep(MIN_CHECK_INTERVAL).await;
+            woken = timeout(delay, wakeup.notified()).await.is_ok();
         }
     }
 
-    /// Compares Docker's containers with the router's records and corrects the differences. Returns when the router
-    /// wants the next report.
+    /// Compares Docker's containers with the router's records and corrects the differences. Returns the delay after
+    /// which the router wants the next report, if any.
     async fn reconcile(&mut self, docker: &Docker) -> anyhow::Result<Option<Duration>> {
         let ended = self.just_ended();
         // The order matters: a container that starts meanwhile shows only in the later lists, and needs no repair.
         let records = self.router.endpoints().await?;
         let links = Netlink::new()?;
-        let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
+        let host_ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
         let attached = links.list_notes(HOST_PREFIX).await?.into_iter().collect();
-        let mut seen = docker.containers().await?;
-        // Docker's list trails its events.
-        for container in &mut seen {
+        let mut containers = docker.containers().await?;
+        // Docker's list lags behind its events.
+        for container in &mut containers {
             container.running &= !ended.contains(&container.id);
         }
-        let names = &mut self.naming;
-        if let Ok(mut news) = self.news.lock() {
-            names.learn_former(std::mem::take(&mut news.renamed));
-            names.signals.clone_from(&news.signals);
+
+        if let Ok(mut events) = self.events.lock() {
+            self.naming.add_former_names(std::mem::take(&mut events.renamed));
+            self.naming.signals.clone_from(&events.signals);
         }
-        names.follow(&self.router, docker, &records, &seen, &ends, &attached).await?;
-        let synced = self.router.sync(&report(&records, &seen, addresses_in_use().await?, ended)).await?;
+        self.naming.reconcile(&self.router, docker, &records, &containers, &host_ends, &attached).await?;
+
+        let synced = self.router.sync(&report(&records, &containers, addresses_in_use().await?, ended)).await?;
         for record in synced.unplugged.iter().filter_map(|id| records.get(id)) {
             let container = record.id.short();
             match attach_again(&self.router, docker, &record.id, &record.addresses).await {
@@ -182,25 +198,26 @@ impl Watch {
         Ok(synced.again_in_ms.map(Duration::from_millis))
     }
 
-    /// Containers that ended a moment ago, as far as they may have something left.
+    /// Returns the containers that exited so recently that the router may still have their interfaces.
     fn just_ended(&self) -> BTreeSet<ContainerId> {
-        let Ok(mut news) = self.news.lock() else {
+        let Ok(mut events) = self.events.lock() else {
             return BTreeSet::new();
         };
-        news.ended.retain(|_, since| since.elapsed() < JUST_ENDED);
-        news.ended.keys().cloned().collect()
+        events.ended.retain(|_, since| since.elapsed() < JUST_ENDED_DURATION);
+        events.ended.keys().cloned().collect()
     }
 }
 
-/// All that Docker has: its containers, their endpoints, and the addresses of those and of the interfaces in `used`.
+/// Builds the report for the router: Docker's containers, their endpoints, and the address records still needed by
+/// those endpoints or by the interfaces whose addresses are in `used`.
 fn report(
     records: &Endpoints,
-    seen: &[ListedContainer],
+    containers: &[ListedContainer],
     mut used: BTreeSet<IpAddr>,
     ended: BTreeSet<ContainerId>,
 ) -> Sync {
     let mut report = Sync::new([Owner::Docker, Owner::DockerEndpoint, Owner::DockerAddress]);
-    for container in seen {
+    for container in containers {
         report.declared.extend(container.declares.clone());
         if !container.running {
             report.stopped.push(container.id.clone());
@@ -217,16 +234,17 @@ fn report(
     report
 }
 
-/// How often to check if Docker reports nothing.
-const IDLE: Duration = Duration::from_secs(60);
-/// How long to wait after a check that has failed.
+/// The interval between checks of Docker's containers while no events arrive.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a failed check of Docker's containers.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Delay of a second check after each event, since Docker's list of containers lags behind its events.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
-/// How long a container counts as just ended. The router notices its missing interface within half that time.
-const JUST_ENDED: Duration = Duration::from_secs(2);
+/// The time for which an exited container is reported as just ended. The router notices its missing interface within
+/// half that time.
+const JUST_ENDED_DURATION: Duration = Duration::from_secs(2);
 /// The shortest time between two checks.
-const MIN_INTERVAL: Duration = Duration::from_millis(200);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests;

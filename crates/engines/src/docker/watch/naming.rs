@@ -25,138 +25,159 @@ const CHANGING_LABELS: [&str; 2] = [HEALTH_LABEL, PAUSED_LABEL];
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 
-/// A name as the router keeps it.
+/// A DNS record as the router stores it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Record {
-    /// With the domain, without a dot behind.
+struct NameRecord {
+    /// The name with its domain, without a trailing dot.
     name: String,
     holder: ContainerId,
     addr: IpAddr,
 }
 
-impl Record {
+impl NameRecord {
     fn new(name: &str, holder: &ContainerId, addr: IpAddr) -> Self {
         Self { name: name.to_owned(), holder: holder.clone(), addr }
     }
 }
 
-/// What is remembered of names.
+/// The state kept between reconciliations of containers' names and labels.
 #[derive(Debug, Default)]
 pub(super) struct Naming {
-    /// What running containers with these endpoints are called, to be asked for once.
-    called: BTreeMap<ListedContainer, DockerNames>,
-    /// What attached containers were called when we looked last, with the domain.
-    before: BTreeMap<ContainerId, Vec<String>>,
-    /// What containers were called before they were renamed since.
+    /// A cache of the Docker names of running containers. An entry is fetched again when the container's listing
+    /// changes.
+    docker_names: BTreeMap<ListedContainer, DockerNames>,
+    /// The fully qualified Docker names of attached containers at the previous reconciliation.
+    previous: BTreeMap<ContainerId, Vec<String>>,
+    /// The names that containers had before Docker renamed them, until the rename has been applied.
     former: BTreeMap<ContainerId, Vec<String>>,
     /// The signals that containers were sent since they started.
     pub(super) signals: BTreeSet<(ContainerId, i32)>,
     /// The stop signals of those running containers that have chosen one.
     stop_signals: BTreeMap<ContainerId, i32>,
-    /// The values of the [`CHANGING_LABELS`] that were last reported to the router, by the containers' ids there.
+    /// The values of the [`CHANGING_LABELS`] that were last reported to the router, by record id.
     reported: BTreeMap<String, [Option<String>; 2]>,
     /// Names that the router rejected, so that each is logged once.
     refused: BTreeSet<String>,
-    /// What is told to the forwarder of containers' queries.
+    /// The channel that publishes local containers' names to the DNS forwarder.
     pub(super) local_names: watch::Sender<LocalNames>,
 }
 
 impl Naming {
     /// Records containers' former names.
-    pub(super) fn learn_former(&mut self, renamed: Vec<(ContainerId, String)>) {
+    pub(super) fn add_former_names(&mut self, renamed: Vec<(ContainerId, String)>) {
         for (id, name) in renamed {
             self.former.entry(id).or_default().push(name);
         }
     }
 
-    /// Compares what is registered with what Docker has, and corrects it. `ends` are the host's ends of all
+    /// Reconciles the router's names and labels with Docker's containers. `host_ends` are the host-side veths of all
     /// containers' interfaces, `attached` the ids of the containers that were attached.
-    pub(super) async fn follow(
+    pub(super) async fn reconcile(
         &mut self,
         router: &Client,
         docker: &Docker,
         records: &Endpoints,
-        seen: &[ListedContainer],
-        ends: &BTreeSet<String>,
+        containers: &[ListedContainer],
+        host_ends: &BTreeSet<String>,
         attached: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
         // First, since Docker is slow to describe a container that is starting.
-        claims::reconcile(router, records, seen, &self.called).await?;
-        let is_attached = |c: &ListedContainer| attached.contains(c.id.as_str());
-        self.learn(docker, seen, |c| is_attached(c) || c.has_resolver).await?;
-        self.local_names.send_replace(LocalNames::new(&self.called));
-        self.label(router, records, ends, attached).await;
+        claims::reconcile(router, records, containers, &self.docker_names).await?;
+        self.refresh_docker_names(docker, containers, |container| {
+            attached.contains(container.id.as_str()) || container.has_resolver
+        })
+        .await?;
+        self.local_names.send_replace(LocalNames::new(&self.docker_names));
+        self.update_labels(router, records, host_ends, attached).await;
         let Some(domain) = &records.network.domain else {
             return Ok(());
         };
-        let attached: BTreeSet<&ContainerId> = self.called.keys().filter(|c| is_attached(c)).map(|c| &c.id).collect();
-        let is_ours = |id: &ContainerId| Owner::of(id.as_str()) == Owner::DockerEndpoint || attached.contains(id);
-        let registered = registered(records, is_ours);
+
+        let attached: BTreeSet<&ContainerId> = self
+            .docker_names
+            .keys()
+            .map(|container| &container.id)
+            .filter(|id| attached.contains(id.as_str()))
+            .collect();
+        let registered =
+            registered(records, |id| Owner::of(id.as_str()) == Owner::DockerEndpoint || attached.contains(id));
         let mut wanted = BTreeSet::new();
-        let mut now = BTreeMap::new();
-        for (container, called) in &self.called {
-            for (holder, endpoint) in ours(container, ends) {
-                for name in of_container(&called.at(&endpoint.id), domain) {
+        let mut current = BTreeMap::new();
+        for (container, docker_names) in &self.docker_names {
+            for (holder, endpoint) in plugin_endpoints(container, host_ends) {
+                for name in of_container(&docker_names.at(&endpoint.id), domain) {
                     let addresses = endpoint.addresses.iter();
-                    wanted.extend(addresses.map(|addr| Record::new(&name, &holder, *addr)));
+                    wanted.extend(addresses.map(|addr| NameRecord::new(&name, &holder, *addr)));
                 }
             }
-            let names = of_container(called, domain);
             if attached.contains(&container.id) {
-                let held = || registered.iter().filter(|r| r.holder == container.id);
-                let before = self.before.get(&container.id).cloned();
-                // When we first see it, it lacks those of Docker's names on purpose, unless it was renamed.
-                let is_renamed = self.former.contains_key(&container.id);
-                let has = |name: &&String| !is_renamed || held().any(|record| record.name == **name);
-                let mut before = before.unwrap_or_else(|| names.iter().filter(has).cloned().collect());
-                for name in self.former.get(&container.id).into_iter().flatten() {
-                    let name = name.clone();
-                    let former = DockerNames { name, ..DockerNames::default() };
-                    before.extend(of_container(&former, domain));
-                }
-                wanted.extend(renamed(held(), &before, &names));
-                now.insert(container.id.clone(), names);
+                let names = of_container(docker_names, domain);
+                let held: Vec<&NameRecord> = registered.iter().filter(|record| record.holder == container.id).collect();
+                let previous = self.previous_names(&container.id, &names, &held, domain);
+                wanted.extend(apply_rename(held.into_iter(), &previous, &names));
+                current.insert(container.id.clone(), names);
             }
         }
-        let first = self.called.values().filter_map(|called| primary(called, domain));
-        self.correct(router, &wanted, &registered, &first.collect()).await?;
-        self.before = now;
-        // One that has stopped gets its names back, and then this counts.
+
+        let primary_names =
+            self.docker_names.values().filter_map(|docker_names| primary(docker_names, domain)).collect();
+        self.apply_changes(router, &wanted, &registered, &primary_names).await?;
+        self.previous = current;
+        // Keep the former names of a stopped container: they apply when it gets its names back at its next start.
         self.former.retain(|id, _| {
-            let is_there = seen.iter().any(|container| container.id == *id);
-            is_there && !self.before.contains_key(id)
+            let is_there = containers.iter().any(|container| container.id == *id);
+            is_there && !self.previous.contains_key(id)
         });
         Ok(())
     }
 
+    /// Returns the Docker names that an attached container had before this reconciliation. `names` are its current
+    /// Docker names, and `held` its records in the router.
+    fn previous_names(&self, id: &ContainerId, names: &[String], held: &[&NameRecord], domain: &str) -> Vec<String> {
+        let former_names = self.former.get(id);
+        let mut previous = match self.previous.get(id) {
+            Some(previous) => previous.clone(),
+            // A container seen for the first time lacks any of its Docker names on purpose, unless it was renamed.
+            None if former_names.is_none() => names.to_vec(),
+            None => names.iter().filter(|name| held.iter().any(|record| record.name == **name)).cloned().collect(),
+        };
+        for name in former_names.into_iter().flatten() {
+            let former = DockerNames { name: name.clone(), ..DockerNames::default() };
+            previous.extend(of_container(&former, domain));
+        }
+        previous
+    }
+
     /// Sends the router any labels it lacks, without which every policy isolates a container, and any changes in
     /// health.
-    async fn label(
+    async fn update_labels(
         &mut self,
         router: &Client,
         records: &Endpoints,
-        ends: &BTreeSet<String>,
+        host_ends: &BTreeSet<String>,
         attached: &BTreeSet<String>,
     ) {
-        let unlabelled = records.endpoints.iter().filter(|record| record.lacks_labels);
-        let unlabelled: BTreeSet<&str> = unlabelled.map(|record| record.id.as_str()).collect();
+        let unlabelled: BTreeSet<&str> =
+            records.endpoints.iter().filter(|record| record.lacks_labels).map(|record| record.id.as_str()).collect();
         let mut published = BTreeMap::new();
-        for (seen, called) in &self.called {
-            let endpoint = |endpoint: &Endpoint| {
-                let is_ours = host_end(&endpoint.id).is_some_and(|end| ends.contains(&end));
-                (format!("{ENDPOINT_PREFIX}{}", endpoint.id), is_ours)
-            };
-            let itself = (seen.id.to_string(), attached.contains(seen.id.as_str()));
-            let interfaces = seen.endpoints.iter().map(endpoint).chain([itself]);
-            let mut labels = Cow::Borrowed(&called.labels);
-            let stop = self.stop_signals.get(&seen.id).copied().unwrap_or(SIGTERM);
-            if [stop, SIGKILL].into_iter().any(|signal| self.signals.contains(&(seen.id.clone(), signal))) {
+        for (listed, docker_names) in &self.docker_names {
+            // The ids of the container's possible records, each with whether it has an interface of weft's.
+            let interfaces = listed
+                .endpoints
+                .iter()
+                .map(|endpoint| (format!("{ENDPOINT_PREFIX}{}", endpoint.id), is_plugin_endpoint(endpoint, host_ends)))
+                .chain([(listed.id.to_string(), attached.contains(listed.id.as_str()))]);
+
+            let mut labels = Cow::Borrowed(&docker_names.labels);
+            let stop_signal = self.stop_signals.get(&listed.id).copied().unwrap_or(SIGTERM);
+            if [stop_signal, SIGKILL].into_iter().any(|signal| self.signals.contains(&(listed.id.clone(), signal))) {
                 labels.to_mut().insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
             }
+
             for (id, is_ours) in interfaces {
                 let values = CHANGING_LABELS.map(|key| labels.get(key).cloned());
-                let is_news = is_ours && self.reported.get(&id).cloned().unwrap_or_default() != values;
-                if is_news || unlabelled.contains(id.as_str()) {
+                let has_changed = is_ours && self.reported.get(&id).cloned().unwrap_or_default() != values;
+                if has_changed || unlabelled.contains(id.as_str()) {
                     let Ok(container) = ContainerId::new(&id) else {
                         continue;
                     };
@@ -174,39 +195,39 @@ impl Naming {
         self.reported = published;
     }
 
-    /// Asks Docker what these containers are called, unless we know.
-    async fn learn(
+    /// Updates the cache of Docker names to cover the running containers that match `wanted`.
+    async fn refresh_docker_names(
         &mut self,
         docker: &Docker,
-        seen: &[ListedContainer],
+        containers: &[ListedContainer],
         wanted: impl Fn(&ListedContainer) -> bool,
     ) -> anyhow::Result<()> {
-        let mut called = BTreeMap::new();
-        for container in seen.iter().filter(|c| c.running && wanted(c)) {
-            let names = match self.called.remove(container) {
+        let mut docker_names = BTreeMap::new();
+        for container in containers.iter().filter(|container| container.running && wanted(container)) {
+            let names = match self.docker_names.remove(container) {
                 Some(names) => names,
                 None => match docker.inspect(container.id.as_str()).await {
                     Ok(found) => {
                         self.stop_signals.extend(found.stop_signal.map(|signal| (found.id, signal)));
                         found.names
                     }
-                    // It ended meanwhile.
+                    // The container was removed meanwhile.
                     Err(DockerError::NoContainer(_)) => continue,
                     Err(error) => return Err(error.into()),
                 },
             };
-            called.insert(container.clone(), names);
+            docker_names.insert(container.clone(), names);
         }
-        self.stop_signals.retain(|id, _| called.keys().any(|container| container.id == *id));
-        self.called = called;
+        self.stop_signals.retain(|id, _| docker_names.keys().any(|container| container.id == *id));
+        self.docker_names = docker_names;
         Ok(())
     }
 
-    async fn correct(
+    async fn apply_changes(
         &mut self,
         router: &Client,
-        wanted: &BTreeSet<Record>,
-        registered: &BTreeSet<Record>,
+        wanted: &BTreeSet<NameRecord>,
+        registered: &BTreeSet<NameRecord>,
         primary: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
         for gone in registered.difference(wanted) {
@@ -217,7 +238,7 @@ impl Naming {
         missing.sort_by_key(|record| !primary.contains(&record.name));
         for new in missing {
             match add_name(router, &new.holder, &new.name, new.addr).await {
-                // What Docker allows is not always a name.
+                // Docker allows names that are invalid in DNS.
                 Err(CallError::Refused { refusal, .. }) => {
                     if self.refused.insert(new.name.clone()) {
                         warn!(
@@ -227,45 +248,52 @@ impl Naming {
                         );
                     }
                 }
-                done => done?,
+                result => result?,
             }
         }
         Ok(())
     }
 }
 
-/// A container's interfaces on the plugin's networks, and who holds their names.
-fn ours<'a>(
+/// Returns a container's endpoints on the plugin's networks, each with the id that holds its names.
+fn plugin_endpoints<'a>(
     container: &'a ListedContainer,
-    ends: &BTreeSet<String>,
+    host_ends: &BTreeSet<String>,
 ) -> impl Iterator<Item = (ContainerId, &'a Endpoint)> {
-    let is_ours = |id: &str| host_end(id).is_some_and(|end| ends.contains(&end));
     container
         .endpoints
         .iter()
-        .filter(move |e| is_ours(&e.id))
+        .filter(move |endpoint| is_plugin_endpoint(endpoint, host_ends))
         .filter_map(|endpoint| Some((names_holder(&endpoint.id)?, endpoint)))
 }
 
-/// The names of an attached container whose Docker names changed from `before` to `now`. One with none of its Docker
-/// names was named by hand and is left unchanged.
-fn renamed<'a>(held: impl Iterator<Item = &'a Record>, before: &[String], now: &[String]) -> BTreeSet<Record> {
-    let mut records: BTreeSet<Record> = held.cloned().collect();
-    let of_docker = records.iter().filter(|r| before.contains(&r.name));
-    let owners: BTreeSet<_> = of_docker.map(|r| (r.holder.clone(), r.addr)).collect();
-    records.retain(|r| now.contains(&r.name) || !before.contains(&r.name));
-    for name in now.iter().filter(|name| !before.contains(name)) {
-        let record = |(holder, addr): &(ContainerId, IpAddr)| Record::new(name, holder, *addr);
-        records.extend(owners.iter().map(record));
+/// Returns whether a Docker endpoint has an interface that the plugin created.
+fn is_plugin_endpoint(endpoint: &Endpoint, host_ends: &BTreeSet<String>) -> bool {
+    host_end(&endpoint.id).is_some_and(|end| host_ends.contains(&end))
+}
+
+/// Returns the records of an attached container after its Docker names changed from `previous` to `current`. A
+/// container with none of its Docker names was named by hand and is left unchanged.
+fn apply_rename<'a>(
+    held: impl Iterator<Item = &'a NameRecord>,
+    previous: &[String],
+    current: &[String],
+) -> BTreeSet<NameRecord> {
+    let mut records: BTreeSet<NameRecord> = held.cloned().collect();
+    let of_docker = records.iter().filter(|record| previous.contains(&record.name));
+    let owners: BTreeSet<_> = of_docker.map(|record| (record.holder.clone(), record.addr)).collect();
+    records.retain(|record| current.contains(&record.name) || !previous.contains(&record.name));
+    for name in current.iter().filter(|name| !previous.contains(name)) {
+        records.extend(owners.iter().map(|(holder, addr)| NameRecord::new(name, holder, *addr)));
     }
     records
 }
 
-/// The names registered on this host under such ids.
-fn registered(records: &Endpoints, ids: impl Fn(&ContainerId) -> bool) -> BTreeSet<Record> {
+/// Returns the names registered on this host whose holder matches `ids`.
+fn registered(records: &Endpoints, ids: impl Fn(&ContainerId) -> bool) -> BTreeSet<NameRecord> {
     records
         .names()
         .filter(|name| ids(&name.container))
-        .map(|name| Record::new(&name.name, &name.container, name.addr))
+        .map(|name| NameRecord::new(&name.name, &name.container, name.addr))
         .collect()
 }

@@ -1,4 +1,4 @@
-//! Containers that Docker restarted, attached as they were before.
+//! Attaches a container that Docker restarted with the addresses and options that it had before.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::attach::{AttachError, AttachOptions, attach_found};
 use crate::docker_client::{Docker, DockerError};
 use crate::{AddressSpec, Target};
 
-/// Attaches a container with the addresses that it holds. One that ended meanwhile needs nothing.
+/// Attaches a container with the addresses that it holds. Succeeds if the container has exited meanwhile.
 pub(super) async fn attach_again(
     router: &Client,
     docker: &Docker,
@@ -22,29 +22,29 @@ pub(super) async fn attach_again(
         found => found?,
     };
     let target = Target::Docker(id.as_str().to_owned());
-    for (addresses, options) in as_before(&router.attachments(id).await?, held) {
+    for (addresses, options) in group_by_options(&router.attachments(id).await?, held) {
         match attach_found(router, &target, &container, &addresses, &options).await {
             Err(AttachError::NotRunning(_)) => return Ok(()),
-            done => done.map(drop)?,
+            result => result.map(drop)?,
         }
     }
     Ok(())
 }
 
-/// How each address was attached: most without options.
-fn as_before(kept: &Attachments, held: &[Cidr]) -> Vec<(Vec<AddressSpec>, AttachOptions)> {
+/// Groups a container's addresses by the options with which they were attached. Addresses without saved options come
+/// first, with the defaults.
+fn group_by_options(saved: &Attachments, held: &[Cidr]) -> Vec<(Vec<AddressSpec>, AttachOptions)> {
     let plain = AttachOptions {
-        timeout: Some(ADDRESS_TIMEOUT),
-        // Those that it had come back by themselves; somebody may have chosen others than Docker's.
-        own_names: !kept.has_names,
+        timeout: Some(REATTACH_ADDRESS_TIMEOUT),
+        // The router restores the container's earlier names, which the user may have chosen instead of Docker's.
+        own_names: !saved.has_names,
         ..AttachOptions::default()
     };
     let mut rest = held.to_vec();
-    let mut ways = Vec::new();
-    for attachment in &kept.attachments {
-        let is_its = |cidr: &Cidr| attachment.addresses.contains(&cidr.addr());
+    let mut groups = Vec::new();
+    for attachment in &saved.attachments {
         let addresses: Vec<Cidr>;
-        (addresses, rest) = rest.into_iter().partition(is_its);
+        (addresses, rest) = rest.into_iter().partition(|cidr| attachment.addresses.contains(&cidr.addr()));
         let options = AttachOptions {
             network: attachment.network.clone(),
             multicast_route: attachment.multicast_route,
@@ -52,13 +52,15 @@ fn as_before(kept: &Attachments, held: &[Cidr]) -> Vec<(Vec<AddressSpec>, Attach
             bandwidth: attachment.bandwidth,
             ..plain.clone()
         };
-        ways.push((addresses, options));
+        groups.push((addresses, options));
     }
-    ways.insert(0, (rest, plain));
-    ways.retain(|(addresses, _)| !addresses.is_empty());
-    let exact = |addresses: Vec<Cidr>| addresses.into_iter().map(AddressSpec::Exact).collect();
-    ways.into_iter().map(|(addresses, options)| (exact(addresses), options)).collect()
+    groups.insert(0, (rest, plain));
+    groups.retain(|(addresses, _)| !addresses.is_empty());
+    groups
+        .into_iter()
+        .map(|(addresses, options)| (addresses.into_iter().map(AddressSpec::Exact).collect(), options))
+        .collect()
 }
 
-/// How long the address of a container that is attached again may take; it is its own already.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time allowed for claiming a restarted container's address. Short, because the container already holds it.
+const REATTACH_ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);

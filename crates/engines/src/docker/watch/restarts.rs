@@ -1,5 +1,5 @@
-//! Containers that Docker has just stopped or started: what is left of the last run goes, and one that had addresses
-//! is attached at once.
+//! Handles containers that Docker has just stopped or started: removes the interfaces of the previous run, and attaches
+//! a container that holds addresses at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,20 +17,22 @@ use crate::attach::{AttachError, IFNAME, is_ifname};
 use crate::docker::adopt::waiting;
 use crate::docker_client::Docker;
 
-/// How long a container is tried again, for example while the router is being replaced.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The time for which a failed attach of a restarted container is retried, for example while the router is replaced.
+const REATTACH_RETRY_PERIOD: Duration = Duration::from_secs(60);
 
-/// Follows each of these containers, given with the time of its event; returns those to try again.
-pub(super) async fn follow_all(
+/// Handles the start or exit of each container, given with the time of its event. Returns the containers to retry.
+pub(super) async fn handle_all(
     router: &Client,
     docker: &Docker,
     containers: BTreeMap<ContainerId, Instant>,
 ) -> BTreeMap<ContainerId, Instant> {
-    let mut again = BTreeMap::new();
+    let mut to_retry = BTreeMap::new();
     for (id, since) in containers {
-        match follow(router, docker, &id).await {
+        match handle_start_or_exit(router, docker, &id).await {
             Ok(()) => {}
-            Err(error) if since.elapsed() < PATIENCE || waits_for_address(&error) => drop(again.insert(id, since)),
+            Err(error) if since.elapsed() < REATTACH_RETRY_PERIOD || waits_for_address(&error) => {
+                to_retry.insert(id, since);
+            }
             // The next router starts a watch of its own.
             Err(error) if error.downcast_ref().is_some_and(CallError::is_absence) => {}
             Err(error) => {
@@ -38,7 +40,7 @@ pub(super) async fn follow_all(
             }
         }
     }
-    again
+    to_retry
 }
 
 /// Returns whether an attach failed only because other hosts must answer first, which may take any time.
@@ -46,15 +48,15 @@ fn waits_for_address(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(AttachError::NoAddressYet(_)))
 }
 
-async fn follow(router: &Client, docker: &Docker, id: &ContainerId) -> anyhow::Result<()> {
+async fn handle_start_or_exit(router: &Client, docker: &Docker, id: &ContainerId) -> anyhow::Result<()> {
     let links = Netlink::new()?;
-    // First: Docker answers only once a start is over, so no port of a later run is among these.
+    // List the ports first: Docker answers only once a start is over, so no port of a later run is among these.
     let ports = NotedPorts::list(&links, id.as_str()).await?;
     let running = docker.service(id.as_str()).await?;
     let Some(service) = running.filter(|service| service.running) else {
         return Ok(ports.remove_stale(&links, None).await?);
     };
-    // It has ended, which Docker is about to report, or its process is not visible from here.
+    // The container has exited, which Docker is about to report, or its process is not visible from here.
     let Some(ns) = service.pid.and_then(|pid| NetNs::of_pid(pid).ok()) else {
         return Ok(());
     };
@@ -65,7 +67,7 @@ async fn follow(router: &Client, docker: &Docker, id: &ContainerId) -> anyhow::R
     if !service.has_run_before && !waiting::waits(&service) {
         return Ok(());
     }
-    // Somebody else is attaching it.
+    // If the namespace is locked, somebody else is attaching the container.
     let Some(lock) = ns.try_lock()? else {
         return Ok(());
     };

@@ -1,4 +1,4 @@
-//! A Docker that says what a test wants, against a router that keeps books.
+//! Tests of the watch loop, with a fake Docker and a fake router.
 
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -19,18 +19,18 @@ use crate::testing::{ENDPOINT, FakeDocker, FakeRouter, Sleeper, cidr, container,
 const WEB: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 const DB: &str = "2f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 
-/// The interface of an endpoint or of an attached container, as far as the host sees it.
-async fn interface(name: &str, note: &str) {
+/// Creates the host's end of a container's interface, with this alias.
+async fn interface(name: &str, alias: &str) {
     let links = Netlink::new().unwrap();
     links.add_veth(name, "other").await.unwrap();
-    links.set_note(name, note).await.unwrap();
+    links.set_note(name, alias).await.unwrap();
 }
 
 fn id(text: &str) -> ContainerId {
     ContainerId::new(text).unwrap()
 }
 
-/// Checks twice: a project's claims to the aliases of a container follow when its names are known.
+/// Reconciles twice, because a project claims a container's aliases only once its names have been fetched.
 async fn reconcile_twice(watch: &mut Watch, docker: &Docker) {
     watch.reconcile(docker).await.unwrap();
     watch.reconcile(docker).await.unwrap();
@@ -40,11 +40,12 @@ async fn reconcile_twice(watch: &mut Watch, docker: &Docker) {
 #[ignore = "needs root"]
 fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
     on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let mut watch = Watch::new(router.client.clone());
         docker.put(WEB, "web", true, "10.32.0.7");
         let api = docker.open().await;
-        // Its network is another driver's: there is no interface of ours.
+        // The container's network is another driver's, so weft has no interface for it.
         watch.reconcile(&api).await.unwrap();
         assert_eq!(router.names(), []);
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
@@ -53,7 +54,7 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
             let addr = IpAddr::from([10, 32, 0, 7]);
             let both = ["web.weft.local", "www.weft.local"].map(|name| (name.to_owned(), addr));
             assert_eq!(router.names(), both);
-            // An alias on another network is nobody's here, and a pause is not the end.
+            // An alias on another driver's network is not registered, and a paused container keeps its names.
             let mut contents = docker.contents();
             let container = contents.containers.get_mut(WEB).unwrap();
             container["NetworkSettings"]["Networks"]["own"] = json!({
@@ -72,9 +73,10 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
+fn a_project_claims_a_containers_names_until_the_container_is_removed() {
     on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let mut watch = Watch::new(router.client.clone());
         let api = docker.open().await;
         let put = |running, address| {
@@ -104,9 +106,10 @@ fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_router_hears_what_a_health_check_says_when_that_changes() {
+fn health_is_reported_to_the_router_only_when_it_changes() {
     on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let mut watch = Watch::new(router.client.clone());
         docker.put(WEB, "web", true, "10.32.0.7");
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
@@ -128,9 +131,10 @@ fn the_router_hears_what_a_health_check_says_when_that_changes() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_router_hears_what_runs_what_is_stopped_and_what_has_just_ended() {
+fn the_report_lists_running_stopped_and_just_ended_containers() {
     on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let mut watch = Watch::new(router.client.clone());
         docker.put(WEB, "web", true, "10.32.0.7");
         docker.put(DB, "db", false, "");
@@ -148,8 +152,8 @@ fn the_router_hears_what_runs_what_is_stopped_and_what_has_just_ended() {
         assert_eq!(report.running, [id(WEB), endpoint, id("docker:1"), id("docker:2")]);
         assert_eq!((report.stopped, report.just_ended), (vec![id(DB)], vec![]));
 
-        // Docker's list lags behind its events, and no new address can be had.
-        watch.news.lock().unwrap().ended.insert(id(WEB), Instant::now());
+        // Docker's list lags behind its events, and no new address can be allocated.
+        watch.events.lock().unwrap().ended.insert(id(WEB), Instant::now());
         router.books().leased = false;
         router.books().synced.again_in_ms = Some(1500);
         assert_eq!(watch.reconcile(&api).await.unwrap(), Some(Duration::from_millis(1500)));
@@ -161,9 +165,10 @@ fn the_router_hears_what_runs_what_is_stopped_and_what_has_just_ended() {
 
 #[test]
 #[ignore = "needs root"]
-fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
+fn each_event_triggers_a_check_until_the_event_stream_ends() {
     on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let (sender, events) = mpsc::channel(1);
         docker.contents().events = Some(events);
         let mut watch = Watch::new(router.client.clone());
@@ -191,9 +196,10 @@ fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it() {
+fn an_attached_container_follows_docker_renames_unless_named_by_hand() {
     on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let mut watch = Watch::new(router.client.clone());
         let api = docker.open().await;
         interface("weftpl1", WEB).await;
@@ -209,19 +215,19 @@ fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it()
             names.sort();
             names
         };
-        let called = |name: &str, last| (format!("{name}.weft.local"), addr(last));
+        let record = |name: &str, last| (format!("{name}.weft.local"), addr(last));
         docker.put(WEB, "web", true, "");
         docker.put(DB, "db", true, "");
         watch.reconcile(&api).await.unwrap();
-        assert_eq!(names(), [called("chosen", 2), called("web", 1)]);
-        // Another plugin takes over, and hears of the change only.
+        assert_eq!(names(), [record("chosen", 2), record("web", 1)]);
+        // A new plugin process takes over, and knows only of the rename event.
         let renamed = (id(WEB), "web".to_owned());
         let mut watch = Watch::new(router.client.clone());
-        watch.news.lock().unwrap().renamed.push(renamed);
+        watch.events.lock().unwrap().renamed.push(renamed);
         docker.put(WEB, "old", true, "172.18.0.2");
         docker.put(DB, "new", true, "");
         watch.reconcile(&api).await.unwrap();
-        let all = [called("chosen", 2), called("old", 1), called("www", 1)];
+        let all = [record("chosen", 2), record("old", 1), record("www", 1)];
         assert_eq!(names(), all);
     });
 }
@@ -232,7 +238,8 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
     on_a_host(|| async {
         let links = Netlink::new().unwrap();
         links.add_bridge("weft-other").await.unwrap();
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
         let api = docker.open().await;
         let run = || {
             let ns = container().ns;
@@ -275,7 +282,7 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
 }
 
 #[tokio::test]
-async fn what_docker_gave_up_because_of_weft_is_started_again() {
+async fn a_container_that_failed_to_start_because_of_weft_is_retried_with_backoff() {
     let docker = FakeDocker::start();
     let no_address = "failed to create endpoint: weft: there was no address";
     let ran = "2026-01-01T00:00:00Z";
@@ -293,7 +300,8 @@ async fn what_docker_gave_up_because_of_weft_is_started_again() {
         });
         docker.contents().containers.insert(id, container);
     }
-    let (api, mut tries) = (docker.open().await, BTreeMap::new());
+    let api = docker.open().await;
+    let mut tries = BTreeMap::new();
     docker.contents().refuse_start = true;
     for _ in 0..3 {
         failed_starts::start(&api, &mut tries, "weft").await.unwrap();

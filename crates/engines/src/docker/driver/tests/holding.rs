@@ -1,22 +1,26 @@
-//! For whom addresses and routes are held, and until when: tasks of a swarm, containers that come again, ends that
-//! Docker forgot.
+//! Tests of how long addresses and routes are held: for swarm tasks, restarting containers, and leftover endpoints.
 
 use super::*;
 use crate::Target;
 use crate::attach::{AttachOptions, attach};
 use crate::testing::container;
 
+fn without_prefix(cidr: &str) -> &str {
+    cidr.split('/').next().unwrap()
+}
+
 #[tokio::test]
-async fn what_a_swarms_manager_was_given_is_the_nodes_and_the_next_managers_too() {
+async fn a_managers_address_can_be_requested_again_by_nodes_and_later_managers() {
     let router = FakeRouter::start();
-    let (manager, node) = (Dockerd::of_swarm(&router), Dockerd::of_swarm(&router));
+    let manager = Dockerd::of_swarm(&router);
+    let node = Dockerd::of_swarm(&router);
     let global = manager.pool_in("weftglobal", "", "").await;
     let first = manager.ok("IpamDriver.RequestAddress", gateway(&global, "")).await;
     let options = json!({ "NetworkID": NETWORK, "Options": { "weft.network": "n", "odd": 1 } });
     let allocated = manager.ok("NetworkDriver.AllocateNetwork", options).await;
     assert_eq!(allocated, json!({ "Options": { "weft.network": "n" } }));
     let task = manager.address(&global, "").await;
-    let bare = task.split('/').next().unwrap();
+    let bare = without_prefix(&task);
 
     let local = node.pool("10.32.0.0/16", "").await;
     let bare_first = first["Address"].as_str().unwrap().split('/').next();
@@ -24,7 +28,7 @@ async fn what_a_swarms_manager_was_given_is_the_nodes_and_the_next_managers_too(
     assert_eq!(again["Address"], first["Address"]);
     assert_eq!(node.address(&local, bare).await, task);
     assert_eq!(router.held(), [cidr(&task)]);
-    // The manager that follows asks for what the one before holds.
+    // A new manager requests the address that its predecessor holds.
     assert_eq!(manager.address(&global, bare).await, task);
 
     node.ok("IpamDriver.ReleaseAddress", released(&local, bare)).await;
@@ -35,7 +39,7 @@ async fn what_a_swarms_manager_was_given_is_the_nodes_and_the_next_managers_too(
 }
 
 #[tokio::test]
-async fn only_a_swarms_plugin_says_that_its_networks_are_a_swarms() {
+async fn only_the_swarm_plugin_reports_global_scope() {
     let router = FakeRouter::start();
     let scope = async |dockerd: Dockerd| {
         let message = dockerd.ok("NetworkDriver.GetCapabilities", json!({})).await;
@@ -47,7 +51,7 @@ async fn only_a_swarms_plugin_says_that_its_networks_are_a_swarms() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_address_a_task_has_elsewhere_is_not_left_over() {
+fn a_swarm_tasks_address_is_kept_without_a_local_interface() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let manager = Dockerd::of_swarm(&router);
@@ -60,7 +64,7 @@ fn an_address_a_task_has_elsewhere_is_not_left_over() {
 
 #[test]
 #[ignore = "needs root"]
-fn only_a_containers_address_without_an_interface_is_left_over() {
+fn only_a_container_address_without_an_interface_is_unneeded() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
@@ -79,16 +83,16 @@ fn only_a_containers_address_without_an_interface_is_left_over() {
 }
 
 #[tokio::test]
-async fn a_subnet_docker_does_not_take_is_not_offered_again() {
+async fn a_subnet_that_docker_rejected_is_not_offered_again() {
     let router = FakeRouter::start();
     let dockerd = Dockerd(Plugin::with_timeout(router.client.clone(), Role::Host, Duration::from_millis(400)));
     let pool = dockerd.pool("", "").await;
     let again = || json!({ "AddressSpace": "weftlocal", "Pool": "" });
     let message = dockerd.refused("IpamDriver.RequestPool", again()).await;
     assert!(message.contains("--subnet 10.32.0.0/16"), "{message}");
-    // So it is with the subnet named, which Docker takes as it is.
+    // The same subnet is accepted if the user names it.
     dockerd.pool("10.32.0.0/16", "").await;
-    dockerd.0.fresh.lock().unwrap().clear();
+    dockerd.0.pending_pools.lock().unwrap().clear();
     let first = dockerd.pool("", "").await;
     // Another network that is made at the same time waits for the first.
     let (released, ()) = tokio::join!(dockerd.ok("IpamDriver.RequestPool", again()), async {
@@ -119,7 +123,8 @@ fn only_the_first_interface_of_a_container_brings_routes() {
             joined["StaticRoutes"].as_array().unwrap().len()
         };
         // No namespace is there yet.
-        let (one, other) = ("/var/run/docker/netns/1", "/var/run/docker/netns/11");
+        let one = "/var/run/docker/netns/1";
+        let other = "/var/run/docker/netns/11";
         assert_eq!(joined('a', one).await, 2);
         assert_eq!(joined('b', one).await, 0);
         assert_eq!(joined('c', other).await, 2);
@@ -136,7 +141,7 @@ fn only_the_first_interface_of_a_container_brings_routes() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_attached_container_is_not_connected_to_the_subnet_it_is_in() {
+fn joining_a_subnet_that_the_container_is_attached_to_is_refused() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
@@ -160,7 +165,7 @@ fn an_attached_container_is_not_connected_to_the_subnet_it_is_in() {
 
 #[test]
 #[ignore = "needs root"]
-fn containers_that_come_again_have_addresses_where_no_new_ones_can_be_had() {
+fn restarting_containers_reuse_their_addresses_when_allocation_is_fenced() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
@@ -170,12 +175,11 @@ fn containers_that_come_again_have_addresses_where_no_new_ones_can_be_had() {
             dockerd.address(&pool, "").await,
             dockerd.address(&pool, "10.32.7.7").await,
         ];
-        let bare = |cidr: &str| cidr.split('/').next().unwrap().to_owned();
-        // The host starts, alone, and Docker gives back what its containers had.
+        // The host boots without its peers, and Docker releases its containers' addresses.
         router.books().leased = false;
         let dockerd = Dockerd::of(&router);
         for address in &before {
-            let gone = released(&pool, &bare(address));
+            let gone = released(&pool, without_prefix(address));
             dockerd.ok("IpamDriver.ReleaseAddress", gone).await;
         }
         assert_eq!(router.held().len(), 3);
@@ -188,14 +192,14 @@ fn containers_that_come_again_have_addresses_where_no_new_ones_can_be_had() {
         assert_eq!(now, before);
         assert_eq!(router.held().len(), 3);
 
-        // Docker ends, and its containers with it.
+        // Docker shuts down and stops its containers.
         router.books().leased = true;
-        dockerd.0.reserved_addresses.see(Daemon::Away);
-        let gone = released(&pool, &bare(&now[0]));
+        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        let gone = released(&pool, without_prefix(&now[0]));
         dockerd.ok("IpamDriver.ReleaseAddress", gone.clone()).await;
         assert_eq!(router.held().len(), 3);
         assert_eq!(dockerd.address(&pool, "").await, now[0]);
-        dockerd.0.reserved_addresses.see(Daemon::Unknown);
+        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unknown);
         dockerd.ok("IpamDriver.ReleaseAddress", gone).await;
         assert_eq!(router.held().len(), 2);
     });
