@@ -23,15 +23,15 @@ pub(crate) async fn remove_names(
     client.remove_names(&filter).await
 }
 
-/// Treats "not found" as success: what was to be removed is gone already.
-pub(crate) fn unless_not_found(done: Result<(), CallError>) -> Result<(), CallError> {
-    match done {
+/// Treats a "not found" error as success, for a call that removes something.
+pub(crate) fn ignore_not_found(result: Result<(), CallError>) -> Result<(), CallError> {
+    match result {
         Err(error) if error.is_not_found() => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
-/// The router's hint in parentheses, to follow an error's text; empty if there is none.
+/// Returns the router's hint in parentheses, to follow an error's text; empty if there is none.
 pub(crate) fn hint(error: &CallError) -> String {
     error.hint().map(|hint| format!(" ({hint})")).unwrap_or_default()
 }

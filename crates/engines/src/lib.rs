@@ -34,20 +34,20 @@ pub use attach::target::{ParseTargetError, Target};
 pub use docker_client::DockerNames;
 pub use weft_api::endpoint::{AddressSpec, ParseAddressError};
 
-/// Adds the failed action and the file's path to a system error.
+/// Returns a function that turns an I/O error into the error "cannot ACTION PATH: CAUSE".
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {
     let what = format!("cannot {action} {}", path.display());
     move |error| anyhow!("{what}: {error}")
 }
 
-/// The path with a suffix added to its file name.
+/// Returns the path with a suffix added to its file name.
 pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(suffix);
     path.with_file_name(name)
 }
 
-/// The content of a JSON file; none if it cannot be read or parsed.
+/// Reads and parses a JSON file; returns `None` if either step fails.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&files::read(path, files::MAX_RECORDS).ok()?).ok()
 }

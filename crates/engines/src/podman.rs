@@ -10,11 +10,11 @@ use weft_linux::system::files::{self, remove_if_present};
 
 use crate::cni;
 
-/// What podman calls the network driver.
+/// The name of weft's network driver in podman.
 pub const DRIVER: &str = "weft";
-/// Where it looks for drivers from release 5 on.
+/// The directory in which podman 5 and later look for network drivers.
 pub const DRIVER_DIR: &str = "/usr/local/lib/netavark";
-/// Where root's Quadlets are.
+/// The directory of root's Quadlet files.
 pub const QUADLET_DIR: &str = "/etc/containers/systemd";
 
 const DROP_IN: &str = "\
@@ -23,7 +23,7 @@ const DROP_IN: &str = "\
 After=weft.service
 ";
 
-/// The drop-ins that Quadlet adds to all units that start containers.
+/// Returns the paths of weft's drop-ins, which Quadlet adds to all units that start containers.
 fn drop_ins(quadlets: &Path) -> [PathBuf; 3] {
     ["container.d", "pod.d", "kube.d"].map(|kind| quadlets.join(kind).join("10-weft.conf"))
 }
@@ -31,7 +31,7 @@ fn drop_ins(quadlets: &Path) -> [PathBuf; 3] {
 /// Orders all Quadlets after weft's service. They are generated at boot, so the service cannot name them.
 ///
 /// # Errors
-/// A directory or file cannot be made.
+/// A directory or file cannot be created.
 pub fn order_quadlets(quadlets: &Path) -> io::Result<()> {
     for path in drop_ins(quadlets) {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -47,24 +47,24 @@ pub fn order_quadlets(quadlets: &Path) -> io::Result<()> {
 pub fn release_quadlets(quadlets: &Path) -> io::Result<()> {
     for path in drop_ins(quadlets).into_iter().filter(|path| path.exists()) {
         remove_if_present(&path)?;
-        // It stays if it has other drop-ins.
+        // The directory stays if it has other drop-ins.
         let _ = path.parent().map(fs::remove_dir);
     }
     Ok(())
 }
 
-/// One of podman's networks that lead to weft.
+/// A podman network that uses weft's driver or CNI plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
-    /// Its name.
+    /// The network's name in podman.
     pub name: String,
-    /// The containers on it, whether they run or not.
+    /// The names of the containers on the network, running or not.
     pub containers: Vec<String>,
-    /// Whether podman made it, and it is no CNI configuration.
+    /// True if podman created the network with weft's driver; false if it is a CNI configuration.
     is_podmans: bool,
 }
 
-/// All such networks; none without podman.
+/// Lists podman's networks that use weft. The list is empty if podman is not installed.
 ///
 /// # Errors
 /// podman fails.
@@ -85,13 +85,15 @@ pub fn networks() -> anyhow::Result<Vec<Network>> {
 }
 
 impl Network {
-    /// Takes its containers off it, and removes it. The driver must still be in place.
+    /// Disconnects all containers from the network, and removes it unless it is a CNI configuration. The driver must
+    /// still be installed.
     ///
     /// # Errors
     /// podman refuses.
     pub fn remove(&self) -> anyhow::Result<()> {
         for container in &self.containers {
-            // A container of a pod refuses, and leaves with the pod's own. Any that stays keeps the network from going.
+            // This fails for a container of a pod, which leaves with the pod's infra container. If any container stays
+            // connected, `network rm` fails.
             let _ = podman(&["network", "disconnect", "--force", &self.name, container]);
         }
         if self.is_podmans {
@@ -101,13 +103,13 @@ impl Network {
     }
 }
 
-/// What podman prints; nothing if it is not installed.
-fn podman(words: &[&str]) -> anyhow::Result<String> {
-    let output = match Command::new("podman").args(words).stdin(Stdio::null()).output() {
+/// Runs podman and returns its standard output, which is empty if podman is not installed.
+fn podman(args: &[&str]) -> anyhow::Result<String> {
+    let output = match Command::new("podman").args(args).stdin(Stdio::null()).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
         output => output?,
     };
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`podman {}` fails: {}", words.join(" "), said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`podman {}` fails: {}", args.join(" "), stderr.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -1,4 +1,4 @@
-//! Creates one container interface between the two calls by which the router keeps its record.
+//! Creates one container interface, between the two router calls that record it and confirm it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,30 +16,30 @@ use super::error::AttachError;
 use super::ifname::{IFNAME, host_ifname, is_ifname};
 use super::obtain;
 
-/// How long a router that has lost a container's record may take to give it its addresses again, in milliseconds.
+/// The time that a router which has lost a container's record gets to reserve the addresses again, in milliseconds.
 const RECLAIM_TIMEOUT_MS: u64 = 5_000;
 
 /// A subnet and its next hop.
 pub(crate) type Route = (Cidr, IpAddr);
 
-/// The interface that is wanted, as far as the router need not know it.
+/// The settings of a new container interface that are applied locally and not sent to the router.
 #[derive(Debug)]
 pub(crate) struct InterfaceRequest<'a> {
     pub(crate) container: &'a ContainerId,
     /// The addresses that the container holds already.
     pub(crate) held: Vec<Cidr>,
     pub(crate) ns: &'a NetNs,
-    /// Its name in the container.
+    /// The interface's name in the container.
     pub(crate) ifname: String,
-    /// Its MAC if it is made anew; none = one drawn at random.
+    /// The MAC address if the interface has to be created; `None` chooses a random one.
     pub(crate) mac: Option<MacAddr>,
-    /// Whether multicast leaves by it.
+    /// True if the container gets a multicast route through the interface.
     pub(crate) multicast_route: bool,
-    /// Whether the container gets a route to the resolver.
+    /// True if the container gets a route to the resolver.
     pub(crate) dns: bool,
-    /// Bits a second; none = what its label says.
+    /// The rate limit in bits per second; `None` takes it from the container's label `weft.bandwidth`.
     pub(crate) bandwidth: Option<u64>,
-    /// Whether frames that it sends may come back to it.
+    /// True if the bridge may send the container's frames back to the container (hairpin mode).
     pub(crate) hairpin: bool,
 }
 
@@ -55,12 +55,13 @@ pub(crate) struct Attachment<'a> {
     views: Vec<InterfaceView>,
     /// The router's answer, and further notes for the user.
     pub(crate) attached: Attached,
-    /// Whether the interface may have been changed.
+    /// True if the interface may have been changed, so that a rollback has to restore it.
     is_touched: bool,
 }
 
 impl<'a> Attachment<'a> {
-    /// Has the router record the interface. The interface must not exist until its policies are in force.
+    /// Asks the router to record the interface and assign its addresses. The interface must not exist until its
+    /// policies are in force.
     pub(crate) async fn begin(
         client: &'a Client,
         mut wanted: InterfaceRequest<'a>,
@@ -70,31 +71,34 @@ impl<'a> Attachment<'a> {
         let port = host_ifname(wanted.container, &request.network, wanted.ns.inode().map_err(AttachError::Namespace)?);
         let interface = match views.iter().find(|view| view.name == wanted.ifname) {
             Some(view) => endpoint::Interface::new(view.mac, port, addresses_of(view).map(Cidr::addr).collect()),
-            None => endpoint::Interface::new(wanted.mac.map_or_else(draw_mac, Ok)?, port, Vec::new()),
+            None => endpoint::Interface::new(wanted.mac.map_or_else(random_mac, Ok)?, port, Vec::new()),
         };
         if wanted.bandwidth.is_none() && interface.addresses.is_empty() {
             wanted.bandwidth = bandwidth_by_label(request.labels.engine.as_ref())?;
         }
+
         request.interface = Some(interface.clone());
         request.labels.engine = request.labels.engine.map(selectable);
         let attached = obtain::send(client, wanted.container, &request, &wanted.held).await?;
         Ok(Self { client, wanted, request, interface, views, attached, is_touched: false })
     }
 
-    /// Makes the interface with its addresses and further routes, whole or not at all.
-    pub(crate) async fn make(&mut self, routes: Vec<Route>) -> Result<Interface, AttachError> {
+    /// Creates the interface with its addresses and extra routes, completely or not at all.
+    pub(crate) async fn create_interface(&mut self, routes: Vec<Route>) -> Result<Interface, AttachError> {
         self.refuse_same_subnet()?;
-        let made = weft_linux::container::attach::attach(self.wanted.ns, &self.interface_spec(routes)).await;
+        let result = weft_linux::container::attach::attach(self.wanted.ns, &self.interface_spec(routes)).await;
         // A foreign interface has none of our configuration and must be left alone.
-        self.is_touched = !matches!(made, Err(InterfaceError::Foreign { .. }));
-        let made = made?;
+        self.is_touched = !matches!(result, Err(InterfaceError::Foreign { .. }));
+        let created = result?;
+
         // An interface that was attached under another id before keeps its port.
-        self.interface.port.clone_from(&made.host_ifname);
+        self.interface.port.clone_from(&created.host_ifname);
         self.route_through_gateways().await;
-        Ok(made)
+        Ok(created)
     }
 
-    /// Tells the router that the interface is there. One that has restarted meanwhile has dropped it from the record.
+    /// Confirms to the router that the interface exists. A router that restarted after [`begin`](Self::begin) has
+    /// dropped the interface from the record, and records it again.
     pub(crate) async fn confirm(&self, at_restart: Option<restart::Attachment>) -> Result<(), AttachError> {
         let mut request = self.request.clone().made(&self.attached.addresses);
         request.interface = Some(self.interface.clone());
@@ -107,7 +111,7 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    /// Takes back what this attachment has added to the interface and to the record, and nothing else.
+    /// Removes what this attachment added to the interface and to the router's record, and nothing else.
     pub(crate) async fn undo(&self) {
         let InterfaceRequest { container, held, ns, ifname, .. } = &self.wanted;
         if self.is_touched {
@@ -131,13 +135,15 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    /// Two interfaces in one subnet, but on two networks, would leave one of them without use.
+    /// Fails if another of weft's interfaces in the container is in the subnet of a new address: only one of the two
+    /// would be used.
     fn refuse_same_subnet(&self) -> Result<(), AttachError> {
         let ours = self.views.iter().filter(|view| view.name.starts_with(IFNAME));
         let taken: Vec<Cidr> = ours.clone().flat_map(addresses_of).collect();
         for view in ours.filter(|view| is_ifname(&view.name) && view.name != self.wanted.ifname) {
             let mut addresses = self.attached.addresses.iter().copied();
-            if let Some(wanted) = addresses.find(|wanted| addresses_of(view).any(|there| overlap(there, *wanted))) {
+            if let Some(wanted) = addresses.find(|wanted| addresses_of(view).any(|existing| overlap(existing, *wanted)))
+            {
                 return Err(AttachError::SameSubnet { wanted, ifname: view.name.clone(), free: free_subnet(&taken) });
             }
         }
@@ -155,10 +161,10 @@ impl<'a> Attachment<'a> {
             mtu: network.mtu.into(),
             trains: !network.fast,
             multicast_route: self.wanted.multicast_route,
-            dns: network.dns.filter(|_| self.wanted.dns),
+            dns: if self.wanted.dns { network.dns } else { None },
             bandwidth: self.wanted.bandwidth,
             routes,
-            // By this note the router sees that the container still has an interface.
+            // The router recognises by this alias that the container still has an interface.
             note: self.wanted.container.to_string(),
             reflect: self.wanted.hairpin,
         }
@@ -169,8 +175,8 @@ fn bandwidth_by_label(labels: Option<&BTreeMap<String, String>>) -> Result<Optio
     labels.and_then(|labels| labels.get(BANDWIDTH_LABEL)).map(|text| bits(text)).transpose()
 }
 
-/// A unique MAC: 46 random bits, locally administered and unicast.
-fn draw_mac() -> Result<MacAddr, getrandom::Error> {
+/// Returns a MAC address of 46 random bits, locally administered and unicast.
+fn random_mac() -> Result<MacAddr, getrandom::Error> {
     let mut bytes = [0; 6];
     getrandom::fill(&mut bytes)?;
     let [first, ..] = &mut bytes;
@@ -178,19 +184,24 @@ fn draw_mac() -> Result<MacAddr, getrandom::Error> {
     Ok(MacAddr::from_bytes(bytes))
 }
 
-/// The addresses of an interface.
+/// Returns the IP addresses of an interface.
 pub(crate) fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
     view.addresses.iter().copied()
 }
 
-/// Whether two addresses are in one subnet for either of them.
-pub(crate) fn overlap(one: Cidr, other: Cidr) -> bool {
-    one.contains(other.addr()) || other.contains(one.addr())
+/// Returns whether either address lies in the subnet of the other.
+pub(crate) fn overlap(first: Cidr, second: Cidr) -> bool {
+    first.contains(second.addr()) || second.contains(first.addr())
 }
 
-/// A subnet for one more network of a container that has these addresses.
+/// Suggests a subnet `10.N.0.0/16` that overlaps none of a container's addresses, for use in an error message.
 fn free_subnet(taken: &[Cidr]) -> Cidr {
-    let subnet = |n: u8| Cidr::of(Ipv4Addr::new(10, n, 0, 0).into(), 16);
-    let free = |subnet: &Cidr| !taken.iter().any(|taken| overlap(*taken, *subnet));
-    (50..=250).map(subnet).find(free).unwrap_or_else(|| subnet(50))
+    (50..=250)
+        .map(private_subnet)
+        .find(|subnet| !taken.iter().any(|address| overlap(*address, *subnet)))
+        .unwrap_or_else(|| private_subnet(50))
+}
+
+fn private_subnet(second_byte: u8) -> Cidr {
+    Cidr::of(Ipv4Addr::new(10, second_byte, 0, 0).into(), 16)
 }

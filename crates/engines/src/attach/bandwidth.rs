@@ -4,21 +4,23 @@ use super::AttachError;
 
 /// The label of a container that limits its traffic in each direction: `50M`.
 pub(super) const BANDWIDTH_LABEL: &str = "weft.bandwidth";
+/// The lowest rate limit that is accepted, in bits per second. Below it no packet gets through.
+const MIN_BANDWIDTH: u64 = 8_000;
 
-/// Bits per second, from text such as `50M`.
+/// Parses a bandwidth such as `50M` into bits per second.
 pub fn bits(text: &str) -> Result<u64, AttachError> {
     parse(text).ok_or_else(|| AttachError::Bandwidth(text.to_owned()))
 }
 
-/// Bits a second: `500k`, `50M`, `1G`, also `50Mbit` as `tc` has it. Not less than 8,000, below which nothing gets through.
+/// Parses `500k`, `50M`, `1G` or `tc`'s form `50Mbit` into bits per second. Rejects rates below [`MIN_BANDWIDTH`].
 fn parse(text: &str) -> Option<u64> {
     let text = text.trim().to_lowercase();
     let text = ["bit/s", "bps", "bit"].iter().find_map(|unit| text.strip_suffix(unit)).unwrap_or(&text);
     let units = [('k', 1_000), ('m', 1_000_000), ('g', 1_000_000_000)];
-    let with_unit = units.iter().find_map(|(unit, times)| Some((text.strip_suffix(*unit)?, *times)));
-    let (number, times) = with_unit.unwrap_or((text, 1));
-    let bits = number.trim().parse::<u64>().ok()?.checked_mul(times)?;
-    (bits >= 8_000).then_some(bits)
+    let with_unit = units.iter().find_map(|(unit, multiplier)| Some((text.strip_suffix(*unit)?, *multiplier)));
+    let (number, multiplier) = with_unit.unwrap_or((text, 1));
+    let bits = number.trim().parse::<u64>().ok()?.checked_mul(multiplier)?;
+    (bits >= MIN_BANDWIDTH).then_some(bits)
 }
 
 #[cfg(test)]

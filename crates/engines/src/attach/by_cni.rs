@@ -11,54 +11,63 @@ use super::{AttachError, Attached, addresses_of, relabel};
 use crate::attach::find::FindError;
 use crate::{Container, Target};
 
-/// The shortest beginning of an id that names a container, as engines print it.
-const SHORT_ID: usize = 8;
+/// The length of the shortest id prefix that is accepted as naming a container.
+const MIN_ID_PREFIX_LEN: usize = 8;
 
-/// The attachments of a target, for which [`Container::find`] has `found` this: those in its namespace, or if Docker does
-/// not know it, those with its name or id.
-pub(super) async fn of(client: &Client, target: &Target, found: &Result<Container, FindError>) -> Vec<Endpoint> {
+/// Returns the CNI attachments of a target. `found` is the result of [`Container::find`] for it: attachments are
+/// matched by the addresses in its namespace or, if Docker does not know the target, by name or id.
+pub(super) async fn attachments_of(
+    client: &Client,
+    target: &Target,
+    found: &Result<Container, FindError>,
+) -> Vec<Endpoint> {
     let Ok(all) = client.endpoints().await else {
         return Vec::new();
     };
-    let mut attachments: Vec<Endpoint> = all.of(Owner::Cni).filter(|one| !one.addresses.is_empty()).cloned().collect();
+    let mut attachments: Vec<Endpoint> =
+        all.of(Owner::Cni).filter(|endpoint| !endpoint.addresses.is_empty()).cloned().collect();
     match (found, target) {
         (Ok(Container { ns: Some(ns), .. }), _) if !attachments.is_empty() => {
             let links = inspect(ns, "").await.unwrap_or_default();
-            let there: BTreeSet<Cidr> = links.iter().flat_map(addresses_of).collect();
-            attachments.retain(|attachment| attachment.addresses.iter().any(|cidr| there.contains(cidr)));
+            let in_namespace: BTreeSet<Cidr> = links.iter().flat_map(addresses_of).collect();
+            attachments.retain(|attachment| attachment.addresses.iter().any(|cidr| in_namespace.contains(cidr)));
         }
         (Err(_), Target::Docker(name)) => {
             let domain = all.network.domain.unwrap_or_default();
-            attachments.retain(|attachment| is_called(attachment, name.trim_end_matches('.'), &domain));
+            attachments.retain(|attachment| has_name_or_id(attachment, name.trim_end_matches('.'), &domain));
         }
         _ => attachments.clear(),
     }
     attachments
 }
 
-fn is_called(attachment: &Endpoint, name: &str, domain: &str) -> bool {
-    let whole = format!("{name}.{}", domain.trim_matches('.'));
+fn has_name_or_id(attachment: &Endpoint, name: &str, domain: &str) -> bool {
+    let qualified = format!("{name}.{}", domain.trim_matches('.'));
     let container = attachment.id.as_str().split(':').nth(2).unwrap_or_default();
-    attachment.names.iter().any(|its| its.name.eq_ignore_ascii_case(name) || its.name.eq_ignore_ascii_case(&whole))
+    attachment
+        .names
+        .iter()
+        .any(|record| record.name.eq_ignore_ascii_case(name) || record.name.eq_ignore_ascii_case(&qualified))
         || container == name
-        || name.len() >= SHORT_ID && container.starts_with(name)
+        || name.len() >= MIN_ID_PREFIX_LEN && container.starts_with(name)
 }
 
-/// Replaces the labels that an operator has given attachments.
-pub(super) async fn label(
+/// Replaces the operator's labels on these attachments, and notes which labels and policies no longer apply.
+pub(super) async fn replace_labels(
     client: &Client,
     target: &Target,
     attachments: Vec<Endpoint>,
     labels: &BTreeMap<String, String>,
 ) -> Result<Attached, AttachError> {
     let addresses: Vec<Cidr> = attachments.iter().flat_map(|attachment| attachment.addresses.clone()).collect();
-    let selected = relabel::Selected::of(client, addresses.iter().map(|cidr| cidr.addr()).collect()).await;
+    let policies_before =
+        relabel::SelectingPolicies::for_addresses(client, addresses.iter().map(|cidr| cidr.addr()).collect()).await;
     let mut former = BTreeMap::new();
     for Endpoint { id, .. } in &attachments {
-        let set = client.set_labels(id, None, Some(labels.clone())).await;
-        former.extend(set.map_err(AttachError::Policies)?.operator);
+        let previous = client.set_labels(id, None, Some(labels.clone())).await.map_err(AttachError::Policies)?;
+        former.extend(previous.operator);
     }
     let mut notes = Vec::from_iter(relabel::lost_labels(target, &former, labels));
-    notes.extend(selected.lost_policies(client, target).await);
+    notes.extend(policies_before.lost_policies(client, target).await);
     Ok(Attached { addresses, names: Vec::new(), notes })
 }

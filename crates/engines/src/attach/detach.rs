@@ -1,6 +1,6 @@
 //! Removes addresses from a container, and the interface along with the last one.
 //!
-//! Nothing here waits for other peers, so a container can always be taken down. The container need not be running, so a
+//! Nothing here waits for other peers, so a container can always be removed down. The container need not be running, so a
 //! dead one's addresses can be freed.
 
 use anyhow::bail;
@@ -20,15 +20,15 @@ use crate::{AddressSpec, Container, Target};
 /// The container is not found, or the router refuses. Completed steps are kept; detaching again resumes.
 pub async fn detach(client: &Client, target: &Target, addresses: &[AddressSpec]) -> anyhow::Result<Vec<Cidr>> {
     let network = client.network().await?;
-    let mut taken = Vec::new();
-    for container in found(client, target).await? {
-        taken.extend(detach_one(client, target, &container, addresses, &network).await?);
+    let mut removed = Vec::new();
+    for container in find_containers(client, target).await? {
+        removed.extend(detach_one(client, target, &container, addresses, &network).await?);
     }
-    Ok(taken)
+    Ok(removed)
 }
 
-/// The container; for a process that is gone, all that were filed under its number.
-async fn found(client: &Client, target: &Target) -> anyhow::Result<Vec<Container>> {
+/// Finds the target's container. For a process that has exited, returns every recorded container with its PID.
+async fn find_containers(client: &Client, target: &Target) -> anyhow::Result<Vec<Container>> {
     let (error, pid) = match (Container::find(target).await, target) {
         (Ok(container), _) => return Ok(vec![container]),
         (Err(error @ FindError::NoProcess(_)), Target::Pid(pid)) => (error, *pid),
@@ -42,8 +42,7 @@ async fn found(client: &Client, target: &Target) -> anyhow::Result<Vec<Container
     if ids.is_empty() {
         return Err(error.into());
     }
-    let gone = |id| Container { id, ns: None, docker: None };
-    Ok(ids.into_iter().map(gone).collect())
+    Ok(ids.into_iter().map(|id| Container { id, ns: None, docker: None }).collect())
 }
 
 async fn detach_one(
@@ -54,49 +53,51 @@ async fn detach_one(
     network: &Network,
 ) -> anyhow::Result<Vec<Cidr>> {
     let held = client.addresses(&container.id).await?;
-    let mut meant = selected(addresses, &held, network);
-    // An address the router forgot, by a reset say, may still be on the interface.
+    let mut to_remove = selected(addresses, &held, network);
+    // An address that the router has forgotten, for example in a reset, may still be on the interface.
     let views = match &container.ns {
         Some(ns) => weft_linux::container::attach::inspect(ns, IFNAME).await?,
         None => Vec::new(),
     };
     let ours = views.iter().filter(|view| is_ifname(&view.name));
-    let there: Vec<_> = ours.flat_map(|view| &view.addresses).collect();
-    let mut exact = false;
+    let on_interfaces: Vec<_> = ours.flat_map(|view| &view.addresses).collect();
+
+    let mut has_exact_spec = false;
     for spec in addresses {
         let AddressSpec::Exact(cidr) = spec else {
             continue;
         };
-        exact = true;
-        let held = meant.iter().any(|held| held.addr() == cidr.addr());
-        if !held && there.iter().any(|has| has.addr() == cidr.addr()) {
-            meant.push(*cidr);
+        has_exact_spec = true;
+        let is_selected = to_remove.iter().any(|selected| selected.addr() == cidr.addr());
+        if !is_selected && on_interfaces.iter().any(|present| present.addr() == cidr.addr()) {
+            to_remove.push(*cidr);
         }
     }
-    if meant.is_empty() && !held.is_empty() && !exact {
+
+    if to_remove.is_empty() && !held.is_empty() && !has_exact_spec {
         let held: Vec<String> = held.iter().map(Cidr::to_string).collect();
         let held = held.join(", ");
         bail!("{target} holds no such address; it holds {held}: name the one to take back");
     }
-    if meant.is_empty() {
-        return Ok(meant);
+    if to_remove.is_empty() {
+        return Ok(to_remove);
     }
+
     if let Some(ns) = &container.ns {
         for view in views.iter().filter(|view| is_ifname(&view.name)) {
-            weft_linux::container::attach::detach(ns, &view.name, Some(&meant)).await?;
+            weft_linux::container::attach::detach(ns, &view.name, Some(&to_remove)).await?;
         }
     }
-    client.detach(&container.id, &Detach::Addresses(meant.iter().map(|cidr| cidr.addr()).collect())).await?;
-    Ok(meant)
+    client.detach(&container.id, &Detach::Addresses(to_remove.iter().map(|cidr| cidr.addr()).collect())).await?;
+    Ok(to_remove)
 }
 
-/// The held addresses that are meant.
+/// Returns the addresses in `held` that `specs` select. Empty `specs` select the default subnets.
 pub(crate) fn selected(specs: &[AddressSpec], held: &[Cidr], network: &Network) -> Vec<Cidr> {
-    let meant = |held: &&Cidr| {
-        let selects = |spec: &AddressSpec| spec.selects(**held, network.default_subnets());
-        or_default(specs).iter().any(selects)
-    };
-    held.iter().filter(meant).copied().collect()
+    held.iter()
+        .copied()
+        .filter(|cidr| or_default(specs).iter().any(|spec| spec.selects(*cidr, network.default_subnets())))
+        .collect()
 }
 
 #[cfg(test)]
@@ -109,21 +110,20 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    async fn attached(router: &FakeRouter, target: &Target, addresses: &[&str]) {
+    async fn attach_as_c1(router: &FakeRouter, target: &Target, addresses: &[&str]) {
         let options = AttachOptions { name: Some("c1".to_owned()), ..AttachOptions::default() };
-        let done = attach(&router.client, target, &specs(addresses), &options).await;
-        done.unwrap();
+        attach(&router.client, target, &specs(addresses), &options).await.unwrap();
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn addresses_go_one_by_one_and_the_interface_with_the_last() {
+    fn detaching_the_last_address_removes_the_interface() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let Netns { ns, target, .. } = &container();
-            attached(&router, target, &["net:default", "10.99.0.5/24"]).await;
-            let taken = detach(&router.client, target, &[]).await.unwrap();
-            assert_eq!(taken, [cidr("10.32.0.1/16")]);
+            attach_as_c1(&router, target, &["net:default", "10.99.0.5/24"]).await;
+            let removed = detach(&router.client, target, &[]).await.unwrap();
+            assert_eq!(removed, [cidr("10.32.0.1/16")]);
             assert_eq!(on_interface(ns).await, Some(vec![cidr("10.99.0.5/24")]));
             assert_eq!(router.names().len(), 1);
             let [binding] = &router.bindings()[..] else {
@@ -145,19 +145,19 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn what_a_dead_container_held_is_freed() {
+    fn detaching_a_dead_container_frees_its_addresses() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let container = container();
-            attached(&router, &container.target, &[]).await;
+            attach_as_c1(&router, &container.target, &[]).await;
             container.end();
-            let taken = detach(&router.client, &container.target, &[]).await.unwrap();
-            assert_eq!((taken.len(), router.held()), (1, vec![]));
+            let removed = detach(&router.client, &container.target, &[]).await.unwrap();
+            assert_eq!((removed.len(), router.held()), (1, vec![]));
         });
     }
 
     #[tokio::test]
-    async fn what_a_dead_process_held_is_freed_by_its_number() {
+    async fn detaching_an_exited_process_by_pid_frees_its_addresses() {
         let router = FakeRouter::start();
         let held = |id: &str| (ContainerId::new(id).unwrap(), vec![cidr("10.32.0.9/16")]);
         let number = 4_000_000_001_u32;

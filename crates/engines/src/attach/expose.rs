@@ -1,4 +1,4 @@
-//! The host itself on the network: addresses on its bridge.
+//! Puts the host itself on the network, by giving its bridge addresses.
 //!
 //! The router assigns them, since it must also restore them after a restart. This module only obtains and frees them,
 //! as for any container.
@@ -11,16 +11,17 @@ use weft_api::{Called, Cidr, Client, ContainerId};
 use crate::AddressSpec;
 use crate::attach::detach::selected;
 use crate::attach::{AttachError, obtain};
-use crate::calls::{add_name, unless_not_found};
+use crate::calls::{add_name, ignore_not_found};
 
-/// Whose addresses are replaced by the host's in traffic between the network and the rest of the world.
+/// The source addresses that the host masquerades in traffic between the network and the outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Masquerade {
-    /// No addresses.
+    /// No traffic is masqueraded.
     Nobody,
-    /// All addresses, since containers may have no return route to the outside.
+    /// Traffic is masqueraded in both directions, since containers may have no return route to the outside.
     Everybody,
-    /// Only those of containers, which use the host as their gateway. They see the real clients of published ports.
+    /// Only traffic from containers, which use the host as their gateway, is masqueraded. Containers see the real
+    /// clients of published ports.
     Containers,
 }
 
@@ -76,12 +77,12 @@ pub async fn hide(client: &Client, addresses: &[AddressSpec]) -> anyhow::Result<
     let id = ContainerId::expose();
     let network = client.network().await?;
     let held = client.addresses(&id).await?;
-    let meant = selected(addresses, &held, &network);
-    for cidr in &meant {
-        unless_not_found(client.hide(*cidr).await)?;
+    let to_remove = selected(addresses, &held, &network);
+    for cidr in &to_remove {
+        ignore_not_found(client.hide(*cidr).await)?;
         client.detach(&id, &Detach::Addresses(vec![cidr.addr()])).await?;
     }
-    Ok(meant)
+    Ok(to_remove)
 }
 
 #[cfg(test)]
@@ -90,7 +91,7 @@ mod tests {
     use crate::testing::{FakeRouter, cidr};
 
     #[tokio::test]
-    async fn exposing_twice_is_exposing_once_and_hiding_takes_all_back() {
+    async fn expose_is_idempotent_and_hide_removes_addresses_and_names() {
         let router = FakeRouter::start();
         let first = expose(&router.client, &[], Some("gw"), Masquerade::Everybody).await.unwrap();
         assert_eq!(first, [cidr("10.32.0.1/16")]);
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_that_cannot_be_exposed_holds_nothing() {
+    async fn a_failed_expose_frees_only_its_new_addresses() {
         let router = FakeRouter::start();
         router.books().refuse_exposing = true;
         let error = expose(&router.client, &[], Some("gw"), Masquerade::Everybody).await.unwrap_err();

@@ -17,35 +17,35 @@ use weft_linux::system::process::stat_field;
 use crate::Target;
 use crate::docker_client::{Docker, DockerError, DockerNames};
 
-/// Something with a network namespace.
+/// Anything that can be attached: a Docker container, a process or a network namespace.
 #[derive(Debug)]
 pub struct Container {
-    /// What its addresses and names are filed under.
+    /// The id under which the router records the container's addresses and names.
     pub id: ContainerId,
-    /// Its network namespace; none if it does not run any more.
+    /// The container's network namespace; `None` if the container is no longer running.
     pub ns: Option<NetNs>,
-    /// What Docker calls it, if it is one of Docker's.
+    /// The container's Docker names; `None` unless it is a Docker container.
     pub docker: Option<DockerNames>,
 }
 
-/// Why a container is not found.
+/// An error from resolving a [`Target`] to a container.
 #[derive(Debug, Error)]
 pub enum FindError {
     /// No such process.
     #[error("there is no process {0}")]
     NoProcess(u32),
-    /// Its namespace cannot be opened.
+    /// The container's network namespace cannot be opened.
     #[error("cannot open the network namespace of {target}: {source}")]
     Open {
-        /// Whose.
+        /// The container's name, process or namespace path.
         target: String,
-        /// What the system says.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The query to Docker failed.
     #[error("{0}")]
     Docker(#[from] DockerError),
-    /// The path or name is not one we can keep.
+    /// The path or name is not valid in a container id.
     #[error("{0}")]
     Id(#[from] ContainerIdError),
 }
@@ -64,7 +64,7 @@ impl Container {
         }
     }
 
-    /// Finds the container an id was made for; none if it is gone, or was never a container.
+    /// Finds the container with this id. Returns `None` if it is gone, or if the id is not a container's.
     pub async fn of_id(id: &ContainerId, docker: Option<&Docker>) -> Option<Self> {
         if let Some(path) = Owner::Namespace.key(id.as_str()) {
             return by_path(Path::new(path)).ok();
@@ -75,18 +75,14 @@ impl Container {
         by_docker(docker?, id.as_str()).await.ok()
     }
 
-    /// Whether an id was made for a process of this number, at whatever time it ran.
+    /// Returns whether the id belongs to a process with this PID, whatever its start time.
     pub fn is_of_pid(id: &ContainerId, pid: u32) -> bool {
         process_of(id).is_some_and(|(number, _)| number == pid)
     }
 }
 
-/// Whether the process or namespace that an id was made for is gone; not if that cannot be seen.
+/// Returns whether the process or namespace with this id is known to be gone. False if that cannot be determined.
 pub fn has_ended(id: &ContainerId) -> bool {
-    let is_missing = |path: &Path| {
-        let found = fs::symlink_metadata(path);
-        found.is_err_and(|error| error.kind() == ErrorKind::NotFound)
-    };
     if let Some(path) = Owner::Namespace.key(id.as_str()) {
         return is_missing(Path::new(path));
     }
@@ -96,12 +92,16 @@ pub fn has_ended(id: &ContainerId) -> bool {
     let process = PathBuf::from(format!("/proc/{pid}"));
     match fs::read_to_string(process.join("stat")) {
         Ok(stat) => is_zombie(&stat) || start_time(&stat).is_some_and(|found| found != start),
-        // Without /proc all would seem to be gone.
+        // Without /proc, every process would seem to be gone.
         Err(_) => is_missing(&process) && !is_missing(Path::new("/proc/self")),
     }
 }
 
-/// The number and the start time of the process that an id was made for.
+fn is_missing(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
+/// Extracts the PID and the start time from the id of a process.
 pub(super) fn process_of(id: &ContainerId) -> Option<(u32, u64)> {
     let (pid, start) = Owner::Process.key(id.as_str())?.split_once('-')?;
     Some((pid.parse().ok()?, start.parse().ok()?))
@@ -115,7 +115,7 @@ fn by_pid(pid: u32) -> Result<Container, FindError> {
 }
 
 fn by_path(path: &Path) -> Result<Container, FindError> {
-    let path = settled(path);
+    let path = with_canonical_dir(path);
     let id = Owner::Namespace.id(&path.display().to_string())?;
     let ns = match NetNs::open(&path) {
         Ok(ns) => Some(ns),
@@ -128,7 +128,7 @@ fn by_path(path: &Path) -> Result<Container, FindError> {
     Ok(Container { id, ns, docker: None })
 }
 
-/// Finds a container of Docker's by its name or id.
+/// Finds a Docker container by its name or id.
 pub(crate) async fn by_docker(docker: &Docker, name: &str) -> Result<Container, FindError> {
     let found = docker.inspect(name).await?;
     let ns = match found.pid {
@@ -138,9 +138,9 @@ pub(crate) async fn by_docker(docker: &Docker, name: &str) -> Result<Container, 
     Ok(Container { id: found.id, ns, docker: Some(found.names) })
 }
 
-/// The path with links in its directory resolved, so that `/var/run` and `/run` give one id. The last
-/// part stays: a link in `/proc` leads to no path.
-fn settled(path: &Path) -> PathBuf {
+/// Resolves symbolic links in the path's directory, so that `/var/run` and `/run` give the same id. The last component
+/// stays, because a namespace link in `/proc` leads to no path.
+fn with_canonical_dir(path: &Path) -> PathBuf {
     let dir = path.parent().and_then(|dir| fs::canonicalize(dir).ok());
     match (dir, path.file_name()) {
         (Some(dir), Some(name)) => dir.join(name),
@@ -148,12 +148,12 @@ fn settled(path: &Path) -> PathBuf {
     }
 }
 
-/// When a process started, in clock ticks after the system did.
+/// Reads a process's start time, in clock ticks since boot, from the text of `/proc/PID/stat`.
 fn start_time(stat: &str) -> Option<u64> {
     stat_field(stat, 22)
 }
 
-/// Whether a process has ended, and its parent has not asked for its exit code: then it has no namespaces any more.
+/// Returns whether `/proc/PID/stat` describes a process that has exited but was not reaped. It has no namespaces.
 fn is_zombie(stat: &str) -> bool {
     matches!(stat_field(stat, 3), Some('Z' | 'X'))
 }
@@ -163,21 +163,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_told_from_a_later_one_of_its_number() {
-        let us = std::process::id();
-        let found = by_pid(us).unwrap();
-        assert!(found.id.as_str().starts_with(&format!("pid-{us}-")));
-        assert_eq!(by_pid(us).unwrap().id, found.id);
-        assert!(Container::is_of_pid(&found.id, us));
-        assert!(!Container::is_of_pid(&found.id, us + 1));
-        assert!(!Container::is_of_pid(&ContainerId::expose(), us));
+    fn the_id_of_a_process_is_stable_and_matches_only_its_pid() {
+        let own = std::process::id();
+        let found = by_pid(own).unwrap();
+        assert!(found.id.as_str().starts_with(&format!("pid-{own}-")));
+        assert_eq!(by_pid(own).unwrap().id, found.id);
+        assert!(Container::is_of_pid(&found.id, own));
+        assert!(!Container::is_of_pid(&found.id, own + 1));
+        assert!(!Container::is_of_pid(&ContainerId::expose(), own));
     }
 
     #[test]
-    fn what_is_gone_is_told_from_what_runs_and_from_what_others_look_after() {
+    fn only_exited_processes_and_missing_namespaces_have_ended() {
         let id = |text: &str| ContainerId::new(text).unwrap();
-        let us = by_pid(std::process::id()).unwrap().id;
-        assert!(!has_ended(&us));
+        let own = by_pid(std::process::id()).unwrap().id;
+        assert!(!has_ended(&own));
         let earlier = format!("pid-{}-1", std::process::id());
         for gone in [earlier.as_str(), "pid-4000000001-5"] {
             assert!(has_ended(&id(gone)), "{gone}");
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_id_leads_back_to_its_container_only() {
+    async fn an_id_finds_its_process_but_not_a_later_one_with_the_same_pid() {
         let found = by_pid(std::process::id()).unwrap();
         assert!(Container::of_id(&found.id, None).await.is_some());
         let earlier = format!("pid-{}-1", std::process::id());
@@ -217,13 +217,13 @@ mod tests {
     }
 
     #[test]
-    fn two_ways_to_one_path_give_one_id() {
+    fn symlinked_directories_resolve_to_the_same_namespace_path() {
         let dir = tempfile::TempDir::new().unwrap();
         let real = dir.path().join("real");
         fs::create_dir(&real).unwrap();
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(&real, &link).unwrap();
-        assert_eq!(settled(&link.join("c1")), settled(&real.join("c1")));
+        assert_eq!(with_canonical_dir(&link.join("c1")), with_canonical_dir(&real.join("c1")));
         let ns = Path::new("/proc/self/ns/net");
         assert!(by_path(ns).unwrap().ns.is_some());
     }

@@ -3,7 +3,7 @@
 use weft_api::ContainerId;
 use weft_wire::NetworkKey;
 
-/// The name of the host's end of a container's interface: 15 bytes, what Linux allows at most.
+/// Returns the name for the host's end of a container's veth pair. It has 15 bytes, the most that Linux allows.
 ///
 /// The hash includes the namespace's inode, because the kernel removes a dead namespace's interfaces after a delay, and
 /// a new namespace with the same id must not reuse the old name. With 36 bits, the chance of a collision among a
@@ -17,36 +17,38 @@ pub(crate) fn host_ifname(id: &ContainerId, network: &NetworkKey, inode: u64) ->
     format!("{HOST_PREFIX}{}", hashed(bytes.chain(of_network.bytes())))
 }
 
-/// What a container's interface on a network is called: `ethwe` on the default one, `ethwe-blue` on one of
-/// that name, with a hash in place of what would be too long.
+/// Returns the name of a container's interface on a network: `ethwe` on the default network, `ethwe-blue` on the
+/// network `blue`. A hash replaces a network name that would be too long.
 pub fn ifname(network: &NetworkKey) -> String {
     match network {
         NetworkKey::Default => IFNAME.to_owned(),
-        NetworkKey::Name(name) if name.as_str().len() <= HASHED => format!("{IFNAME}-{name}"),
+        NetworkKey::Name(name) if name.as_str().len() <= HASH_DIGITS => format!("{IFNAME}-{name}"),
         key @ (NetworkKey::Name(_) | NetworkKey::Subnet(..) | NetworkKey::Swarm(_)) => {
             format!("{IFNAME}-{}", hashed(key.to_string().bytes()))
         }
     }
 }
 
-/// Whether attaching makes interfaces of this name.
+/// Returns whether `name` has the form that [`ifname`] produces. The numbered interfaces of Docker's plugin do not.
 pub(crate) fn is_ifname(name: &str) -> bool {
     name.strip_prefix(IFNAME).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
-/// 36 bits of a hash, as many digits as there is room for.
+/// Returns 36 bits of a hash of the bytes, as [`HASH_DIGITS`] hexadecimal digits.
 fn hashed(bytes: impl Iterator<Item = u8>) -> String {
     // FNV-1a, 64 bits.
-    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = bytes.fold(0xcbf2_9ce4_8422_2325, mix);
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in bytes {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    }
     format!("{:09x}", hash >> 28)
 }
 
-/// Digits of such a hash.
-const HASHED: usize = 9;
-/// The interface in every container on the default network; what those on others begin with.
+/// The number of hash digits in an interface name: Linux's 15 bytes, less a prefix of six.
+const HASH_DIGITS: usize = 9;
+/// The name of a container's interface on the default network, and the prefix of its names on other networks.
 pub const IFNAME: &str = "ethwe";
-/// What the host's ends of containers' interfaces begin with.
+/// The name prefix of the host's end of every container's veth pair.
 pub const HOST_PREFIX: &str = "weftpl";
 
 #[cfg(test)]
@@ -54,9 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_ends_have_names_linux_takes_that_differ() {
+    fn host_end_names_have_15_bytes_and_differ_by_container_namespace_and_network() {
         let [one, other] = ["c1", "c2"].map(|id| ContainerId::new(id).unwrap());
-        let (net, blue) = (NetworkKey::Default, NetworkKey::named("blue").unwrap());
+        let net = NetworkKey::Default;
+        let blue = NetworkKey::named("blue").unwrap();
         let name = host_ifname(&one, &net, 1);
         assert_eq!(name.len(), 15);
         assert_eq!(name, host_ifname(&one, &net, 1));
@@ -66,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn interfaces_are_called_after_their_networks() {
+    fn interfaces_are_named_after_their_networks() {
         let long = "name:a-name-that-is-long";
         for (key, wanted) in [("default", "ethwe"), ("name:blue", "ethwe-blue")] {
             assert_eq!(ifname(&key.parse().unwrap()), wanted);

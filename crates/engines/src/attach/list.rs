@@ -8,7 +8,6 @@ use std::str::FromStr;
 
 use weft_api::endpoint::{Endpoint, Endpoints, Owner};
 use weft_api::{CallError, Cidr, Client, ContainerId};
-use weft_linux::container::attach::InterfaceView;
 use weft_linux::net::netns::NetNs;
 use weft_wire::MacAddr;
 
@@ -16,23 +15,23 @@ use crate::attach::{IFNAME, addresses_of, by_cni};
 use crate::docker_client::{Docker, DockerError};
 use crate::{Container, ParseTargetError, Target};
 
-/// One interface on the network.
+/// A container's or the host's interface on the network, as `weft ps` lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// The container as it was named; by its short id if it was not.
+    /// The container as the user named it, or its short id if the user listed all containers.
     pub container: String,
-    /// The interface's address.
+    /// The interface's MAC address.
     pub mac: MacAddr,
-    /// Its IP addresses.
+    /// The interface's IP addresses.
     pub addresses: Vec<Cidr>,
 }
 
-/// Whose interfaces are meant.
+/// The host or container whose interfaces are to be listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Which {
-    /// The host's own, which it has by `weft expose`.
+    /// The host, with the addresses that `weft expose` gave it.
     Host,
-    /// Those of a container.
+    /// The container that this target names.
     Container(Target),
 }
 
@@ -47,8 +46,8 @@ impl FromStr for Which {
     }
 }
 
-/// The interfaces of these, or of the host and all containers that run on it. A container that is not on
-/// the network is left out.
+/// Lists the interfaces of the given targets or, without any, of the host and all its running containers. A container
+/// that is not on the network is left out.
 pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed>> {
     if which.is_empty() {
         return all(client).await;
@@ -62,21 +61,23 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
             }
             Which::Container(target) => target,
         };
-        let (found, name) = (Container::find(target).await, target.to_string());
-        let attachments = by_cni::of(client, target, &found).await;
+        let found = Container::find(target).await;
+        let name = target.to_string();
+        let attachments = by_cni::attachments_of(client, target, &found).await;
         if attachments.is_empty() {
             if let Some(ns) = &found?.ns {
                 listed.extend(interfaces(&name, ns).await?);
             }
             continue;
         }
+
         let mut own = match &found {
             Ok(Container { ns: Some(ns), .. }) => interfaces(&name, ns).await?,
             Ok(_) | Err(_) => Vec::new(),
         };
-        for one in attachments.iter().filter_map(attached_by_cni) {
-            if own.iter().all(|other| other.mac != one.mac) {
-                own.push(Listed { container: name.clone(), ..one });
+        for recorded in attachments.iter().filter_map(attached_by_cni) {
+            if own.iter().all(|other| other.mac != recorded.mac) {
+                own.push(Listed { container: name.clone(), ..recorded });
             }
         }
         listed.extend(own);
@@ -84,34 +85,35 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
     Ok(listed)
 }
 
-/// The host, then every container that Docker runs or that holds an address.
+/// Lists the host, then every container that Docker runs or that holds an address.
 async fn all(client: &Client) -> anyhow::Result<Vec<Listed>> {
     let records = match client.endpoints().await {
-        Err(error @ CallError::NotRunning { .. }) => return of_docker(error).await,
-        answered => answered?,
+        Err(error @ CallError::NotRunning { .. }) => return list_without_router(error).await,
+        result => result?,
     };
     match Docker::open().await {
-        Ok(docker) => of_holders(&records, Some(&docker)).await,
-        Err(DockerError::Absent { .. }) => of_holders(&records, None).await,
+        Ok(docker) => list_with_records(&records, Some(&docker)).await,
+        Err(DockerError::Absent { .. }) => list_with_records(&records, None).await,
         Err(error) => Err(error.into()),
     }
 }
 
-/// Docker's containers, whose interfaces are there without a router too. Without Docker there is only that to say.
-async fn of_docker(no_router: CallError) -> anyhow::Result<Vec<Listed>> {
+/// Lists Docker's containers while no router runs, since their interfaces still exist. Without Docker, returns the
+/// error `no_router`.
+async fn list_without_router(no_router: CallError) -> anyhow::Result<Vec<Listed>> {
     let Ok(docker) = Docker::open().await else {
         return Err(no_router.into());
     };
-    of_containers(docker.running().await?, Some(&docker)).await
+    list_containers(docker.running().await?, Some(&docker)).await
 }
 
-async fn of_containers(
+async fn list_containers(
     ids: impl IntoIterator<Item = ContainerId>,
     docker: Option<&Docker>,
 ) -> anyhow::Result<Vec<Listed>> {
     let mut listed = Vec::new();
     for id in ids {
-        // One that ended since, or is the host's own, has nothing to show.
+        // An id whose container has stopped meanwhile, or that is no container's, has nothing to show.
         if let Some(Container { ns: Some(ns), .. }) = Container::of_id(&id, docker).await {
             listed.extend(interfaces(id.short(), &ns).await?);
         }
@@ -119,19 +121,19 @@ async fn of_containers(
     Ok(listed)
 }
 
-async fn of_holders(records: &Endpoints, docker: Option<&Docker>) -> anyhow::Result<Vec<Listed>> {
+async fn list_with_records(records: &Endpoints, docker: Option<&Docker>) -> anyhow::Result<Vec<Listed>> {
     let holders = records.endpoints.iter().filter(|endpoint| !endpoint.addresses.is_empty());
     let mut ids: BTreeSet<ContainerId> = holders.map(|endpoint| endpoint.id.clone()).collect();
     if let Some(docker) = docker {
         ids.extend(docker.running().await?);
     }
     let mut listed = vec![host(records)];
-    listed.extend(of_containers(ids, docker).await?);
+    listed.extend(list_containers(ids, docker).await?);
     listed.extend(records.of(Owner::Cni).filter_map(attached_by_cni));
     Ok(listed)
 }
 
-/// A container of podman or another engine that alone knows its namespace, as the router has it.
+/// Describes a CNI attachment from the router's record, because only its engine knows its namespace.
 fn attached_by_cni(attachment: &Endpoint) -> Option<Listed> {
     Some(Listed {
         container: attachment.id.short().to_owned(),
@@ -140,7 +142,7 @@ fn attached_by_cni(attachment: &Endpoint) -> Option<Listed> {
     })
 }
 
-/// The host: its bridge has the address made from the router's name.
+/// Describes the host. Its bridge has the MAC address that is derived from the router's peer name.
 fn host(records: &Endpoints) -> Listed {
     let exposed = records.get(&ContainerId::expose());
     Listed {
@@ -152,12 +154,10 @@ fn host(records: &Endpoints) -> Listed {
 
 async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<Listed>> {
     let views = weft_linux::container::attach::inspect(ns, IFNAME).await?;
-    let listed = |view: &InterfaceView| Listed {
-        container: container.to_owned(),
-        mac: view.mac,
-        addresses: addresses_of(view).collect(),
-    };
-    Ok(views.iter().map(listed).collect())
+    Ok(views
+        .iter()
+        .map(|view| Listed { container: container.to_owned(), mac: view.mac, addresses: addresses_of(view).collect() })
+        .collect())
 }
 
 #[cfg(test)]
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn the_host_comes_first_and_then_whoever_has_an_interface() {
+    fn the_host_is_listed_first_and_then_only_attached_containers() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let Netns { target, .. } = &container();
@@ -179,18 +179,18 @@ mod tests {
             let exposed = vec![cidr("10.32.0.200/16")];
             router.books().held.insert(ContainerId::expose(), exposed.clone());
 
-            let listed = of_holders(&router.client.endpoints().await.unwrap(), None).await;
-            let [host, one] = &listed.unwrap()[..] else {
+            let listed = list_with_records(&router.client.endpoints().await.unwrap(), None).await;
+            let [host, attached] = &listed.unwrap()[..] else {
                 panic!("two are on the network");
             };
             assert_eq!(host.container, "weft:expose");
             assert_eq!((host.mac.to_string().as_str(), &host.addresses), ("02:00:00:00:00:01", &exposed));
-            assert_eq!(one.addresses, addresses);
+            assert_eq!(attached.addresses, addresses);
 
             let listed =
                 list(&router.client, &[target.clone(), unattached.target.clone()].map(Which::Container)).await.unwrap();
             assert_eq!(listed.len(), 1);
-            assert_eq!((&listed[0].container, listed[0].mac), (&target.to_string(), one.mac));
+            assert_eq!((&listed[0].container, listed[0].mac), (&target.to_string(), attached.mac));
         });
     }
 }

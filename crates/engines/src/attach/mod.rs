@@ -1,7 +1,7 @@
 //! Attaching a container: addresses from the router, an interface on the bridge, names.
 //!
 //! ```text
-//!   find the container ──▶ Attach ──▶ make the interface ──▶ Attach again, as made
+//!   find the container ──▶ Attach ──▶ create the interface ──▶ Attach again, to confirm
 //!                                        └─ on a failure: Detach::Undo
 //! ```
 //! Ctrl-C while addresses are waited for, which may be long, counts as a failure.
@@ -46,27 +46,27 @@ pub use error::AttachError;
 pub(crate) use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
 
-/// How long to wait for another process that is attaching the same container.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for another process that is attaching the same container.
+const ATTACH_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a container is attached.
+/// The options for attaching a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttachOptions {
-    /// The name it gets; none = what Docker calls it.
+    /// The DNS name to register; `None` registers the container's Docker names.
     pub name: Option<String>,
-    /// Whether to use its Docker names if no name is given.
+    /// True if the container's Docker names are registered when `name` is `None`.
     pub own_names: bool,
-    /// Whether multicast goes over the network.
+    /// True if the container gets a multicast route through its weft interface.
     pub multicast_route: bool,
-    /// Whether it gets a name and a route to the resolver.
+    /// True if the container gets DNS names and a route to the resolver.
     pub dns: bool,
-    /// How long to wait for addresses; none = until the caller gives up.
+    /// The longest wait for addresses; `None` waits until the caller gives up.
     pub timeout: Option<Duration>,
-    /// The network it is put on.
+    /// The network to attach the container to.
     pub network: NetworkKey,
-    /// Labels for policies to select on, in addition to Docker's; none = unchanged.
+    /// Labels for policies to select on, in addition to Docker's. If empty, the labels stay unchanged.
     pub labels: BTreeMap<String, String>,
-    /// Rate limit in bits per second, for each direction; none = what its label says.
+    /// The rate limit in bits per second, for each direction; `None` takes it from the label `weft.bandwidth`.
     pub bandwidth: Option<u64>,
 }
 
@@ -96,7 +96,8 @@ pub struct Attached {
     pub notes: Vec<String>,
 }
 
-/// Puts a container on the network, or gives it further addresses. One that its engine has attached can get labels.
+/// Puts a container on the network, or gives it further addresses. For a container that its engine attached through
+/// CNI, a request with only labels replaces its labels.
 ///
 /// # Errors
 /// See [`AttachError`]; partial changes are rolled back.
@@ -109,11 +110,11 @@ pub async fn attach(
     let found = Container::find(target).await;
     let only_labels =
         AttachOptions { labels: options.labels.clone(), timeout: options.timeout, ..AttachOptions::default() };
-    let is_dockers = found.as_ref().is_ok_and(|found| found.docker.is_some());
-    if !is_dockers && addresses.is_empty() && !options.labels.is_empty() && *options == only_labels {
-        let attachments = by_cni::of(client, target, &found).await;
+    let is_docker_container = found.as_ref().is_ok_and(|found| found.docker.is_some());
+    if !is_docker_container && addresses.is_empty() && !options.labels.is_empty() && *options == only_labels {
+        let attachments = by_cni::attachments_of(client, target, &found).await;
         if !attachments.is_empty() {
-            return by_cni::label(client, target, attachments, &options.labels).await;
+            return by_cni::replace_labels(client, target, attachments, &options.labels).await;
         }
     }
     attach_found(client, target, &found?, addresses, options).await
@@ -137,7 +138,7 @@ pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(
     }
     for subnet in subnets {
         match client.add_pool(subnet).await {
-            // A range lies inside of the subnet: addresses are taken from that.
+            // A conflict means that a range lies inside the subnet; addresses are taken from that range.
             Err(CallError::Refused { status: 409, .. }) | Ok(_) => {}
             Err(error) => return Err(error),
         }
@@ -145,14 +146,13 @@ pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(
     Ok(())
 }
 
-/// Whether a container has an interface of Docker's plugin: those are numbered.
+/// Returns whether a container has an interface from Docker's plugin, which are numbered: `ethwe0`.
 pub(crate) async fn has_plugin_interface(ns: &NetNs) -> bool {
     let views = weft_linux::container::attach::inspect(ns, IFNAME).await;
-    let is_numbered = |name: &str| name != IFNAME && !is_ifname(name);
-    views.is_ok_and(|views| views.iter().any(|view| is_numbered(&view.name)))
+    views.is_ok_and(|views| views.iter().any(|view| !is_ifname(&view.name)))
 }
 
-/// [`attach`] for a container that is found already; the target is what errors call it.
+/// Attaches a container that was already looked up, like [`attach`]. `target` names the container in errors.
 ///
 /// # Errors
 /// See [`AttachError`]; partial changes are rolled back.
@@ -163,31 +163,28 @@ pub async fn attach_found(
     addresses: &[AddressSpec],
     options: &AttachOptions,
 ) -> Result<Attached, AttachError> {
-    let ns = foreign_namespace(target, container)?;
-    let _alone = lock(ns).await;
+    let ns = container_namespace(target, container)?;
+    let _lock = lock(ns).await;
     let (network, held) = tokio::try_join!(client.network(), client.addresses(&container.id))?;
     if !held.is_empty() {
         remove_stale_ports(&container.id, ns).await;
     }
-    if let (Some(name), None, true) = (&options.name, &network.domain, options.dns) {
-        return Err(AttachError::NoDns(name.clone()));
+
+    if let Some(name) = &options.name {
+        if options.dns && network.domain.is_none() {
+            return Err(AttachError::NoDns(name.clone()));
+        }
     }
     if !options.labels.is_empty() && has_plugin_interface(ns).await {
-        let Some(health) = options.labels.get(HEALTH_LABEL).filter(|_| is_health_only(&options.labels)) else {
-            return Err(AttachError::LabelledByDocker(target.clone()));
-        };
-        let set = health::set_health(client, &target.to_string(), Some(health)).await?;
-        let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap_or_default();
-        let own = views.iter().flat_map(|view| &view.addresses).filter(|cidr| set.addresses.contains(&cidr.addr()));
-        let addresses = own.copied().collect();
-        return Ok(Attached { addresses, names: Vec::new(), notes: Vec::new() });
+        return label_plugin_container(client, target, ns, &options.labels).await;
     }
+
     let mut request = obtain::request(addresses, &network, options.timeout)?;
     request.network = options.network.clone();
     request.names = wanted_names(container, options, &network);
     request.labels = SetLabels {
         engine: container.docker.as_ref().map(|docker| docker.labels.clone()),
-        operator: Some(options.labels.clone()).filter(|labels| !labels.is_empty()),
+        operator: if options.labels.is_empty() { None } else { Some(options.labels.clone()) },
     };
     let wanted = InterfaceRequest {
         container: &container.id,
@@ -200,32 +197,56 @@ pub async fn attach_found(
         bandwidth: options.bandwidth,
         hairpin: false,
     };
-    let selected = if options.labels.is_empty() {
-        relabel::Selected::default()
+    let policies_before = if options.labels.is_empty() {
+        relabel::SelectingPolicies::default()
     } else {
-        relabel::Selected::observe(client, ns).await
+        relabel::SelectingPolicies::observe(client, ns).await
     };
+
     make_ranges(client, addresses).await?;
     let mut attachment = Attachment::begin(client, wanted, request).await?;
-    let at_restart = container.docker.is_some().then(|| at_restart(&attachment.attached.addresses, options));
-    let making = async {
-        attachment.make(Vec::new()).await?;
+    let at_restart = container.docker.as_ref().map(|_| restart_settings(&attachment.attached.addresses, options));
+    let create_and_confirm = async {
+        attachment.create_interface(Vec::new()).await?;
         attachment.confirm(at_restart).await
     };
-    if let Err(error) = making.await {
+    if let Err(error) = create_and_confirm.await {
         attachment.undo().await;
         return Err(error);
     }
+
     let mut attached = attachment.attached;
     if !options.labels.is_empty() {
         attached.notes.extend(relabel::lost_labels(target, &attached.former_labels, &options.labels));
-        attached.notes.extend(selected.lost_policies(client, target).await);
+        attached.notes.extend(policies_before.lost_policies(client, target).await);
     }
     Ok(Attached { addresses: attached.addresses, names: attached.names, notes: attached.notes })
 }
 
+/// Sets the health label of a container on a Docker network. Any other label is refused, since those come from Docker.
+async fn label_plugin_container(
+    client: &Client,
+    target: &Target,
+    ns: &NetNs,
+    labels: &BTreeMap<String, String>,
+) -> Result<Attached, AttachError> {
+    let health = match labels.get(HEALTH_LABEL) {
+        Some(health) if is_health_only(labels) => health,
+        Some(_) | None => return Err(AttachError::LabelledByDocker(target.clone())),
+    };
+    let updated = health::set_health(client, &target.to_string(), Some(health)).await?;
+
+    let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap_or_default();
+    let addresses =
+        views.iter().flat_map(addresses_of).filter(|cidr| updated.addresses.contains(&cidr.addr())).collect();
+    Ok(Attached { addresses, names: Vec::new(), notes: Vec::new() })
+}
+
 fn wanted_names(container: &Container, options: &AttachOptions, network: &Network) -> Names {
-    let Some(domain) = network.domain.as_ref().filter(|_| options.dns) else {
+    if !options.dns {
+        return Names::Unchanged;
+    }
+    let Some(domain) = &network.domain else {
         return Names::Unchanged;
     };
     match (&options.name, &container.docker) {
@@ -248,14 +269,15 @@ async fn lock(ns: &NetNs) -> Option<File> {
         loop {
             match ns.try_lock() {
                 Ok(None) => tokio::time::sleep(Duration::from_millis(10)).await,
-                done => return done.ok().flatten(),
+                result => return result.ok().flatten(),
             }
         }
     };
-    tokio::time::timeout(LOCK_TIMEOUT, taken).await.ok()?
+    tokio::time::timeout(ATTACH_LOCK_TIMEOUT, taken).await.ok()?
 }
 
-/// Deletes the interfaces in namespaces that the container has left. If this fails, they go with those namespaces.
+/// Deletes the container's interfaces in namespaces that it has left. If this fails, they disappear with those
+/// namespaces.
 async fn remove_stale_ports(id: &ContainerId, present: &NetNs) {
     let Ok(links) = Netlink::new() else { return };
     if let Ok(ports) = NotedPorts::list(&links, id.as_str()).await {
@@ -263,8 +285,8 @@ async fn remove_stale_ports(id: &ContainerId, present: &NetNs) {
     }
 }
 
-/// What Docker does not know of a container that it may restart.
-fn at_restart(addresses: &[Cidr], options: &AttachOptions) -> restart::Attachment {
+/// Returns the settings that the router keeps in order to attach a Docker container again after it restarts.
+fn restart_settings(addresses: &[Cidr], options: &AttachOptions) -> restart::Attachment {
     restart::Attachment {
         addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
         network: options.network.clone(),
@@ -274,13 +296,12 @@ fn at_restart(addresses: &[Cidr], options: &AttachOptions) -> restart::Attachmen
     }
 }
 
-/// The namespace of a running container that is not the host itself.
-fn foreign_namespace<'a>(target: &Target, found: &'a Container) -> Result<&'a NetNs, AttachError> {
-    let not_running = || match target {
+/// Returns the container's network namespace, or an error if it is not running or shares the host's namespace.
+fn container_namespace<'a>(target: &Target, found: &'a Container) -> Result<&'a NetNs, AttachError> {
+    let ns = found.ns.as_ref().ok_or_else(|| match target {
         Target::NetNs(path) => AttachError::NoNamespace(path.clone()),
         Target::Docker(_) | Target::Pid(_) => AttachError::NotRunning(target.clone()),
-    };
-    let ns = found.ns.as_ref().ok_or_else(not_running)?;
+    })?;
     let own = NetNs::current().map_err(AttachError::Namespace)?;
     if ns.is_same(&own) {
         return Err(AttachError::HostNetwork(target.clone()));
@@ -309,8 +330,8 @@ mod tests {
             let Netns { ns, target, .. } = &container();
             let wanted = specs(&["net:default", "10.99.0.5/24"]);
             let options = named(Some("c1"));
-            let done = attach(&router.client, target, &wanted, &options).await;
-            let attached = done.unwrap();
+            let result = attach(&router.client, target, &wanted, &options).await;
+            let attached = result.unwrap();
             assert_eq!(attached.addresses, [cidr("10.32.0.1/16"), cidr("10.99.0.5/24")]);
             assert_eq!(on_interface(ns).await.unwrap(), attached.addresses);
             let [one, other] = ["10.32.0.1", "10.99.0.5"].map(|a| a.parse().unwrap());
@@ -329,14 +350,14 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_container_is_attached_though_the_router_takes_no_binding() {
+    fn a_refused_mac_binding_is_noted_and_the_attach_succeeds() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             router.books().refuse_bindings = true;
             let Netns { ns, target, .. } = &container();
-            let done = attach(&router.client, target, &[], &named(None)).await;
+            let result = attach(&router.client, target, &[], &named(None)).await;
             let note = "other hosts do not know its MAC until it sends something: that is too much";
-            assert_eq!(done.unwrap().notes, [note]);
+            assert_eq!(result.unwrap().notes, [note]);
             assert!(on_interface(ns).await.is_some());
         });
     }
@@ -349,10 +370,9 @@ mod tests {
             let Netns { ns, target, .. } = &container();
             let address = |n| format!("10.99.0.{n}/24").parse().unwrap();
             let most: Vec<AddressSpec> = (1..=64).map(address).collect();
-            let first = attach(&router.client, target, &most, &named(None)).await;
-            let first = first.unwrap().addresses;
-            let done = attach(&router.client, target, &[address(65)], &named(None)).await;
-            let error = done.unwrap_err().to_string();
+            let first = attach(&router.client, target, &most, &named(None)).await.unwrap().addresses;
+            let result = attach(&router.client, target, &[address(65)], &named(None)).await;
+            let error = result.unwrap_err().to_string();
             assert!(error.contains("at most 64 addresses"), "{error}");
             assert_eq!(router.held(), first);
             assert_eq!(on_interface(ns).await, Some(first));
@@ -361,13 +381,13 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_name_that_is_refused_undoes_all() {
+    fn a_refused_name_rolls_the_attach_back() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             router.books().refuse_names = true;
             let Netns { ns, target, .. } = &container();
-            let done = attach(&router.client, target, &[], &named(Some("c_1"))).await;
-            let error = done.unwrap_err().to_string();
+            let result = attach(&router.client, target, &[], &named(Some("c_1"))).await;
+            let error = result.unwrap_err().to_string();
             assert_eq!(error, "the name c_1 is not registered: that is no name");
             assert_eq!(router.bindings(), []);
             assert_eq!((router.held(), on_interface(ns).await), (vec![], None));
@@ -376,14 +396,13 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_chosen_name_replaces_those_from_before_a_stop_and_no_others() {
+    fn a_chosen_name_replaces_suspended_names_but_adds_to_active_ones() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let Netns { target, .. } = &container();
             let names = || router.names().into_iter().map(|(name, _)| name).collect::<Vec<_>>();
             let attach_as = async |name: &str| {
-                let done = attach(&router.client, target, &[], &named(Some(name))).await;
-                done.unwrap();
+                attach(&router.client, target, &[], &named(Some(name))).await.unwrap();
             };
             attach_as("blue").await;
             let id = router.bindings()[0].container.clone();
@@ -399,27 +418,27 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_missing_bridge_undoes_all() {
+    fn a_missing_bridge_rolls_the_attach_back() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             router.books().network.bridge = "other".to_owned();
             let Netns { ns, target, .. } = &container();
-            let done = attach(&router.client, target, &[], &named(None)).await;
-            assert!(matches!(done, Err(AttachError::Interface(_))), "{done:?}");
+            let result = attach(&router.client, target, &[], &named(None)).await;
+            assert!(matches!(result, Err(AttachError::Interface(_))), "{result:?}");
             assert_eq!((router.held(), on_interface(ns).await), (vec![], None));
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_claim_that_is_refused_gives_back_what_was_got_before_it() {
+    fn a_refused_claim_frees_the_addresses_allocated_before_it() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             router.books().refuse_claims = true;
             let Netns { ns, target, .. } = &container();
             let wanted = specs(&["net:default", "10.32.7.7/16"]);
-            let done = attach(&router.client, target, &wanted, &named(None)).await;
-            assert_eq!(done.unwrap_err().to_string(), "ip:10.32.7.7/16: host2 owns it");
+            let result = attach(&router.client, target, &wanted, &named(None)).await;
+            assert_eq!(result.unwrap_err().to_string(), "ip:10.32.7.7/16: host2 owns it");
             assert_eq!((router.held(), on_interface(ns).await), (vec![], None));
         });
     }
@@ -430,12 +449,11 @@ mod tests {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let Netns { ns, target, .. } = &container();
-            let first = attach(&router.client, target, &[], &named(Some("c1"))).await;
-            let first = first.unwrap().addresses;
+            let first = attach(&router.client, target, &[], &named(Some("c1"))).await.unwrap().addresses;
             router.books().refuse_names = true;
             let wanted = specs(&["net:default", "net:10.40.0.0/24"]);
-            let done = attach(&router.client, target, &wanted, &named(Some("c2"))).await;
-            assert_eq!(done.unwrap_err().to_string(), "the name c2 is not registered: that is no name");
+            let result = attach(&router.client, target, &wanted, &named(Some("c2"))).await;
+            assert_eq!(result.unwrap_err().to_string(), "the name c2 is not registered: that is no name");
             assert_eq!(router.held(), first);
             assert_eq!(on_interface(ns).await, Some(first));
             assert_eq!(router.names().len(), 1);
@@ -453,8 +471,8 @@ mod tests {
             // As after a migration from Weave Net, or a reset.
             let other = FakeRouter::start();
             other.books().network.bridge = "other".to_owned();
-            let done = attach(&other.client, target, &wanted, &named(None)).await;
-            assert!(matches!(done, Err(AttachError::Interface(_))), "{done:?}");
+            let result = attach(&other.client, target, &wanted, &named(None)).await;
+            assert!(matches!(result, Err(AttachError::Interface(_))), "{result:?}");
             assert_eq!(other.held(), []);
             assert_eq!(on_interface(ns).await, Some(first.unwrap().addresses));
         });
@@ -471,8 +489,8 @@ mod tests {
             links.add_bridge("docker0").await.unwrap();
             links.set_master("theirs", "docker0").await.unwrap();
             links.set_ns(IFNAME, ns).await.unwrap();
-            let done = attach(&router.client, target, &[], &named(None)).await;
-            assert!(matches!(done, Err(AttachError::Interface(_))), "{done:?}");
+            let result = attach(&router.client, target, &[], &named(None)).await;
+            assert!(matches!(result, Err(AttachError::Interface(_))), "{result:?}");
             assert_eq!((router.held(), on_interface(ns).await), (vec![], Some(vec![])));
         });
     }
@@ -483,34 +501,34 @@ mod tests {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let target: Target = "netns:/proc/thread-self/ns/net".parse().unwrap();
-            let done = attach(&router.client, &target, &[], &named(None)).await;
-            let error = done.unwrap_err().to_string();
+            let result = attach(&router.client, &target, &[], &named(None)).await;
+            let error = result.unwrap_err().to_string();
             assert!(error.contains("weft attach --host"), "{error}");
             let gone: Target = "netns:none-such".parse().unwrap();
-            let done = attach(&router.client, &gone, &[], &named(None)).await;
-            assert!(matches!(done, Err(AttachError::NoNamespace(_))), "{done:?}");
+            let result = attach(&router.client, &gone, &[], &named(None)).await;
+            assert!(matches!(result, Err(AttachError::NoNamespace(_))), "{result:?}");
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn what_is_switched_off_is_said() {
+    fn attach_errors_say_that_allocation_or_dns_is_switched_off() {
         on_a_host(|| async {
             let router = FakeRouter::start();
             router.books().network.pool = None;
             router.books().network.domain = None;
             let Netns { target, .. } = &container();
-            let done = attach(&router.client, target, &[], &named(None)).await;
-            let error = done.unwrap_err().to_string();
+            let result = attach(&router.client, target, &[], &named(None)).await;
+            let error = result.unwrap_err().to_string();
             assert!(error.contains("address allocation is switched off"), "{error}");
-            let done = attach(&router.client, target, &[], &named(Some("c1"))).await;
-            assert!(matches!(done, Err(AttachError::NoDns(_))), "{done:?}");
+            let result = attach(&router.client, target, &[], &named(Some("c1"))).await;
+            assert!(matches!(result, Err(AttachError::NoDns(_))), "{result:?}");
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_container_is_on_two_networks_unless_they_have_one_subnet() {
+    fn a_container_joins_a_second_network_only_with_a_different_subnet() {
         on_a_host(|| async {
             let links = weft_linux::Netlink::new().unwrap();
             links.add_bridge("weft-other").await.unwrap();

@@ -1,4 +1,4 @@
-//! What a container is called, and adding and removing names by hand.
+//! Derives a Docker container's DNS names, and adds and removes names on request.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,11 +12,11 @@ use crate::calls::{add_name, remove_names};
 use crate::docker_client::project_service;
 use crate::{Container, DockerNames, Target};
 
-/// A Docker container's fully qualified names, without duplicates: its name, host name and aliases, and those within
-/// its Compose project. A host name in another domain is excluded.
+/// Returns a Docker container's fully qualified names, without duplicates: its name, host name and aliases, and the
+/// names within its Compose project. A host name in another domain is excluded.
 pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
     let domain = domain.to_ascii_lowercase();
-    let mut names = plain(docker, &domain);
+    let mut names = names_without_project(docker, &domain);
     for claim in claims(docker, &domain) {
         let name = claim.qualified(&domain);
         if !names.contains(&name) {
@@ -26,45 +26,40 @@ pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
     names
 }
 
-/// The name of [`of_container`] that a reverse lookup should give first: the host name, as Kerberos, Hadoop and the
-/// grants of databases expect, or else the container's name. It must be registered before the others.
+/// Returns the name that a reverse lookup of a Docker container should give first: the host name, as Kerberos, Hadoop
+/// and the grants of databases expect, or else the container's name. It must be registered before the other names.
 pub(crate) fn primary(docker: &DockerNames, domain: &str) -> Option<String> {
     let own = DockerNames { name: docker.name.clone(), hostname: docker.hostname.clone(), ..DockerNames::default() };
-    plain(&own, domain).pop()
+    names_without_project(&own, domain).pop()
 }
 
-/// The names of a container that another Compose project may have too: its service, and the bare names that do not
-/// begin with its project.
+/// Returns the names of a container that another Compose project may have too: its service, and the bare names that do
+/// not begin with its project.
 pub(crate) fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
     let Some(project) = project_of(&docker.labels) else {
         return BTreeSet::new();
     };
-    let claim = |name: String| {
-        let (name, rest) = name.split_once('.')?;
-        let after_project = name.strip_prefix(&project);
-        let is_unique = after_project.is_some_and(|rest| rest.starts_with(['-', '_']));
-        (!is_unique && rest.eq_ignore_ascii_case(domain.trim_matches('.')))
-            .then(|| Claim { project: project.clone(), name: name.to_owned() })
-    };
-    plain(docker, domain).into_iter().filter_map(claim).chain(project_service(&docker.labels)).collect()
+    let mut claims = BTreeSet::new();
+    for qualified in names_without_project(docker, domain) {
+        let Some((name, parent)) = qualified.split_once('.') else {
+            continue;
+        };
+        let has_project_prefix = name.strip_prefix(&project).is_some_and(|rest| rest.starts_with(['-', '_']));
+        if !has_project_prefix && parent.eq_ignore_ascii_case(domain.trim_matches('.')) {
+            claims.insert(Claim { project: project.clone(), name: name.to_owned() });
+        }
+    }
+    claims.extend(project_service(&docker.labels));
+    claims
 }
 
-/// A container's fully qualified names, whatever project it is in.
-fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
+/// Returns a container's fully qualified names, without the forms that include its Compose project.
+fn names_without_project(docker: &DockerNames, domain: &str) -> Vec<String> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
-    let full = |name: &String| {
-        let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let label = name.strip_suffix(&domain).and_then(|n| n.strip_suffix('.')).unwrap_or(&name);
-        format!("{label}.{domain}")
-    };
-    let in_domain = |host: &&String| {
-        let host = host.trim_end_matches('.').to_ascii_lowercase();
-        !host.is_empty() && (!host.contains('.') || is_below(&host, &domain))
-    };
-    let hostname = docker.hostname.iter().filter(in_domain);
+    let hostname = docker.hostname.iter().filter(|hostname| is_bare_or_in_domain(hostname, &domain));
     let mut names: Vec<String> = Vec::new();
     for name in [&docker.name].into_iter().chain(hostname).chain(docker.aliases.iter().map(|(_, alias)| alias)) {
-        let name = full(name);
+        let name = qualify(name, &domain);
         if !names.contains(&name) {
             names.push(name);
         }
@@ -72,22 +67,34 @@ fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
     names
 }
 
+/// Returns the name in lower case, with `domain` appended unless it already ends with it.
+fn qualify(name: &str, domain: &str) -> String {
+    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    let label = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('.')).unwrap_or(&name);
+    format!("{label}.{domain}")
+}
+
+fn is_bare_or_in_domain(hostname: &str, domain: &str) -> bool {
+    let hostname = hostname.trim_end_matches('.').to_ascii_lowercase();
+    !hostname.is_empty() && (!hostname.contains('.') || is_below(&hostname, domain))
+}
+
 fn is_below(host: &str, domain: &str) -> bool {
     host.strip_suffix(domain).and_then(|n| n.strip_suffix('.')).is_some_and(|label| !label.is_empty())
 }
 
-/// Whose names, and which.
+/// The DNS records that [`add`] creates or [`remove`] deletes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameArgs {
-    /// The addresses meant; none = all that the container holds.
+    /// The addresses of the records. If empty, all addresses that the container holds are used.
     pub addresses: Vec<IpAddr>,
-    /// The container meant; none = something outside the network.
+    /// The container that owns the records; `None` for something outside the network.
     pub container: Option<Target>,
-    /// The name meant; none = the container's own.
+    /// The name of the records. With `None`, [`add`] uses the container's Docker names and [`remove`] matches any name.
     pub name: Option<String>,
 }
 
-/// Adds records and returns their number.
+/// Adds DNS records and returns their number.
 ///
 /// # Errors
 /// The container is not found or has nothing to name, or the router refuses. Records added before the failure stay.
@@ -100,9 +107,12 @@ pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
         (Some(found), _) => (found.id, found.docker),
         (None, _) => (ContainerId::external(), None),
     };
-    let own = || docker.map(|names| of_container(&names, &domain));
-    let asked = args.name.clone().map(|name| vec![name]);
-    let names = asked.or_else(own).context("no name is given: add `--name NAME`")?;
+    let names = match (&args.name, docker) {
+        (Some(name), _) => vec![name.clone()],
+        (None, Some(docker)) => of_container(&docker, &domain),
+        (None, None) => bail!("no name is given: add `--name NAME`"),
+    };
+
     let addresses = addresses(client, &id, args).await?;
     let mut added = 0;
     for name in names {
@@ -121,7 +131,7 @@ pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
 /// The same as for [`add`].
 pub async fn add_before_docker_name(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
     let displaced = primary_docker_names(client, args).await?;
-    // The first name that an address gets while it has no primary one becomes that.
+    // An address without a primary name takes the next name that is added as its primary one.
     for record in &displaced {
         remove_names(client, &record.container, Some(&record.name), Some(record.addr)).await?;
     }
@@ -197,12 +207,12 @@ mod tests {
     }
 
     #[test]
-    fn a_docker_container_is_called_by_all_its_names_in_our_domain() {
+    fn a_docker_container_gets_its_name_host_name_and_aliases_in_the_domain() {
         let named = |hostname: Option<&str>, aliases: &[&str]| {
             let names = DockerNames {
                 name: "web".to_owned(),
                 hostname: hostname.map(str::to_owned),
-                aliases: { aliases.iter() }.map(|alias| (String::new(), (*alias).to_owned())).collect(),
+                aliases: aliases.iter().map(|alias| (String::new(), (*alias).to_owned())).collect(),
                 ..DockerNames::default()
             };
             of_container(&names, "Weft.local.")
@@ -217,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn something_outside_gets_a_name_and_loses_it() {
+    async fn names_of_external_addresses_are_added_and_removed() {
         let router = FakeRouter::start();
         let both = outside(&["192.0.2.1", "192.0.2.2"], Some("db"));
         assert_eq!(add(&router.client, &both).await.unwrap(), 2);
@@ -231,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_container_is_named_by_what_it_holds() {
+    async fn a_name_without_addresses_points_to_those_the_container_holds() {
         let router = FakeRouter::start();
         let us = Target::Pid(std::process::id());
         let args = NameArgs { container: Some(us.clone()), ..outside(&[], Some("us")) };
@@ -245,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_name_table_nothing_is_named() {
+    async fn adding_a_name_fails_when_dns_is_switched_off() {
         let router = FakeRouter::start();
         router.books().network.domain = None;
         let args = outside(&["192.0.2.1"], Some("db"));

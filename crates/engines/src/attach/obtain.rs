@@ -1,4 +1,4 @@
-//! Asks the router for a container's addresses, and for whatever else the request has.
+//! Builds and sends the attach request by which the router assigns a container's addresses, names and labels.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use weft_linux::container::attach::has_ipv6;
 
 use super::AttachError;
 
-/// How much longer than its addresses an attach may take: the router waits for its disk and its kernel too.
-const ROUTER_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time that an attach may take beyond its wait for addresses, since the router also waits for disk and kernel.
+const ATTACH_TIMEOUT_MARGIN: Duration = Duration::from_secs(20);
 
-/// The request for these addresses on the `default` network; none at all means one of each default subnet.
+/// Builds the attach request for these addresses on the `default` network. Empty `specs` ask for one address of each
+/// default subnet.
 pub(crate) fn request(
     specs: &[AddressSpec],
     default: &Network,
@@ -29,7 +30,7 @@ pub(crate) fn request(
     Ok(request)
 }
 
-/// Sends a request for a container that `held` these addresses before. After an error it holds no others.
+/// Sends an attach request for a container that `held` these addresses before. After an error it holds no others.
 pub(crate) async fn send(
     client: &Client,
     id: &ContainerId,
@@ -38,26 +39,26 @@ pub(crate) async fn send(
 ) -> Result<Attached, AttachError> {
     let limit = request.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
     let error = tokio::select! {
-        answer = timeout(limit.saturating_add(ROUTER_TIMEOUT), client.attach(id, request)) => match answer {
+        answer = timeout(limit.saturating_add(ATTACH_TIMEOUT_MARGIN), client.attach(id, request)) => match answer {
             Ok(Err(CallError::Refused { status: Attach::TIMED_OUT, .. })) => return Err(AttachError::NoAddressYet(limit)),
             Ok(answer) => return Ok(answer?),
             Err(_) => AttachError::NoAddressYet(limit),
         },
         _ = tokio::signal::ctrl_c() => AttachError::Interrupted,
     };
-    // The router takes back a request whose caller has gone, but perhaps only after this process has ended.
+    // The router rolls back a request whose caller has gone, but perhaps only after this process has exited.
     undo(client, id, held).await;
     Err(error)
 }
 
-/// Takes back the last request for a container that `held` these addresses before.
+/// Rolls back the last attach request for a container that `held` these addresses before.
 pub(crate) async fn undo(client: &Client, id: &ContainerId, held: &[Cidr]) {
     let keep = held.iter().map(|cidr| cidr.addr()).collect();
-    // What a router misses here ends with the container at the latest.
+    // If the router misses this call, it frees the addresses when the container stops.
     let _ = client.detach(id, &Detach::Undo { keep }).await;
 }
 
-/// The addresses that were asked for; one of each default subnet if none was.
+/// Returns `specs`, or if that is empty, a request for one address of each default subnet.
 pub(crate) fn or_default(specs: &[AddressSpec]) -> &[AddressSpec] {
     if specs.is_empty() {
         return &[AddressSpec::DefaultSubnet];

@@ -10,60 +10,66 @@ use weft_linux::net::netns::NetNs;
 use super::ifname::IFNAME;
 use crate::Target;
 
-/// The addresses of a container, and the policies that select it.
+/// The policies that selected a container before it was relabelled, and the container's addresses.
 #[derive(Debug, Default)]
-pub(super) struct Selected {
+pub(super) struct SelectingPolicies {
     addresses: Vec<IpAddr>,
     policies: BTreeSet<String>,
 }
 
-impl Selected {
-    /// Asks the router, unless the container is not attached yet.
+impl SelectingPolicies {
+    /// Asks the router which policies select the container in this namespace. An unattached container has none.
     pub(super) async fn observe(client: &Client, ns: &NetNs) -> Self {
         let views = weft_linux::container::attach::inspect(ns, IFNAME).await;
         let addresses: Vec<IpAddr> =
             views.iter().flatten().flat_map(|view| &view.addresses).map(|cidr| cidr.addr()).collect();
-        Self::of(client, addresses).await
+        Self::for_addresses(client, addresses).await
     }
 
-    /// The same for the container with these addresses.
-    pub(super) async fn of(client: &Client, addresses: Vec<IpAddr>) -> Self {
+    /// Asks the router which policies select the container with these addresses.
+    pub(super) async fn for_addresses(client: &Client, addresses: Vec<IpAddr>) -> Self {
         if addresses.is_empty() {
             return Self::default();
         }
         Self { policies: selecting(client, &addresses).await.unwrap_or_default(), addresses }
     }
 
-    /// The note on the policies that have ceased to select the container since, if there are any.
+    /// Returns a note for the user that names the policies which no longer select the container, if there are any.
     pub(super) async fn lost_policies(&self, client: &Client, target: &Target) -> Option<String> {
         if self.policies.is_empty() {
             return None;
         }
         let now = selecting(client, &self.addresses).await?;
         let lost: Vec<&str> = self.policies.difference(&now).map(String::as_str).collect();
-        let lost = Some(lost.join(", ")).filter(|lost| !lost.is_empty())?;
-        Some(format!("these policies no longer select {target}: {lost}"))
+        if lost.is_empty() {
+            return None;
+        }
+        Some(format!("these policies no longer select {target}: {}", lost.join(", ")))
     }
 }
 
 async fn selecting(client: &Client, addresses: &[IpAddr]) -> Option<BTreeSet<String>> {
     let all = client.policies().await.ok()?.policies.into_iter();
-    let selecting = all.filter(|policy| addresses.iter().any(|a| policy.containers.contains(a)));
+    let selecting = all.filter(|policy| addresses.iter().any(|addr| policy.containers.contains(addr)));
     Some(selecting.map(|policy| policy.name).collect())
 }
 
-/// The note on the `former` labels that those `given` have replaced, if there are any.
+/// Returns a note for the user that names the `former` labels which the `given` ones have replaced, if there are any.
 pub(super) fn lost_labels(
     target: &Target,
     former: &BTreeMap<String, String>,
     given: &BTreeMap<String, String>,
 ) -> Option<String> {
-    let lost: Vec<String> =
-        former.iter().filter(|(k, v)| given.get(*k) != Some(v)).map(|(key, value)| format!("{key}={value}")).collect();
-    (!lost.is_empty() && !is_health_only(given)).then(|| {
-        format!(
-            "{target} no longer has {}: --label replaces all earlier labels, so repeat those that are to stay",
-            lost.join(", ")
-        )
-    })
+    let lost: Vec<String> = former
+        .iter()
+        .filter(|(key, value)| given.get(*key) != Some(value))
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    if lost.is_empty() || is_health_only(given) {
+        return None;
+    }
+    let lost = lost.join(", ");
+    Some(format!(
+        "{target} no longer has {lost}: --label replaces all earlier labels, so repeat those that are to stay"
+    ))
 }

@@ -12,33 +12,33 @@ use weft_api::ContainerId;
 
 use super::find::process_of;
 
-/// A container, as typed.
+/// A container as the user names it on the command line.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Target {
     /// Name, id, or first digits of the id of a Docker container.
     Docker(String),
-    /// Whatever runs as this process.
+    /// The network namespace of the process with this PID.
     Pid(u32),
     /// The network namespace mounted at this absolute path.
     NetNs(PathBuf),
 }
 
-/// Text that names no container.
+/// An error from parsing a [`Target`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ParseTargetError {
-    /// What follows `pid:` is no process number.
+    /// The text after `pid:` is not a process number.
     #[error("{0:?} is not a process number, such as pid:4242")]
     Pid(String),
-    /// What follows `netns:` is neither a name nor an absolute path.
+    /// The text after `netns:` is neither a name nor an absolute path.
     #[error("{0:?} is neither a name in {NETNS_DIR} nor an absolute path")]
     NetNs(String),
-    /// Not a name that Docker allows.
+    /// The text is not a container name that Docker allows.
     #[error("{0:?} is not a container: give a Docker name or id, pid:N, netns:NAME or netns:/PATH")]
     Name(String),
 }
 
 impl Target {
-    /// How to name the container an id was made for; none for what is no container.
+    /// Returns the target that names the container with this id; `None` if the id is not a container's.
     pub fn of_id(id: &ContainerId) -> Option<Self> {
         match process_of(id) {
             Some((pid, _)) => Some(Self::Pid(pid)),
@@ -85,18 +85,19 @@ fn netns_path(text: &str) -> Option<PathBuf> {
     if text.starts_with('/') {
         return Some(PathBuf::from(text));
     }
-    let name = !text.is_empty() && text != "." && text != ".." && !text.contains('/');
-    name.then(|| PathBuf::from(NETNS_DIR).join(text))
+    if text.is_empty() || text == "." || text == ".." || text.contains('/') {
+        return None;
+    }
+    Some(PathBuf::from(NETNS_DIR).join(text))
 }
 
-/// What Docker takes for a name; checked here because the name becomes part of a path of its API.
+/// Returns whether Docker allows this container name. It is checked here because it becomes part of an API path.
 fn is_docker_name(text: &str) -> bool {
-    let first = text.starts_with(|c: char| c.is_ascii_alphanumeric());
-    let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    first && text.chars().all(rest)
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'))
 }
 
-/// Where `ip netns add` mounts the namespaces it makes.
+/// The directory in which `ip netns add` mounts named network namespaces.
 pub const NETNS_DIR: &str = "/run/netns";
 
 #[cfg(test)]
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_four_forms_are_understood() {
+    fn docker_names_pids_and_namespace_names_and_paths_are_parsed() {
         let target = |text: &str| text.parse::<Target>().unwrap();
         assert_eq!(target("web-1"), Target::Docker("web-1".to_owned()));
         assert_eq!(target("pid:17"), Target::Pid(17));
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_turned_into_what_names_it() {
+    fn a_container_id_converts_to_its_target() {
         let named = |id: &str| Target::of_id(&ContainerId::new(id).unwrap());
         assert_eq!(named("pid-17-4242"), Some(Target::Pid(17)));
         let path = Target::NetNs("/run/netns/c1".into());
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_explained() {
+    fn an_invalid_target_gives_the_error_of_its_form() {
         for text in ["pid:", "pid:0", "pid:-1", "pid:x"] {
             let error = text.parse::<Target>().unwrap_err();
             assert!(matches!(error, ParseTargetError::Pid(_)), "{text}");
@@ -143,7 +144,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn display_is_read_back(text in "(pid:[0-9]{1,6}|netns:[a-z/.]{0,9}|[a-z0-9_.-]{1,9})") {
+        fn a_displayed_target_parses_to_itself(text in "(pid:[0-9]{1,6}|netns:[a-z/.]{0,9}|[a-z0-9_.-]{1,9})") {
             if let Ok(target) = text.parse::<Target>() {
                 prop_assert_eq!(target.to_string().parse(), Ok(target));
             }

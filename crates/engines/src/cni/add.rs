@@ -13,29 +13,34 @@ use weft_linux::container::attach::{Attached as Interface, inspect};
 use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
-use super::answer::Answer;
+use super::add_result::AddResult;
 use super::call::Call;
 use super::config::{Config, Route};
 use super::failure::Failure;
 use super::identity::Identity;
-use super::{ADDRESS_TIMEOUT, addresses, del, engine, host, note};
+use super::{CNI_ADDRESS_TIMEOUT, addresses, del, engine, host, warn};
 use crate::attach::{AttachError, Attachment, InterfaceRequest, addresses_of, obtain};
 
-/// The least MTU of IPv4 and of IPv6. Below it the kernel takes a link's addresses away.
-const MIN_MTU: [u32; 2] = [68, 1280];
+/// The smallest MTU of IPv4 (RFC 791). Below it the kernel removes a link's IPv4 addresses.
+const MIN_MTU_IPV4: u32 = 68;
+/// The smallest MTU of IPv6 (RFC 8200). Below it the kernel removes a link's IPv6 addresses.
+const MIN_MTU_IPV6: u32 = 1280;
 
-/// Puts a container on the network. If that fails, all is as it was before.
-pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Result<Answer, Failure> {
+/// Handles `ADD`: puts a container on the network. A failure leaves nothing behind.
+pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Result<AddResult, Failure> {
     let (ns, path) = namespace(call)?;
-    let asking = async { tokio::try_join!(client.network(), client.addresses(&call.id)) };
-    let (asked, described) = tokio::join!(asking, engine::describe(&call.container));
-    let (default, held) = asked?;
+    let query_router = async { tokio::try_join!(client.network(), client.addresses(&call.id)) };
+    let (router_state, metadata) = tokio::join!(query_router, engine::describe(&call.container));
+    let (default, held) = router_state?;
     if held.is_empty() {
         ensure_name_is_free(&ns, call).await?;
     }
-    let described = described.inspect_err(|error| note(&format!("the container's labels are unknown: {error:#}")));
-    let identity = Identity::new(&config, call, described.ok());
-    set_aside_impossible(&mut config, &default);
+
+    if let Err(error) = &metadata {
+        warn(&format!("the container's labels are unknown: {error:#}"));
+    }
+    let identity = Identity::new(&config, call, metadata.ok());
+    drop_unsupported_settings(&mut config, &default);
     let mac = config.mac.as_deref().or(call.arg("MAC")).map(str::parse);
     let wanted = InterfaceRequest {
         container: &call.id,
@@ -48,6 +53,7 @@ pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Res
         bandwidth: None,
         hairpin: config.services || config.hairpin || !config.ports.is_empty(),
     };
+
     let begun = async {
         let request = request(client, &config, call, identity, &default).await?;
         Ok::<_, Failure>(Attachment::begin(client, wanted, request).await?)
@@ -62,23 +68,29 @@ pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Res
             return Err(failure);
         }
     };
-    let made = make(client, &config, call, &ns, &mut attachment).await;
-    if made.is_err() {
-        attachment.undo().await;
-    }
-    let (interface, routes) = made?;
+
+    let (interface, routes) = match create_interface(client, &config, call, &ns, &mut attachment).await {
+        Ok(created) => created,
+        Err(failure) => {
+            attachment.undo().await;
+            return Err(failure);
+        }
+    };
+
     let attached = attachment.attached;
-    attached.notes.iter().for_each(|text| note(text));
+    for text in &attached.notes {
+        warn(text);
+    }
     let mut dns = config.dns;
-    if let (true, Some(resolver), Some(domain)) =
-        (dns.nameservers.is_empty(), attached.network.dns, &attached.network.domain)
-    {
-        dns.nameservers.push(resolver.into());
-        if dns.search.is_empty() {
-            dns.search.push(domain.clone());
+    if dns.nameservers.is_empty() {
+        if let (Some(resolver), Some(domain)) = (attached.network.dns, &attached.network.domain) {
+            dns.nameservers.push(resolver.into());
+            if dns.search.is_empty() {
+                dns.search.push(domain.clone());
+            }
         }
     }
-    Ok(Answer {
+    Ok(AddResult {
         ifname: call.ifname.clone(),
         netns: path.display().to_string(),
         mac: interface.mac,
@@ -92,49 +104,56 @@ pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Res
 
 fn namespace(call: &Call) -> Result<(NetNs, &Path), Failure> {
     let path = call.netns.as_deref().ok_or_else(|| Failure::variable("CNI_NETNS", "is missing"))?;
-    let ns = NetNs::open(path);
-    let ns = ns.map_err(|error| Failure::variable("CNI_NETNS", format!("{}: {error}", path.display())));
-    Ok((ns?, path))
+    let ns =
+        NetNs::open(path).map_err(|error| Failure::variable("CNI_NETNS", format!("{}: {error}", path.display())))?;
+    Ok((ns, path))
 }
 
-/// Refuses to take over an interface that is there. One that is left of this very attachment is deleted.
+/// Fails if the container already has an interface of the requested name. An interface that is left over from this same
+/// attachment is deleted instead.
 async fn ensure_name_is_free(ns: &NetNs, call: &Call) -> Result<(), Failure> {
-    let is_taken = async || {
-        let links = inspect(ns, &call.ifname).await.map_err(Failure::attaching)?;
-        Ok::<_, Failure>(links.iter().any(|link| link.name == call.ifname))
-    };
-    if is_taken().await? {
+    if is_name_taken(ns, &call.ifname).await? {
         del::remove_interface(&call.id).await.map_err(Failure::attaching)?;
-        if is_taken().await? {
+        if is_name_taken(ns, &call.ifname).await? {
             return Err(Failure::variable("CNI_IFNAME", format!("{} exists in the container already", call.ifname)));
         }
     }
     Ok(())
 }
 
-/// Moves the settings that this network cannot have to those that are not obeyed.
-fn set_aside_impossible(config: &mut Config, network: &Network) {
+async fn is_name_taken(ns: &NetNs, ifname: &str) -> Result<bool, Failure> {
+    let links = inspect(ns, ifname).await.map_err(Failure::attaching)?;
+    Ok(links.iter().any(|link| link.name == ifname))
+}
+
+/// Removes the settings that this network cannot support from the configuration, and lists them as ignored.
+fn drop_unsupported_settings(config: &mut Config, network: &Network) {
     let subnets = config.ranges.iter().flatten().map(|range| range.subnet);
     let has_ipv6 = subnets.chain(network.default_subnets()).any(|subnet| subnet.addr().is_ipv6());
-    let (least, most) = (MIN_MTU[usize::from(has_ipv6)], u32::from(network.mtu));
-    if config.mtu.take_if(|mtu| !(least..=most).contains(mtu)).is_some() {
-        config.not_obeyed.push(format!("mtu (it can be from {least} to {most})"));
+    let min_mtu = if has_ipv6 { MIN_MTU_IPV6 } else { MIN_MTU_IPV4 };
+    let max_mtu = u32::from(network.mtu);
+    if config.mtu.take_if(|mtu| !(min_mtu..=max_mtu).contains(mtu)).is_some() {
+        config.ignored_keys.push(format!("mtu (it can be from {min_mtu} to {max_mtu})"));
     }
+
     if config.network != NetworkKey::Default {
-        let routes = config.routes.len();
-        config.routes.retain(|route| route.gw.is_some());
-        if std::mem::take(&mut config.is_default_gateway) || config.routes.len() < routes {
+        let needs_host = config.is_default_gateway || config.routes.iter().any(|route| route.gw.is_none());
+        if needs_host {
+            config.is_default_gateway = false;
+            config.routes.retain(|route| route.gw.is_some());
             config
-                .not_obeyed
+                .ignored_keys
                 .push("isDefaultGateway and routes without gw (the host is on the default network only)".to_owned());
         }
     }
-    if !config.is_default_gateway && !std::mem::take(&mut config.ports).is_empty() {
-        config.not_obeyed.push("portMappings (they need isDefaultGateway)".to_owned());
+
+    if !config.is_default_gateway && !config.ports.is_empty() {
+        config.ports.clear();
+        config.ignored_keys.push("portMappings (they need isDefaultGateway)".to_owned());
     }
 }
 
-/// What the router is to know of the attachment.
+/// Builds the attach request for the router. This may already claim an address, see [`addresses::choose`].
 async fn request(
     client: &Client,
     config: &Config,
@@ -142,40 +161,43 @@ async fn request(
     identity: Identity,
     default: &Network,
 ) -> Result<Attach, Failure> {
-    CniSettings::new(config.ports.clone(), &config.not_obeyed).check().map_err(Failure::config)?;
-    let specs = timeout(ADDRESS_TIMEOUT, addresses::choose(client, config, call, default)).await;
-    let specs = specs.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
-    let mut request = obtain::request(&specs, default, Some(ADDRESS_TIMEOUT))?;
+    CniSettings::new(config.ports.clone(), &config.ignored_keys).check().map_err(Failure::config)?;
+    let specs = timeout(CNI_ADDRESS_TIMEOUT, addresses::choose(client, config, call, default))
+        .await
+        .map_err(|_| AttachError::NoAddressYet(CNI_ADDRESS_TIMEOUT))??;
+    let mut request = obtain::request(&specs, default, Some(CNI_ADDRESS_TIMEOUT))?;
     request.network = config.network.clone();
     if let Some(domain) = &default.domain {
         request.names = Names::OfEngine(identity.names(Some(domain)));
     }
     request.labels.engine = Some(identity.labels);
     request.ports.clone_from(&config.ports);
-    request.ignored_keys.clone_from(&config.not_obeyed);
+    request.ignored_keys.clone_from(&config.ignored_keys);
     Ok(request)
 }
 
-/// Makes the interface as the configuration says; returns it with its routes.
-async fn make(
+/// Creates and tunes the interface as configured, and returns it with its routes.
+async fn create_interface(
     client: &Client,
     config: &Config,
     call: &Call,
     ns: &NetNs,
     attachment: &mut Attachment<'_>,
 ) -> Result<(Interface, Vec<Route>), Failure> {
-    let routes = timeout(ADDRESS_TIMEOUT, prepare_host(client, config, &attachment.attached)).await;
-    let routes = routes.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
+    let routes = timeout(CNI_ADDRESS_TIMEOUT, prepare_host(client, config, &attachment.attached))
+        .await
+        .map_err(|_| AttachError::NoAddressYet(CNI_ADDRESS_TIMEOUT))??;
     let (plain, tuned): (Vec<_>, Vec<_>) = routes
         .iter()
         .filter_map(|route| Some((route.dst, route.gw?, route.options)))
         .partition(|(.., options)| *options == RouteOptions::default());
-    let interface = attachment.make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect()).await?;
+    let interface = attachment.create_interface(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect()).await?;
     let tuning =
         Tuning { mtu: config.mtu, ingress_rate: config.ingress_rate, egress_rate: config.egress_rate, routes: tuned };
     tune(ns, &call.ifname, &interface.host_ifname, tuning).await.map_err(Failure::attaching)?;
+
     if !config.ports.is_empty() {
-        // The ports have become part of its rules.
+        // The router's record has the published ports by now, and this call waits until their rules are in place.
         host::become_gateway(client, config, &attachment.attached.addresses).await?;
     }
     attachment.confirm(None).await?;
@@ -192,28 +214,35 @@ async fn prepare_host(client: &Client, config: &Config, attached: &Attached) -> 
     if routes.iter().all(|route| route.gw.is_some()) {
         return Ok(routes);
     }
-    let known = |own: &Cidr| attached.network.gateways.iter().copied().find(|host| own.contains(host.addr()));
-    let known: Option<Vec<Cidr>> = addresses.iter().map(known).collect();
-    let hosts = match known.filter(|_| config.ip_masq && config.is_default_gateway) {
-        Some(hosts) => hosts,
-        None => host::become_gateway(client, config, addresses).await?,
+
+    let existing_gateways: Option<Vec<Cidr>> = addresses
+        .iter()
+        .map(|own| attached.network.gateways.iter().copied().find(|host| own.contains(host.addr())))
+        .collect();
+    let hosts = match existing_gateways {
+        Some(hosts) if config.ip_masq && config.is_default_gateway => hosts,
+        Some(_) | None => host::become_gateway(client, config, addresses).await?,
     };
+
     for Route { dst, gw, .. } in routes.iter_mut().filter(|route| route.gw.is_none()) {
         *gw = hosts.iter().map(|host| host.addr()).find(|host| host.is_ipv4() == dst.addr().is_ipv4());
         match gw {
             Some(gateway) => host::enable_forwarding(*gateway),
-            None => note(&format!("there is no route to {dst}: the container has no address of that family")),
+            None => warn(&format!("there is no route to {dst}: the container has no address of that family")),
         }
     }
     routes.retain(|route| route.gw.is_some());
     Ok(routes)
 }
 
-/// The routes that the configuration names, and a default one for each family that the container has, if the host is to
-/// be its gateway.
+/// Returns the configured routes and, if the host is to be the default gateway, a default route for each address family
+/// of the container.
 fn wanted_routes(config: &Config, addresses: &[Cidr]) -> Vec<Route> {
     let mut wanted = config.routes.clone();
-    for own in addresses.iter().filter(|_| config.is_default_gateway) {
+    if !config.is_default_gateway {
+        return wanted;
+    }
+    for own in addresses {
         let dst = match own.addr() {
             IpAddr::V4(_) => Cidr::of(Ipv4Addr::UNSPECIFIED.into(), 0),
             IpAddr::V6(_) => Cidr::of(Ipv6Addr::UNSPECIFIED.into(), 0),
@@ -225,20 +254,22 @@ fn wanted_routes(config: &Config, addresses: &[Cidr]) -> Vec<Route> {
     wanted
 }
 
-/// Whether the interface is there, with the addresses that the container holds and no others.
+/// Handles `CHECK`: verifies that the interface exists and has exactly the addresses that the container holds.
 pub(super) async fn check(client: &Client, call: &Call) -> Result<(), Failure> {
     let (ns, _) = namespace(call)?;
-    let (ifname, links) = (&call.ifname, inspect(&ns, &call.ifname).await);
-    let mut links = links.map_err(Failure::attaching)?.into_iter();
+    let ifname = &call.ifname;
+    let links = inspect(&ns, ifname).await.map_err(Failure::attaching)?;
     let link = links
+        .into_iter()
         .find(|link| link.name == *ifname)
         .ok_or_else(|| Failure::changed(format!("the interface {ifname} is gone")))?;
-    let has: Vec<Cidr> = addresses_of(&link).collect();
+
+    let present: Vec<Cidr> = addresses_of(&link).collect();
     let held = client.addresses(&call.id).await?;
-    if let Some(lost) = held.iter().find(|cidr| !has.contains(cidr)) {
+    if let Some(lost) = held.iter().find(|cidr| !present.contains(cidr)) {
         return Err(Failure::changed(format!("{ifname} has lost its address {lost}")));
     }
-    match has.iter().find(|cidr| !held.contains(cidr)) {
+    match present.iter().find(|cidr| !held.contains(cidr)) {
         Some(foreign) => Err(Failure::changed(format!("{foreign} is not the container's any more"))),
         None if held.is_empty() => Err(Failure::changed("the container holds no address")),
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! Which addresses an attachment gets: those that are named for it, or else one of each set of ranges.
+//! Chooses the addresses of a CNI attachment: those that the engine requests, or else one from each set of ranges.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,7 +13,7 @@ use super::failure::Failure;
 use crate::AddressSpec;
 use crate::attach::make_ranges;
 
-/// What to ask the router for. An address of a partial range is held already when this returns.
+/// Returns the addresses to ask the router for. An address from a partial range is already claimed when this returns.
 pub(super) async fn choose(
     client: &Client,
     config: &Config,
@@ -22,7 +22,7 @@ pub(super) async fn choose(
 ) -> Result<Vec<AddressSpec>, Failure> {
     let subnets: Vec<_> = subnets(config).map(AddressSpec::Subnet).collect();
     make_ranges(client, &subnets).await?;
-    let mut specs = named(config, call, network)?;
+    let mut specs = requested(config, call, network)?;
     if specs.is_empty() {
         for set in &config.ranges {
             specs.push(match whole_subnet(set) {
@@ -34,7 +34,7 @@ pub(super) async fn choose(
     Ok(specs)
 }
 
-/// The subnet that a set of ranges amounts to, if it is a whole one.
+/// Returns the subnet if the set of ranges is exactly one whole subnet.
 pub(super) fn whole_subnet(set: &[Range]) -> Option<Cidr> {
     match set {
         [Range { subnet, start: None, end: None }] => Some(*subnet),
@@ -46,8 +46,9 @@ fn subnets(config: &Config) -> impl Iterator<Item = Cidr> {
     config.ranges.iter().flatten().map(|range| range.subnet)
 }
 
-/// The addresses that are named for this container. One without a prefix gets that of the subnet that it is in.
-fn named(config: &Config, call: &Call, network: &Network) -> Result<Vec<AddressSpec>, Failure> {
+/// Returns the fixed addresses that the engine requests for this container. An address without a prefix length gets
+/// that of the subnet that contains it.
+fn requested(config: &Config, call: &Call, network: &Network) -> Result<Vec<AddressSpec>, Failure> {
     let lists = config.ips.iter().map(String::as_str).chain(call.arg("IP"));
     let mut specs = Vec::new();
     for text in lists.flat_map(|ips| ips.split(',')).filter(|ip| !ip.is_empty()) {
@@ -67,7 +68,8 @@ fn named(config: &Config, call: &Call, network: &Network) -> Result<Vec<AddressS
     Ok(specs)
 }
 
-/// Claims an address of the first of these ranges that has one. The allocator knows only whole subnets.
+/// Claims a free address from the first of these ranges that has one. It tries one address after another, because the
+/// allocator knows only whole subnets.
 async fn claim_any(client: &Client, id: &ContainerId, set: &[Range]) -> Result<Cidr, Failure> {
     let records = client.endpoints().await?;
     let mut own = records.get(id).into_iter().flat_map(|endpoint| &endpoint.addresses);
@@ -76,10 +78,11 @@ async fn claim_any(client: &Client, id: &ContainerId, set: &[Range]) -> Result<C
     }
     let held = records.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
     let taken: BTreeSet<IpAddr> = held.map(|cidr| cidr.addr()).collect();
-    // Each host begins at a place of its own, so that few claims are refused and its addresses stay together.
-    let mut place = DefaultHasher::new();
-    records.peer.hash(&mut place);
-    let all = set.iter().flat_map(|range| candidates(*range, place.finish()));
+    // Each host starts at its own offset, so that few claims are refused and its addresses stay together.
+    let mut hasher = DefaultHasher::new();
+    records.peer.hash(&mut hasher);
+    let offset = hasher.finish();
+    let all = set.iter().flat_map(|range| candidates(*range, offset));
     for cidr in all.filter(|cidr| !taken.contains(&cidr.addr())) {
         match client.claim(id, cidr).await {
             Err(CallError::Refused { status: 409, .. }) => {}
@@ -89,17 +92,13 @@ async fn claim_any(client: &Client, id: &ContainerId, set: &[Range]) -> Result<C
     Err(Failure::later("all addresses from rangeStart to rangeEnd are taken: widen the range, or remove containers"))
 }
 
-/// All addresses of a range that a container can have, round from some place in it.
-fn candidates(Range { subnet, start, end }: Range, place: u64) -> impl Iterator<Item = Cidr> {
-    let number = |addr| match addr {
-        IpAddr::V4(addr) => u128::from(addr.to_bits()),
-        IpAddr::V6(addr) => addr.to_bits(),
-    };
-    let base = number(subnet.subnet().addr());
-    let first = start.map_or(0, number).max(base.saturating_add(1));
-    let last = end.map_or(u128::MAX, number).min(base.saturating_add(subnet.size().saturating_sub(2)));
+/// Returns all addresses of a range that a container can have, starting at `offset` and wrapping around.
+fn candidates(Range { subnet, start, end }: Range, offset: u64) -> impl Iterator<Item = Cidr> {
+    let base = to_bits(subnet.subnet().addr());
+    let first = start.map_or(0, to_bits).max(base.saturating_add(1));
+    let last = end.map_or(u128::MAX, to_bits).min(base.saturating_add(subnet.size().saturating_sub(2)));
     let count = last.saturating_add(1).saturating_sub(first);
-    let middle = first + u128::from(place).checked_rem(count).unwrap_or(0);
+    let middle = first + u128::from(offset).checked_rem(count).unwrap_or(0);
     (middle..=last).chain(first..middle).map(move |n| {
         let addr = match subnet.addr() {
             IpAddr::V4(_) => Ipv4Addr::from_bits(n as u32).into(),
@@ -107,6 +106,13 @@ fn candidates(Range { subnet, start, end }: Range, place: u64) -> impl Iterator<
         };
         Cidr::of(addr, subnet.prefix())
     })
+}
+
+fn to_bits(addr: IpAddr) -> u128 {
+    match addr {
+        IpAddr::V4(addr) => u128::from(addr.to_bits()),
+        IpAddr::V6(addr) => addr.to_bits(),
+    }
 }
 
 #[cfg(test)]
@@ -118,8 +124,8 @@ mod tests {
     use crate::testing::{cidr, default_network};
 
     #[test]
-    fn addresses_are_taken_from_wherever_an_engine_names_them() {
-        let named = |more, args| named(&config(more).unwrap(), &Call::with_args(args), &default_network());
+    fn fixed_addresses_are_read_from_cni_args_runtime_config_and_args() {
+        let requested = |more, args| requested(&config(more).unwrap(), &Call::with_args(args), &default_network());
         for (more, args, expected) in [
             (json!({}), "IP=10.32.0.9", "10.32.0.9/16"),
             (json!({ "runtimeConfig": { "ips": ["10.32.0.9/24"] } }), "", "10.32.0.9/24"),
@@ -127,14 +133,14 @@ mod tests {
             (json!({ "ipam": { "subnet": "10.50.0.0/24" } }), "IP=10.50.0.7", "10.50.0.7/24"),
             (json!({ "runtimeConfig": { "ips": ["10.32.0.9"] } }), "IP=10.32.0.9", "10.32.0.9/16"),
         ] {
-            assert_eq!(named(more, args).unwrap(), [AddressSpec::Exact(cidr(expected))]);
+            assert_eq!(requested(more, args).unwrap(), [AddressSpec::Exact(cidr(expected))]);
         }
-        assert_eq!(named(json!({}), "").unwrap(), []);
-        assert!(named(json!({}), "IP=192.0.2.1").is_err());
+        assert_eq!(requested(json!({}), "").unwrap(), []);
+        assert!(requested(json!({}), "IP=192.0.2.1").is_err());
     }
 
     #[test]
-    fn a_range_is_gone_through_once_without_the_ends_of_its_subnet() {
+    fn candidates_cover_a_range_once_without_network_and_broadcast_address() {
         let last_bytes = |start: Option<u8>, end: Option<u8>| {
             let addr = |last| IpAddr::from([10, 50, 0, last]);
             let range = Range { subnet: cidr("10.50.0.0/29"), start: start.map(addr), end: end.map(addr) };

@@ -1,4 +1,4 @@
-//! Input from the container engine in the environment: which container is meant.
+//! The environment variables of a CNI call, which identify the container.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -9,7 +9,7 @@ use weft_api::cni::PREFIX;
 
 use super::failure::Failure;
 
-/// The container in question.
+/// The container and the interface that a CNI call is about.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     /// The attachment's id.
@@ -17,27 +17,28 @@ pub(super) struct Call {
     /// The engine's id of the container.
     pub(super) container: String,
     pub(super) ifname: String,
-    /// Where its network namespace is; none once it has ended.
+    /// The path of the container's network namespace; `None` once the container has stopped.
     pub(super) netns: Option<PathBuf>,
     /// `CNI_ARGS`, by name.
     pub(super) args: BTreeMap<String, String>,
 }
 
 impl Call {
-    /// The call for the network that the engine calls so.
-    pub(super) fn of_environment(network: &str) -> Result<Self, Failure> {
-        let (container, ifname) = (variable("CNI_CONTAINERID")?, variable("CNI_IFNAME")?);
+    /// Reads the call from the environment. `network` is the engine's name for the network.
+    pub(super) fn from_environment(network: &str) -> Result<Self, Failure> {
+        let container = variable("CNI_CONTAINERID")?;
+        let ifname = variable("CNI_IFNAME")?;
         let netns = env::var_os("CNI_NETNS").filter(|path| !path.is_empty());
         Ok(Self {
             id: attachment_id(network, &container, &ifname)?,
             container,
             ifname,
             netns: netns.map(PathBuf::from),
-            args: arguments(&env::var("CNI_ARGS").unwrap_or_default()),
+            args: parse_args(&env::var("CNI_ARGS").unwrap_or_default()),
         })
     }
 
-    /// One of `CNI_ARGS`, unless it is empty.
+    /// Returns a value from `CNI_ARGS`, unless it is missing or empty.
     pub(super) fn arg(&self, name: &str) -> Option<&str> {
         self.args.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
@@ -49,12 +50,12 @@ impl Call {
             container: "c1".to_owned(),
             ifname: "eth0".to_owned(),
             netns: None,
-            args: arguments(args),
+            args: parse_args(args),
         }
     }
 }
 
-/// The id that an attachment's addresses are filed under.
+/// Returns the id under which the router records an attachment: a prefix and `NETWORK:CONTAINER:IFNAME`.
 pub(super) fn attachment_id(network: &str, container: &str, ifname: &str) -> Result<ContainerId, Failure> {
     if let Err(error) = ContainerId::new(format!("{PREFIX}{network}")) {
         return Err(Failure::config(format!(
@@ -72,8 +73,8 @@ pub(super) fn variable(name: &'static str) -> Result<String, Failure> {
     env::var(name).ok().filter(|value| !value.is_empty()).ok_or_else(|| Failure::variable(name, "is missing"))
 }
 
-/// `IgnoreUnknown=1;K8S_POD_NAME=web`
-fn arguments(text: &str) -> BTreeMap<String, String> {
+/// Parses the value of `CNI_ARGS`, such as `IgnoreUnknown=1;K8S_POD_NAME=web`.
+fn parse_args(text: &str) -> BTreeMap<String, String> {
     text.split(';')
         .filter_map(|pair| pair.split_once('='))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_part_of_an_id_that_is_at_fault_is_named() {
+    fn an_invalid_attachment_id_is_blamed_on_network_container_or_interface() {
         for (network, container, ifname, blamed) in [
             ("my net", "c1", "eth0", "the network's name"),
             ("weft", "c 1", "eth0", "CNI_CONTAINERID"),

@@ -10,19 +10,20 @@ use std::process::Command;
 use serde_json::Value;
 use weft_linux::system::files;
 
-use super::engine::ask;
+use super::engine::read_output;
 use super::setup::{CONF, STATUS_VERSION, VERSIONS_KEY, restore_on_node};
 use super::{NAME, portmap};
 
-/// Watches the plugins of a node's network.
+/// A watcher of the plugin list in a Kubernetes node's CNI configuration.
 #[derive(Debug, Default)]
 pub struct Chain {
-    /// The list as it was when its plugins were last asked.
+    /// The content of the configuration file when its plugins were last checked.
     checked: Vec<u8>,
 }
 
 impl Chain {
-    /// If the list has changed, adapts its versions to its plugins. Returns the plugin for whose sake 1.1 was withdrawn.
+    /// Adapts the CNI versions that the plugin list offers to its plugins, if the list has changed. Returns the plugin
+    /// whose age caused version 1.1 to be withdrawn.
     ///
     /// # Errors
     /// The list cannot be written.
@@ -41,8 +42,8 @@ impl Chain {
         }
         let plugins = list.get("plugins").and_then(Value::as_array).into_iter().flatten();
         for plugin in plugins.filter_map(|plugin| plugin["type"].as_str()) {
-            if ![NAME, portmap::NAME].contains(&plugin) && !knows_status(&bin.join(plugin)).await {
-                // Whoever has changed the list meanwhile is heard at the next call.
+            if ![NAME, portmap::NAME].contains(&plugin) && !supports_status(&bin.join(plugin)).await {
+                // If somebody has changed the list meanwhile, the next call handles the new content.
                 if files::read(&path, files::MAX_SETTINGS)? != text {
                     return Ok(None);
                 }
@@ -54,11 +55,11 @@ impl Chain {
     }
 }
 
-/// Whether a plugin says that it speaks CNI 1.1. One that cannot be run from here counts as older.
-async fn knows_status(program: &Path) -> bool {
-    let answer = ask(Command::new(program).env("CNI_COMMAND", "VERSION"), "").await.unwrap_or_default();
-    let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
-    answer["supportedVersions"].as_array().is_some_and(|versions| versions.contains(&STATUS_VERSION.into()))
+/// Returns whether a plugin reports support for CNI 1.1. A plugin that cannot be run from here is treated as older.
+async fn supports_status(program: &Path) -> bool {
+    let output = read_output(Command::new(program).env("CNI_COMMAND", "VERSION"), "").await.unwrap_or_default();
+    let output: Value = serde_json::from_str(&output).unwrap_or_default();
+    output["supportedVersions"].as_array().is_some_and(|versions| versions.contains(&STATUS_VERSION.into()))
 }
 
 #[cfg(test)]

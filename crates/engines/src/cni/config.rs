@@ -1,7 +1,7 @@
 //! Input from the container engine on standard input: the network's configuration.
 //!
-//! Each key is taken out of the JSON as it is read. What is left over, being unknown or of another form, is not obeyed
-//! and is named as such.
+//! Each key is removed from the JSON as it is read. The keys that are left over, being unknown or of the wrong type,
+//! are ignored and reported to the user.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -27,40 +27,42 @@ pub(super) const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1
 #[derive(Debug, Clone)]
 pub(super) struct Config {
     pub(super) cni_version: String,
-    /// What the engine calls the network.
+    /// The engine's name for the network.
     pub(super) name: String,
-    /// What weft calls it.
+    /// The weft network that containers are attached to.
     pub(super) network: NetworkKey,
     /// The router's control socket.
     pub(super) socket: PathBuf,
-    /// Whether the host is the containers' default gateway.
+    /// True if the host is the containers' default gateway.
     pub(super) is_default_gateway: bool,
-    /// Whether traffic leaving through the host is masqueraded.
+    /// True if traffic that leaves through the host is masqueraded.
     pub(super) ip_masq: bool,
-    /// Whether containers reach each other at addresses of services, which the host translates.
+    /// True on a Kubernetes node, where containers reach each other at service addresses that the host translates.
     pub(super) services: bool,
-    /// Whether frames that a container sends may come back to it.
+    /// True if the bridge may send a container's frames back to that container (hairpin mode).
     pub(super) hairpin: bool,
     pub(super) mtu: Option<u32>,
     pub(super) dns: Dns,
-    /// The labels of all containers, with their namespace.
+    /// The labels that every container on the network gets, including the label of their namespace.
     pub(super) labels: BTreeMap<String, String>,
-    /// A container gets one address of each set; without any, of each default subnet.
+    /// The sets of address ranges. A container gets one address from each set or, without any, from each default
+    /// subnet.
     pub(super) ranges: Vec<Vec<Range>>,
     /// The routes beside the default one.
     pub(super) routes: Vec<Route>,
-    /// The addresses that are named for this container.
+    /// The fixed addresses that the engine requests for this container.
     pub(super) ips: Vec<String>,
     pub(super) mac: Option<String>,
     pub(super) aliases: Vec<String>,
     pub(super) ports: Vec<PortMapping>,
-    /// Limits in bits per second.
+    /// The limit on traffic to the container, in bits per second.
     pub(super) ingress_rate: Option<u64>,
+    /// The limit on traffic from the container, in bits per second.
     pub(super) egress_rate: Option<u64>,
-    /// What plugins before this one made.
+    /// The result of the earlier plugins in the chain.
     pub(super) prev_result: Option<Value>,
-    /// The keys that are left over.
-    pub(super) not_obeyed: Vec<String>,
+    /// The configuration keys that weft ignores, for reporting to the user.
+    pub(super) ignored_keys: Vec<String>,
 }
 
 /// A subnet to take addresses from, or a part of it.
@@ -79,7 +81,7 @@ pub(super) struct Route {
     pub(super) options: RouteOptions,
 }
 
-/// What the engine is to write into the container's `resolv.conf`.
+/// The DNS settings that the engine is to write into the container's `resolv.conf`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Dns {
@@ -100,7 +102,7 @@ struct Label {
     value: String,
 }
 
-/// The limits of a container. Kubernetes asks for bursts without a limit, so they are left to weft.
+/// The bandwidth limits of a container. Kubernetes asks for unlimited bursts, so weft chooses the burst size itself.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Bandwidth {
@@ -113,7 +115,7 @@ struct Bandwidth {
 /// A published port. containerd begins its keys with capitals; `range` is podman's.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Published {
+struct PublishedPort {
     #[serde(alias = "HostPort")]
     host_port: u16,
     #[serde(alias = "ContainerPort")]
@@ -131,22 +133,22 @@ impl Config {
         let Value::Object(all) = json else {
             return Err(Failure::config("the network's configuration is no JSON object"));
         };
-        let mut keys = Keys { path: String::new(), left: all };
-        let cni_version: String = keys.demand("cniVersion")?.unwrap_or_default();
+        let mut keys = UnreadKeys { path: String::new(), left: all };
+        let cni_version: String = keys.take_strict("cniVersion")?.unwrap_or_default();
         if !VERSIONS.contains(&cni_version.as_str()) {
             return Err(Failure::version(&cni_version));
         }
-        let network = keys.demand::<String>("network")?.map(|name| NetworkKey::typed(&name));
+        let network = keys.take_strict::<String>("network")?.map(|name| NetworkKey::typed(&name));
         let mut labels: BTreeMap<String, String> = keys.take("labels").unwrap_or_default();
         labels.extend(keys.take("namespace").map(|name| (NAMESPACE_LABEL.to_owned(), name)));
         let mut config = Self {
             cni_version,
-            name: keys.demand("name")?.ok_or_else(|| Failure::config("the network has no `name`"))?,
+            name: keys.take_strict("name")?.ok_or_else(|| Failure::config("the network has no `name`"))?,
             network: network.transpose().map_err(Failure::config)?.unwrap_or(NetworkKey::Default),
             socket,
-            is_default_gateway: keys.demand("isDefaultGateway")?.unwrap_or_default(),
-            ip_masq: keys.demand("ipMasq")?.unwrap_or_default(),
-            services: keys.demand("services")?.unwrap_or_default(),
+            is_default_gateway: keys.take_strict("isDefaultGateway")?.unwrap_or_default(),
+            ip_masq: keys.take_strict("ipMasq")?.unwrap_or_default(),
+            services: keys.take_strict("services")?.unwrap_or_default(),
             hairpin: keys.take("hairpinMode").unwrap_or_default(),
             mtu: keys.take("mtu").filter(|mtu| *mtu != 0),
             dns: keys.take("dns").unwrap_or_default(),
@@ -160,8 +162,9 @@ impl Config {
             ingress_rate: None,
             egress_rate: None,
             prev_result: keys.take("prevResult"),
-            not_obeyed: Vec::new(),
+            ignored_keys: Vec::new(),
         };
+
         config.read_ipam(keys.object("ipam"))?;
         config.read_container(keys.object("runtimeConfig"))?;
         // The other arguments are meant for other plugins.
@@ -172,32 +175,35 @@ impl Config {
         if config.is_default_gateway {
             keys.left.remove("isGateway");
         }
-        config.not_obeyed.extend(keys.left_over());
+        config.ignored_keys.extend(keys.left_over());
         Ok(config)
     }
 
-    fn read_ipam(&mut self, mut ipam: Keys) -> Result<(), Failure> {
-        let kind: String = ipam.demand("type")?.unwrap_or_default();
+    fn read_ipam(&mut self, mut ipam: UnreadKeys) -> Result<(), Failure> {
+        let kind: String = ipam.take_strict("type")?.unwrap_or_default();
         if !matches!(kind.as_str(), "" | "weft" | super::NAME) {
             return Err(Failure::config("weft gives out addresses itself: leave `ipam.type` out"));
         }
         self.ranges.extend(ipam.range()?.map(|range| vec![range]));
-        let subnets: Vec<Cidr> = ipam.demand("subnets")?.unwrap_or_default();
+        let subnets: Vec<Cidr> = ipam.take_strict("subnets")?.unwrap_or_default();
         self.ranges.extend(subnets.into_iter().map(|subnet| vec![Range { subnet, start: None, end: None }]));
         for set in ipam.take::<Vec<Vec<_>>>("ranges").unwrap_or_default() {
             let mut ranges = Vec::new();
             for left in set {
-                let mut keys = Keys { path: "ipam.ranges.".to_owned(), left };
+                let mut keys = UnreadKeys { path: "ipam.ranges.".to_owned(), left };
                 ranges.extend(keys.range()?);
-                self.not_obeyed.extend(keys.left_over());
+                self.ignored_keys.extend(keys.left_over());
             }
-            self.ranges.extend(Some(ranges).filter(|ranges| !ranges.is_empty()));
+            if !ranges.is_empty() {
+                self.ranges.push(ranges);
+            }
         }
-        for left in ipam.demand::<Vec<_>>("routes")?.unwrap_or_default() {
-            let mut keys = Keys { path: "ipam.routes.".to_owned(), left };
+
+        for left in ipam.take_strict::<Vec<_>>("routes")?.unwrap_or_default() {
+            let mut keys = UnreadKeys { path: "ipam.routes.".to_owned(), left };
             self.routes.push(Route {
-                dst: keys.demand("dst")?.ok_or_else(|| Failure::config("a route has no `dst`"))?,
-                gw: keys.demand("gw")?,
+                dst: keys.take_strict("dst")?.ok_or_else(|| Failure::config("a route has no `dst`"))?,
+                gw: keys.take_strict("gw")?,
                 options: RouteOptions {
                     priority: keys.take("priority"),
                     table: keys.take("table"),
@@ -205,16 +211,16 @@ impl Config {
                     advmss: keys.take("advmss"),
                 },
             });
-            self.not_obeyed.extend(keys.left_over());
+            self.ignored_keys.extend(keys.left_over());
         }
-        self.not_obeyed.extend(ipam.left_over());
+        self.ignored_keys.extend(ipam.left_over());
         Ok(())
     }
 
-    /// Reads what is wanted for this container.
-    fn read_container(&mut self, mut keys: Keys) -> Result<(), Failure> {
-        self.ips.extend(keys.demand::<Vec<_>>("ips")?.unwrap_or_default());
-        self.mac = self.mac.take().or(keys.demand("mac")?);
+    /// Reads the settings for this one container from `runtimeConfig` or `args.cni`.
+    fn read_container(&mut self, mut keys: UnreadKeys) -> Result<(), Failure> {
+        self.ips.extend(keys.take_strict::<Vec<_>>("ips")?.unwrap_or_default());
+        self.mac = self.mac.take().or(keys.take_strict("mac")?);
         // The conventions have a list; podman and CRI-O send one for each network.
         let by_network = keys.take::<BTreeMap<String, Vec<String>>>("aliases");
         let aliases = by_network.and_then(|mut all| all.remove(&self.name));
@@ -223,19 +229,21 @@ impl Config {
             self.labels.entry(key).or_insert(value);
         }
         if let Some(Bandwidth { ingress_rate, egress_rate }) = keys.take("bandwidth") {
-            [self.ingress_rate, self.egress_rate] = [ingress_rate, egress_rate].map(|rate| (rate > 0).then_some(rate));
+            self.ingress_rate = (ingress_rate > 0).then_some(ingress_rate);
+            self.egress_rate = (egress_rate > 0).then_some(egress_rate);
         }
+
         // Kubernetes lists the ports that are not published too.
-        let ports = keys.take::<Vec<Published>>("portMappings").unwrap_or_default();
+        let ports = keys.take::<Vec<PublishedPort>>("portMappings").unwrap_or_default();
         for port in ports.into_iter().filter(|port| port.host_port != 0) {
-            let host_addr = Some(&port.host_ip).filter(|addr| !addr.is_empty());
-            let host_addr = host_addr.map(|addr| addr.parse()).transpose().map_err(Failure::config)?;
+            let host_addr =
+                if port.host_ip.is_empty() { None } else { Some(port.host_ip.parse().map_err(Failure::config)?) };
             for name in port.protocol.to_ascii_lowercase().split(',') {
                 let protocol = match name {
                     "" | "tcp" => Protocol::Tcp,
                     "udp" => Protocol::Udp,
                     _ => {
-                        self.not_obeyed.push(format!("the published port {}/{name}", port.host_port));
+                        self.ignored_keys.push(format!("the published port {}/{name}", port.host_port));
                         continue;
                     }
                 };
@@ -248,35 +256,43 @@ impl Config {
                 });
             }
         }
-        self.not_obeyed.extend(keys.left_over());
+        self.ignored_keys.extend(keys.left_over());
         Ok(())
     }
 }
 
-/// The router's control socket, also of a configuration that is wrong otherwise.
+/// Returns the path of the router's control socket, even if the rest of the configuration is invalid.
 pub(super) fn socket(config: &Value) -> PathBuf {
-    let variable = || env::var_os("WEFT_SOCKET").filter(|socket| !socket.is_empty());
-    let named = config["socket"].as_str().map(Into::into).or_else(variable);
-    named.map_or_else(|| routes::DEFAULT_SOCKET.into(), PathBuf::from)
+    if let Some(socket) = config["socket"].as_str() {
+        return socket.into();
+    }
+    match env::var_os("WEFT_SOCKET") {
+        Some(socket) if !socket.is_empty() => socket.into(),
+        Some(_) | None => routes::DEFAULT_SOCKET.into(),
+    }
 }
 
 /// The keys of a JSON object that have not been read yet.
-struct Keys {
-    /// What messages put before them.
+struct UnreadKeys {
+    /// The object's path in the configuration, such as `ipam.`, which messages put before a key.
     path: String,
     left: Map<String, Value>,
 }
 
-impl Keys {
-    /// Takes a key out; one of another form is left over.
+impl UnreadKeys {
+    /// Removes a key and returns its value. A value of the wrong type stays, to be reported as ignored.
     fn take<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
-        self.demand(key).ok().flatten()
+        self.take_strict(key).ok().flatten()
     }
 
-    /// Takes a key out; one of another form is an error.
-    fn demand<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, Failure> {
-        let read = self.left.get(key).map(Option::<T>::deserialize).transpose();
-        let read = read.map_err(|error| Failure::config(format!("{}{key}: {error}", self.path)))?;
+    /// Removes a key and returns its value. A value of the wrong type is an error.
+    fn take_strict<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, Failure> {
+        let read = self
+            .left
+            .get(key)
+            .map(Option::<T>::deserialize)
+            .transpose()
+            .map_err(|error| Failure::config(format!("{}{key}: {error}", self.path)))?;
         self.left.remove(key);
         Ok(read.flatten())
     }
@@ -286,26 +302,30 @@ impl Keys {
     }
 
     fn range(&mut self) -> Result<Option<Range>, Failure> {
-        let Some(subnet) = self.demand::<Cidr>("subnet")? else {
+        let Some(subnet) = self.take_strict::<Cidr>("subnet")? else {
             return Ok(None);
         };
-        let (start, end) = (self.take("rangeStart"), self.take("rangeEnd"));
+        let start = self.take("rangeStart");
+        let end = self.take("rangeEnd");
         match [start, end].into_iter().flatten().find(|addr| !subnet.contains(*addr)) {
             Some(addr) => Err(Failure::config(format!("the range's end {addr} is not in its subnet {subnet}"))),
             None => Ok(Some(Range { subnet, start, end })),
         }
     }
 
-    /// Those that ask for something.
+    /// Returns the paths of the unread keys, except those whose value is null, false or empty.
     fn left_over(self) -> impl Iterator<Item = String> {
-        let asks = |(_, value): &(String, Value)| match value {
-            Value::Null | Value::Bool(false) => false,
-            Value::String(text) => !text.is_empty(),
-            Value::Array(list) => !list.is_empty(),
-            Value::Object(keys) => !keys.is_empty(),
-            Value::Bool(true) | Value::Number(_) => true,
-        };
-        self.left.into_iter().filter(asks).map(move |(key, _)| format!("{}{key}", self.path))
+        self.left.into_iter().filter(|(_, value)| is_set(value)).map(move |(key, _)| format!("{}{key}", self.path))
+    }
+}
+
+fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => false,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(list) => !list.is_empty(),
+        Value::Object(keys) => !keys.is_empty(),
+        Value::Bool(true) | Value::Number(_) => true,
     }
 }
 
@@ -315,7 +335,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A configuration with these further keys.
+    /// Parses a minimal configuration with these additional keys.
     pub(in crate::cni) fn config(mut more: Value) -> Result<Config, Failure> {
         let all = json!({ "cniVersion": "1.0.0", "name": "weft", "type": "weft-cni" });
         more.as_object_mut().unwrap().extend(all.as_object().unwrap().clone());
@@ -323,7 +343,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_cannot_be_done_is_refused() {
+    fn unsupported_versions_foreign_ipam_and_invalid_values_are_refused() {
         assert!(Config::parse(json!({})).is_err());
         assert!(Config::parse(json!({ "cniVersion": "0.1.0", "name": "weft" })).is_err());
         for wrong in [
@@ -336,7 +356,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn keys_that_are_unknown_or_of_another_form_are_named() {
+    fn unknown_and_mistyped_keys_are_listed_as_ignored() {
         let read = config(json!({
             "netwrok": "blue", "mtu": "1300", "promiscMode": false, "isGateway": true, "isDefaultGateway": true,
             "hairpinMode": true, "args": { "other": 1 }, "runtimeConfig": { "cgroupPath": "/a" },
@@ -345,8 +365,8 @@ pub(super) mod tests {
                 "routes": [{ "dst": "10.9.0.0/16", "scope": 253, "table": 7 }],
                 "rangeStart": "10.50.0.9",
             },
-        }));
-        let read = read.unwrap();
+        }))
+        .unwrap();
         let named = [
             "ipam.ranges.gateway",
             "ipam.routes.scope",
@@ -355,7 +375,7 @@ pub(super) mod tests {
             "mtu",
             "netwrok",
         ];
-        assert_eq!(read.not_obeyed, named);
+        assert_eq!(read.ignored_keys, named);
         assert!(read.hairpin && read.routes[0].options.table == Some(7));
     }
 
@@ -371,7 +391,7 @@ pub(super) mod tests {
             let read = config(json!({ "runtimeConfig": { "aliases": aliases, "portMappings": [port] } })).unwrap();
             assert_eq!(read.aliases, ["db"]);
             assert_eq!(read.ports[0].to_string(), "udp//8053/53/1");
-            assert!(read.not_obeyed.is_empty());
+            assert!(read.ignored_keys.is_empty());
         }
     }
 }

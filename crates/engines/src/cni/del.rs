@@ -11,37 +11,44 @@ use weft_linux::{Netlink, NetlinkError};
 
 use super::call::attachment_id;
 use super::failure::Failure;
-use super::note;
+use super::warn;
 
 /// Removes an attachment, or what remains of it.
 pub(super) async fn del(client: &Client, id: &ContainerId) {
     if let Err(error) = remove_interface(id).await {
-        return note(&format!("{id} keeps its interface: {error}"));
+        warn(&format!("{id} keeps its interface: {error}"));
+        return;
     }
     let freed = client.detach(id, &Detach::All).await;
     if let Some(error) = freed.err().filter(|error| !error.is_absence()) {
-        note(&format!("{id} keeps its addresses for now: {error}"));
+        warn(&format!("{id} keeps its addresses for now: {error}"));
     }
 }
 
-/// Removes the attachments to a network that the engine no longer lists. Go writes an empty list as `null`.
-pub(super) async fn collect(client: &Client, network: &str, config: &Value) -> Result<(), Failure> {
+/// Handles `GC`: removes the attachments to a network that the engine no longer lists. Go writes an empty list as
+/// `null`.
+pub(super) async fn collect_garbage(client: &Client, network: &str, config: &Value) -> Result<(), Failure> {
     let Some(listed) = config.get("cni.dev/valid-attachments").filter(|list| list.is_array() || list.is_null()) else {
         return Ok(());
     };
-    let id = |one: &Value| attachment_id(network, one["containerID"].as_str()?, one["ifname"].as_str()?).ok();
-    let valid: Option<Vec<ContainerId>> = listed.as_array().into_iter().flatten().map(id).collect();
-    let valid = valid.ok_or_else(|| Failure::config("an attachment has no `containerID` or `ifname`"))?;
-    let ours = format!("{PREFIX}{network}:");
+    let valid = listed
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|entry| attachment_id(network, entry["containerID"].as_str()?, entry["ifname"].as_str()?).ok())
+        .collect::<Option<Vec<ContainerId>>>()
+        .ok_or_else(|| Failure::config("an attachment has no `containerID` or `ifname`"))?;
+
+    let network_prefix = format!("{PREFIX}{network}:");
     for Endpoint { id, .. } in client.endpoints().await?.endpoints {
-        if id.as_str().starts_with(&ours) && !valid.contains(&id) {
+        if id.as_str().starts_with(&network_prefix) && !valid.contains(&id) {
             del(client, &id).await;
         }
     }
     Ok(())
 }
 
-/// Deletes an attachment's veth pair, found by the note at the host's end: after a failed `ADD`, the interface of that
+/// Deletes an attachment's veth pair, found by the alias of the host's end: after a failed `ADD`, the interface of that
 /// name in the container may be another plugin's.
 pub(super) async fn remove_interface(id: &ContainerId) -> Result<(), NetlinkError> {
     let netlink = Netlink::new()?;

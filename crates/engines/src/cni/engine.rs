@@ -16,12 +16,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weft_linux::system::process::stat_field;
 
-/// How far up an engine is looked for: netavark and a wrapper script may be in between.
-const ANCESTORS: usize = 3;
-/// How long an engine may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest answer that is read, in bytes.
-const MAX_ANSWER: usize = 4 << 20;
+/// The number of ancestor processes that are searched for an engine: netavark and a wrapper script may be in between.
+const MAX_ENGINE_ANCESTORS: usize = 3;
+/// The time that an engine's command may take to print its output.
+const ENGINE_QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most output that is kept from an engine's command, in bytes.
+const MAX_ENGINE_OUTPUT_SIZE: usize = 4 << 20;
 /// The flags by which podman finds its containers.
 const PODMAN_FLAGS: &[&str] = &[
     "--root",
@@ -37,41 +37,49 @@ const PODMAN_FLAGS: &[&str] = &[
 const PAUSE_IMAGE_LABEL: &str = "io.buildah.version";
 /// The flags by which containerd is found.
 const CONTAINERD_FLAGS: &[&str] = &["--address", "-a"];
-/// The commands of engines that attach containers. What follows may be a container's own arguments.
+/// The subcommands of engines that attach containers. The arguments after one may be the container's own.
 const COMMANDS: &[&str] =
     &["run", "start", "restart", "init", "container", "pod", "kube", "play", "network", "system", "build", "internal"];
 
 type Labels = BTreeMap<String, String>;
 
-/// What an engine knows of a container.
+/// The name and labels of a container, as its engine reports them.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Described {
-    /// Its name, if the call does not have that.
+pub(super) struct ContainerMetadata {
+    /// The container's name, for engines whose CNI call does not include it.
     #[serde(skip)]
     pub(super) name: Option<String>,
     #[serde(default, alias = "Labels")]
     pub(super) labels: Option<Labels>,
-    /// The id of its pod in podman.
+    /// The id of the container's pod in podman.
     pod: Option<String>,
 }
 
-/// Asks about the container with this id. An engine that cannot be asked knows nothing.
+/// Asks the calling engine for the metadata of the container with this id. The metadata is empty unless the engine is
+/// podman, ctr or nerdctl.
 ///
 /// # Errors
-/// The engine is one that can be asked, and does not answer.
-pub(super) async fn describe(container: &str) -> anyhow::Result<Described> {
-    let parent = |pid: &u32| stat_field(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, 4);
-    for pid in std::iter::successors(Some(parent_id()), parent).take(ANCESTORS) {
-        let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        let (own, line) = (format!("/proc/{pid}/exe"), read("cmdline"));
-        match read("comm").trim() {
-            "podman" => return of_podman(&own, &line, container).await,
-            "ctr" => return of_containerd(&own, &line, container).await,
-            "nerdctl" => return of_containerd("ctr", &line, container).await,
+/// The engine's command fails or times out.
+pub(super) async fn describe(container: &str) -> anyhow::Result<ContainerMetadata> {
+    for pid in std::iter::successors(Some(parent_id()), |pid| parent_of(*pid)).take(MAX_ENGINE_ANCESTORS) {
+        let program = format!("/proc/{pid}/exe");
+        let cmdline = read_proc_file(pid, "cmdline");
+        match read_proc_file(pid, "comm").trim() {
+            "podman" => return query_podman(&program, &cmdline, container).await,
+            "ctr" => return query_containerd(&program, &cmdline, container).await,
+            "nerdctl" => return query_containerd("ctr", &cmdline, container).await,
             _ => {}
         }
     }
-    Ok(Described::default())
+    Ok(ContainerMetadata::default())
+}
+
+fn parent_of(pid: u32) -> Option<u32> {
+    stat_field(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, 4)
+}
+
+fn read_proc_file(pid: u32, file: &str) -> String {
+    fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
 }
 
 /// An entry of podman's event log.
@@ -83,27 +91,32 @@ struct Event {
     labels: Option<Labels>,
 }
 
-/// podman holds the locks of the container and its pod meanwhile, for which `inspect` and `ps` would wait.
-async fn of_podman(program: &str, line: &str, container: &str) -> anyhow::Result<Described> {
+/// Asks podman for a container's labels. It avoids `inspect` and `ps`, which would wait for the locks that the calling
+/// podman holds on the container and its pod.
+async fn query_podman(program: &str, cmdline: &str, container: &str) -> anyhow::Result<ContainerMetadata> {
     let podman = |words: &[&str]| {
         let mut podman = Command::new(program);
-        podman.arg0("podman").args(flags(line, PODMAN_FLAGS)).args(words);
+        podman.arg0("podman").args(flags(cmdline, PODMAN_FLAGS)).args(words);
         podman
     };
-    let spec = ask(&mut podman(&["generate", "spec", container]), "").await;
-    let mut found: Described = serde_json::from_str(&spec.context("podman generate spec")?)?;
+    let spec = read_output(&mut podman(&["generate", "spec", container]), "").await;
+    let mut found: ContainerMetadata = serde_json::from_str(&spec.context("podman generate spec")?)?;
     // `podman kube play` gives a pod's labels to all its containers but the one that has the network.
-    let has_own = found.labels.iter().flatten().any(|(key, _)| key != PAUSE_IMAGE_LABEL);
-    if let (Some(pod), false) = (&found.pod, has_own) {
+    let has_own_labels = found.labels.iter().flatten().any(|(key, _)| key != PAUSE_IMAGE_LABEL);
+    if has_own_labels {
+        return Ok(found);
+    }
+    if let Some(pod) = &found.pod {
         let mut events =
             podman(&["events", "--stream=false", "--format=json", "--filter=type=container", "--filter=event=create"]);
-        let events = ask(&mut events, pod).await.context("podman events")?;
+        let events = read_output(&mut events, pod).await.context("podman events")?;
         found.labels = Some(shared_labels(&events, container)?);
     }
     Ok(found)
 }
 
-/// The labels that all containers of a pod have, by the events of their creation. That of its `infra` comes first.
+/// Returns the labels that all containers of a pod share, from their creation events. The event of the `infra`
+/// container comes first, so the log is complete if it has that one.
 fn shared_labels(events: &str, infra: &str) -> anyhow::Result<Labels> {
     let events = events.lines().map(serde_json::from_str);
     let (own, others): (Vec<Event>, Vec<Event>) =
@@ -116,27 +129,30 @@ fn shared_labels(events: &str, infra: &str) -> anyhow::Result<Labels> {
     Ok(shared.unwrap_or_default())
 }
 
-/// The id is `NAMESPACE-CONTAINER`, and either part may have hyphens.
-async fn of_containerd(program: &str, line: &str, id: &str) -> anyhow::Result<Described> {
-    let mut asked = Ok(Described::default());
+/// Asks containerd for a container's name and labels. The id is `NAMESPACE-CONTAINER` and either part may have hyphens,
+/// so every split is tried.
+async fn query_containerd(program: &str, cmdline: &str, id: &str) -> anyhow::Result<ContainerMetadata> {
+    let mut result = Ok(ContainerMetadata::default());
     for (at, _) in id.match_indices('-') {
-        let (namespace, container) = (&id[..at], &id[at + 1..]);
+        let namespace = &id[..at];
+        let container = &id[at + 1..];
         let mut ctr = Command::new(program);
-        ctr.args(flags(line, CONTAINERD_FLAGS));
-        let info = ask(ctr.args(["--namespace", namespace, "containers", "info", container]), "").await;
-        asked = info.and_then(|info| Ok(serde_json::from_str::<Described>(&info)?));
-        if let Ok(found) = &mut asked {
+        ctr.args(flags(cmdline, CONTAINERD_FLAGS));
+        let info = read_output(ctr.args(["--namespace", namespace, "containers", "info", container]), "").await;
+        result = info.and_then(|info| Ok(serde_json::from_str::<ContainerMetadata>(&info)?));
+        if let Ok(found) = &mut result {
             let chosen = found.labels.as_ref().and_then(|labels| labels.get("nerdctl/name"));
             found.name = Some(chosen.map_or(container, String::as_str).to_owned());
             break;
         }
     }
-    asked.context("ctr containers info")
+    result.context("ctr containers info")
 }
 
-/// These flags with their values, as far as they come before the command in a process's arguments.
+/// Returns the `wanted` flags and their values from a NUL-separated command line, up to the engine's subcommand.
 fn flags<'a>(line: &'a str, wanted: &[&str]) -> Vec<&'a str> {
-    let (mut words, mut found) = (line.split('\0').skip(1), Vec::new());
+    let mut words = line.split('\0').skip(1);
+    let mut found = Vec::new();
     while let Some(word) = words.next() {
         if COMMANDS.contains(&word) {
             return found;
@@ -151,21 +167,24 @@ fn flags<'a>(line: &'a str, wanted: &[&str]) -> Vec<&'a str> {
     Vec::new()
 }
 
-/// The lines with `wanted` in them that a command prints.
-pub(super) async fn ask(command: &mut Command, wanted: &str) -> anyhow::Result<String> {
+/// Runs a command and returns the lines of its standard output that contain `wanted`. No such line is an error.
+pub(super) async fn read_output(command: &mut Command, wanted: &str) -> anyhow::Result<String> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let output = child.stdout.take().context("it has no output")?;
     let wanted = wanted.to_owned();
     let reading = spawn_blocking(move || {
         let mut answer = String::new();
         for line in BufReader::new(output).lines() {
-            answer.extend(Some(line? + "\n").filter(|line| line.contains(&wanted)));
-            ensure!(answer.len() <= MAX_ANSWER, "its answer is too long");
+            let line = line? + "\n";
+            if line.contains(&wanted) {
+                answer.push_str(&line);
+            }
+            ensure!(answer.len() <= MAX_ENGINE_OUTPUT_SIZE, "its answer is too long");
         }
         Ok(answer)
     });
-    let answer = timeout(TIMEOUT, reading).await;
-    // It has ended, or has had its time.
+    let answer = timeout(ENGINE_QUERY_TIMEOUT, reading).await;
+    // The command has exited or timed out.
     let _ = child.kill();
     child.wait()?;
     let answer = answer.context("it does not answer")???;

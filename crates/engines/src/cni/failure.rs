@@ -1,4 +1,4 @@
-//! Why something failed, with the codes of the CNI specification.
+//! The errors of the CNI plugin, with the codes of the CNI specification.
 
 use std::fmt::Display;
 use std::io;
@@ -10,7 +10,7 @@ use weft_api::CallError;
 use crate::attach::AttachError;
 use crate::rootless;
 
-/// Why something failed, with the specification's code for it.
+/// An error of the CNI plugin, with its code from the specification.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{message}")]
 pub(super) struct Failure {
@@ -41,34 +41,34 @@ impl Failure {
         Self::new(7, why)
     }
 
-    /// What could succeed later.
+    /// Creates an error that tells the engine to try again later.
     pub(super) fn later(why: impl Display) -> Self {
         Self::new(11, why)
     }
 
-    /// What is not as `ADD` left it.
+    /// Creates the error of a `CHECK` that finds the attachment changed since `ADD`.
     pub(super) fn changed(why: impl Display) -> Self {
         Self::new(100, why)
     }
 
-    /// The same as an answer to `STATUS`.
+    /// Gives the error the code by which `STATUS` reports that the plugin is not available.
     pub(super) fn not_ready(self) -> Self {
         Self { code: 50, ..self }
     }
 
-    /// The same on a node of Kubernetes, where nobody launches a router by hand.
+    /// Rewords the error about a missing router for a Kubernetes node, where nobody launches a router by hand.
     pub(super) fn on_node(self) -> Self {
         let why = "no router runs on this node: see `kubectl get pods -n kube-system -l app=weft -o wide`";
         if self.is_router_missing { Self::new(self.code, why) } else { self }
     }
 
-    /// Anything that went wrong while a container was attached.
+    /// Creates the error for any other failure while attaching a container.
     pub(super) fn attaching(why: impl Display) -> Self {
         Self::new(101, why)
     }
 
     pub(super) fn json(&self, version: &str) -> String {
-        let (code, message, details) = (self.code, &self.message, &self.details);
+        let Self { code, message, details, .. } = self;
         json!({ "cniVersion": version, "code": code, "msg": message, "details": details }).to_string()
     }
 }
@@ -87,7 +87,7 @@ impl From<AttachError> for Failure {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        if error.is_absence() && rootless::is_parent() {
+        if error.is_absence() && rootless::is_started_by_rootless_podman() {
             return Self::attaching(rootless::NEEDS_ROOT);
         }
         let mut failure = if error.is_absence() { Self::later(&error) } else { Self::attaching(&error) };

@@ -1,4 +1,4 @@
-//! What the host does for an attachment: it is its gateway, forwards its packets, and lets kube-proxy see them.
+//! Prepares the host for a CNI attachment: as its gateway, to forward its packets, and to let kube-proxy see them.
 
 use std::fs;
 use std::net::IpAddr;
@@ -10,11 +10,12 @@ use weft_linux::firewall::forward::ip_forwarding;
 
 use super::config::Config;
 use super::failure::Failure;
-use super::note;
+use super::warn;
 use crate::AddressSpec;
 use crate::attach::expose::{Masquerade, expose};
 
-/// Gives the host an address in the subnet of each of these, and returns them once its rules are in place.
+/// Gives the host an address in the subnet of each given address, and returns the host's addresses once the firewall
+/// rules are in place.
 pub(super) async fn become_gateway(client: &Client, config: &Config, addresses: &[Cidr]) -> Result<Vec<Cidr>, Failure> {
     let masquerade = match (config.ip_masq, config.is_default_gateway) {
         (true, true) => Masquerade::Containers,
@@ -32,7 +33,7 @@ pub(super) fn enable_forwarding(gateway: IpAddr) {
         IpAddr::V6(_) => ("IPv6", ip_forwarding::enable_ipv6()),
     };
     if let Err(error) = enabled {
-        note(&format!("the host does not forward {family} packets: {error}"));
+        warn(&format!("the host does not forward {family} packets: {error}"));
     }
 }
 
@@ -41,20 +42,21 @@ pub(super) fn enable_forwarding(gateway: IpAddr) {
 pub(super) fn enable_bridge_netfilter(addresses: &[Cidr]) {
     let settings = Path::new("/proc/sys/net/bridge");
     if !settings.exists() {
-        // Where it is part of the kernel there is nothing to load; what is missing is told below.
+        // A failure of modprobe is reported below, by the directory that is still missing.
         let _ = Command::new("modprobe").arg("br_netfilter").status();
     }
     if !settings.exists() {
-        return note("pods reach no service: there is no kernel module br_netfilter");
+        warn("pods reach no service: there is no kernel module br_netfilter");
+        return;
     }
     for cidr in addresses {
-        let switch = settings.join(match cidr.addr() {
+        let sysctl = settings.join(match cidr.addr() {
             IpAddr::V4(_) => "bridge-nf-call-iptables",
             IpAddr::V6(_) => "bridge-nf-call-ip6tables",
         });
-        if fs::read(&switch).is_ok_and(|is| is.starts_with(b"0")) {
-            if let Err(error) = fs::write(&switch, "1") {
-                note(&format!("pods reach no service ({}): {error}", switch.display()));
+        if fs::read(&sysctl).is_ok_and(|value| value.starts_with(b"0")) {
+            if let Err(error) = fs::write(&sysctl, "1") {
+                warn(&format!("pods reach no service ({}): {error}", sysctl.display()));
             }
         }
     }

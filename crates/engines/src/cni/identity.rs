@@ -1,4 +1,4 @@
-//! The names and labels of an attachment, from all that its engine says.
+//! Collects the names and labels of a CNI attachment from the call, the configuration and the engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,15 +6,15 @@ use weft_api::policy::{LABELS_LOST, NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LAB
 
 use super::call::Call;
 use super::config::Config;
-use super::engine::Described;
+use super::engine::ContainerMetadata;
 
-/// The arguments that are not labels, by their beginnings.
-const OWN_ARGS: [&str; 3] = ["NOMAD_", "K8S_", "IgnoreUnknown"];
+/// The prefixes of the `CNI_ARGS` that do not become labels.
+const RESERVED_ARG_PREFIXES: [&str; 3] = ["NOMAD_", "K8S_", "IgnoreUnknown"];
 
-/// How many digits of a container's id podman makes a name of.
-const SHORT_ID: usize = 12;
+/// The length of the short container id that podman passes as an alias.
+const SHORT_ID_LEN: usize = 12;
 
-/// What an attachment is called and selected by.
+/// The DNS names of a CNI attachment, and the labels by which policies and services select it.
 #[derive(Debug, Default)]
 pub(super) struct Identity {
     names: Vec<String>,
@@ -22,21 +22,23 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// The labels of the network outrank the container's, which its image may have brought. If the engine has not
-    /// `described` it, it has [`LABELS_LOST`].
-    pub(super) fn new(config: &Config, call: &Call, described: Option<Described>) -> Self {
-        let lost = || BTreeMap::from([(LABELS_LOST.to_owned(), String::new())]);
-        let (name, labels) = described.map_or_else(|| (None, lost()), |it| (it.name, it.labels.unwrap_or_default()));
+    /// Collects the names and labels. The network's labels override the container's, which may come from its image.
+    /// Without `metadata` from the engine, the attachment gets the label [`LABELS_LOST`].
+    pub(super) fn new(config: &Config, call: &Call, metadata: Option<ContainerMetadata>) -> Self {
+        let (name, labels) = match metadata {
+            Some(metadata) => (metadata.name, metadata.labels.unwrap_or_default()),
+            None => (None, BTreeMap::from([(LABELS_LOST.to_owned(), String::new())])),
+        };
         let mut identity = Self { names: name.into_iter().chain(config.aliases.clone()).collect(), labels };
         identity.add_allocation(call);
         identity.labels.extend(config.labels.clone());
         identity.add_pod(call);
         // Lists show the first name, and podman gives the beginning of the container's id as an alias.
-        identity.names.sort_by_key(|name| name.len() >= SHORT_ID && call.container.starts_with(name.as_str()));
+        identity.names.sort_by_key(|name| name.len() >= SHORT_ID_LEN && call.container.starts_with(name.as_str()));
         identity
     }
 
-    /// An allocation of Nomad is `GROUP.JOB`. Its labels are the arguments in the job's `cni` block.
+    /// Adds the name `GROUP.JOB` of a Nomad allocation. Its labels are the arguments in the job's `cni` block.
     fn add_allocation(&mut self, call: &Call) {
         let (Some(job), Some(group)) = (call.arg("NOMAD_JOB_ID"), call.arg("NOMAD_GROUP_NAME")) else {
             return;
@@ -48,15 +50,15 @@ impl Identity {
             self.names.push(format!("{group}.{job}.{namespace}"));
             self.label(NAMESPACE_LABEL, namespace);
         }
-        let is_own = |name: &str| ["IP", "MAC"].contains(&name) || OWN_ARGS.iter().any(|own| name.starts_with(own));
-        for (name, value) in call.args.iter().filter(|(name, _)| !is_own(name)) {
+        for (name, value) in call.args.iter().filter(|(name, _)| !is_reserved_arg(name)) {
             self.label(name, value);
         }
         self.label("nomad.job", job);
         self.label("nomad.group", group);
     }
 
-    /// A pod is `POD.NAMESPACE`, and the router looks up its labels by name and uid. podman gives only the name.
+    /// Adds the name `POD.NAMESPACE` of a pod, and the name and uid by which the router looks up its labels. podman
+    /// gives only the name.
     fn add_pod(&mut self, call: &Call) {
         let pod = call.arg("K8S_POD_NAME");
         let Some(namespace) = call.arg("K8S_POD_NAMESPACE") else {
@@ -77,15 +79,23 @@ impl Identity {
         self.labels.insert(key.to_owned(), value.to_owned());
     }
 
-    /// The names to register, the container's own first. One with a dot is written whole, so that it is not taken for one of another domain.
+    /// Returns the names to register, the container's own first. A name with a dot gets the domain appended, so that it
+    /// is not mistaken for a name in another domain.
     pub(super) fn names(&self, domain: Option<&str>) -> Vec<String> {
-        let whole = |name: &String| match domain {
-            Some(domain) if name.contains('.') => format!("{name}.{domain}"),
-            Some(_) | None => name.clone(),
-        };
         let mut seen = BTreeSet::new();
-        self.names.iter().map(whole).filter(|name| seen.insert(name.clone())).collect()
+        self.names
+            .iter()
+            .map(|name| match domain {
+                Some(domain) if name.contains('.') => format!("{name}.{domain}"),
+                Some(_) | None => name.clone(),
+            })
+            .filter(|name| seen.insert(name.clone()))
+            .collect()
     }
+}
+
+fn is_reserved_arg(name: &str) -> bool {
+    ["IP", "MAC"].contains(&name) || RESERVED_ARG_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -96,13 +106,13 @@ mod tests {
     use crate::cni::config::tests::config;
 
     fn identity(more: Value, args: &str, labels: Value) -> (Vec<String>, Value) {
-        let described = serde_json::from_value(json!({ "labels": labels })).ok();
-        let identity = Identity::new(&config(more).unwrap(), &Call::with_args(args), described);
+        let metadata = serde_json::from_value(json!({ "labels": labels })).ok();
+        let identity = Identity::new(&config(more).unwrap(), &Call::with_args(args), metadata);
         (identity.names(Some("weft.local.")), json!(identity.labels))
     }
 
     #[test]
-    fn a_pod_is_called_by_its_namespace_too_and_a_container_by_its_aliases() {
+    fn a_pods_name_includes_its_namespace_and_a_container_gets_its_aliases() {
         let (names, labels) = identity(json!({}), "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0;a=b", json!({}));
         assert_eq!(names, ["web-0.shop.weft.local."]);
         assert_eq!(labels, json!({ NAMESPACE_LABEL: "shop", POD_NAME_LABEL: "web-0" }));
@@ -111,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allocation_has_its_group_job_namespace_and_arguments() {
+    fn a_nomad_allocation_gets_names_and_labels_from_its_cni_args() {
         let args = "IgnoreUnknown=true;NOMAD_JOB_ID=shop/periodic-1;NOMAD_GROUP_NAME=api;NOMAD_NAMESPACE=prod;role=web;nomad.job=x";
         let (names, labels) = identity(json!({}), args, Value::Null);
         assert_eq!(names, ["api.shop.weft.local.", "api.shop.prod.weft.local."]);
@@ -122,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_network_outranks_the_image_and_unknown_labels_are_not_taken_for_none() {
+    fn network_labels_override_the_containers_and_unknown_labels_are_marked_as_lost() {
         let network = json!({ "namespace": "shop", "labels": { "tier": "front" } });
         let (_, labels) = identity(network, "", json!({ NAMESPACE_LABEL: "other", "role": "web" }));
         assert_eq!(labels, json!({ NAMESPACE_LABEL: "shop", "tier": "front", "role": "web" }));

@@ -15,7 +15,7 @@ use anyhow::{bail, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use weft_api::{Cidr, Client};
+use weft_api::Client;
 use weft_linux::system::executor::block_on;
 use weft_wire::NetworkKey;
 
@@ -24,11 +24,11 @@ use super::config::{Config, socket};
 use super::{add, del};
 
 /// Maximum request size in bytes.
-const MAX_QUESTION: u64 = 1 << 20;
+const MAX_REQUEST_SIZE: u64 = 1 << 20;
 
-/// A container to set up or to tear down.
+/// A request from netavark to set up or tear down a container's interface.
 #[derive(Debug, Deserialize)]
-struct Question {
+struct Request {
     container_id: String,
     container_name: String,
     port_mappings: Option<Vec<Value>>,
@@ -47,30 +47,31 @@ struct Options {
 /// Handles a netavark call, if the arguments are one; `weft setup docker` and the like are not.
 pub fn called(words: &[OsString]) -> Option<ExitCode> {
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
-    let answer = match words.as_slice() {
+    let response = match words.as_slice() {
         ["info"] => Ok(json!({ "version": env!("CARGO_PKG_VERSION"), "api_version": "1.0.0" })),
-        ["create"] => question().and_then(|text| create(&text)),
-        ["setup", netns] if netns.starts_with('/') => question().and_then(|text| setup(&text, netns)),
-        ["teardown", netns] if netns.starts_with('/') => question().and_then(|text| teardown(&text, netns)),
+        ["create"] => read_request().and_then(|text| create(&text)),
+        ["setup", netns] if netns.starts_with('/') => read_request().and_then(|text| setup(&text, netns)),
+        ["teardown", netns] if netns.starts_with('/') => read_request().and_then(|text| teardown(&text, netns)),
         _ => return None,
     };
-    let (printed, code) = match answer {
+    let (stdout, code) = match response {
         Ok(Value::Null) => return Some(ExitCode::SUCCESS),
-        Ok(answer) => (answer, ExitCode::SUCCESS),
+        Ok(response) => (response, ExitCode::SUCCESS),
         Err(why) => (json!({ "error": why.to_string() }), ExitCode::FAILURE),
     };
     // A write fails only if the caller has stopped waiting.
-    let _ = writeln!(io::stdout(), "{printed}");
+    let _ = writeln!(io::stdout(), "{stdout}");
     Some(code)
 }
 
-fn question() -> anyhow::Result<String> {
+fn read_request() -> anyhow::Result<String> {
     let mut text = String::new();
-    io::stdin().take(MAX_QUESTION).read_to_string(&mut text)?;
+    io::stdin().take(MAX_REQUEST_SIZE).read_to_string(&mut text)?;
     Ok(text)
 }
 
-/// Takes a network as podman describes it; weft gives out its addresses and knows its names.
+/// Handles `create`: checks podman's description of a new network, and returns it with podman's own DNS and address
+/// allocation switched off, since weft does both.
 fn create(text: &str) -> anyhow::Result<Value> {
     let mut network: Value = serde_json::from_str(text)?;
     let Value::Object(fields) = &mut network else {
@@ -80,42 +81,48 @@ fn create(text: &str) -> anyhow::Result<Value> {
         fields.insert("dns_enabled".to_owned(), Value::Bool(false));
     }
     fields.insert("ipam_options".to_owned(), json!({ "driver": "none" }));
-    let mut not_obeyed = config_of(&network, json!({}))?.not_obeyed;
-    // Options that are not weft's have always been accepted; `weft status` names them.
-    not_obeyed.retain(|what| !what.starts_with("-o ") || what.starts_with("-o weft."));
+    let mut ignored_keys = config_of(&network, json!({}))?.ignored_keys;
+    // Options that are not weft's are accepted, and `weft status` lists them as ignored.
+    ignored_keys.retain(|what| !what.starts_with("-o ") || what.starts_with("-o weft."));
     ensure!(
-        not_obeyed.is_empty(),
+        ignored_keys.is_empty(),
         "weft: its networks have no {}: leave that out; its own options are weft.network, weft.namespace and weft.label.KEY",
-        not_obeyed.join(", ")
+        ignored_keys.join(", ")
     );
     Ok(network)
 }
 
 fn setup(text: &str, netns: &str) -> anyhow::Result<Value> {
-    let question: Question = serde_json::from_str(text)?;
-    let (config, call) = (question.config()?, question.call(netns)?);
+    let request: Request = serde_json::from_str(text)?;
+    let config = request.config()?;
+    let call = request.call(netns)?;
     let client = Client::new(&config.socket).patient();
-    let made = block_on(add::add(&client, config, &call))??;
-    let address = |cidr: &Cidr| json!({ "ipnet": cidr.to_string(), "gateway": made.gateway(cidr) });
-    let addresses: Vec<Value> = made.addresses.iter().map(address).collect();
+    let created = block_on(add::add(&client, config, &call))??;
+
+    let addresses: Vec<Value> = created
+        .addresses
+        .iter()
+        .map(|cidr| json!({ "ipnet": cidr.to_string(), "gateway": created.gateway(cidr) }))
+        .collect();
     Ok(json!({
-        "dns_server_ips": made.dns.nameservers,
-        "dns_search_domains": made.dns.search,
+        "dns_server_ips": created.dns.nameservers,
+        "dns_search_domains": created.dns.search,
         "interfaces": {
-            (call.ifname): { "mac_address": made.mac.to_string(), "subnets": addresses },
+            (call.ifname): { "mac_address": created.mac.to_string(), "subnets": addresses },
         },
     }))
 }
 
 fn teardown(text: &str, netns: &str) -> anyhow::Result<Value> {
-    let call = serde_json::from_str::<Question>(text)?.call(netns)?;
+    let call = serde_json::from_str::<Request>(text)?.call(netns)?;
     block_on(del::del(&Client::new(socket(&Value::Null)), &call.id))?;
     Ok(Value::Null)
 }
 
-impl Question {
+impl Request {
     fn call(&self, netns: &str) -> anyhow::Result<Call> {
-        let (network, ifname) = (self.network["name"].as_str(), &self.network_options.interface_name);
+        let network = self.network["name"].as_str();
+        let ifname = &self.network_options.interface_name;
         Ok(Call {
             id: attachment_id(network.unwrap_or_default(), &self.container_id, ifname)?,
             container: self.container_id.clone(),
@@ -126,17 +133,12 @@ impl Question {
     }
 
     fn config(&self) -> anyhow::Result<Config> {
-        let port = |port: &Value| {
-            json!({
-                "hostPort": port["host_port"], "containerPort": port["container_port"], "range": port["range"],
-                "protocol": port["protocol"], "hostIP": port["host_ip"].as_str().unwrap_or_default(),
-            })
-        };
-        let ports: Vec<Value> = self.port_mappings.iter().flatten().map(port).collect();
+        let ports: Vec<Value> = self.port_mappings.iter().flatten().map(cni_port).collect();
         let Options { aliases, static_ips, static_mac, .. } = &self.network_options;
         let container = json!({ "ips": static_ips, "mac": static_mac, "aliases": aliases, "portMappings": ports });
         let mut config = config_of(&self.network, container)?;
-        // All networks of a container are told its ports; one that leads out of the host publishes them.
+        // netavark passes a container's ports to all its networks; only a network with a default gateway publishes
+        // them.
         if !config.is_default_gateway {
             config.ports.clear();
         }
@@ -144,25 +146,20 @@ impl Question {
     }
 }
 
-/// The CNI equivalent of a network as podman describes it, for a container with this `runtimeConfig`.
+/// Translates podman's description of a network into a CNI configuration, with `container` as its `runtimeConfig`.
 fn config_of(network: &Value, container: Value) -> anyhow::Result<Config> {
     let list = |key: &str| network[key].as_array().into_iter().flatten();
-    let range = |subnet: &Value| {
-        let lease = &subnet["lease_range"];
-        json!([{ "subnet": subnet["subnet"], "rangeStart": lease["start_ip"], "rangeEnd": lease["end_ip"] }])
-    };
-    let route =
-        |route: &Value| json!({ "dst": route["destination"], "gw": route["gateway"], "priority": route["metric"] });
     let mut config = json!({
         "cniVersion": "1.0.0",
         "name": network["name"].as_str().unwrap_or_default(),
         "isDefaultGateway": network["internal"] != true,
         "ipMasq": true,
         "dns": { "nameservers": Vec::from_iter(list("network_dns_servers")) },
-        "ipam": { "ranges": Vec::from_iter(list("subnets").map(range)), "routes": Vec::from_iter(list("routes").map(route)) },
+        "ipam": { "ranges": Vec::from_iter(list("subnets").map(cni_range)), "routes": Vec::from_iter(list("routes").map(cni_route)) },
         "runtimeConfig": container,
     });
-    let mut not_obeyed = Vec::new();
+
+    let mut ignored_keys = Vec::new();
     for (name, value) in network["options"].as_object().into_iter().flatten() {
         let text = value.as_str().unwrap_or_default();
         match (name.as_str(), name.strip_prefix("weft.label.")) {
@@ -172,17 +169,34 @@ fn config_of(network: &Value, container: Value) -> anyhow::Result<Config> {
             ("weft.multicast", _) if text != "false" => {}
             ("mtu", _) => config["mtu"] = text.parse::<u32>().map_or_else(|_| value.clone(), Value::from),
             ("no_default_route", _) if matches!(text, "1" | "true") => config["isDefaultGateway"] = false.into(),
-            _ => not_obeyed.push(format!("-o {name}")),
+            _ => ignored_keys.push(format!("-o {name}")),
         }
     }
     if list("subnets").any(|subnet| !subnet["gateway"].is_null()) {
-        not_obeyed.push("--gateway".to_owned());
+        ignored_keys.push("--gateway".to_owned());
     }
+
     let mut config = Config::parse(config)?;
-    config.not_obeyed.extend(not_obeyed);
-    // The host is on no other.
+    config.ignored_keys.extend(ignored_keys);
+    // The host is on the default network only.
     config.is_default_gateway &= config.network == NetworkKey::Default;
     Ok(config)
+}
+
+fn cni_port(port: &Value) -> Value {
+    json!({
+        "hostPort": port["host_port"], "containerPort": port["container_port"], "range": port["range"],
+        "protocol": port["protocol"], "hostIP": port["host_ip"].as_str().unwrap_or_default(),
+    })
+}
+
+fn cni_range(subnet: &Value) -> Value {
+    let lease = &subnet["lease_range"];
+    json!([{ "subnet": subnet["subnet"], "rangeStart": lease["start_ip"], "rangeEnd": lease["end_ip"] }])
+}
+
+fn cni_route(route: &Value) -> Value {
+    json!({ "dst": route["destination"], "gw": route["gateway"], "priority": route["metric"] })
 }
 
 #[cfg(test)]
@@ -198,38 +212,38 @@ mod tests {
     }
 
     #[test]
-    fn a_network_keeps_what_podman_says_and_gets_its_addresses_from_weft() {
+    fn create_keeps_podmans_fields_and_disables_its_dns_and_ipam() {
         let text = r#"{"name":"n","id":"1","driver":"weft","dns_enabled":true,"options":{"a":"b"}}"#;
-        let made = create(text).unwrap();
-        assert_eq!((&made["name"], &made["options"]["a"]), (&json!("n"), &json!("b")));
-        assert_eq!((&made["dns_enabled"], &made["ipam_options"]["driver"]), (&json!(false), &json!("none")));
+        let created = create(text).unwrap();
+        assert_eq!((&created["name"], &created["options"]["a"]), (&json!("n"), &json!("b")));
+        assert_eq!((&created["dns_enabled"], &created["ipam_options"]["driver"]), (&json!(false), &json!("none")));
         assert!(create("[]").is_err());
     }
 
     #[test]
     fn a_container_gets_an_address_of_each_subnet() {
         let subnets = ["10.50.0.0/16", "fd57:1::/64"];
-        let asked = json!({
+        let json = json!({
             "container_id": "7529", "container_name": "web",
             "network": { "name": "n", "subnets": subnets.map(|subnet| json!({ "subnet": subnet })) },
             "network_options": { "interface_name": "eth0" },
         });
-        let question: Question = serde_json::from_value(asked).unwrap();
-        let ranges = question.config().unwrap().ranges;
+        let request: Request = serde_json::from_value(json).unwrap();
+        let ranges = request.config().unwrap().ranges;
         assert!(ranges.iter().map(|set| set[0].subnet.to_string()).eq(subnets));
     }
 
     #[test]
-    fn options_become_keys_and_the_others_are_named() {
+    fn known_options_become_cni_keys_and_others_are_listed_as_ignored() {
         let options = json!({ "weft.namespace": "shop", "weft.label.tier": "db", "mtu": "1300", "isolate": "1", "weft.network": "blue" });
         let config = config_of(&json!({ "name": "n", "options": options }), json!({})).unwrap();
         assert_eq!(json!(config.labels), json!({ "weft.namespace": "shop", "tier": "db" }));
         assert_eq!((config.mtu, config.is_default_gateway), (Some(1300), false));
-        assert_eq!(config.not_obeyed, ["-o isolate"]);
+        assert_eq!(config.ignored_keys, ["-o isolate"]);
     }
 
     #[test]
-    fn what_a_network_would_not_have_is_refused() {
+    fn create_refuses_invalid_weft_options_and_a_gateway() {
         for (wrong, named) in [
             (json!({ "options": { "weft.netwrok": "blue" } }), "weft.netwrok"),
             (json!({ "options": { "weft.network": "a b" } }), "a b"),

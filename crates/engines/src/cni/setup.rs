@@ -14,98 +14,106 @@ use weft_linux::system::files;
 use super::NAME;
 use super::portmap::{self, DEBIAN_BIN_DIR};
 
-/// Where container engines look for plugins.
+/// The directory in which container engines look for CNI plugins.
 pub const BIN_DIR: &str = "/opt/cni/bin";
-/// Where they look for networks; of several the first by name is Kubernetes' own.
+/// The directory in which container engines look for CNI networks. Kubernetes uses the first one by name.
 pub const CONF_DIR: &str = "/etc/cni/net.d";
-/// Where Nomad looks for them.
+/// The directory in which Nomad looks for CNI networks.
 pub const NOMAD_CONF_DIR: &str = "/opt/cni/config";
 pub(super) const CONF: &str = "10-weft.conflist";
-/// The key under which a list offers further versions, and the version that has `STATUS`.
+/// The key under which a configuration list offers further CNI versions.
 pub(super) const VERSIONS_KEY: &str = "cniVersions";
+/// The first CNI version that has the command `STATUS`.
 pub(super) const STATUS_VERSION: &str = "1.1.0";
 
 /// Installs the plugin and the network configuration; returns the paths written.
 ///
 /// # Errors
-/// A directory or file cannot be made.
+/// A directory or file cannot be created.
 pub fn install(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     let program = link(bin, NAME)?;
-    Ok([program, describe(conf, false, Kind::Host)?])
+    Ok([program, write_configuration(conf, false, ConfigVariant::Host)?])
 }
 
-/// The same for a Kubernetes node. The directories are the node's and we may be in a container, so the program is
-/// copied. The network configuration comes last, because pods start as soon as it exists.
+/// Installs the plugin and the network configuration on a Kubernetes node. The directories are the node's and this
+/// process may be in a container, so the program is copied. The configuration comes last, because pods start as soon as
+/// it exists.
 ///
 /// # Errors
-/// A directory or file cannot be made.
+/// A directory or file cannot be created.
 pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     let program = bin.join(NAME);
     fs::create_dir_all(bin)?;
     files::write(&program, 0o755, File::open(env::current_exe()?)?)?;
-    // It stays whole if an earlier release replaces the program.
+    // A hard link keeps working if an earlier release replaces the program.
     let fresh = bin.join(format!(".{}-{}", portmap::NAME, std::process::id()));
     files::replace_entry(&bin.join(portmap::NAME), &fresh, |fresh| fs::hard_link(&program, fresh))?;
     // A rename leaves both names if they are links to the same file.
     files::remove_if_present(&fresh)?;
-    Ok([program, describe(conf, has_portmap(bin), Kind::Node)?])
+    Ok([program, write_configuration(conf, has_portmap(bin), ConfigVariant::Node)?])
 }
 
 /// Writes a node's network configuration anew, unless it has settings of the user's.
 pub(super) fn restore_on_node(bin: &Path, conf: &Path) -> io::Result<()> {
-    describe(conf, has_portmap(bin), Kind::Node).map(drop)
+    write_configuration(conf, has_portmap(bin), ConfigVariant::Node).map(drop)
 }
 
-/// Whether the files that [`install_on_node`] writes are there.
+/// Returns whether all files that [`install_on_node`] writes exist.
 pub fn is_on_node(bin: &Path, conf: &Path) -> bool {
     [bin.join(NAME), bin.join(portmap::NAME), conf.join(CONF)].iter().all(|file| file.exists())
 }
 
-/// Whether the `portmap` plugin, which provides host ports, is installed.
+/// Returns whether the `portmap` plugin, which provides host ports, is installed.
 fn has_portmap(bin: &Path) -> bool {
     [bin, Path::new(DEBIAN_BIN_DIR)].into_iter().any(|dir| dir.join("portmap").exists())
 }
 
-/// Takes the network away from a node. The plugin stays: engines call it for each pod that ends.
+/// Removes the network configuration from a node. The plugin stays, because engines call it for each pod that stops.
 ///
 /// # Errors
 /// The file cannot be removed.
 pub fn leave_node(conf: &Path) -> io::Result<()> {
     let network = conf.join(CONF);
-    if is_users(&network) {
+    if is_user_edited(&network) {
         // Under this name no engine reads it.
         return fs::rename(&network, network.with_extension("removed"));
     }
     files::remove_if_present(&network)
 }
 
-/// Whether there is a network configuration at this path that setup would not have written.
-fn is_users(network: &Path) -> bool {
+/// Returns whether the path holds a network configuration that setup would not have written.
+fn is_user_edited(network: &Path) -> bool {
     let text = match files::read(network, files::MAX_SETTINGS) {
         Ok(text) => text,
         Err(error) => return error.kind() == io::ErrorKind::FileTooLarge,
     };
     let found = serde_json::from_slice::<Value>(&text).unwrap_or_default();
-    let is_it = |kind| [false, true].into_iter().any(|has_portmap| found == configuration(has_portmap, kind));
-    ![Kind::Host, Kind::HostWithPortmap, Kind::Node, Kind::NodeAfterChaining, Kind::NodeWithoutStatus]
-        .into_iter()
-        .any(is_it)
+    let variants = [
+        ConfigVariant::Host,
+        ConfigVariant::HostWithPortmap,
+        ConfigVariant::Node,
+        ConfigVariant::NodeAfterChaining,
+        ConfigVariant::NodeWithoutStatus,
+    ];
+    !variants.into_iter().any(|variant| found == configuration(false, variant) || found == configuration(true, variant))
 }
 
-/// What the user should know of a directory of networks after setup, or after undoing it.
+/// Returns notes for the user about a directory of CNI networks, after setup or after undoing it.
 pub fn notes(conf: &Path) -> Vec<String> {
     let network = conf.join(CONF);
     let mut notes = Vec::new();
-    if is_users(&network) {
+    if is_user_edited(&network) {
         notes.push(format!(
             "{} has settings of yours, and stays as it is: delete it if you do not want them",
             network.display()
         ));
     }
+
     let files = fs::read_dir(conf).into_iter().flatten().flatten();
-    let is_network =
-        |path: &PathBuf| path.extension().is_some_and(|end| end == "conf" || end == "conflist" || end == "json");
-    let mut networks: Vec<PathBuf> = files.map(|file| file.path()).filter(is_network).collect();
+    let mut networks: Vec<PathBuf> = files
+        .map(|file| file.path())
+        .filter(|path| path.extension().is_some_and(|end| end == "conf" || end == "conflist" || end == "json"))
+        .collect();
     networks.sort();
     match networks.as_slice() {
         [first, second, ..] if *first == network && conf != Path::new(NOMAD_CONF_DIR) => notes.push(format!(
@@ -117,11 +125,11 @@ pub fn notes(conf: &Path) -> Vec<String> {
     notes
 }
 
-fn describe(conf: &Path, has_portmap: bool, kind: Kind) -> io::Result<PathBuf> {
+fn write_configuration(conf: &Path, has_portmap: bool, variant: ConfigVariant) -> io::Result<PathBuf> {
     fs::create_dir_all(conf)?;
     let network = conf.join(CONF);
-    if !is_users(&network) {
-        let text = format!("{:#}\n", configuration(has_portmap, kind));
+    if !is_user_edited(&network) {
+        let text = format!("{:#}\n", configuration(has_portmap, variant));
         files::write(&network, 0o644, text.as_bytes())?;
     }
     Ok(network)
@@ -130,7 +138,7 @@ fn describe(conf: &Path, has_portmap: bool, kind: Kind) -> io::Result<PathBuf> {
 /// Links this program into a directory under another name, replacing an earlier link to weft; returns the link's path.
 ///
 /// # Errors
-/// There is something else, or the directory or the link cannot be made.
+/// Another file has that name, or the directory or the link cannot be created.
 pub fn link(dir: &Path, name: &str) -> io::Result<PathBuf> {
     let link = dir.join(name);
     fs::create_dir_all(dir)?;
@@ -140,7 +148,7 @@ pub fn link(dir: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(link)
 }
 
-/// Removes that link.
+/// Removes the link that [`link`] created.
 ///
 /// # Errors
 /// There is no link but something else, such as the program itself, or it cannot be removed.
@@ -156,7 +164,7 @@ pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
     files::remove_if_present(&path)
 }
 
-/// Whether something is at this path that setup did not put there.
+/// Returns whether the path holds a file or link that setup did not put there.
 fn is_foreign(path: &Path) -> bool {
     // A link that leads nowhere was left by a program that is gone.
     let Ok(real) = fs::canonicalize(path) else {
@@ -166,7 +174,7 @@ fn is_foreign(path: &Path) -> bool {
         let is_us = env::current_exe().is_ok_and(|own| own == real);
         return !is_us && !target.ends_with("weft");
     }
-    // The plugin may be the copy that a node has, unlike a script around it.
+    // An ELF file with the plugin's name is the copy that a node gets. A wrapper script is the user's.
     let mut magic = [0; 4];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut magic));
     !(path.ends_with(NAME) && read.is_ok() && magic == *b"\x7fELF")
@@ -178,59 +186,65 @@ fn is_foreign(path: &Path) -> bool {
 /// A file cannot be removed.
 pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
     let usual = [CONF_DIR, NOMAD_CONF_DIR].map(Path::new);
-    let is_other = |dir: &&Path| *dir != conf && dir.join(CONF).exists() && !is_users(&dir.join(CONF));
-    if bin != Path::new(BIN_DIR) || !usual.iter().any(is_other) {
+    let is_shared = bin == Path::new(BIN_DIR)
+        && usual.iter().any(|dir| *dir != conf && dir.join(CONF).exists() && !is_user_edited(&dir.join(CONF)));
+    if !is_shared {
         unlink(bin, NAME)?;
         files::remove_if_present(&bin.join(portmap::NAME))?;
     }
     let network = conf.join(CONF);
-    if is_users(&network) {
+    if is_user_edited(&network) {
         return Ok(());
     }
     files::remove_if_present(&network)
 }
 
-/// Whom a configuration is for.
+/// The variants of the network configuration that setup writes, or that earlier releases wrote.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ConfigVariant {
     Host,
-    /// A host of release 0.2.0.
+    /// The configuration that release 0.2.0 wrote on a host.
     HostWithPortmap,
     Node,
-    /// A node from whose list an older plugin was removed again, see [`super::chain`].
+    /// The configuration of a node after a chained plugin without CNI 1.1 was removed again, see [`super::chain`].
     NodeAfterChaining,
-    /// A node of release 0.2.0.
+    /// The configuration that release 0.2.0 wrote on a node.
     NodeWithoutStatus,
 }
 
-fn configuration(has_portmap: bool, kind: Kind) -> Value {
+fn configuration(has_portmap: bool, variant: ConfigVariant) -> Value {
     let mut weft = json!({
         "type": NAME,
         "isDefaultGateway": true,
         "ipMasq": true,
         "capabilities": { "ips": true, "mac": true, "aliases": true },
     });
-    match kind {
-        Kind::Host => weft["capabilities"]["portMappings"] = json!(true),
-        Kind::HostWithPortmap => {}
-        Kind::Node | Kind::NodeAfterChaining => {
+    match variant {
+        ConfigVariant::Host => weft["capabilities"]["portMappings"] = json!(true),
+        ConfigVariant::HostWithPortmap => {}
+        ConfigVariant::Node | ConfigVariant::NodeAfterChaining => {
             weft["services"] = json!(true);
             weft["capabilities"]["bandwidth"] = json!(true);
-            // `portmap` keeps them where it is, since only it removes its rules for the pods that are running.
+            // Where `portmap` is installed it keeps handling host ports, since only it removes its rules for running
+            // pods.
             weft["capabilities"]["portMappings"] = json!(!has_portmap);
         }
-        Kind::NodeWithoutStatus => weft["services"] = json!(true),
+        ConfigVariant::NodeWithoutStatus => weft["services"] = json!(true),
     }
     let portmap = json!({
-        "type": if matches!(kind, Kind::Node | Kind::NodeAfterChaining) { portmap::NAME } else { "portmap" },
+        "type": if matches!(variant, ConfigVariant::Node | ConfigVariant::NodeAfterChaining) { portmap::NAME } else { "portmap" },
         "capabilities": { "portMappings": true },
         "snat": true,
     });
-    let plugins: Vec<_> = [weft].into_iter().chain((has_portmap && kind != Kind::Host).then_some(portmap)).collect();
+    let mut plugins = vec![weft];
+    if has_portmap && variant != ConfigVariant::Host {
+        plugins.push(portmap);
+    }
+
     let mut list = json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins });
     // Engines that know `STATUS` choose from these; the others do not know the key.
-    if let (Kind::Node, Some(list)) = (kind, list.as_object_mut()) {
-        list.insert(VERSIONS_KEY.to_owned(), json!(["1.0.0", STATUS_VERSION]));
+    if variant == ConfigVariant::Node {
+        list[VERSIONS_KEY] = json!(["1.0.0", STATUS_VERSION]);
     }
     list
 }
@@ -243,14 +257,15 @@ mod tests {
     use crate::podman::DRIVER;
 
     #[test]
-    fn a_node_gets_a_copy_that_is_replaced_as_a_whole() {
+    fn installing_on_a_node_replaces_the_plugin_with_a_complete_copy() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (bin, conf) = (dir.path().join("bin"), dir.path().join("net.d"));
+        let bin = dir.path().join("bin");
+        let conf = dir.path().join("net.d");
         fs::create_dir(&bin).unwrap();
         // A program that runs cannot be written to, and a link would lead out of the container.
         symlink("/nonexistent", bin.join(NAME)).unwrap();
         fs::write(bin.join("portmap"), "").unwrap();
-        describe(&conf, true, Kind::NodeWithoutStatus).unwrap();
+        write_configuration(&conf, true, ConfigVariant::NodeWithoutStatus).unwrap();
         for _ in 0..2 {
             let [program, network] = install_on_node(&bin, &conf).unwrap();
             assert!(fs::symlink_metadata(&program).unwrap().is_file());
@@ -268,9 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_installed_twice_is_there_once_and_goes_again() {
+    fn install_and_remove_are_idempotent() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (bin, conf) = (dir.path().join("bin"), dir.path().join("net.d"));
+        let bin = dir.path().join("bin");
+        let conf = dir.path().join("net.d");
         for _ in 0..2 {
             let [program, network] = install(&bin, &conf).unwrap();
             assert_eq!(fs::read_link(program).unwrap(), env::current_exe().unwrap());
@@ -282,8 +298,9 @@ mod tests {
             assert_eq!(fs::read_dir(&conf).unwrap().count(), 0);
         }
     }
+
     #[test]
-    fn a_program_in_the_place_of_the_link_stays() {
+    fn a_foreign_program_at_the_links_path_is_neither_replaced_nor_removed() {
         let dir = tempfile::TempDir::new().unwrap();
         let program = dir.path().join(DRIVER);
         fs::write(&program, "the program").unwrap();
@@ -303,7 +320,8 @@ mod tests {
     #[test]
     fn a_users_network_and_link_outlast_setup_and_undo() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (bin, conf) = (dir.path().join("bin"), dir.path());
+        let bin = dir.path().join("bin");
+        let conf = dir.path();
         fs::write(conf.join("20-other.conf"), "{}").unwrap();
         let [_, network] = install(&bin, conf).unwrap();
         assert!(notes(conf).concat().contains("no longer"));

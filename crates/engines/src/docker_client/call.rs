@@ -19,13 +19,13 @@ use weft_http::{HttpError, exchange, read_body};
 
 use super::daemon::{Daemon, DaemonError, full};
 
-/// How long dockerd may take unless the caller says otherwise. While it starts, systemd holds its socket already; on a
-/// slow host, or with many containers, that takes a minute.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The timeout of a call unless the caller sets another. systemd already holds dockerd's socket while dockerd starts,
+/// which takes a minute on a slow host or with many containers.
+const DOCKERD_STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest answer or event, in bytes. A list takes a few kilobytes for each container.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
-/// A call that is yet to be made.
+/// A prepared request to Docker's API, which has not been sent yet.
 #[must_use]
 pub(crate) struct Call<'a> {
     daemon: &'a Daemon,
@@ -45,7 +45,7 @@ impl Daemon {
             target: target.to_owned(),
             content_type: "application/json",
             body: Bytes::new(),
-            timeout: DEFAULT_TIMEOUT,
+            timeout: DOCKERD_STARTUP_TIMEOUT,
         }
     }
 }
@@ -66,17 +66,17 @@ impl Call<'_> {
         self
     }
 
-    /// Makes the call for its effect, whatever the body of the answer is.
+    /// Sends the request and discards the body of the response.
     pub(crate) async fn run(self) -> Result<(), DaemonError> {
-        self.answer().await.map(drop)
+        self.response_body().await.map(drop)
     }
 
-    /// Makes the call and parses the answer.
+    /// Sends the request and parses the response as JSON.
     pub(crate) async fn read<T: DeserializeOwned + Default>(self) -> Result<T, DaemonError> {
-        self.parse(&self.answer().await?)
+        self.parse(&self.response_body().await?)
     }
 
-    /// The same where there may be no such thing.
+    /// Sends the request and parses the response as JSON; returns `None` if Docker answers 404.
     pub(super) async fn find<T: DeserializeOwned + Default>(self) -> Result<Option<T>, DaemonError> {
         match self.read().await {
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
@@ -84,13 +84,13 @@ impl Call<'_> {
         }
     }
 
-    /// Calls `each` with every line of a stream of JSON lines, until it ends. The timeout holds only until it begins.
-    pub(super) async fn follow<T: DeserializeOwned + Default>(
+    /// Calls `each` with every line of a stream of JSON lines, until the stream ends. The timeout applies only until
+    /// the response begins.
+    pub(super) async fn stream_lines<T: DeserializeOwned + Default>(
         self,
         mut each: impl FnMut(T),
     ) -> Result<(), DaemonError> {
-        let begun = timeout(self.timeout, self.begin()).await;
-        let mut body = begun.map_err(|_| self.late())??;
+        let mut body = timeout(self.timeout, self.open_stream()).await.map_err(|_| self.timeout_error())??;
         let mut deliver = |line: &[u8]| match line.trim_ascii() {
             [] => Ok(()),
             json => self.parse(json).map(&mut each),
@@ -99,8 +99,8 @@ impl Call<'_> {
         while let Some(frame) = body.frame().await {
             let chunk = frame.map_err(|error| self.daemon.broke_off(error))?.into_data().unwrap_or_default();
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-                if line.len() + part.len() > MAX_ANSWER {
-                    return Err(self.unread(HttpError::TooLong));
+                if line.len() + part.len() > MAX_RESPONSE_SIZE {
+                    return Err(self.read_error(HttpError::TooLong));
                 }
                 line.extend_from_slice(part);
                 if part.ends_with(b"\n") {
@@ -111,26 +111,28 @@ impl Call<'_> {
         deliver(&line)
     }
 
-    async fn answer(&self) -> Result<Bytes, DaemonError> {
+    async fn response_body(&self) -> Result<Bytes, DaemonError> {
         let whole = async {
             let request = self.request()?;
-            exchange(self.daemon.connect().await?, request, MAX_ANSWER).await.map_err(|error| self.unread(error))
+            exchange(self.daemon.connect().await?, request, MAX_RESPONSE_SIZE)
+                .await
+                .map_err(|error| self.read_error(error))
         };
-        let response = timeout(self.timeout, whole).await.map_err(|_| self.late())??;
+        let response = timeout(self.timeout, whole).await.map_err(|_| self.timeout_error())??;
         if !is_accepted(response.status()) {
             return Err(self.refused(response.status(), response.body()));
         }
         Ok(response.into_body())
     }
 
-    /// Sends the request; the body of the answer, unless that is an error.
-    async fn begin(&self) -> Result<Incoming, DaemonError> {
+    /// Sends the request and returns the response body as a stream. An error status becomes an error.
+    async fn open_stream(&self) -> Result<Incoming, DaemonError> {
         let response = self.daemon.send(self.request()?.map(full)).await?;
         let status = response.status();
         if is_accepted(status) {
             return Ok(response.into_body());
         }
-        let body = read_body(response.into_body(), MAX_ANSWER).await.map_err(|error| self.unread(error))?;
+        let body = read_body(response.into_body(), MAX_RESPONSE_SIZE).await.map_err(|error| self.read_error(error))?;
         Err(self.refused(status, &body))
     }
 
@@ -154,37 +156,37 @@ impl Call<'_> {
         }
     }
 
-    fn unread(&self, error: HttpError) -> DaemonError {
+    fn read_error(&self, error: HttpError) -> DaemonError {
         match error {
             HttpError::Broken(error) => self.daemon.broke_off(error),
-            HttpError::TooLong => self.failed(format!("the answer is over {} MiB", MAX_ANSWER >> 20)),
+            HttpError::TooLong => self.failed(format!("the answer is over {} MiB", MAX_RESPONSE_SIZE >> 20)),
         }
     }
 
-    /// Go writes an empty list as `null`.
+    /// Parses a JSON response. `null`, which Go writes for an empty list, gives the default value.
     fn parse<T: DeserializeOwned + Default>(&self, json: &[u8]) -> Result<T, DaemonError> {
         serde_json::from_slice(json)
             .map(Option::unwrap_or_default)
             .map_err(|error| self.failed(format!("the answer cannot be read: {error}")))
     }
 
-    /// Method and path, without the query, which is hard to read.
+    /// Returns the method and path for error messages, without the query, which is hard to read.
     fn name(&self) -> String {
         let path = self.target.split('?').next().unwrap_or_default();
         format!("{} {path}", self.method)
     }
 
-    fn late(&self) -> DaemonError {
+    fn timeout_error(&self) -> DaemonError {
         self.failed(format!("no answer within {:?}", self.timeout))
     }
 
     fn failed(&self, why: impl Display) -> DaemonError {
-        let (name, daemon) = (self.name(), self.daemon);
-        DaemonError::Failed(format!("{name} to Docker on {daemon} failed: {why}"))
+        DaemonError::Failed(format!("{} to Docker on {} failed: {why}", self.name(), self.daemon))
     }
 }
 
-/// Docker answers 304 to starting a container that runs, and to stopping one that does not.
+/// Returns whether a status means success. That includes 304, Docker's answer to starting a running container or
+/// stopping a stopped one.
 fn is_accepted(status: StatusCode) -> bool {
     status.is_success() || status == StatusCode::NOT_MODIFIED
 }

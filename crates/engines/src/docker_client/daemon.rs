@@ -14,33 +14,33 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::UnixStream;
 
-/// The body of a request or a response: our own, or one that is passed on.
+/// An HTTP body, either built locally or forwarded by the proxy.
 pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
 
-/// Where dockerd is: its unix socket.
+/// The address of dockerd: the path of its Unix socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Daemon(pub PathBuf);
 
-/// Why a request to dockerd failed.
+/// An error from a request to dockerd.
 #[derive(Debug, Error)]
 pub enum DaemonError {
-    /// It answered with an error.
+    /// dockerd answered with an error status.
     #[error("Docker answered {request} with {status}: {message}")]
     Refused {
-        /// Method and path.
+        /// The request's method and path.
         request: String,
-        /// The status of the answer.
+        /// The HTTP status of the response.
         status: StatusCode,
         /// The reason, in Docker's words.
         message: String,
     },
-    /// There is no answer, or none that can be read.
+    /// dockerd did not answer, or its response cannot be read.
     #[error("{0}")]
     Failed(String),
 }
 
 impl DaemonError {
-    /// The status of the answer, if dockerd refused.
+    /// Returns the HTTP status if dockerd refused the request.
     pub(crate) const fn status(&self) -> Option<StatusCode> {
         match self {
             Self::Refused { status, .. } => Some(*status),
@@ -52,22 +52,21 @@ impl DaemonError {
 impl Daemon {
     /// Opens a connection.
     pub(crate) async fn connect(&self) -> Result<UnixStream, DaemonError> {
-        UnixStream::connect(&self.0).await.map_err(|error| DaemonError::Failed(unreachable(self, &error)))
+        UnixStream::connect(&self.0).await.map_err(|error| DaemonError::Failed(connect_error_message(self, &error)))
     }
 
     /// Sends a request and waits for the head of the answer. Dropping the answer ends the connection.
     pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, DaemonError> {
         let stream = self.connect().await?;
-        let broken = |error| self.broke_off(error);
         let mut client = http1::Builder::new();
         let handshake = client.preserve_header_case(true).handshake(TokioIo::new(stream));
-        let (mut sender, connection) = handshake.await.map_err(broken)?;
+        let (mut sender, connection) = handshake.await.map_err(|error| self.broke_off(error))?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "a connection to Docker ended");
             }
         });
-        sender.send_request(request).await.map_err(broken)
+        sender.send_request(request).await.map_err(|error| self.broke_off(error))
     }
 
     pub(super) fn broke_off(&self, error: hyper::Error) -> DaemonError {
@@ -81,9 +80,12 @@ impl FromStr for Daemon {
     type Err = DaemonError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let path = text.strip_prefix("unix://").filter(|path| path.starts_with('/'));
-        let no_address = || DaemonError::Failed(format!("{text:?} is not a Docker socket address: give unix:///PATH"));
-        path.map(|path| Self(path.into())).ok_or_else(no_address)
+        match text.strip_prefix("unix://") {
+            Some(path) if path.starts_with('/') => Ok(Self(path.into())),
+            Some(_) | None => {
+                Err(DaemonError::Failed(format!("{text:?} is not a Docker socket address: give unix:///PATH")))
+            }
+        }
     }
 }
 
@@ -99,8 +101,8 @@ impl std::fmt::Display for Daemon {
     }
 }
 
-/// Explains a failure to connect.
-fn unreachable(daemon: &Daemon, source: &io::Error) -> String {
+/// Returns the error message for a failure to connect to dockerd.
+fn connect_error_message(daemon: &Daemon, source: &io::Error) -> String {
     let kind = source.kind();
     if matches!(kind, ErrorKind::NotFound | ErrorKind::ConnectionRefused) {
         format!("dockerd is not running: nothing answers on {daemon}")
@@ -111,7 +113,7 @@ fn unreachable(daemon: &Daemon, source: &io::Error) -> String {
     }
 }
 
-/// A body that is here already.
+/// Returns an HTTP body that consists of these bytes.
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }

@@ -25,7 +25,7 @@ use weft_wire::MacAddr;
 
 use self::model::{Network, Plugin};
 use call::{Call, escape};
-use model::{ContainerDetails, ContainerSummary, EndpointSettings, EventMessage};
+use model::{ContainerDetails, ContainerSummary, EventMessage};
 
 pub(crate) use daemon::{Body, full};
 pub use daemon::{Daemon, DaemonError};
@@ -42,7 +42,7 @@ pub fn with_tag(plugin: &str) -> String {
     if last_part.contains(':') { plugin.to_owned() } else { format!("{plugin}:latest") }
 }
 
-/// Who holds the names of an endpoint.
+/// Returns the id under which the router records the DNS names of a Docker endpoint.
 pub(crate) fn names_holder(endpoint: &str) -> Option<ContainerId> {
     let short = endpoint.get(..12).unwrap_or(endpoint);
     ContainerId::new(format!("{ENDPOINT_PREFIX}{short}")).ok()
@@ -57,45 +57,45 @@ pub struct Docker {
 /// Docker's details of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerContainer {
-    /// Its whole id.
+    /// The container's full id.
     pub id: ContainerId,
-    /// What it is called.
+    /// The container's names and labels.
     pub names: DockerNames,
-    /// Its first process, while it runs.
+    /// The PID of the container's first process, while it runs.
     pub pid: Option<u32>,
-    /// The number of the signal that its image or its user has chosen to stop it, if any.
+    /// The number of the stop signal that the container's image or user has chosen, if any.
     pub stop_signal: Option<i32>,
 }
 
 /// A container in Docker's list.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListedContainer {
-    /// Its whole id.
+    /// The container's full id.
     pub id: ContainerId,
-    /// Its name, which may change.
+    /// The container's name, which may change.
     pub name: String,
-    /// Whether it runs, paused or not.
+    /// True if the container is running or paused.
     pub running: bool,
-    /// Whether it is paused.
+    /// True if the container is paused.
     pub paused: bool,
-    /// What its health check says, if it has one, in Docker's words.
+    /// The result of the container's health check in Docker's words, if it has one.
     pub health: Option<String>,
-    /// The service of a Compose project that it answers for.
+    /// The Compose or stack service that the container belongs to.
     pub service: Option<Claim>,
-    /// The service of weft's that its labels declare.
+    /// The weft service that the container's labels declare.
     pub declares: Option<String>,
-    /// Where it is on Docker's networks.
+    /// The container's interfaces on Docker's networks.
     pub endpoints: Vec<Endpoint>,
-    /// Whether one of them is user-defined, so that Docker's resolver knows its names.
+    /// True if the container is on a user-defined network, so that Docker's resolver knows its names.
     pub has_resolver: bool,
 }
 
 /// A container's interface to one of Docker's networks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Endpoint {
-    /// Docker's id for it.
+    /// Docker's id of the endpoint.
     pub id: String,
-    /// Of either family.
+    /// The endpoint's IPv4 and IPv6 addresses.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -106,26 +106,26 @@ pub enum Event {
     Began(ContainerId),
     /// A container was sent the signal of this number.
     Signalled(ContainerId, i32),
-    /// A container does not run any more, or is removed.
+    /// A container stopped or was removed.
     Ended(ContainerId),
     /// A container was renamed; this is its old name.
     Renamed(ContainerId, String),
     /// A container changed networks, resumed, or was created in a Compose project.
     Changed,
-    /// A network came or went.
+    /// A network was created or removed.
     Network,
 }
 
-/// Why a query to Docker failed.
+/// An error from a query to Docker.
 #[derive(Debug, Error)]
 pub enum DockerError {
-    /// There is no daemon.
+    /// dockerd's socket does not exist.
     #[error("dockerd is not running, or not installed ({} does not exist): start it, or name the container as pid:N or netns:NAME", socket.display())]
     Absent {
-        /// Where its socket would be.
+        /// The path at which the socket was expected.
         socket: PathBuf,
     },
-    /// The daemon is somewhere else.
+    /// `DOCKER_HOST` names something other than a local Unix socket.
     #[error("DOCKER_HOST={0} is not a unix socket (unix:///PATH): containers can be attached on their own host only")]
     Remote(String),
     /// No such container.
@@ -136,18 +136,18 @@ pub enum DockerError {
     Incomplete {
         /// The container asked for.
         name: String,
-        /// What is missing.
+        /// The name of the missing field.
         field: &'static str,
     },
-    /// A plugin cannot be ended.
+    /// A plugin cannot be disabled because networks use it.
     #[error("the plugin {plugin} is in use: remove its networks first, with `docker network rm {networks}`")]
     PluginInUse {
-        /// What it is called.
+        /// The plugin's name.
         plugin: String,
         /// The networks that use it, separated by spaces.
         networks: String,
     },
-    /// The id is not one we can keep.
+    /// Docker's id is not a valid container id.
     #[error("{0}")]
     Id(#[from] ContainerIdError),
     /// The daemon could not be asked, or refused.
@@ -159,7 +159,7 @@ impl Docker {
     /// Opens the daemon that `DOCKER_HOST` or the usual socket leads to.
     ///
     /// # Errors
-    /// There is none, it is remote, or it does not answer.
+    /// The daemon is absent or remote, or does not answer.
     pub async fn open() -> Result<Self, DockerError> {
         let host = std::env::var("DOCKER_HOST").ok();
         Self::open_at(&socket(host.as_deref())?).await
@@ -168,22 +168,22 @@ impl Docker {
     /// Opens the daemon on this socket.
     ///
     /// # Errors
-    /// There is none, or it does not answer.
+    /// The daemon is absent or does not answer.
     pub async fn open_at(socket: &Path) -> Result<Self, DockerError> {
         if !socket.exists() {
             let socket = socket.to_owned();
             return Err(DockerError::Absent { socket });
         }
         let docker = Self { daemon: socket.into() };
-        // The socket may be there with nobody behind it.
+        // The socket may exist without a daemon listening on it.
         docker.get("/version").run().await?;
         Ok(docker)
     }
 
-    /// Whether the daemon accepts new calls; while shutting down it only finishes existing ones.
+    /// Returns whether the daemon accepts new calls; while shutting down it only finishes existing ones.
     pub async fn is_open(&self) -> bool {
         // Docker answers this whatever it is doing.
-        let ping = self.get("/_ping").timeout(PING_TIMEOUT);
+        let ping = self.get("/_ping").timeout(DOCKER_PING_TIMEOUT);
         !matches!(ping.run().await, Err(DaemonError::Failed(_)))
     }
 
@@ -196,61 +196,62 @@ impl Docker {
         container(name, found.ok_or_else(|| DockerError::NoContainer(name.to_owned()))?)
     }
 
-    /// Ids of all running containers.
+    /// Returns the ids of all running containers.
     pub async fn running(&self) -> Result<Vec<ContainerId>, DockerError> {
         let all: Vec<ContainerSummary> = self.get("/containers/json").read().await?;
         all.into_iter().filter_map(|summary| summary.id).map(|id| Ok(ContainerId::new(id)?)).collect()
     }
 
-    /// All containers, whether they run or not.
+    /// Lists all containers, running or not.
     pub async fn containers(&self) -> Result<Vec<ListedContainer>, DockerError> {
         let all: Vec<ContainerSummary> = self.get("/containers/json?all=true").read().await?;
-        all.into_iter().filter_map(seen).collect()
+        all.into_iter().filter_map(listed_container).collect()
     }
 
-    /// Calls `heard` whenever a container came, went, was named or connected anew, or a network came or went;
-    /// ends when the daemon does.
-    pub async fn listen(&self, heard: impl Fn(Event)) -> Result<(), DockerError> {
+    /// Calls `on_event` for each [`Event`] that Docker reports. Returns when the daemon closes the event stream.
+    pub async fn listen(&self, on_event: impl Fn(Event)) -> Result<(), DockerError> {
         let filters = json!({ "type": ["container", "network"], "event": EVENTS });
         let events = self.get(&format!("/events?filters={}", escape(&filters.to_string())));
-        let each = move |message| {
-            if let Some(event) = relevant_event(message) {
-                heard(event);
-            }
-        };
-        Ok(events.follow(each).await?)
+        events
+            .stream_lines(move |message| {
+                if let Some(event) = relevant_event(message) {
+                    on_event(event);
+                }
+            })
+            .await?;
+        Ok(())
     }
 
-    /// All containers, whether they run or not, of which this is so.
+    /// Lists all containers, running or not, that match one filter of Docker's API.
     async fn list(&self, filter: &str, value: &str) -> Result<Vec<ContainerSummary>, DockerError> {
         let filters = escape(&json!({ filter: [value] }).to_string());
         let path = format!("/containers/json?all=true&filters={filters}");
         Ok(self.get(&path).read().await?)
     }
 
-    /// The call that answers with [`ContainerDetails`].
+    /// Prepares the call that returns a container's [`ContainerDetails`].
     fn details(&self, container: &str) -> Call<'_> {
         self.get(&format!("/containers/{}/json", escape(container)))
     }
 
     fn get(&self, target: &str) -> Call<'_> {
-        self.daemon.call(Method::GET, target).timeout(TIMEOUT)
+        self.daemon.call(Method::GET, target).timeout(DOCKER_CALL_TIMEOUT)
     }
 
     fn post(&self, target: &str) -> Call<'_> {
-        self.daemon.call(Method::POST, target).timeout(TIMEOUT)
+        self.daemon.call(Method::POST, target).timeout(DOCKER_CALL_TIMEOUT)
     }
 
     fn delete(&self, target: &str) -> Call<'_> {
-        self.daemon.call(Method::DELETE, target).timeout(TIMEOUT)
+        self.daemon.call(Method::DELETE, target).timeout(DOCKER_CALL_TIMEOUT)
     }
 
-    /// All networks of this name: Docker allows several.
+    /// Returns all networks with this name: Docker allows several.
     pub(crate) async fn networks_called(&self, name: &str) -> Result<Vec<Network>, DockerError> {
         self.networks_with(|network| network.name == name).await
     }
 
-    /// All networks of some drivers.
+    /// Returns all networks whose driver matches the predicate.
     pub(crate) async fn networks(&self, driver: impl Fn(&str) -> bool) -> Result<Vec<Network>, DockerError> {
         self.networks_with(|network| driver(&network.driver)).await
     }
@@ -261,24 +262,23 @@ impl Docker {
         Ok(networks)
     }
 
-    /// The driver of the network called so; none if there is no such network.
+    /// Returns the driver of the network with this name; `None` if there is no such network.
     pub async fn driver_of_network(&self, name: &str) -> Result<Option<String>, DockerError> {
         let path = format!("/networks/{}", escape(name));
         let found = self.get(&path).find::<Network>().await?;
         Ok(found.map(|found| found.driver))
     }
 
-    /// The interfaces of all running containers, as far as they have a MAC.
+    /// Returns those interfaces of all running containers that have a MAC address.
     pub(crate) async fn running_endpoints(&self) -> Result<Vec<RunningEndpoint>, DockerError> {
-        let cidr = |addr: &str, prefix: i64| Cidr::new(addr.parse().ok()?, prefix.try_into().ok()?).ok();
         let mut found = Vec::new();
         for id in self.running().await? {
-            // It may have ended meanwhile.
+            // The container may have been removed meanwhile.
             let Some(details) = self.details(id.as_str()).find::<ContainerDetails>().await? else {
                 continue;
             };
             for end in details.network_settings.networks.into_values() {
-                let addresses = [cidr(&end.ipv4, end.ipv4_prefix), cidr(&end.ipv6, end.ipv6_prefix)];
+                let addresses = [parse_cidr(&end.ipv4, end.ipv4_prefix), parse_cidr(&end.ipv6, end.ipv6_prefix)];
                 if let Ok(mac) = end.mac.parse() {
                     found.push(RunningEndpoint {
                         id: end.endpoint_id,
@@ -293,7 +293,7 @@ impl Docker {
         Ok(found)
     }
 
-    /// The names of all containers on networks of some drivers, whether they run or not, and what each network is called.
+    /// Returns, for each network in use whose driver matches, its name and the names of its containers, running or not.
     ///
     /// # Errors
     /// The daemon does not answer.
@@ -317,7 +317,7 @@ impl Docker {
         Ok(found)
     }
 
-    /// Whether a container is on this network, or will be when it starts.
+    /// Returns whether any container is on this network, or will be when it starts.
     pub async fn is_network_used(&self, id: &str) -> Result<bool, DockerError> {
         Ok(!self.list("network", id).await?.is_empty())
     }
@@ -331,28 +331,29 @@ impl Docker {
         Ok(self.delete(&path).run().await?)
     }
 
-    /// Makes a network with one subnet, whose addresses the same driver gives out; its id.
+    /// Creates a network with one subnet, with `driver` as its IPAM driver too, and returns its id.
     ///
     /// # Errors
     /// The daemon does not answer, or its driver refuses.
     pub(crate) async fn create_network(&self, name: &str, driver: &str, subnet: Cidr) -> Result<String, DockerError> {
         let ipam = json!({ "Driver": driver, "Config": [{ "Subnet": subnet.to_string() }] });
         let network = json!({ "Name": name, "Driver": driver, "IPAM": ipam });
-        let made: Network = self.post("/networks/create").json(&network).read().await?;
-        Ok(made.id)
+        let created: Network = self.post("/networks/create").json(&network).read().await?;
+        Ok(created.id)
     }
 
-    /// Takes a container off a network, whether it runs or not.
+    /// Disconnects a container, running or not, from a network.
     async fn disconnect(&self, network: &str, container: &str) -> Result<(), DockerError> {
         let leave = json!({ "Container": container, "Force": true });
         let path = format!("/networks/{}/disconnect", escape(network));
         Ok(self.post(&path).json(&leave).run().await?)
     }
 
-    /// Takes all containers off this host's own networks of some drivers, and removes those. A swarm's networks stay.
+    /// Disconnects all containers from the local networks whose driver matches, and removes those networks. A swarm's
+    /// networks stay.
     pub async fn remove_networks(&self, driver: impl Fn(&str) -> bool) -> Result<(), DockerError> {
-        for network in self.networks_with(|it| driver(&it.driver) && it.scope != "swarm").await? {
-            for container in self.list("network", &network.id).await?.into_iter().filter_map(|it| it.id) {
+        for network in self.networks_with(|network| driver(&network.driver) && network.scope != "swarm").await? {
+            for container in self.list("network", &network.id).await?.into_iter().filter_map(|summary| summary.id) {
                 self.disconnect(&network.name, &container).await?;
             }
             self.remove_network(&network.id).await?;
@@ -365,8 +366,10 @@ impl Docker {
     pub async fn reconnect(&self, name: &str, id: &str) -> Result<Vec<String>, DockerError> {
         let mut moved = Vec::new();
         for summary in self.list("network", name).await? {
-            let stopped = matches!(summary.state.as_str(), "exited" | "created");
-            let Some(container) = summary.id.filter(|_| stopped) else {
+            if !matches!(summary.state.as_str(), "exited" | "created") {
+                continue;
+            }
+            let Some(container) = summary.id else {
                 continue;
             };
             let mut details: ContainerDetails = self.details(&container).read().await?;
@@ -374,6 +377,7 @@ impl Docker {
             let Some(mut end) = end.filter(|end| !["", id].contains(&end.network_id.as_str())) else {
                 continue;
             };
+
             self.disconnect(name, &container).await?;
             end.aliases.retain(|alias| !is_made_up(alias, &container));
             let settings = json!({
@@ -392,17 +396,17 @@ impl Docker {
         Ok(moved)
     }
 
-    /// Whether Docker runs its plugin of this name; none if it has none.
+    /// Returns whether the plugin with this name is enabled; `None` if it is not installed.
     pub async fn plugin_is_enabled(&self, name: &str) -> Result<Option<bool>, DockerError> {
         let path = format!("/plugins/{}/json", escape(name));
         let found = self.get(&path).find::<Plugin>().await?;
         Ok(found.map(|found| found.enabled))
     }
 
-    /// Makes a plugin of an archive with its `config.json` and its `rootfs`.
+    /// Creates a plugin from a tar archive with its `config.json` and its `rootfs`.
     pub async fn create_plugin(&self, name: &str, archive: Vec<u8>) -> Result<(), DockerError> {
         let create = self.post(&format!("/plugins/create?name={}", escape(name)));
-        Ok(create.tar(archive).timeout(CREATE_TIMEOUT).run().await?)
+        Ok(create.tar(archive).timeout(PLUGIN_CREATE_TIMEOUT).run().await?)
     }
 
     /// Enables a plugin.
@@ -424,13 +428,12 @@ impl Docker {
         match self.post(&path).run().await {
             Err(error) if error.status() == Some(StatusCode::CONFLICT) => {
                 let tagged = with_tag(name);
-                let networks = self.networks(|driver| driver == name || driver == tagged);
-                let networks: Vec<_> = networks.await?.into_iter().map(|n| n.name).collect();
+                let networks = self.networks(|driver| driver == name || driver == tagged).await?;
                 if networks.is_empty() {
                     return Err(error.into());
                 }
-                let (plugin, networks) = (name.to_owned(), networks.join(" "));
-                Err(DockerError::PluginInUse { plugin, networks })
+                let names: Vec<_> = networks.into_iter().map(|network| network.name).collect();
+                Err(DockerError::PluginInUse { plugin: name.to_owned(), networks: names.join(" ") })
             }
             done => Ok(done?),
         }
@@ -442,16 +445,18 @@ impl Docker {
         Ok(self.delete(&path).run().await?)
     }
 
-    /// Ids and names of containers that should restart but that Docker failed to start because of weft. `network` names
-    /// Docker's weft network. Containers that never ran or were stopped have no such error.
+    /// Returns the ids and names of containers that should restart but that Docker failed to start because of weft.
+    /// `network` names Docker's weft network. Containers that never ran or were stopped have no such error.
     ///
     /// Docker tries only once, whatever the restart policy: the policy applies only after a successful start.
     pub async fn given_up(&self, network: &str) -> Result<Vec<(String, String)>, DockerError> {
         let mut found = Vec::new();
         for summary in self.list("status", "exited").await? {
             // A container that Docker failed to start never has exit code 0.
-            let well = summary.status.contains("(0)");
-            let Some(id) = summary.id.filter(|_| !well) else {
+            if summary.status.contains("(0)") {
+                continue;
+            }
+            let Some(id) = summary.id else {
                 continue;
             };
             let details = self.details(&id).find().await?;
@@ -471,6 +476,8 @@ impl Docker {
         Ok(self.post(&path).run().await?)
     }
 
+    /// Returns the location of a container's `/etc/hosts`, with its host name and domain.
+    ///
     /// # Errors
     /// The daemon does not answer, or there is no such container.
     pub(crate) async fn hosts_file(&self, name: &str) -> Result<HostsFile, DockerError> {
@@ -478,23 +485,24 @@ impl Docker {
         if found.hosts_path.is_empty() {
             return Err(DockerError::Incomplete { name: name.to_owned(), field: "path of /etc/hosts" });
         }
-        let (id, path) = (found.id, PathBuf::from(found.hosts_path));
-        let is_its = !id.is_empty() && path.ancestors().skip(1).any(|dir| dir.ends_with(&id));
+        let id = found.id;
+        let path = PathBuf::from(found.hosts_path);
+        let is_in_own_folder = !id.is_empty() && path.ancestors().skip(1).any(|dir| dir.ends_with(&id));
         Ok(HostsFile {
-            is_own: is_its || is_of_a_container(&path),
+            is_own: is_in_own_folder || is_of_a_container(&path),
             path,
             hostname: found.config.hostname,
             domain: found.config.domain,
         })
     }
 
-    /// Where a container's `resolv.conf` is on the host, and the servers that it was given with `--dns`.
+    /// Returns the host path of a container's `resolv.conf`, and the servers that it was given with `--dns`.
     pub(crate) async fn dns_settings(&self, name: &str) -> Result<(PathBuf, Vec<String>), DockerError> {
         let found: ContainerDetails = self.details(name).read().await?;
         Ok((found.resolv_conf_path, found.host_config.dns))
     }
 
-    /// The container called so; none if there is none.
+    /// Returns the state and start-up settings of the container with this name; `None` if there is none.
     pub async fn service(&self, name: &str) -> Result<Option<Service>, DockerError> {
         let found = self.details(name).find::<ContainerDetails>().await?;
         Ok(found.map(|found| {
@@ -503,13 +511,13 @@ impl Docker {
             Service {
                 running: state.running,
                 pid: u32::try_from(state.pid).ok().filter(|pid| *pid > 0),
-                has_run_before: !state.finished_at.is_empty() && !state.finished_at.starts_with(NEVER),
+                has_run_before: !state.finished_at.is_empty() && !state.finished_at.starts_with(ZERO_TIMESTAMP_PREFIX),
                 restart: found.host_config.restart_policy.name,
                 network_mode: found.host_config.network_mode,
                 variables: found.config.env,
                 program: found.program,
                 arguments: found.args,
-                mounts: mounts.map(|it| (it.destination, it.source)).collect(),
+                mounts: mounts.map(|mount| (mount.destination, mount.source)).collect(),
             }
         }))
     }
@@ -520,7 +528,7 @@ impl Docker {
     /// The daemon does not answer, or there is no such container.
     pub async fn set_restart(&self, name: &str, restart: &str) -> Result<(), DockerError> {
         // Docker 20.10 gives a container without a policy an empty one.
-        let is_known = restart.is_empty() || RESTARTING.contains(&restart);
+        let is_known = restart.is_empty() || RESTARTING_POLICIES.contains(&restart);
         let policy = if is_known { restart } else { "no" };
         let change = json!({ "RestartPolicy": { "Name": policy } });
         let path = format!("/containers/{}/update", escape(name));
@@ -537,33 +545,36 @@ impl Docker {
     }
 }
 
+fn parse_cidr(addr: &str, prefix: i64) -> Option<Cidr> {
+    Cidr::new(addr.parse().ok()?, prefix.try_into().ok()?).ok()
+}
+
 /// Translates a Docker event, if it is relevant.
 fn relevant_event(mut event: EventMessage) -> Option<Event> {
-    let container = || ContainerId::new(event.actor.id).ok();
+    let container = ContainerId::new(event.actor.id).ok();
     match (event.kind.as_str(), event.action.as_str()) {
         ("network", "create" | "destroy") => Some(Event::Network),
-        // Its project has its name from now on.
+        // A Compose project claims its service's name as soon as the container exists.
         ("container", "create") => project_of(&event.actor.attributes).map(|_| Event::Changed),
         ("", _) | (_, "") => None,
-        ("container", "start") => container().map(Event::Began),
+        ("container", "start") => container.map(Event::Began),
         ("container", "kill") => {
             let signal = event.actor.attributes.get("signal")?.parse().ok()?;
-            container().map(|id| Event::Signalled(id, signal))
+            container.map(|id| Event::Signalled(id, signal))
         }
-        ("container", "die" | "destroy") => container().map(Event::Ended),
+        ("container", "die" | "destroy") => container.map(Event::Ended),
         ("container", "rename") => {
-            let before = event.actor.attributes.remove("oldName").unwrap_or_default();
-            let before = before.trim_start_matches('/').to_owned();
-            container().map(|id| Event::Renamed(id, before))
+            let old_name = event.actor.attributes.remove("oldName").unwrap_or_default();
+            container.map(|id| Event::Renamed(id, old_name.trim_start_matches('/').to_owned()))
         }
         _ => Some(Event::Changed),
     }
 }
 
-/// The socket a value of `DOCKER_HOST` means.
+/// Returns the socket path for a value of `DOCKER_HOST`, or Docker's default if it is unset or empty.
 ///
 /// # Errors
-/// It is on another host.
+/// The value is not a Unix socket address.
 pub fn socket(docker_host: Option<&str>) -> Result<PathBuf, DockerError> {
     match docker_host {
         None | Some("") => Ok(PathBuf::from(DEFAULT_SOCKET)),
@@ -574,19 +585,21 @@ pub fn socket(docker_host: Option<&str>) -> Result<PathBuf, DockerError> {
     }
 }
 
-/// A container in a list; none if it has no id.
-fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError>> {
+/// Converts an entry of Docker's container list; returns `None` if it has no id.
+fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError>> {
     let id = match ContainerId::new(summary.id?) {
         Ok(id) => id,
         Err(error) => return Some(Err(error.into())),
     };
-    let endpoint = |end: EndpointSettings| {
-        let addresses = [end.ipv4, end.ipv6].into_iter();
-        Endpoint { id: end.endpoint_id, addresses: addresses.filter_map(|addr| addr.parse().ok()).collect() }
-    };
     let networks = summary.network_settings.networks;
     let has_resolver = networks.keys().any(|name| !matches!(name.as_str(), "bridge" | "host" | "none"));
-    let mut endpoints: Vec<_> = networks.into_values().map(endpoint).collect();
+    let mut endpoints: Vec<_> = networks
+        .into_values()
+        .map(|settings| Endpoint {
+            id: settings.endpoint_id,
+            addresses: [settings.ipv4, settings.ipv6].into_iter().filter_map(|addr| addr.parse().ok()).collect(),
+        })
+        .collect();
     endpoints.sort();
     Some(Ok(ListedContainer {
         id,
@@ -601,13 +614,14 @@ fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError
     }))
 }
 
-/// What Docker writes behind the time for which a container has been up, such as `Up 5 minutes (healthy)`.
+/// Extracts the health from a status text such as `Up 5 minutes (healthy)`.
 fn health(status: &str) -> Option<String> {
     let (_, end) = status.split_once(" (")?;
     let health = end.trim_end_matches(')');
     health.contains("health").then(|| health.to_owned())
 }
 
+/// Converts Docker's details of a container. `name` is used in errors only.
 pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerContainer, DockerError> {
     let missing = |field| DockerError::Incomplete { name: name.to_owned(), field };
     if found.id.is_empty() {
@@ -615,6 +629,7 @@ pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerCon
     }
     let state = found.state.ok_or_else(|| missing("state"))?;
     let pid = u32::try_from(state.pid).ok();
+
     let mut labels = found.config.labels;
     if !matches!(state.health.status.as_str(), "" | "none") {
         labels.insert(HEALTH_LABEL.to_owned(), state.health.status);
@@ -623,6 +638,7 @@ pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerCon
     if state.paused {
         labels.insert(PAUSED_LABEL.to_owned(), true.to_string());
     }
+
     let ends = found.network_settings.networks.into_values();
     let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
     let sources = NameSources {
@@ -657,86 +673,93 @@ const EVENTS: &[&str] = &[
 ];
 /// The error when the event stream ends.
 pub(crate) const NO_EVENTS: &str = "Docker's event stream ended";
-const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout of `GET /_ping`, which an open daemon answers at once.
+const DOCKER_PING_TIMEOUT: Duration = Duration::from_millis(500);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
-/// How long Docker may take for one answer: it is slow while it starts many containers.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of an ordinary call. Docker is slow while it starts many containers.
+const DOCKER_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running container's interface to one of Docker's networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RunningEndpoint {
-    /// Docker's id for it.
+    /// Docker's id of the endpoint.
     pub(crate) id: String,
     /// The container's name.
     pub(crate) container: String,
-    /// The path of its network namespace.
+    /// The path of the container's network namespace.
     pub(crate) sandbox: String,
     pub(crate) mac: MacAddr,
     pub(crate) addresses: Vec<Cidr>,
 }
 
-/// How long Docker may take to unpack and compress tens of megabytes, on a small host with other work.
-const CREATE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a plugin may take until it answers Docker.
+/// The timeout for creating a plugin: Docker unpacks and compresses tens of megabytes, maybe on a small, busy host.
+const PLUGIN_CREATE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time that an enabled plugin gets to answer Docker, in seconds.
 const PLUGIN_START_SECONDS: i32 = 20;
-/// Substrings of Docker's error that show weft prevented a start: our error prefix, and Docker's messages for a missing
-/// or unresponsive plugin.
-const OUR_WORDS: [&str; 3] = ["weft: ", "plugin \"weft\" not found", "plugins%2Fweft.sock"];
-/// What stands before our errors if Docker puts its own words there.
-const BEFORE_OURS: &str = ": ";
-/// The prefix of the zero timestamp.
-const NEVER: &str = "0001-01-01";
+/// The prefix of the errors that weft's plugin and runtime report to Docker.
+const WEFT_ERROR_PREFIX: &str = "weft: ";
+/// Substrings of Docker's errors for a missing or unresponsive weft plugin.
+const MISSING_PLUGIN_ERRORS: [&str; 2] = ["plugin \"weft\" not found", "plugins%2Fweft.sock"];
+/// The separator between Docker's own text and an error from weft that it wraps.
+const WRAPPED_ERROR_SEPARATOR: &str = ": ";
+/// The prefix of Go's zero timestamp, which Docker reports for something that has never happened.
+const ZERO_TIMESTAMP_PREFIX: &str = "0001-01-01";
 /// The restart policies by which Docker starts a container again.
-const RESTARTING: [&str; 3] = ["always", "unless-stopped", "on-failure"];
+const RESTARTING_POLICIES: [&str; 3] = ["always", "unless-stopped", "on-failure"];
 
 impl DockerError {
-    /// Whether Docker itself refused, and will again, as opposed to weft's plugin, which may be waiting for the router.
+    /// Returns whether Docker itself refused, and will again, as opposed to weft's plugin, which may be waiting for the
+    /// router.
     pub(crate) fn is_refusal(&self) -> bool {
         let Self::Api(DaemonError::Refused { message, .. }) = self else {
             return false;
         };
-        let [begin, ..] = OUR_WORDS;
-        let is_ours = |at: usize| at == 0 || message[..at].ends_with(BEFORE_OURS);
-        let by_plugin = message.match_indices(begin).any(|(at, _)| is_ours(at));
-        let without_plugin = OUR_WORDS[1..].iter().any(|words| message.contains(words));
-        !by_plugin && !without_plugin
+        let is_from_plugin = message
+            .match_indices(WEFT_ERROR_PREFIX)
+            .any(|(start, _)| start == 0 || message[..start].ends_with(WRAPPED_ERROR_SEPARATOR));
+        !is_from_plugin && !is_missing_plugin_error(message)
     }
 }
 
-/// See [`Docker::given_up`].
+fn is_missing_plugin_error(message: &str) -> bool {
+    MISSING_PLUGIN_ERRORS.iter().any(|text| message.contains(text))
+}
+
+/// Returns whether a container should restart but Docker failed to start it because of weft, see [`Docker::given_up`].
 fn is_given_up(found: &ContainerDetails, network: &str) -> bool {
     let Some(state) = &found.state else {
         return false;
     };
     let error = &state.error;
-    let on_ours = found.network_settings.networks.contains_key(network);
+    let is_on_weft_network = found.network_settings.networks.contains_key(network);
     let network_was_gone = error.starts_with("network ") && error.ends_with(" not found");
-    let because_of_us = (on_ours && network_was_gone) || OUR_WORDS.iter().any(|ours| error.contains(ours));
-    let ran = !state.started_at.is_empty() && !state.started_at.starts_with(NEVER);
-    let again = RESTARTING.contains(&found.host_config.restart_policy.name.as_str());
-    because_of_us && ran && again
+    let is_caused_by_weft =
+        (is_on_weft_network && network_was_gone) || error.contains(WEFT_ERROR_PREFIX) || is_missing_plugin_error(error);
+    let has_run = !state.started_at.is_empty() && !state.started_at.starts_with(ZERO_TIMESTAMP_PREFIX);
+    let should_restart = RESTARTING_POLICIES.contains(&found.host_config.restart_policy.name.as_str());
+    is_caused_by_weft && has_run && should_restart
 }
 
-/// What such a container was started with.
+/// The state and start-up settings of a Docker container, such as Weave Net's router.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Service {
-    /// Whether it runs.
+    /// True if the container is running.
     pub running: bool,
-    /// Its first process, if it has one.
+    /// The PID of the container's first process, if it has one.
     pub pid: Option<u32>,
-    /// Whether it has ended at least once.
+    /// True if the container has exited at least once.
     pub has_run_before: bool,
-    /// Its network, as `docker run --network` says it.
+    /// The container's network, in the form of `docker run --network`.
     pub network_mode: String,
-    /// When Docker starts it by itself, as `docker run --restart` says it.
+    /// The container's restart policy, in the form of `docker run --restart`.
     pub restart: String,
-    /// Its variables, as NAME=VALUE.
+    /// The container's environment variables, as `NAME=VALUE`.
     pub variables: Vec<String>,
-    /// The program of its first process.
+    /// The program of the container's first process.
     pub program: String,
-    /// What that was called with.
+    /// The arguments of the container's first process.
     pub arguments: Vec<String>,
-    /// Its mounts: each path in it, and the host's path behind that.
+    /// The container's mounts, each as the path in the container and the path on the host.
     pub mounts: Vec<(PathBuf, PathBuf)>,
 }
 
@@ -746,27 +769,30 @@ impl Service {
         self.network_mode.strip_prefix("container:")
     }
 
-    /// The value of a variable, unless that is empty.
+    /// Returns the value of an environment variable of the container, unless it is unset or empty.
     pub fn variable(&self, name: &str) -> Option<&str> {
         let mut pairs = self.variables.iter().filter_map(|pair| pair.split_once('='));
         pairs.find(|(known, _)| *known == name).map(|(_, value)| value).filter(|value| !value.is_empty())
     }
 }
 
-/// A container's `/etc/hosts`, and what the container is called there.
+/// The host path of a container's `/etc/hosts`, and the container's host name and domain.
 #[derive(Debug)]
 pub(crate) struct HostsFile {
     pub(crate) path: PathBuf,
-    /// Whether the engine made it, for this container or for the one whose network it shares. Else somebody mounted it there,
-    /// and it may be the host's own.
+    /// True if the engine created the file, for this container or for the one whose network it shares. Otherwise
+    /// somebody mounted it, and it may be the host's own.
     pub(crate) is_own: bool,
     pub(crate) hostname: String,
     pub(crate) domain: String,
 }
 
-/// Whether this is where Docker keeps the `/etc/hosts` of a container, whichever: `.../containers/ID/hosts`.
+/// Returns whether the path has the form in which Docker keeps any container's `/etc/hosts`: `.../containers/ID/hosts`.
 fn is_of_a_container(path: &Path) -> bool {
-    let folder = path.parent().filter(|_| path.ends_with("hosts"));
+    if !path.ends_with("hosts") {
+        return false;
+    }
+    let folder = path.parent();
     let id = folder.and_then(Path::file_name).and_then(OsStr::to_str);
     let all = folder.and_then(Path::parent);
     id.is_some_and(is_engine_id) && all.is_some_and(|all| all.ends_with("containers"))
@@ -812,7 +838,7 @@ mod tests {
         .into_response()
     }
 
-    /// A daemon of an older version, with two containers.
+    /// Starts a fake daemon of an older API version, with two containers.
     fn daemon() -> (TempDir, PathBuf) {
         let version = json!({ "ApiVersion": "1.41", "MinAPIVersion": "1.12" });
         let routes = Router::new()
@@ -850,7 +876,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_missing_container_is_said_by_its_name() {
+    async fn the_error_for_a_missing_container_names_it() {
         let (_dir, socket) = daemon();
         let docker = Docker::open_at(&socket).await.unwrap();
         let error = docker.inspect("wbe").await.unwrap_err();
@@ -858,15 +884,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_docker_the_other_forms_are_named() {
-        let error = Docker::open_at(Path::new("/nonexistent/docker.sock")).await;
-        let error = error.unwrap_err().to_string();
+    async fn without_docker_the_error_suggests_pid_and_netns_targets() {
+        let error = Docker::open_at(Path::new("/nonexistent/docker.sock")).await.unwrap_err().to_string();
         assert!(error.starts_with("dockerd is not running"), "{error}");
         assert!(error.contains("pid:N or netns:NAME"), "{error}");
     }
 
     #[test]
-    fn only_local_daemons_will_do() {
+    fn docker_host_must_be_a_unix_socket() {
         assert_eq!(socket(None).unwrap(), Path::new(DEFAULT_SOCKET));
         assert_eq!(socket(Some("unix:///x/d.sock")).unwrap(), Path::new("/x/d.sock"));
         assert!(matches!(socket(Some("tcp://h:2375")), Err(DockerError::Remote(_))));

@@ -21,7 +21,7 @@ macro_rules! objects {
 }
 
 objects! {
-    /// `GET /info`.
+    /// The response to `GET /info`.
     struct Info {
         runtimes: BTreeMap<String, Value> = "Runtimes",
         default_runtime: String = "DefaultRuntime",
@@ -38,7 +38,7 @@ objects! {
         network_settings: NetworkSettings = "NetworkSettings",
     }
 
-    /// `GET /containers/ID/json`.
+    /// The response to `GET /containers/ID/json`.
     struct ContainerDetails {
         id: String = "Id",
         name: String = "Name",
@@ -98,7 +98,7 @@ objects! {
         networks: BTreeMap<String, EndpointSettings> = "Networks",
     }
 
-    /// A container on one network. What is plain JSON here is only handed back to Docker.
+    /// A container's settings on one network. The fields that are plain JSON are only handed back to Docker.
     struct EndpointSettings {
         network_id: String = "NetworkID",
         endpoint_id: String = "EndpointID",
@@ -114,7 +114,7 @@ objects! {
         gateway_priority: Value = "GwPriority",
     }
 
-    /// `GET /networks/ID`, or an item of `GET /networks`. `POST /networks/create` answers with the id alone.
+    /// The response to `GET /networks/ID`, or an item of `GET /networks`. `POST /networks/create` returns the id alone.
     struct Network {
         id: String = "Id",
         name: String = "Name",
@@ -163,7 +163,7 @@ objects! {
         address: String = "Addr",
     }
 
-    /// `GET /plugins/NAME/json`.
+    /// The response to `GET /plugins/NAME/json`.
     struct Plugin {
         enabled: bool = "Enabled",
     }
@@ -181,7 +181,7 @@ objects! {
     }
 }
 
-/// Go writes `null` for what is empty.
+/// Deserializes `null`, which Go writes for an empty list or map, as the default value.
 pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {

@@ -11,7 +11,7 @@ use super::model::{SwarmService, Task};
 use super::{Docker, DockerError};
 
 /// The states of tasks whose addresses the swarm has released.
-const ENDED: [&str; 6] = ["complete", "shutdown", "failed", "rejected", "remove", "orphaned"];
+const ENDED_TASK_STATES: [&str; 6] = ["complete", "shutdown", "failed", "rejected", "remove", "orphaned"];
 
 /// The subnets of some of a swarm's networks, and the addresses in use there.
 #[derive(Debug, Default)]
@@ -21,14 +21,14 @@ pub(crate) struct SwarmAddresses {
 }
 
 impl SwarmAddresses {
-    /// Whether an address is in one of the subnets, and no task, service or network has it.
+    /// Returns whether an address is in one of the subnets, and no task, service or network has it.
     pub(crate) fn is_unused(&self, addr: IpAddr) -> bool {
         self.subnets.iter().any(|subnet| subnet.contains(addr)) && !self.used.contains(&addr)
     }
 }
 
 impl Docker {
-    /// Those of the networks of some drivers.
+    /// Returns the subnets of the swarm networks whose driver matches, and the addresses in use.
     ///
     /// # Errors
     /// This node is no manager, or the swarm has no leader.
@@ -38,20 +38,19 @@ impl Docker {
         let tasks = format!("/tasks?filters={}", escape(&runtimes.to_string()));
         let tasks: Vec<Task> = self.get(&tasks).read().await?;
         let services: Vec<SwarmService> = self.get("/services").read().await?;
-        let networks = self.networks_with(|it| driver(&it.driver) && it.scope == "swarm");
-        let networks = networks.await?;
-        let configs = || networks.iter().flat_map(|network| &network.ipam.config);
+        let networks = self.networks_with(|network| driver(&network.driver) && network.scope == "swarm").await?;
+        let configs: Vec<_> = networks.iter().flat_map(|network| &network.ipam.config).collect();
 
         let of_tasks = tasks
             .iter()
-            .filter(|task| !ENDED.contains(&task.status.state.as_str()))
+            .filter(|task| !ENDED_TASK_STATES.contains(&task.status.state.as_str()))
             .flat_map(|task| &task.attachments)
             .flat_map(|attachment| &attachment.addresses);
         let of_services = services.iter().flat_map(|service| &service.endpoint.virtual_ips).map(|ip| &ip.address);
-        let of_networks = configs().flat_map(|it| it.auxiliary.values().chain([&it.gateway]));
+        let of_networks = configs.iter().flat_map(|config| config.auxiliary.values().chain([&config.gateway]));
         let used = of_tasks.chain(of_services).chain(of_networks);
         Ok(SwarmAddresses {
-            subnets: configs().filter_map(|config| config.subnet.as_deref()?.parse().ok()).collect(),
+            subnets: configs.iter().filter_map(|config| config.subnet.as_deref()?.parse().ok()).collect(),
             used: used.filter_map(|text| text.split('/').next()?.parse().ok()).collect(),
         })
     }
@@ -79,7 +78,7 @@ mod tests {
             contents.services = vec![json!({ "Endpoint": { "VirtualIPs": [{ "Addr": "10.9.0.5/29" }] } })];
         }
         let docker = fake.open().await;
-        let swarm = docker.swarm_addresses(|it| it == "ours").await.unwrap();
+        let swarm = docker.swarm_addresses(|driver| driver == "ours").await.unwrap();
         let unused = (1..16).filter(|last| swarm.is_unused([10, 9, 0, *last].into()));
         assert_eq!(Vec::from_iter(unused), [4, 6, 7]);
     }

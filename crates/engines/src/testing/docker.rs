@@ -1,4 +1,4 @@
-//! A Docker that says what a test wants.
+//! A fake Docker daemon whose containers, networks and events a test sets.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ use tokio::sync::mpsc;
 
 use crate::docker_client::Docker;
 
-/// The endpoint of each container that is on a network.
+/// The endpoint id of every fake container that is on a network.
 pub(crate) const ENDPOINT: &str = "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";
 
-/// What Docker has, and where it tells of events.
+/// The state of the fake Docker daemon, and the source of its event stream.
 #[derive(Default)]
 pub(crate) struct Contents {
     pub(crate) containers: BTreeMap<&'static str, Value>,
@@ -30,10 +30,11 @@ pub(crate) struct Contents {
     pub(crate) tasks: Vec<Value>,
     pub(crate) services: Vec<Value>,
     pub(crate) events: Option<mpsc::Receiver<Bytes>>,
-    /// Ids of containers that were started, and whether that goes well.
+    /// The ids of the containers that the client network to start.
     pub(crate) started: Vec<String>,
+    /// True if starting a container fails with an error from weft.
     pub(crate) refuse_start: bool,
-    /// Why no network can be made.
+    /// The error message with which creating a network fails, if it is to fail.
     pub(crate) refuse_networks: Option<&'static str>,
 }
 
@@ -74,7 +75,7 @@ impl FakeDocker {
         self.contents.lock().unwrap()
     }
 
-    /// A container on a network of Docker's, or on none.
+    /// Adds or replaces a container. It is on a Docker network unless `address` is empty.
     pub(crate) fn put(&self, id: &'static str, name: &str, running: bool, address: &str) {
         let end = json!({ "EndpointID": ENDPOINT, "IPAddress": address, "Aliases": ["www"] });
         let networks = if address.is_empty() { json!({}) } else { json!({ "n": end }) };
@@ -86,7 +87,7 @@ impl FakeDocker {
         self.contents().containers.insert(id, container);
     }
 
-    /// What the health check of a container says.
+    /// Sets the result of a container's health check.
     pub(crate) fn set_health(&self, id: &str, health: &str) {
         let mut contents = self.contents();
         let container = contents.containers.get_mut(id).unwrap();
@@ -107,21 +108,20 @@ async fn list(State(contents): Shared, Query(query): Query<BTreeMap<String, Stri
     let filters: Value = serde_json::from_str(filters).unwrap();
     let network = filters["network"][0].as_str();
     let status = filters["status"][0].as_str();
-    let wanted = |container: &&Value| {
+    let contents = contents.lock().unwrap();
+    let found = contents.containers.values().filter(|container| {
         let mut ends = container["NetworkSettings"]["Networks"].as_object().into_iter().flat_map(|ends| ends.values());
         network.is_none_or(|network| ends.any(|end| end["NetworkID"] == network))
             && status.is_none_or(|status| container["State"] == status)
-    };
-    let contents = contents.lock().unwrap();
-    let found = contents.containers.values().filter(wanted);
+    });
     Json(found.cloned().collect())
 }
 
 async fn inspect(State(contents): Shared, Path(id): Path<String>) -> Response {
     let found = contents.lock().unwrap().containers.get(&*id).cloned();
     let Some(mut found) = found else {
-        let no = json!({ "message": "No such container" });
-        return (StatusCode::NOT_FOUND, Json(no)).into_response();
+        let error = json!({ "message": "No such container" });
+        return (StatusCode::NOT_FOUND, Json(error)).into_response();
     };
     let mut state = json!({ "Running": found["State"] == "running", "Pid": 0 });
     for (name, value) in found["Inspected"].as_object().into_iter().flatten() {
@@ -135,8 +135,8 @@ async fn start(State(contents): Shared, Path(id): Path<String>) -> Response {
     let mut contents = contents.lock().unwrap();
     contents.started.push(id);
     if contents.refuse_start {
-        let no = json!({ "message": "weft: there is no address" });
-        return (StatusCode::INTERNAL_SERVER_ERROR, Json(no)).into_response();
+        let error = json!({ "message": "weft: there is no address" });
+        return (StatusCode::INTERNAL_SERVER_ERROR, Json(error)).into_response();
     }
     StatusCode::NO_CONTENT.into_response()
 }
@@ -153,15 +153,15 @@ async fn services(State(contents): Shared) -> Json<Vec<Value>> {
     Json(contents.lock().unwrap().services.clone())
 }
 
-async fn create_network(State(contents): Shared, Json(mut asked): Json<Value>) -> Response {
+async fn create_network(State(contents): Shared, Json(mut network): Json<Value>) -> Response {
     let mut contents = contents.lock().unwrap();
     if let Some(why) = contents.refuse_networks {
-        let no = json!({ "message": why });
-        return (StatusCode::INTERNAL_SERVER_ERROR, Json(no)).into_response();
+        let error = json!({ "message": why });
+        return (StatusCode::INTERNAL_SERVER_ERROR, Json(error)).into_response();
     }
     let id = format!("made{}", contents.networks.len());
-    asked["Id"] = id.clone().into();
-    contents.networks.push(asked);
+    network["Id"] = id.clone().into();
+    contents.networks.push(network);
     (StatusCode::CREATED, Json(json!({ "Id": id, "Warning": "" }))).into_response()
 }
 

@@ -1,7 +1,8 @@
-//! What the tests share: a router that keeps books and nothing else, and namespaces to attach.
+//! Test fixtures: a fake router that only records what it is asked, a fake Docker daemon, and namespaces to attach.
 //!
-//! The router has the calls of release 0.2.0, so these tests also cover the client's way with such a router. Beside those
-//! it takes an engine's report, which it only keeps: what follows from one is tested with real peers, in `tests/sim`.
+//! The fake router has the API of release 0.2.0, so these tests also cover the client's fallback for such a router. It
+//! also accepts an engine's report, which it only stores: the effects of a report are tested with real peers, in
+//! `tests/sim`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,47 +31,47 @@ mod restart;
 pub(crate) use docker::{ENDPOINT, FakeDocker};
 pub(crate) use namespaces::{Netns, Sleeper, container, on_a_host, on_interface};
 
-/// What the fake router knows.
-pub(crate) struct Books {
+/// The state of the fake router, which tests inspect and change.
+pub(crate) struct RouterState {
     pub(crate) held: BTreeMap<ContainerId, Vec<Cidr>>,
     pub(crate) names: Vec<AddName>,
     pub(crate) exposed: Vec<Cidr>,
     pub(crate) bindings: Vec<Bind>,
     pub(crate) labels: BTreeMap<ContainerId, BTreeMap<String, String>>,
     pub(crate) network: Network,
-    /// Who uses which networks beside it, and whether for multicast.
+    /// The containers on networks other than the default one, and whether each uses multicast.
     pub(crate) users: BTreeMap<(ContainerId, NetworkKey), bool>,
-    /// The subnets somebody asked for.
+    /// The subnets for which a pool was requested.
     pub(crate) pools: Vec<Cidr>,
-    /// Whether names are refused.
+    /// True if the router refuses to register names.
     pub(crate) refuse_names: bool,
-    /// Whether claims are refused.
+    /// True if the router refuses claims of particular addresses.
     pub(crate) refuse_claims: bool,
-    /// Whether bindings are refused.
+    /// True if the router refuses to bind MAC addresses.
     pub(crate) refuse_bindings: bool,
-    /// Whether exposing is refused.
+    /// True if the router refuses to expose the host.
     pub(crate) refuse_exposing: bool,
-    /// Whether the router has a lease; without one it gives out nothing new.
+    /// True if the router has a lease; without one, an allocation never returns.
     pub(crate) leased: bool,
     /// The last report of an engine, and the answer to the next.
     pub(crate) report: Sync,
     pub(crate) synced: Synced,
-    kept: restart::Kept,
+    suspended: restart::Suspended,
     next: u8,
 }
 
-/// A router on a socket of its own.
+/// A fake router that listens on a temporary socket.
 pub(crate) struct FakeRouter {
-    books: Shared,
+    state: Shared,
     pub(crate) client: Client,
     _dir: TempDir,
 }
 
-type Shared = Arc<Mutex<Books>>;
+type Shared = Arc<Mutex<RouterState>>;
 
 impl FakeRouter {
     pub(crate) fn start() -> Self {
-        let books = Books {
+        let state = RouterState {
             held: BTreeMap::new(),
             names: Vec::new(),
             exposed: Vec::new(),
@@ -86,10 +87,10 @@ impl FakeRouter {
             leased: true,
             report: Sync::default(),
             synced: Synced::default(),
-            kept: restart::Kept::default(),
+            suspended: restart::Suspended::default(),
             next: 1,
         };
-        let books = Arc::new(Mutex::new(books));
+        let state = Arc::new(Mutex::new(state));
         let ip = get(held).post(allocate).put(claim).delete(free_all);
         let name = axum::routing::put(add_name).delete(remove_names);
         let router = axum::Router::new()
@@ -109,42 +110,41 @@ impl FakeRouter {
             .route(routes::LABELS, axum::routing::put(set_labels))
             .route(routes::EXPOSE, axum::routing::post(expose).delete(hide))
             .merge(restart::routes())
-            .with_state(Arc::clone(&books));
+            .with_state(Arc::clone(&state));
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("weft.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         tokio::spawn(async move { axum::serve(listener, router).await });
-        Self { books, client: Client::new(socket), _dir: dir }
+        Self { state, client: Client::new(socket), _dir: dir }
     }
 
-    pub(crate) fn books(&self) -> MutexGuard<'_, Books> {
-        self.books.lock().unwrap()
+    pub(crate) fn books(&self) -> MutexGuard<'_, RouterState> {
+        self.state.lock().unwrap()
     }
 
-    /// Every address anybody holds.
+    /// Returns every address that a container or the host holds.
     pub(crate) fn held(&self) -> Vec<Cidr> {
         self.books().held.values().flatten().copied().collect()
     }
 
-    /// Every address the host has.
+    /// Returns the addresses at which the host is exposed.
     pub(crate) fn exposed(&self) -> Vec<Cidr> {
         self.books().exposed.clone()
     }
 
-    /// Every interface.
+    /// Returns the MAC bindings of all container interfaces.
     pub(crate) fn bindings(&self) -> Vec<Bind> {
         self.books().bindings.clone()
     }
 
-    /// Every name with its address, sorted: several are registered at once.
+    /// Returns every name with its address, sorted because several are registered concurrently.
     pub(crate) fn names(&self) -> Vec<(String, IpAddr)> {
-        let pair = |name: &AddName| (name.name.clone(), name.addr);
-        let names: BTreeSet<_> = self.books().names.iter().map(pair).collect();
+        let names: BTreeSet<_> = self.books().names.iter().map(|record| (record.name.clone(), record.addr)).collect();
         names.into_iter().collect()
     }
 }
 
-/// The default network of the fake router.
+/// Returns the default network of the fake router.
 pub(crate) fn default_network() -> Network {
     Network {
         key: NetworkKey::Default,
@@ -169,33 +169,33 @@ fn refused(status: StatusCode, error: &str) -> Response {
     (status, Json(json!({ "error": error }))).into_response()
 }
 
-async fn network(State(books): State<Shared>) -> Json<Network> {
-    Json(books.lock().unwrap().network.clone())
+async fn network(State(state): State<Shared>) -> Json<Network> {
+    Json(state.lock().unwrap().network.clone())
 }
 
-async fn network_of(State(books): State<Shared>, Path(key): Path<NetworkKey>) -> Json<Network> {
-    Json(network_as(&books.lock().unwrap(), &key))
+async fn network_of(State(state): State<Shared>, Path(key): Path<NetworkKey>) -> Json<Network> {
+    Json(network_with_key(&state.lock().unwrap(), &key))
 }
 
-async fn sync(State(books): State<Shared>, Json(report): Json<Sync>) -> Json<Synced> {
-    let mut books = books.lock().unwrap();
-    books.report = report;
-    Json(std::mem::take(&mut books.synced))
+async fn sync(State(state): State<Shared>, Json(report): Json<Sync>) -> Json<Synced> {
+    let mut state = state.lock().unwrap();
+    state.report = report;
+    Json(std::mem::take(&mut state.synced))
 }
 
-/// No more of a report than what is read of it here.
-async fn status(State(books): State<Shared>) -> Response {
-    let books = books.lock().unwrap();
-    let holder = |(container, cidrs): (&ContainerId, &Vec<Cidr>)| {
-        let one = |cidr: &Cidr| json!({ "container": container, "cidr": cidr });
-        cidrs.iter().map(one).collect::<Vec<_>>()
-    };
-    let holders: Vec<_> = books.held.iter().flat_map(holder).collect();
-    let mac = |bound: &Bind| {
-        json!({ "mac": bound.mac, "peer": "02:00:00:00:00:01", "nickname": "host1",
-            "addresses": bound.addresses, "age_s": 0 })
-    };
-    let macs: Vec<_> = books.bindings.iter().map(mac).collect();
+/// Returns a status report with only the parts that this crate reads.
+async fn status(State(state): State<Shared>) -> Response {
+    let state = state.lock().unwrap();
+    let mut holders = Vec::new();
+    for (container, cidrs) in &state.held {
+        holders.extend(cidrs.iter().map(|cidr| json!({ "container": container, "cidr": cidr })));
+    }
+    let mut macs = Vec::new();
+    for binding in &state.bindings {
+        macs.push(json!({ "mac": binding.mac, "peer": "02:00:00:00:00:01", "nickname": "host1",
+            "addresses": binding.addresses, "age_s": 0 }));
+    }
+
     let router = json!({
         "protocol": "1", "name": "02:00:00:00:00:01", "nickname": "host1", "encryption": "open",
         "discovery": true, "cluster": "weft", "port": 6783, "targets": [], "connections": [],
@@ -205,44 +205,45 @@ async fn status(State(books): State<Shared>) -> Response {
     let ipam = json!({
         "status": "ready", "range": "10.32.0.0/12", "default_subnet": "10.32.0.0/16",
         "owners": [], "active": holders.len(), "holders": holders, "pending": [], "conflicts": [],
-        "fenced": !books.leased,
+        "fenced": !state.leased,
     });
-    let entry = |name: &AddName| {
-        json!({ "name": format!("{}.", name.name), "container": name.container,
-            "origin": "02:00:00:00:00:01", "address": name.addr })
-    };
-    let entries: Vec<_> = books.names.iter().map(entry).collect();
-    let dns = books
+
+    let mut entries = Vec::new();
+    for name in &state.names {
+        entries.push(json!({ "name": format!("{}.", name.name), "container": name.container,
+            "origin": "02:00:00:00:00:01", "address": name.addr }));
+    }
+    let dns = state
         .network
         .domain
         .as_ref()
         .map(|domain| json!({ "domain": domain, "addresses": [], "upstream": [], "ttl": 1, "entries": entries }));
     Json(json!({
         "version": "0.1.0", "router": router, "ipam": ipam, "dns": dns,
-        "network": books.network, "warnings": [],
+        "network": state.network, "warnings": [],
     }))
     .into_response()
 }
 
-async fn held(State(books): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
-    let cidrs = books.lock().unwrap().held.get(&id).cloned().unwrap_or_default();
+async fn held(State(state): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
+    let cidrs = state.lock().unwrap().held.get(&id).cloned().unwrap_or_default();
     Json(Addresses { cidrs })
 }
 
 async fn allocate(
-    State(books): State<Shared>,
+    State(state): State<Shared>,
     Path(id): Path<ContainerId>,
     Json(wanted): Json<Allocate>,
 ) -> Json<Address> {
-    let leased = books.lock().unwrap().leased;
+    let leased = state.lock().unwrap().leased;
     if !leased {
         std::future::pending::<()>().await;
     }
-    let mut books = books.lock().unwrap();
-    let default = books.network.default_subnet.unwrap();
+    let mut state = state.lock().unwrap();
+    let default = state.network.default_subnet.unwrap();
     let subnet = wanted.subnet.unwrap_or(default);
-    let next = books.next;
-    let held = books.held.entry(id).or_default();
+    let next = state.next;
+    let held = state.held.entry(id).or_default();
     let has = held.iter().find(|held| subnet.contains(held.addr()));
     if let Some(cidr) = has.copied() {
         return Json(Address { cidr });
@@ -253,13 +254,13 @@ async fn allocate(
     };
     let cidr = Cidr::new(addr, subnet.prefix()).unwrap();
     held.push(cidr);
-    books.next += 1;
+    state.next += 1;
     Json(Address { cidr })
 }
 
-/// Every network but the default one is at the bridge `weft-other`.
-fn network_as(books: &Books, key: &NetworkKey) -> Network {
-    let mut network = books.network.clone();
+/// Returns the network with this key. Every network but the default one has the bridge `weft-other`.
+fn network_with_key(state: &RouterState, key: &NetworkKey) -> Network {
+    let mut network = state.network.clone();
     if *key != NetworkKey::Default {
         "weft-other".clone_into(&mut network.bridge);
         network.key = key.clone();
@@ -268,69 +269,67 @@ fn network_as(books: &Books, key: &NetworkKey) -> Network {
 }
 
 async fn join(
-    State(books): State<Shared>,
+    State(state): State<Shared>,
     Path((key, user)): Path<(String, ContainerId)>,
     Json(JoinNetwork { multicast }): Json<JoinNetwork>,
 ) -> Json<Network> {
-    let mut books = books.lock().unwrap();
+    let mut state = state.lock().unwrap();
     let key: NetworkKey = key.parse().unwrap();
-    books.users.insert((user, key.clone()), multicast);
-    Json(network_as(&books, &key))
+    state.users.insert((user, key.clone()), multicast);
+    Json(network_with_key(&state, &key))
 }
 
-async fn leave(State(books): State<Shared>, Path((key, user)): Path<(String, ContainerId)>) -> StatusCode {
+async fn leave(State(state): State<Shared>, Path((key, user)): Path<(String, ContainerId)>) -> StatusCode {
     let key: NetworkKey = key.parse().unwrap();
-    books.lock().unwrap().users.remove(&(user, key));
+    state.lock().unwrap().users.remove(&(user, key));
     StatusCode::NO_CONTENT
 }
 
-async fn network_users(State(books): State<Shared>) -> Json<NetworkUsers> {
-    let books = books.lock().unwrap();
-    let users = books.users.keys().map(|(user, _)| user.clone()).collect();
+async fn network_users(State(state): State<Shared>) -> Json<NetworkUsers> {
+    let state = state.lock().unwrap();
+    let users = state.users.keys().map(|(user, _)| user.clone()).collect();
     Json(NetworkUsers { users })
 }
 
-async fn networks_of(State(books): State<Shared>, Path(user): Path<ContainerId>) -> Json<UsedNetworks> {
-    let books = books.lock().unwrap();
-    let used = books.users.iter().filter(|((by, _), _)| *by == user);
+async fn networks_of(State(state): State<Shared>, Path(user): Path<ContainerId>) -> Json<UsedNetworks> {
+    let state = state.lock().unwrap();
+    let used = state.users.iter().filter(|((by, _), _)| *by == user);
     let networks =
-        used.map(|((_, key), multicast)| UsedNetwork { network: network_as(&books, key), multicast: *multicast });
+        used.map(|((_, key), multicast)| UsedNetwork { network: network_with_key(&state, key), multicast: *multicast });
     Json(UsedNetworks { networks: networks.collect() })
 }
 
-async fn add_pool(State(books): State<Shared>, Json(AddPool { subnet }): Json<AddPool>) -> Json<Pool> {
-    books.lock().unwrap().pools.push(subnet);
+async fn add_pool(State(state): State<Shared>, Json(AddPool { subnet }): Json<AddPool>) -> Json<Pool> {
+    state.lock().unwrap().pools.push(subnet);
     Json(Pool { pool: subnet })
 }
 
 async fn claim(
-    State(books): State<Shared>,
+    State(state): State<Shared>,
     Path(id): Path<ContainerId>,
     Json(Claim { cidr }): Json<Claim>,
 ) -> Response {
-    let mut books = books.lock().unwrap();
-    if books.refuse_claims {
+    let mut state = state.lock().unwrap();
+    if state.refuse_claims {
         return refused(StatusCode::CONFLICT, "host2 owns it");
     }
-    let others = books.held.iter().filter(|(holder, _)| **holder != id);
-    let holds = |cidrs: &Vec<Cidr>| cidrs.iter().any(|held| held.addr() == cidr.addr());
-    if others.into_iter().any(|(_, cidrs)| holds(cidrs)) {
+    if state.held.iter().any(|(holder, cidrs)| *holder != id && has_address(cidrs, cidr.addr())) {
         return refused(StatusCode::CONFLICT, "another container has it");
     }
-    let held = books.held.entry(id).or_default();
+    let held = state.held.entry(id).or_default();
     if !held.contains(&cidr) {
         held.push(cidr);
     }
     Json(Address { cidr }).into_response()
 }
 
-async fn free(State(books): State<Shared>, Path((id, addr)): Path<(ContainerId, IpAddr)>) -> Response {
-    let mut books = books.lock().unwrap();
-    for binding in &mut books.bindings {
+async fn free(State(state): State<Shared>, Path((id, addr)): Path<(ContainerId, IpAddr)>) -> Response {
+    let mut state = state.lock().unwrap();
+    for binding in &mut state.bindings {
         binding.addresses.retain(|bound| binding.container != id || *bound != addr);
     }
-    books.bindings.retain(|binding| !binding.addresses.is_empty());
-    let held = books.held.entry(id).or_default();
+    state.bindings.retain(|binding| !binding.addresses.is_empty());
+    let held = state.held.entry(id).or_default();
     let before = held.len();
     held.retain(|cidr| cidr.addr() != addr);
     if held.len() == before {
@@ -339,84 +338,87 @@ async fn free(State(books): State<Shared>, Path((id, addr)): Path<(ContainerId, 
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn free_all(State(books): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
-    let mut books = books.lock().unwrap();
-    books.bindings.retain(|binding| binding.container != id);
-    let cidrs = books.held.remove(&id).unwrap_or_default();
+async fn free_all(State(state): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
+    let mut state = state.lock().unwrap();
+    state.bindings.retain(|binding| binding.container != id);
+    let cidrs = state.held.remove(&id).unwrap_or_default();
     Json(Addresses { cidrs })
 }
 
-async fn holders(State(books): State<Shared>, Path(addr): Path<IpAddr>) -> Json<Holders> {
-    let books = books.lock().unwrap();
-    let holds = |cidrs: &Vec<Cidr>| cidrs.iter().any(|cidr| cidr.addr() == addr);
-    let held = books.held.iter().filter(|(_, cidrs)| holds(cidrs));
+async fn holders(State(state): State<Shared>, Path(addr): Path<IpAddr>) -> Json<Holders> {
+    let state = state.lock().unwrap();
+    let held = state.held.iter().filter(|(_, cidrs)| has_address(cidrs, addr));
     let containers = held.map(|(id, _)| id.clone()).collect();
     Json(Holders { containers })
 }
 
-async fn add_name(State(books): State<Shared>, Json(name): Json<AddName>) -> Response {
-    let mut books = books.lock().unwrap();
-    if books.refuse_names {
+fn has_address(cidrs: &[Cidr], addr: IpAddr) -> bool {
+    cidrs.iter().any(|cidr| cidr.addr() == addr)
+}
+
+async fn add_name(State(state): State<Shared>, Json(name): Json<AddName>) -> Response {
+    let mut state = state.lock().unwrap();
+    if state.refuse_names {
         return refused(StatusCode::BAD_REQUEST, "that is no name");
     }
-    if !books.names.contains(&name) {
-        books.names.push(name);
+    if !state.names.contains(&name) {
+        state.names.push(name);
     }
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn remove_names(State(books): State<Shared>, Json(filter): Json<RemoveNames>) -> Json<RemovedNames> {
-    let mut books = books.lock().unwrap();
+async fn remove_names(State(state): State<Shared>, Json(filter): Json<RemoveNames>) -> Json<RemovedNames> {
+    let mut state = state.lock().unwrap();
     let stays = |name: &AddName| {
         filter.name.as_ref().is_some_and(|wanted| *wanted != name.name)
             || filter.container.as_ref().is_some_and(|wanted| *wanted != name.container)
             || filter.addr.is_some_and(|wanted| wanted != name.addr)
     };
-    books.retain_suspended_names(stays);
-    let before = books.names.len();
-    books.names.retain(|name| filter.suspended || stays(name));
-    let removed = u64::try_from(before - books.names.len()).unwrap();
+    state.retain_suspended_names(stays);
+    let before = state.names.len();
+    state.names.retain(|name| filter.suspended || stays(name));
+    let removed = u64::try_from(before - state.names.len()).unwrap();
     Json(RemovedNames { removed })
 }
 
-async fn bind(State(books): State<Shared>, Json(binding): Json<Bind>) -> Response {
-    let mut books = books.lock().unwrap();
-    if books.refuse_bindings {
+async fn bind(State(state): State<Shared>, Json(binding): Json<Bind>) -> Response {
+    let mut state = state.lock().unwrap();
+    if state.refuse_bindings {
         return refused(StatusCode::SERVICE_UNAVAILABLE, "that is too much");
     }
-    books.bindings.retain(|other| other.mac != binding.mac);
-    books.resume_names(&binding.container);
-    books.bindings.push(binding);
+    state.bindings.retain(|other| other.mac != binding.mac);
+    state.resume_names(&binding.container);
+    state.bindings.push(binding);
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn set_labels(State(books): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<SetLabels>) {
+async fn set_labels(State(state): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<SetLabels>) {
     let request = request.engine.unwrap_or_default();
-    books.lock().unwrap().labels.insert(id, request);
+    state.lock().unwrap().labels.insert(id, request);
 }
 
-async fn unbind(State(books): State<Shared>, Json(gone): Json<Unbind>) -> StatusCode {
-    let mut books = books.lock().unwrap();
-    books.bindings.retain(|binding| binding.container != gone.container);
+async fn unbind(State(state): State<Shared>, Json(gone): Json<Unbind>) -> StatusCode {
+    let mut state = state.lock().unwrap();
+    state.bindings.retain(|binding| binding.container != gone.container);
     StatusCode::NO_CONTENT
 }
 
-async fn expose(State(books): State<Shared>, Json(Expose { cidr, .. }): Json<Expose>) -> Response {
-    let mut books = books.lock().unwrap();
-    if books.refuse_exposing {
+async fn expose(State(state): State<Shared>, Json(Expose { cidr, .. }): Json<Expose>) -> Response {
+    let mut state = state.lock().unwrap();
+    if state.refuse_exposing {
         return refused(StatusCode::SERVICE_UNAVAILABLE, "there is no nft");
     }
-    if !books.exposed.contains(&cidr) {
-        books.exposed.push(cidr);
+    if !state.exposed.contains(&cidr) {
+        state.exposed.push(cidr);
     }
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn hide(State(books): State<Shared>, Json(Hide { cidr }): Json<Hide>) -> Response {
-    let mut books = books.lock().unwrap();
-    let before = books.exposed.len();
-    books.exposed.retain(|exposed| *exposed != cidr);
-    if books.exposed.len() == before {
+async fn hide(State(state): State<Shared>, Json(Hide { cidr }): Json<Hide>) -> Response {
+    let mut state = state.lock().unwrap();
+    let before = state.exposed.len();
+    state.exposed.retain(|exposed| *exposed != cidr);
+    if state.exposed.len() == before {
         return refused(StatusCode::NOT_FOUND, "it is not exposed");
     }
     StatusCode::NO_CONTENT.into_response()

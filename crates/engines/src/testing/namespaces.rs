@@ -15,18 +15,18 @@ use crate::Target;
 
 /// Runs a test in a fresh namespace that stands for the host, with a bridge `weft` in it.
 ///
-/// That needs root, so the test must be ignored with the reason "needs root".
+/// Creating a namespace needs root, so the test must be ignored with the reason "needs root".
 pub(crate) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
     run_boxed(Box::new(|| Box::pin(test())));
 }
 
-/// Boxed, so that what runs it is compiled once instead of for each test.
+/// An asynchronous test, boxed so that its runner is compiled once instead of for each test.
 type Test<'a> = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
 
 fn run_boxed(test: Test<'_>) {
     assert!(weft_linux::has_net_admin(), "this test needs root");
     let host = NetNs::create().unwrap();
-    let run = || {
+    run_in(&host, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.unwrap().block_on(async {
             let links = Netlink::new().unwrap();
@@ -34,11 +34,11 @@ fn run_boxed(test: Test<'_>) {
             links.set_up("weft").await.unwrap();
             test().await;
         });
-    };
-    run_in(&host, run).unwrap();
+    })
+    .unwrap();
 }
 
-/// A container: a namespace at a path.
+/// A test container: a network namespace that is reachable by a path.
 pub(crate) struct Netns {
     pub(crate) ns: NetNs,
     pub(crate) target: Target,
@@ -46,7 +46,7 @@ pub(crate) struct Netns {
     _dir: TempDir,
 }
 
-/// A container that runs until the test ends it, or ends.
+/// Creates a test container, which lasts until [`Netns::end`] is called or it is dropped.
 pub(crate) fn container() -> Netns {
     let ns = NetNs::create().unwrap();
     let dir = TempDir::new().unwrap();
@@ -57,26 +57,25 @@ pub(crate) fn container() -> Netns {
 }
 
 impl Netns {
-    /// As when what runs in it ends.
+    /// Removes the namespace's path, as happens when a container stops.
     pub(crate) fn end(&self) {
         std::fs::remove_file(&self.path).unwrap();
     }
 }
 
-/// The addresses of a container's interface; none if it has no interface.
+/// Returns the addresses of a container's weft interface; `None` if it has no such interface.
 pub(crate) async fn on_interface(ns: &NetNs) -> Option<Vec<Cidr>> {
     let views = weft_linux::container::attach::inspect(ns, "ethwe").await.unwrap();
     let view = views.into_iter().next()?;
     Some(view.addresses)
 }
 
-/// A process in a namespace of its own, until it is dropped.
+/// A sleeping process in a given network namespace, which is killed on drop.
 pub(crate) struct Sleeper(std::process::Child);
 
 impl Sleeper {
     pub(crate) fn in_namespace(ns: &NetNs) -> Self {
-        let start = || std::process::Command::new("sleep").arg("60").spawn();
-        Self(run_in(ns, start).unwrap().unwrap())
+        Self(run_in(ns, || std::process::Command::new("sleep").arg("60").spawn()).unwrap().unwrap())
     }
 
     pub(crate) fn id(&self) -> u32 {

@@ -1,4 +1,4 @@
-//! What the fake router keeps for containers that start again.
+//! The fake router's records for containers that restart.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use weft_api::restart::{Attachment, Attachments, SuspendNames};
 use weft_api::types::AddName;
 use weft_api::{ContainerId, routes};
 
-use super::{Books, Shared};
+use super::{RouterState, Shared};
 
-/// Kept until the container has an interface again.
+/// The attachments and names of stopped containers, stored until they have an interface again.
 #[derive(Default)]
-pub(crate) struct Kept {
+pub(crate) struct Suspended {
     attachments: BTreeMap<ContainerId, Vec<Attachment>>,
     names: Vec<AddName>,
 }
@@ -24,30 +24,30 @@ pub(super) fn routes() -> Router<Shared> {
     Router::new().route(routes::ATTACHMENTS, get(attachments).put(keep)).route(routes::NAMES, delete(suspend_names))
 }
 
-async fn keep(State(books): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<Attachment>) -> StatusCode {
-    let kept = &mut books.lock().unwrap().kept.attachments;
-    kept.entry(id).or_default().push(request);
+async fn keep(State(state): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<Attachment>) -> StatusCode {
+    let suspended = &mut state.lock().unwrap().suspended.attachments;
+    suspended.entry(id).or_default().push(request);
     StatusCode::NO_CONTENT
 }
 
-async fn attachments(State(books): State<Shared>, Path(id): Path<ContainerId>) -> Json<Attachments> {
-    let books = books.lock().unwrap();
-    let mut names = books.names.iter().chain(&books.kept.names);
+async fn attachments(State(state): State<Shared>, Path(id): Path<ContainerId>) -> Json<Attachments> {
+    let state = state.lock().unwrap();
+    let mut names = state.names.iter().chain(&state.suspended.names);
     Json(Attachments {
-        attachments: books.kept.attachments.get(&id).cloned().unwrap_or_default(),
+        attachments: state.suspended.attachments.get(&id).cloned().unwrap_or_default(),
         has_names: names.any(|name| name.container == id),
     })
 }
 
 async fn suspend_names(
-    State(books): State<Shared>,
+    State(state): State<Shared>,
     Path(id): Path<ContainerId>,
     Json(request): Json<SuspendNames>,
 ) -> StatusCode {
-    let mut books = books.lock().unwrap();
-    let mut gone = take_names(&mut books.names, &id);
+    let mut state = state.lock().unwrap();
+    let mut gone = take_names(&mut state.names, &id);
     gone.retain(|name| !request.of_engine.contains(&name.name));
-    books.kept.names.extend(gone);
+    state.suspended.names.extend(gone);
     StatusCode::NO_CONTENT
 }
 
@@ -57,14 +57,14 @@ fn take_names(names: &mut Vec<AddName>, id: &ContainerId) -> Vec<AddName> {
     taken
 }
 
-impl Books {
-    /// A container has an interface again.
+impl RouterState {
+    /// Restores the suspended names of a container that has an interface again.
     pub(super) fn resume_names(&mut self, id: &ContainerId) {
-        self.names.extend(take_names(&mut self.kept.names, id));
+        self.names.extend(take_names(&mut self.suspended.names, id));
     }
 
-    /// Forgets what stopped containers would get back, but for these names.
+    /// Drops the suspended names for which `stays` returns false.
     pub(super) fn retain_suspended_names(&mut self, stays: impl Fn(&AddName) -> bool) {
-        self.kept.names.retain(stays);
+        self.suspended.names.retain(stays);
     }
 }

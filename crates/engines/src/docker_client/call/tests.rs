@@ -1,4 +1,4 @@
-//! The client against a daemon that answers with the bytes a test gives it.
+//! Tests of the Docker client against a fake daemon that answers with the bytes a test gives it.
 
 use std::cell::RefCell;
 
@@ -14,20 +14,20 @@ use crate::docker_client::{Docker, Event};
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
 
-struct StandIn {
+struct FakeDaemon {
     listener: UnixListener,
     _dir: TempDir,
 }
 
-fn start() -> (StandIn, Docker) {
+fn start() -> (FakeDaemon, Docker) {
     let _dir = TempDir::new().unwrap();
     let daemon = Daemon(_dir.path().join("docker.sock"));
     let listener = UnixListener::bind(&daemon.0).unwrap();
-    (StandIn { listener, _dir }, Docker { daemon })
+    (FakeDaemon { listener, _dir }, Docker { daemon })
 }
 
-impl StandIn {
-    /// Takes a request and writes `bytes`: the connection, and the request's method, target and body.
+impl FakeDaemon {
+    /// Accepts one request and answers with `bytes`. Returns the connection, and the request's method, target and body.
     async fn write(&self, bytes: &str) -> (UnixStream, String) {
         let mut stream = BufReader::new(self.listener.accept().await.unwrap().0);
         let mut head = String::new();
@@ -45,7 +45,7 @@ impl StandIn {
         (stream.into_inner(), request.trim_end().to_owned())
     }
 
-    /// Answers the requests of `call` in turn: its result, and the requests.
+    /// Runs `call` and answers its requests in turn. Returns its result and the requests.
     async fn answer<T>(&self, call: impl Future<Output = T>, answers: &[(u16, &str)]) -> (T, Vec<String>) {
         let serve = async {
             let mut requests = Vec::new();
@@ -65,8 +65,8 @@ fn chunk(data: &str) -> String {
 }
 
 #[tokio::test]
-async fn requests_are_escaped_and_name_no_version_and_answers_may_be_empty() {
-    let (stand_in, docker) = start();
+async fn requests_are_escaped_and_unversioned_and_empty_responses_are_accepted() {
+    let (fake, docker) = start();
     let calls = async {
         docker.start("a b?").await.unwrap();
         docker.stop("c", 1).await.unwrap();
@@ -86,27 +86,27 @@ async fn requests_are_escaped_and_name_no_version_and_answers_may_be_empty() {
         "DELETE /plugins/p",
         "GET /containers/json?all=true&filters=%7B%22network%22%3A%5B%22n%26m%22%5D%7D",
     ];
-    assert_eq!(stand_in.answer(calls, &answers).await.1, expected);
+    assert_eq!(fake.answer(calls, &answers).await.1, expected);
 }
 
 #[tokio::test]
 async fn fields_may_be_null_missing_or_unknown() {
-    let (stand_in, docker) = start();
+    let (fake, docker) = start();
     let list = r#"[{"Id":"a","Names":null,"State":"stopping","NetworkSettings":{"Networks":null}},
         {"Id":"b","State":"paused","Status":null,"NetworkSettings":null,"New":1}, {}]"#;
-    let (listed, _) = stand_in.answer(docker.containers(), &[(200, list)]).await;
-    let running: Vec<_> = listed.unwrap().iter().map(|one| one.running).collect();
+    let (listed, _) = fake.answer(docker.containers(), &[(200, list)]).await;
+    let running: Vec<_> = listed.unwrap().iter().map(|container| container.running).collect();
     assert_eq!(running, [false, true]);
 }
 
 #[tokio::test]
 async fn the_interfaces_of_containers_that_still_run_are_read() {
-    let (stand_in, docker) = start();
+    let (fake, docker) = start();
     let details = r#"{"Name":"/web","NetworkSettings":{"SandboxKey":"/ns","Networks":{"none":{},
         "n":{"EndpointID":"e","MacAddress":"02:00:00:00:00:01","IPAddress":"10.0.0.2","IPPrefixLen":8,
         "GlobalIPv6Address":"fd00::2","GlobalIPv6PrefixLen":64,"Aliases":null}}}}"#;
     let answers = [(200, r#"[{"Id":"a"},{"Id":"b"}]"#), (404, ""), (200, details)];
-    let (found, _) = stand_in.answer(docker.running_endpoints(), &answers).await;
+    let (found, _) = fake.answer(docker.running_endpoints(), &answers).await;
     let [end] = found.unwrap().try_into().unwrap();
     assert_eq!([end.id, end.container, end.sandbox], ["e", "web", "/ns"]);
     assert_eq!(end.addresses, ["10.0.0.2/8", "fd00::2/64"].map(|cidr| cidr.parse().unwrap()));
@@ -114,11 +114,11 @@ async fn the_interfaces_of_containers_that_still_run_are_read() {
 
 #[tokio::test]
 async fn a_container_moves_to_the_new_network_with_its_settings() {
-    let (stand_in, docker) = start();
+    let (fake, docker) = start();
     let details = r#"{"Name":"/web","NetworkSettings":{"Networks":{"n":{"NetworkID":"old",
         "GwPriority":7,"MacAddress":"02:00:00:00:00:07","Aliases":["c","www"],"IPAMConfig":{"IPv4Address":"10.0.0.2"},"Links":["db:db"]}}}}"#;
     let answers = [(200, r#"[{"Id":"c","State":"exited"}]"#), (200, details), (200, ""), (200, "")];
-    let (moved, requests) = stand_in.answer(docker.reconnect("n", "new"), &answers).await;
+    let (moved, requests) = fake.answer(docker.reconnect("n", "new"), &answers).await;
     assert_eq!(moved.unwrap(), ["web"]);
     let leave = json!({ "Container": "c", "Force": true });
     assert_eq!(requests[2], format!("POST /networks/n/disconnect {leave}"));
@@ -130,7 +130,7 @@ async fn a_container_moves_to_the_new_network_with_its_settings() {
 
 #[tokio::test]
 async fn errors_say_what_failed_and_why() {
-    let (stand_in, docker) = start();
+    let (fake, docker) = start();
     for (status, body, message) in [
         (500, r#"{"message":"no"}"#, "500 Internal Server Error: no"),
         (403, "plain\n", "403 Forbidden: plain"),
@@ -138,7 +138,7 @@ async fn errors_say_what_failed_and_why() {
         (200, "", "the answer cannot be read"),
         (200, "<html>", "the answer cannot be read"),
     ] {
-        let (result, _) = stand_in.answer(docker.containers(), &[(status, body)]).await;
+        let (result, _) = fake.answer(docker.containers(), &[(status, body)]).await;
         let error = result.unwrap_err().to_string();
         assert!(error.contains("GET /containers/json ") && error.contains(message), "{error}");
     }
@@ -146,26 +146,26 @@ async fn errors_say_what_failed_and_why() {
 
 #[tokio::test]
 async fn a_plugin_in_use_names_its_networks() {
-    let (stand_in, docker) = start();
+    let (fake, docker) = start();
     let networks = r#"[{"Name":"a","Driver":"p:latest"},{"Name":"b","Driver":"bridge"}]"#;
     let answers = [(409, r#"{"message":"in use"}"#), (200, networks)];
-    let (result, _) = stand_in.answer(docker.disable_plugin("p"), &answers).await;
+    let (result, _) = fake.answer(docker.disable_plugin("p"), &answers).await;
     let error = result.unwrap_err().to_string();
     assert!(error.contains("`docker network rm a`"), "{error}");
 }
 
 #[tokio::test]
 async fn an_answer_that_is_too_long_is_an_error() {
-    let (stand_in, docker) = start();
-    let long = " ".repeat(MAX_ANSWER + 1);
-    let (result, _) = stand_in.answer(docker.running(), &[(200, &long)]).await;
+    let (fake, docker) = start();
+    let long = " ".repeat(MAX_RESPONSE_SIZE + 1);
+    let (result, _) = fake.answer(docker.running(), &[(200, &long)]).await;
     assert!(result.unwrap_err().to_string().contains("over 64 MiB"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_body_that_stalls_and_events_that_never_begin_time_out() {
-    let (stand_in, docker) = start();
-    let (result, _open) = tokio::join!(docker.running(), stand_in.write(CHUNKED));
+    let (fake, docker) = start();
+    let (result, _open) = tokio::join!(docker.running(), fake.write(CHUNKED));
     assert!(result.unwrap_err().to_string().contains("within 30s"));
     let result = docker.listen(drop).await;
     assert!(result.unwrap_err().to_string().contains("within 30s"));
@@ -174,9 +174,9 @@ async fn a_body_that_stalls_and_events_that_never_begin_time_out() {
 
 #[tokio::test(start_paused = true)]
 async fn events_may_be_split_over_chunks_and_hours_apart() {
-    let (stand_in, docker) = start();
+    let (fake, docker) = start();
     let serve = async {
-        let (mut stream, _) = stand_in.write(CHUNKED).await;
+        let (mut stream, _) = fake.write(CHUNKED).await;
         for data in [
             r#"{"Type":"container","Action":"sta"#,
             "rt\",\"Actor\":{\"ID\":\"a\"}}\n\n{\"Type\":\"network\",\"Action\":\"create\"}\n{",
@@ -190,18 +190,18 @@ async fn events_may_be_split_over_chunks_and_hours_apart() {
             stream.write_all(chunk(data).as_bytes()).await.unwrap();
         }
     };
-    let heard = RefCell::new(Vec::new());
-    let (ended, ()) = tokio::join!(docker.listen(|event| heard.borrow_mut().push(event)), serve);
+    let received = RefCell::new(Vec::new());
+    let (ended, ()) = tokio::join!(docker.listen(|event| received.borrow_mut().push(event)), serve);
     ended.unwrap();
     let id = ContainerId::new("a").unwrap();
     let renamed = Event::Renamed(id.clone(), "b".to_owned());
-    assert_eq!(heard.take(), [Event::Began(id), Event::Network, renamed]);
+    assert_eq!(received.take(), [Event::Began(id), Event::Network, renamed]);
 }
 
 #[tokio::test]
 async fn events_that_break_off_are_an_error() {
-    let (stand_in, docker) = start();
-    let serve = async { drop(stand_in.write(CHUNKED).await) };
+    let (fake, docker) = start();
+    let serve = async { drop(fake.write(CHUNKED).await) };
     let (ended, ()) = tokio::join!(docker.listen(drop), serve);
     assert!(ended.unwrap_err().to_string().contains("broke off"));
 }

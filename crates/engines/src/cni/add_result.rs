@@ -8,34 +8,37 @@ use weft_wire::MacAddr;
 
 use super::config::{Dns, Route};
 
-/// The interface that was made.
+/// The interface that `ADD` created, with its addresses, routes and DNS settings.
 #[derive(Debug, Clone)]
-pub(super) struct Answer {
-    /// Its name in the container, and where that is.
+pub(super) struct AddResult {
+    /// The interface's name in the container.
     pub(super) ifname: String,
+    /// The path of the container's network namespace.
     pub(super) netns: String,
     pub(super) mac: MacAddr,
     pub(super) mtu: u32,
-    /// The host's end.
+    /// The name of the host's end of the veth pair.
     pub(super) port: String,
     pub(super) addresses: Vec<Cidr>,
-    /// Each has a gateway.
+    /// The container's routes, each with a gateway.
     pub(super) routes: Vec<Route>,
     pub(super) dns: Dns,
 }
 
-impl Answer {
-    /// The result in the version that was asked for, behind what plugins before this one made.
-    pub(super) fn json(&self, version: &str, before: Option<Value>) -> String {
-        let mut result = before.filter(Value::is_object).unwrap_or_else(|| json!({}));
+impl AddResult {
+    /// Formats the result as JSON of this CNI version, appended to the `previous` result of earlier plugins in the
+    /// chain.
+    pub(super) fn json(&self, version: &str, previous: Option<Value>) -> String {
+        let mut result = previous.filter(Value::is_object).unwrap_or_else(|| json!({}));
         let mut inside = json!({ "name": self.ifname, "mac": self.mac.to_string(), "sandbox": self.netns });
         if version == "1.1.0" {
             inside["mtu"] = json!(self.mtu);
         }
-        let at = list(&result, "interfaces").len() + 1;
+        let interface_index = list(&result, "interfaces").len() + 1;
         append(&mut result, "interfaces", [json!({ "name": self.port }), inside]);
+
         let ips = self.addresses.iter().map(|cidr| {
-            let mut ip = json!({ "address": cidr.to_string(), "interface": at });
+            let mut ip = json!({ "address": cidr.to_string(), "interface": interface_index });
             if let Some(gateway) = self.gateway(cidr) {
                 ip["gateway"] = json!(gateway);
             }
@@ -45,6 +48,7 @@ impl Answer {
             ip
         });
         append(&mut result, "ips", ips);
+
         let routes = self.routes.iter().map(|Route { dst, gw, options }| {
             let mut route = json!({ "dst": dst.to_string(), "gw": gw });
             let options = [
@@ -53,12 +57,15 @@ impl Answer {
                 ("mtu", options.mtu),
                 ("advmss", options.advmss),
             ];
-            for (key, value) in options.into_iter().filter(|(_, value)| value.is_some() && version == "1.1.0") {
-                route[key] = json!(value);
+            for (key, value) in options {
+                if value.is_some() && version == "1.1.0" {
+                    route[key] = json!(value);
+                }
             }
             route
         });
         append(&mut result, "routes", routes);
+
         if self.dns != Dns::default() {
             result["dns"] = json!(self.dns);
         }
@@ -66,14 +73,14 @@ impl Answer {
         result.to_string()
     }
 
-    /// The gateway for an address.
-    pub(super) fn gateway(&self, of: &Cidr) -> Option<IpAddr> {
-        self.routes.iter().filter_map(|route| route.gw).find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())
+    /// Returns the first gateway among the routes that has the family of this address.
+    pub(super) fn gateway(&self, address: &Cidr) -> Option<IpAddr> {
+        self.routes.iter().filter_map(|route| route.gw).find(|gateway| gateway.is_ipv4() == address.addr().is_ipv4())
     }
 }
 
-fn list(of: &Value, name: &str) -> Vec<Value> {
-    of.get(name).and_then(Value::as_array).cloned().unwrap_or_default()
+fn list(object: &Value, name: &str) -> Vec<Value> {
+    object.get(name).and_then(Value::as_array).cloned().unwrap_or_default()
 }
 
 fn append(to: &mut Value, name: &str, more: impl IntoIterator<Item = Value>) {
