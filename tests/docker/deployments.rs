@@ -10,8 +10,9 @@ use super::example;
 
 const HOSTS: [&str; 2] = ["node01", "node02"];
 
-/// A server that takes a moment to start. When it is told to stop it serves on, closes its port, and finishes.
-fn file(version: u8) -> String {
+/// Returns the Compose file of a server that takes a second to start. On SIGTERM the server keeps serving for a moment,
+/// then closes its port and exits.
+fn compose_file(version: u8) -> String {
     let serves_on = std::env::var("WEFT_TEST_SERVES_ON").unwrap_or_else(|_| "1".to_owned());
     format!(
         r#"services:
@@ -27,8 +28,9 @@ networks:
     )
 }
 
-/// A script that asks 25 times a second until there is a file `end` in a folder, and keeps each answer there.
-fn load(url: &str, folder: &str) -> String {
+/// Returns a script that requests `url` 25 times a second until the file `end` exists in `folder`, and logs each
+/// response there.
+fn load_script(url: &str, folder: &str) -> String {
     format!(
         "until [ -e {folder}/end ]; do (busybox timeout 20 busybox wget -qO- {url} 2>&1 || echo failed) & busybox usleep 38000; done >{folder}/answers; wait; touch {folder}/ended"
     )
@@ -41,18 +43,18 @@ fn no_request_fails_while_replicas_come_and_go() {
         bed.sh(host, "weft launch node01 node02; mkdir /run/shop");
     }
     let compose = example::compose();
-    let deploy = |host, version, replicas: usize, in_all: usize| {
-        fs::write(bed.path(host, "/run/shop/docker-compose.yml"), file(version)).unwrap();
+    let deploy = |host, version, replicas: usize, total: usize| {
+        fs::write(bed.path(host, "/run/shop/docker-compose.yml"), compose_file(version)).unwrap();
         bed.sh(host, &format!("cd /run/shop && {compose} up -d --scale web={replicas}"));
         eventually("all replicas serve", SOON * 2, || {
             let listed = bed.sh(HOSTS[0], "weft service list");
-            ensure(listed.lines().count() == 1 && listed.contains(&format!(" {in_all} container")), listed)
+            ensure(listed.lines().count() == 1 && listed.contains(&format!(" {total} container")), listed)
         });
     };
     deploy(HOSTS[0], 1, 1, 1);
     deploy(HOSTS[1], 1, 1, 2);
     bed.sh(HOSTS[0], "weft service add shop --port 80:8080 --label weft.service=shop --publish 80");
-    let outside = load("http://node02/", "/run");
+    let outside = load_script("http://node02/", "/run");
     bed.sh(
         HOSTS[0],
         "docker run -d --name client --net weft $(weft dns-args) -v /run/shop:/shop busybox sleep infinity",
@@ -62,7 +64,7 @@ fn no_request_fails_while_replicas_come_and_go() {
         let outside = bed.on("node03", &["curl", "-sm2", "http://node02/"]);
         ensure(inside.stdout == "1\n" && outside.stdout == "1\n", format!("{inside:?} {outside:?}"))
     });
-    bed.ok(HOSTS[0], &["docker", "exec", "-d", "client", "sh", "-c", &load("http://shop/", "/shop")]);
+    bed.ok(HOSTS[0], &["docker", "exec", "-d", "client", "sh", "-c", &load_script("http://shop/", "/shop")]);
     bed.sh("node03", &format!("setsid -f sh -c '{outside}' >/dev/null 2>&1"));
 
     deploy(HOSTS[0], 1, 3, 4);

@@ -1,16 +1,16 @@
-//! Docker's network `weft`: there when it is wanted, whatever Docker or people do.
+//! Docker's network `weft` is restored and stays usable after removals, restarts and power losses.
 
 use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
 use support::{ensure, eventually};
 
-use super::networks::{address, network_is_there, start};
+use super::networks::{address, start, wait_for_weft_network};
 
 const HOST: &str = "node01";
 
-/// Waits until Docker has just one network of that name.
+/// Waits until Docker has exactly one network called `weft`.
 #[track_caller]
-fn there_is_one(bed: &Bed) {
+fn wait_for_single_weft_network(bed: &Bed) {
     let list = "docker network ls --format '{{.Name}}' | grep -cx weft";
     eventually("Docker has one network weft", SOON, || {
         let found = bed.on(HOST, &["sh", "-c", list]);
@@ -19,7 +19,7 @@ fn there_is_one(bed: &Bed) {
 }
 
 #[test]
-fn the_network_is_there_again_whoever_removed_or_doubled_it() {
+fn the_weft_network_is_restored_after_it_is_removed_or_duplicated() {
     let bed = Bed::up(1);
     // A LAN in the middle of the range.
     bed.sh(HOST, "ip addr add 10.40.0.5/16 dev eth0");
@@ -34,14 +34,14 @@ fn the_network_is_there_again_whoever_removed_or_doubled_it() {
         "weft stop; docker network rm weft; weft launch",
     ] {
         bed.sh(HOST, line);
-        there_is_one(&bed);
+        wait_for_single_weft_network(&bed);
         let run = format!("docker run --rm --net weft {BUSYBOX} true");
         eventually(&format!("it works after {line}"), SOON, || {
             let ran = bed.on(HOST, &["sh", "-c", &run]);
             ensure(ran.code == Some(0), ran.stderr)
         });
     }
-    // A container that was stopped meanwhile starts on the new one, with its names.
+    // A container that was stopped meanwhile starts on the new network, with its names.
     start(&bed, HOST, "app01", &["--net=weft", "--network-alias=www"]);
     bed.sh(HOST, "docker stop -t 0 app01; docker network rm weft");
     eventually("app01 starts", SOON, || {
@@ -52,18 +52,18 @@ fn the_network_is_there_again_whoever_removed_or_doubled_it() {
         let found = bed.on(HOST, &["weft", "dns-lookup", "www"]);
         ensure(found.code == Some(0), format!("{found:?}"))
     });
-    // Docker refuses a subnet that it is to choose itself, and says why; named, it takes it.
+    // Without `--subnet`, Docker refuses a range that overlaps the LAN, and the error names the option.
     let create = "docker network create -d weft --ipam-driver weft";
-    let said = bed.on(HOST, &["sh", "-c", &format!("{create} more")]);
-    assert!(said.any_failure().contains("--subnet 10.32.0.0/12"));
+    let refused = bed.on(HOST, &["sh", "-c", &format!("{create} more")]);
+    assert!(refused.any_failure().contains("--subnet 10.32.0.0/12"));
     bed.sh(HOST, &format!("{create} --subnet 10.32.0.0/12 more"));
 }
 
 #[test]
-fn a_container_on_two_networks_starts_again_and_is_called_as_docker_calls_it() {
+fn a_container_on_two_networks_restarts_and_dns_follows_docker_rename() {
     let bed = Bed::up(1);
     bed.ok(HOST, &["weft", "launch"]);
-    network_is_there(&bed, HOST);
+    wait_for_weft_network(&bed, HOST);
     let create = "docker network create -d weft --ipam-driver weft --subnet 10.50.0.0/16 blue";
     bed.sh(HOST, create);
     start(&bed, HOST, "app01", &["--net=weft"]);
@@ -73,27 +73,27 @@ fn a_container_on_two_networks_starts_again_and_is_called_as_docker_calls_it() {
         let routes = bed.ok(HOST, &["docker", "exec", "app01", "ip", "route"]);
         assert_eq!(routes.matches("224.0.0.0/4").count(), 1, "{routes}");
     }
-    // One that was attached by hand has no other way to hear of its new name.
+    // A container that was attached by hand gets its new name only through Docker's rename event.
     start(&bed, HOST, "web", &[]);
     bed.ok(HOST, &["weft", "attach", "web"]);
     bed.ok(HOST, &["docker", "rename", "web", "old"]);
-    let finds = |name: &str, code: i32| {
+    let wait_for_lookup_code = |name: &str, code: i32| {
         eventually(&format!("{name} is looked up"), SOON, || {
             let found = bed.on(HOST, &["weft", "dns-lookup", name]);
             ensure(found.code == Some(code), format!("{found:?}"))
         });
     };
-    finds("old", 0);
-    finds("web", 4);
+    wait_for_lookup_code("old", 0);
+    wait_for_lookup_code("web", 4);
     bed.ok(HOST, &["docker", "rm", "-f", "old"]);
-    finds("old", 4);
+    wait_for_lookup_code("old", 4);
 }
 
 #[test]
-fn containers_run_again_with_their_addresses_whichever_host_is_first_after_a_loss_of_power() {
+fn a_container_keeps_its_address_when_its_host_boots_alone_after_a_power_loss() {
     let mut bed = Bed::up(3);
     bed.launch(&[]);
-    bed.on_all(network_is_there);
+    bed.on_all(wait_for_weft_network);
     let again = ["--net=weft", "--restart=always"];
     start(&bed, HOST, "app01", &again);
     for host in ["node02", "node03"] {
@@ -110,7 +110,7 @@ fn containers_run_again_with_their_addresses_whichever_host_is_first_after_a_los
         let now = address(&bed, HOST, "app01", "weft");
         ensure(now == before, format!("it has {now:?} and had {before}"))
     });
-    // In order, too: Docker gives every address back then.
+    // The address also survives an orderly restart, in which Docker releases every address.
     bed.stop_docker(HOST);
     bed.start_docker(HOST);
     eventually("app01 runs after dockerd's restart", COMMAND_TIMEOUT, || {
@@ -120,16 +120,16 @@ fn containers_run_again_with_their_addresses_whichever_host_is_first_after_a_los
 }
 
 #[test]
-fn what_docker_gave_up_while_weft_was_away_runs_when_it_is_back() {
+fn a_container_that_failed_to_restart_without_the_router_starts_when_it_returns() {
     let bed = Bed::up(1);
     bed.ok(HOST, &["weft", "launch"]);
-    network_is_there(&bed, HOST);
+    wait_for_weft_network(&bed, HOST);
     start(&bed, HOST, "app01", &["--net=weft", "--restart=always"]);
     start(&bed, HOST, "app02", &["--net=weft", "--restart=always"]);
     bed.ok(HOST, &["weft", "stop"]);
     let restart = bed.on(HOST, &["docker", "restart", "-t", "0", "app01"]);
     assert!(restart.any_failure().contains("start it with `weft launch`"));
-    // Whoever reads the router's log from a pipe is done when it ends.
+    // A reader of the router's log pipe must see the pipe close when the router stops.
     bed.ok(HOST, &["docker", "stop", "-t", "0", "app02"]);
     let piped = "(weft launch --foreground --no-proxy 2>&1 | cat > /run/log) > /dev/null 2>&1 < /dev/null &";
     bed.sh(HOST, piped);

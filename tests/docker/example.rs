@@ -7,19 +7,19 @@ use support::bed::{Bed, SOON};
 use support::programs::tool;
 use support::{ensure, eventually};
 
-use super::networks::network_is_there;
+use super::networks::wait_for_weft_network;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/three-tiers");
-/// Stands for the line that a reader copies.
+/// The placeholder in the documentation for the `weft join` command that a reader copies.
 const INVITATION: &str = "weft join weft1_…";
 
-/// Compose, in the latest release that speaks to the Docker under test.
+/// Returns the path of the latest Compose release that works with the Docker under test.
 pub(crate) fn compose() -> String {
     tool("WEFT_TEST_CONDA").join("docker-compose").display().to_string()
 }
 
 /// Runs the blocks of a page whose lines begin with a prompt, such as `node01# `, and compares what they print.
-fn follow(bed: &Bed, page: &str) {
+fn run_page(bed: &Bed, page: &str) {
     bed.on_all(|bed, host| {
         let plugins = "/usr/local/lib/docker/cli-plugins";
         let built = "/run/clone/target/release";
@@ -50,44 +50,51 @@ fn follow(bed: &Bed, page: &str) {
             continue;
         }
         for host in &hosts {
-            carry_out(bed, host, &command, &expected.join("\n"));
+            run_and_compare(bed, host, &command, &expected.join("\n"));
         }
     }
 }
 
-fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
+fn run_and_compare(bed: &Bed, host: &str, command: &str, expected: &str) {
     let run = || bed.on(host, &["sh", "-c", &format!("cd /run/clone; {command}")]);
     if expected.is_empty() {
         run().success();
     } else {
         eventually(command, SOON * 2, || {
             let outcome = run();
-            ensure(form(&(outcome.stdout.clone() + &outcome.stderr)) == form(expected), format!("{outcome:?}"))
+            ensure(
+                comparable_words(&(outcome.stdout.clone() + &outcome.stderr)) == comparable_words(expected),
+                format!("{outcome:?}"),
+            )
         });
     }
     // A reader takes a moment to type the next command.
     if command.starts_with("weft launch") || command.starts_with("weft join") {
-        network_is_there(bed, host);
+        wait_for_weft_network(bed, host);
     }
 }
 
-/// The words of a text without its headings, which only a terminal gets, and without addresses and times.
-fn form(text: &str) -> Vec<&str> {
+/// Returns the words of a command's output for comparison: without headings, which only a terminal gets, and with
+/// addresses and times masked.
+fn comparable_words(text: &str) -> Vec<&str> {
     let lines = text.lines().filter(|line| !line.starts_with("NAME "));
-    let is_measured = |word: &str| word.contains('.') && word.starts_with(|c: char| c.is_ascii_digit());
-    lines.flat_map(str::split_whitespace).map(|word| if is_measured(word) { "…" } else { word }).collect()
+    lines.flat_map(str::split_whitespace).map(|word| if is_address_or_time(word) { "…" } else { word }).collect()
+}
+
+fn is_address_or_time(word: &str) -> bool {
+    word.contains('.') && word.starts_with(|c: char| c.is_ascii_digit())
 }
 
 #[test]
 fn the_readme_runs_on_two_hosts_as_printed() {
-    follow(&Bed::up(2), "README.md");
+    run_page(&Bed::up(2), "README.md");
 }
 
 #[test]
 fn the_tutorial_runs_on_three_hosts_as_printed() {
     let bed = Bed::up(3);
     bed.launch(&[]);
-    follow(&bed, "docs/tutorial.md");
+    run_page(&bed, "docs/tutorial.md");
     eventually("nothing is left", SOON, || {
         let left = bed.sh("node01", "weft service list; weft policy list; weft dns-lookup db web; true");
         ensure(!left.contains("10.") && !left.contains("shop"), left)

@@ -7,36 +7,37 @@ use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
 use support::{ensure, eventually, volume};
 
-use super::names::{hosts, resolves};
+use super::names::{hosts, wait_for_addresses};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/name_server.py");
-/// What the host's name server answers for every name, and what one that a user has chosen does.
-const OF_HOST: &str = "203.0.113.1";
-const OF_USER: &str = "203.0.113.2";
+/// The address that the host's name server returns for every name.
+const HOST_SERVER_ANSWER: &str = "203.0.113.1";
+/// The address that a name server chosen with `--dns` returns for every name.
+const USER_SERVER_ANSWER: &str = "203.0.113.2";
 
 #[test]
 fn the_first_query_of_a_container_finds_a_name_of_another_host() {
     let bed = hosts(2);
     // As with systemd-resolved, dockerd asks this server from the host's namespace.
-    serve_names(&bed, "node02", "127.0.0.53", OF_HOST);
+    serve_names(&bed, "node02", "127.0.0.53", HOST_SERVER_ANSWER);
     bed.sh("node02", "rm /etc/resolv.conf; echo nameserver 127.0.0.53 >/etc/resolv.conf");
     let web = start(&bed, "node01", "web", "--net weft");
-    resolves(&bed, "node02", "web", 1);
+    wait_for_addresses(&bed, "node02", "web", 1);
     let runs = 10 * volume();
     for run in 0..runs {
         let answer = bed.sh("node02", &format!("docker run --rm --net weft {BUSYBOX} nslookup -type=a web"));
         assert!(answer.contains(&web), "run {run}: {answer}");
     }
     println!("{runs} of {runs} first queries were answered by weft");
-    assert_eq!(asked(&bed, "node02", "127.0.0.53"), BTreeSet::new());
+    assert_eq!(queried_names(&bed, "node02", "127.0.0.53"), BTreeSet::new());
 }
 
 #[test]
-fn all_other_names_resolve_as_before_and_no_outside_server_answers_for_weft() {
+fn other_names_go_to_the_usual_servers_and_weft_names_never_do() {
     let bed = hosts(2);
     let host = "node02";
-    serve_names(&bed, host, "10.77.0.2", OF_HOST);
-    serve_names(&bed, "node01", "10.77.0.1", OF_USER);
+    serve_names(&bed, host, "10.77.0.2", HOST_SERVER_ANSWER);
+    serve_names(&bed, "node01", "10.77.0.1", USER_SERVER_ANSWER);
     bed.sh(host, "rm /etc/resolv.conf; echo nameserver 10.77.0.2 >/etc/resolv.conf; docker network create back");
     let web = start(&bed, "node01", "web", "--net weft --network-alias cache");
     let cache = start(&bed, host, "cache", "--net back");
@@ -44,18 +45,18 @@ fn all_other_names_resolve_as_before_and_no_outside_server_answers_for_weft() {
     start(&bed, host, "app", "--net weft");
     start(&bed, host, "own", "--net weft --dns 10.77.0.1");
     bed.ok(host, &["docker", "network", "connect", "back", "app"]);
-    resolves(&bed, host, "web", 1);
+    wait_for_addresses(&bed, host, "web", 1);
     for (client, name, address) in [
         ("app", "web", &*web),
         ("app", "web.weft.local", &web),
         ("app", "cache", &cache),
         ("app", "near.weft", &near),
-        ("app", "example.org", OF_HOST),
-        ("app", "printer", OF_HOST),
+        ("app", "example.org", HOST_SERVER_ANSWER),
+        ("app", "printer", HOST_SERVER_ANSWER),
         ("own", "web", &web),
-        ("own", "example.org", OF_USER),
+        ("own", "example.org", USER_SERVER_ANSWER),
     ] {
-        finds(&bed, host, client, name, &[address]);
+        wait_for_answer(&bed, host, client, name, &[address]);
     }
     assert!(bed.ok(host, &["docker", "exec", "app", "nslookup", &web]).contains("web.weft.local"));
     let over_tcp =
@@ -70,25 +71,28 @@ fn all_other_names_resolve_as_before_and_no_outside_server_answers_for_weft() {
     bed.ok(host, &["weft", "restart"]);
     eventually("the first plugin has ended", SOON, || ensure(!plugins().contains(&first), plugins()));
     let answers = bed.ok(host, &["docker", "exec", "app", "sh", "-c", "touch /tmp/end; cat /tmp/answers"]);
-    assert!(answers.contains(&web) && !answers.contains("failed") && !answers.contains(OF_HOST), "{answers}");
+    assert!(
+        answers.contains(&web) && !answers.contains("failed") && !answers.contains(HOST_SERVER_ANSWER),
+        "{answers}"
+    );
 
     bed.ok(host, &["weft", "stop"]);
-    for (name, address) in [("near", &*near), ("cache", &cache), ("example.org", OF_HOST)] {
-        finds(&bed, host, "app", name, &[address]);
+    for (name, address) in [("near", &*near), ("cache", &cache), ("example.org", HOST_SERVER_ANSWER)] {
+        wait_for_answer(&bed, host, "app", name, &[address]);
     }
     let failed = bed.on(host, &["docker", "exec", "app", "nslookup", "-type=a", "web.weft.local"]);
     assert!(failed.code != Some(0) && !failed.stdout.contains("NXDOMAIN"), "{failed:?}");
     assert_eq!(addresses(&bed, host, "app", "web"), BTreeSet::new());
-    assert_eq!(asked(&bed, host, "10.77.0.2"), ["example.org", "printer"].map(str::to_owned).into());
+    assert_eq!(queried_names(&bed, host, "10.77.0.2"), ["example.org", "printer"].map(str::to_owned).into());
 
     // Without any process of weft's, Docker answers by itself.
     bed.sh(host, &format!("kill -9 {}", plugins().replace('\n', " ")));
-    finds(&bed, host, "app", "example.org", &[OF_HOST]);
+    wait_for_answer(&bed, host, "app", "example.org", &[HOST_SERVER_ANSWER]);
     bed.ok(host, &["weft", "launch"]);
-    finds(&bed, host, "app", "web", &[&web]);
+    wait_for_answer(&bed, host, "app", "web", &[&web]);
     bed.ok(host, &["weft", "stop"]);
     bed.ok(host, &["weft", "launch", "--no-docker-names"]);
-    finds(&bed, host, "app", "web", &[OF_HOST]);
+    wait_for_answer(&bed, host, "app", "web", &[HOST_SERVER_ANSWER]);
 }
 
 #[test]
@@ -100,20 +104,20 @@ fn projects_on_one_docker_network_keep_their_names_apart() {
     };
     let of_shop = service("node02", "shop", "db");
     let of_blog = service("node01", "blog", "db");
-    resolves(&bed, "node01", "db", 2);
+    wait_for_addresses(&bed, "node01", "db", 2);
     for (project, db) in [("shop", &of_shop), ("blog", &of_blog)] {
         service("node01", project, "app");
         assert_eq!(addresses(&bed, "node01", &format!("{project}-app-1"), "db"), [db.clone()].into());
     }
     bed.ok("node02", &["docker", "kill", "shop-db-1"]);
-    finds(&bed, "node01", "shop-app-1", "db", &[]);
+    wait_for_answer(&bed, "node01", "shop-app-1", "db", &[]);
     bed.ok("node01", &["weft", "stop"]);
-    finds(&bed, "node01", "blog-app-1", "db", &[&of_blog]);
+    wait_for_answer(&bed, "node01", "blog-app-1", "db", &[&of_blog]);
     assert_eq!(addresses(&bed, "node01", "shop-app-1", "db"), BTreeSet::new());
 }
 
 #[test]
-fn a_container_whose_queries_do_not_reach_weft_is_named() {
+fn check_reports_a_container_whose_queries_do_not_reach_weft() {
     let bed = hosts(1);
     let address = start(&bed, "node01", "app", "--net weft");
     // The plugin ends with its socket, and the next cannot make one.
@@ -137,20 +141,20 @@ fn serve_names(bed: &Bed, host: &str, address: &str, answer: &str) {
     eventually("the name server is up", SOON, || ensure(bed.path(host, &log).exists(), "it has no log"));
 }
 
-/// The names that a server was asked for.
-fn asked(bed: &Bed, host: &str, server: &str) -> BTreeSet<String> {
+/// Returns the names that a fake name server was queried for.
+fn queried_names(bed: &Bed, host: &str, server: &str) -> BTreeSet<String> {
     let log = fs::read_to_string(bed.path(host, &format!("/run/asked-{server}"))).unwrap();
     log.lines().map(str::to_owned).collect()
 }
 
-/// The IPv4 addresses that a container gets for a name.
+/// Returns the IPv4 addresses to which a container resolves a name.
 fn addresses(bed: &Bed, host: &str, container: &str, name: &str) -> BTreeSet<String> {
     let answer = bed.on(host, &["docker", "exec", container, "nslookup", "-type=a", name]).stdout;
     answer.lines().filter_map(|line| line.strip_prefix("Address: ")).map(str::to_owned).collect()
 }
 
 #[track_caller]
-fn finds(bed: &Bed, host: &str, container: &str, name: &str, expected: &[&str]) {
+fn wait_for_answer(bed: &Bed, host: &str, container: &str, name: &str, expected: &[&str]) {
     eventually(&format!("{container} finds {name} at {expected:?}"), SOON, || {
         let found = addresses(bed, host, container, name);
         ensure(found.iter().eq(expected), format!("{found:?}"))

@@ -8,7 +8,7 @@ use support::programs::predecessors;
 use support::{ensure, eventually};
 use weft_api::Report;
 
-use super::networks::{network_is_there, start};
+use super::networks::{start, wait_for_weft_network};
 use super::routers::start_container;
 
 /// The host that is upgraded.
@@ -26,7 +26,7 @@ fn containers_of_every_kind_outlast_a_handover_from_the_last_release() {
     let release = predecessors().pop().unwrap();
     bed.sh(HOST, &format!("mv /run/bin/weft /run/next; install {release} /usr/local/bin/weft"));
     bed.launch(&[]);
-    network_is_there(&bed, HOST);
+    wait_for_weft_network(&bed, HOST);
     bed.ok(HOST, &["weft", "setup", "docker"]);
     start_container(&bed, OTHER, "client", &[]);
     bed.ok(OTHER, &["weft", "attach", "client"]);
@@ -104,14 +104,14 @@ fn look_up(bed: &Bed, host: &str, name: &str) -> Result<IpAddr, String> {
     found.stdout.trim().parse().map_err(|_| format!("{found:?}"))
 }
 
-/// The addresses that the router of [`HOST`] holds, without those that the plugin sets aside for Docker.
+/// Returns the addresses that the router of [`HOST`] holds, without those that the plugin reserves for Docker.
 fn held_addresses(bed: &Bed) -> Vec<IpAddr> {
     let report: Report = serde_json::from_str(&bed.ok(HOST, &["weft", "report"])).unwrap();
     let holders = report.holders().filter(|holder| !holder.container.as_str().starts_with("docker-reserved:"));
     holders.map(|holder| holder.cidr.addr()).collect()
 }
 
-/// The process ids of the plugin and of the proxy on [`HOST`].
+/// Returns the process ids of the plugin and of the proxy on [`HOST`].
 #[track_caller]
 fn plugin_and_proxy(bed: &Bed) -> [String; 2] {
     ["^weft --socket .* plugin", "^weft proxy --socket"].map(|pattern| bed.ok(HOST, &["pgrep", "-f", pattern]))

@@ -4,21 +4,21 @@ use support::bed::Bed;
 use support::bed::images::BUSYBOX;
 
 #[test]
-fn a_control_socket_beside_dockers_own_leaves_that_alone() {
+fn a_control_socket_next_to_docker_sock_never_replaces_or_removes_it() {
     let bed = Bed::up(1);
-    let works = || bed.ok("node01", &["timeout", "5", "docker", "ps"]);
+    let assert_docker_answers = || bed.ok("node01", &["timeout", "5", "docker", "ps"]);
     let weft = ["weft", "--socket", "/run/weft.sock"];
     bed.ok("node01", &[&weft, ["launch"].as_slice()].concat());
-    let led = "eval $(weft --socket /run/weft.sock env) && echo $DOCKER_HOST && docker ps -q";
-    let led = bed.sh("node01", led);
-    assert_eq!(led, "unix:///run/weft-docker.sock\n");
-    works();
+    let script = "eval $(weft --socket /run/weft.sock env) && echo $DOCKER_HOST && docker ps -q";
+    let docker_host = bed.sh("node01", script);
+    assert_eq!(docker_host, "unix:///run/weft-docker.sock\n");
+    assert_docker_answers();
     bed.ok("node01", &[&weft, ["reset"].as_slice()].concat());
-    works();
+    assert_docker_answers();
     bed.ok("node01", &["weft", "--socket", "/run/x.sock", "reset", "--force"]);
     let plugin = ["weft", "reset", "--force", "--plugin-socket", "/run/docker.sock"];
     bed.ok("node01", &plugin);
-    works();
+    assert_docker_answers();
 }
 
 #[test]

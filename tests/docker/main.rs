@@ -1,5 +1,5 @@
-//! weft with real Docker daemons: three hosts on this machine, each with a dockerd of its own, and
-//! what people do with them; `engines` has what all container engines share. Run by `cargo xtask docker`, which installs what is needed.
+//! End-to-end tests of weft with real Docker daemons, on up to three simulated hosts with a dockerd each. `engines` has
+//! the scenarios that all container engines share. Run by `cargo xtask docker`, which installs what is needed.
 //!
 //! This target is not part of a plain `cargo test` (`test = false` in `Cargo.toml`), so nothing here ever
 //! skips itself: whoever runs it has asked for it, and what is missing is an error.
@@ -8,7 +8,7 @@
 //! scenarios may run at once and one that fails leaves the others alone. A new area is a file of its own
 //! here with `#[test]` functions.
 #![forbid(unsafe_code)]
-// The whole file is a test, which clippy knows of functions with the attribute only.
+// clippy allows these only in functions with `#[test]`, but this whole target is test code.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod absence;

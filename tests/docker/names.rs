@@ -1,4 +1,4 @@
-//! Names of containers on the plugin's networks, and what must follow what Docker does while somebody is away.
+//! The names of containers on the plugin's networks, and their recovery after the router or dockerd was down.
 
 use std::collections::BTreeSet;
 
@@ -6,20 +6,20 @@ use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
 use support::{ensure, eventually};
 
-use super::networks::network_is_there;
+use super::networks::wait_for_weft_network;
 
-/// Docker, a router and the plugin on this many hosts.
+/// Starts this many hosts, each with Docker, a router and the plugin.
 #[track_caller]
 pub(crate) fn hosts(count: usize) -> Bed {
     let bed = Bed::up(count);
     bed.launch(&[]);
-    bed.on_all(network_is_there);
+    bed.on_all(wait_for_weft_network);
     bed
 }
 
-/// Waits until a name stands for so many addresses on a host, and gives them back.
+/// Waits until a host resolves a name to `count` addresses, and returns them.
 #[track_caller]
-pub(crate) fn resolves(bed: &Bed, host: &str, name: &str, count: usize) -> Vec<String> {
+pub(crate) fn wait_for_addresses(bed: &Bed, host: &str, name: &str, count: usize) -> Vec<String> {
     eventually(&format!("{host} finds {count} of {name}"), COMMAND_TIMEOUT, || {
         let found = bed.on(host, &["weft", "dns-lookup", name]);
         let addresses: Vec<_> = found.stdout.split_whitespace().map(str::to_owned).collect();
@@ -43,19 +43,18 @@ fn containers_on_the_plugins_network_have_all_their_names_on_every_host() {
     run("node01", &format!("--name {too_long}"));
     eventually("the log says what is no name in DNS", SOON, || {
         let log = bed.ok("node01", &["cat", "/var/lib/weft/weft.log"]);
-        let says = |line: &str| line.contains("is not found by") && line.contains(&too_long);
-        ensure(log.lines().any(says), &log)
+        ensure(log.lines().any(|line| line.contains("is not found by") && line.contains(&too_long)), &log)
     });
     for name in ["app01", "www", "web"] {
-        resolves(&bed, "node02", name, 1);
-        // By Docker's own resolver, which passes on what it does not know.
+        wait_for_addresses(&bed, "node02", name, 1);
+        // This goes through Docker's own resolver, which forwards the names that it does not know.
         bed.pings("node02", "app02", name);
     }
     bed.pings("node01", "app01", "app02");
-    // One that chose its resolver keeps it.
+    // A container that chose its own resolver keeps it.
     let chosen = ["docker", "inspect", "-f", "{{.HostConfig.Dns}}", "own"];
     assert_eq!(bed.ok("node02", &chosen).trim(), "[192.0.2.53]");
-    resolves(&bed, "node02", "shop", 3);
+    wait_for_addresses(&bed, "node02", "shop", 3);
     eventually("the order changes", SOON, || {
         let orders: BTreeSet<String> = (0..12)
             .map(|_| {
@@ -66,18 +65,18 @@ fn containers_on_the_plugins_network_have_all_their_names_on_every_host() {
         ensure(orders.len() > 1, format!("{orders:?}"))
     });
     bed.ok("node01", &["docker", "network", "disconnect", "weft", "app03"]);
-    resolves(&bed, "node02", "shop", 2);
+    wait_for_addresses(&bed, "node02", "shop", 2);
     bed.ok("node01", &["docker", "network", "connect", "--alias", "late", "weft", "app03"]);
-    resolves(&bed, "node02", "late", 1);
+    wait_for_addresses(&bed, "node02", "late", 1);
     bed.ok("node01", &["docker", "rename", "app03", "app04"]);
-    resolves(&bed, "node02", "app04", 1);
-    resolves(&bed, "node02", "app03", 0);
+    wait_for_addresses(&bed, "node02", "app04", 1);
+    wait_for_addresses(&bed, "node02", "app03", 0);
     bed.ok("node01", &["docker", "rm", "-f", "app04"]);
-    resolves(&bed, "node02", "app04", 0);
+    wait_for_addresses(&bed, "node02", "app04", 0);
 }
 
 #[test]
-fn what_happens_while_somebody_is_away_is_made_good() {
+fn names_and_addresses_are_reconciled_after_the_router_or_dockerd_was_down() {
     let bed = hosts(1);
     let host = "node01";
     let run = |name: &str, more: &str| {
@@ -90,59 +89,59 @@ fn what_happens_while_somebody_is_away_is_made_good() {
     bed.ok(host, &["weft", "attach", "loose"]);
     bed.ok(host, &["weft", "attach", "lost"]);
     for name in ["gone", "stays", "loose", "lost"] {
-        resolves(&bed, host, name, 1);
+        wait_for_addresses(&bed, host, name, 1);
     }
-    let before = resolves(&bed, host, "loose", 1);
+    let before = wait_for_addresses(&bed, host, "loose", 1);
     let lost = bed.ok(host, &["docker", "inspect", "-f", "{{.Id}}", "lost"]);
-    // The router is away.
+    // Containers are removed while the router is stopped.
     bed.ok(host, &["weft", "stop"]);
     bed.ok(host, &["docker", "rm", "-f", "gone", "lost"]);
     bed.ok(host, &["weft", "launch"]);
     for (name, count) in [("gone", 0), ("lost", 0), ("stays", 1), ("loose", 1)] {
-        resolves(&bed, host, name, count);
+        wait_for_addresses(&bed, host, name, count);
     }
     eventually("what the lost had is freed", COMMAND_TIMEOUT, || {
         let holders = bed.ok(host, &["weft", "report", "--format", "{{ipam.holders}}"]);
         ensure(!holders.contains(lost.trim()), holders)
     });
-    // dockerd is away, and what it starts anew is attached anew.
+    // dockerd restarts, and the containers that it starts again are attached again.
     bed.stop_docker(host);
     bed.start_docker(host);
     for name in ["stays", "loose"] {
-        resolves(&bed, host, name, 1);
+        wait_for_addresses(&bed, host, name, 1);
     }
     let show = ["docker", "exec", "loose", "ip", "-4", "-o", "addr", "show", "ethwe"];
     eventually("loose is attached again", COMMAND_TIMEOUT, || {
         let shown = bed.on(host, &show);
         ensure(shown.stdout.contains(&format!("{}/", before[0])), format!("{shown:?}"))
     });
-    assert_eq!(resolves(&bed, host, "loose", 1), before);
+    assert_eq!(wait_for_addresses(&bed, host, "loose", 1), before);
 }
 
 #[test]
-fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
+fn after_setup_docker_dns_all_containers_resolve_weft_names() {
     let bed = hosts(2);
     let keep = format!("{BUSYBOX} sleep infinity");
     bed.sh("node01", &format!("docker run -d --name app01 --net weft {keep}"));
-    let there = resolves(&bed, "node02", "app01", 1).concat();
-    let docker_anew = |setup: &[&str]| {
+    let there = wait_for_addresses(&bed, "node02", "app01", 1).concat();
+    let set_up_and_restart_docker = |setup: &[&str]| {
         bed.ok("node02", &[&["weft", "setup", "docker"], setup].concat());
         bed.stop_docker("node02");
         bed.start_docker("node02");
     };
-    let is_told = |name: &str, more: &str| {
+    let attach_warns_about_resolver = |name: &str, more: &str| {
         bed.sh("node02", &format!("docker run -d --name {name} {more} {keep}"));
         let attached = bed.on("node02", &["weft", "attach", name]);
         assert_eq!(attached.code, Some(0), "{attached:?}");
         bed.ok("node02", &["docker", "rm", "-f", name]);
         attached.stderr.contains("does not use weft's resolver")
     };
-    assert!(is_told("plain", ""));
-    assert!(!is_told("chose", "$(weft dns-args)"));
-    docker_anew(&["--dns"]);
+    assert!(attach_warns_about_resolver("plain", ""));
+    assert!(!attach_warns_about_resolver("chose", "$(weft dns-args)"));
+    set_up_and_restart_docker(&["--dns"]);
     bed.sh("node02", "docker network create other");
-    assert!(!is_told("behind-dockers", "--net other"));
-    // On weft, on a network of theirs that weft is no part of, on Docker's own, and by the runtime.
+    assert!(!attach_warns_about_resolver("behind-dockers", "--net other"));
+    // The name resolves on weft's network, on a user's own network, on the default bridge, and with weft's runtime.
     for (name, more) in
         [("on-weft", "--net weft"), ("on-other", "--net other"), ("on-bridge", ""), ("by-runtime", "--runtime=weft")]
     {
@@ -154,8 +153,8 @@ fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
     }
     bed.pings("node02", "on-weft", "app01");
     bed.pings("node02", "by-runtime", "app01");
-    docker_anew(&["--undo"]);
+    set_up_and_restart_docker(&["--undo"]);
     let cat = format!("docker run --rm {BUSYBOX} cat /etc/resolv.conf");
-    let asked = bed.sh("node02", &cat);
-    assert!(!asked.contains("169.254.67.83"), "{asked}");
+    let resolv_conf = bed.sh("node02", &cat);
+    assert!(!resolv_conf.contains("169.254.67.83"), "{resolv_conf}");
 }

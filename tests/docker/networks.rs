@@ -1,5 +1,4 @@
-//! Docker networks of the driver `weft`: made by hand or at launch, containers on them, and what happens
-//! while the router or dockerd is away.
+//! Containers on the Docker network that weft creates at launch, also while the router or dockerd is down.
 
 use std::time::{Duration, Instant};
 
@@ -7,25 +6,18 @@ use support::bed::images::BUSYBOX;
 use support::bed::{Bed, INTERNET, SOON};
 use support::{ensure, eventually};
 
-/// Docker on this many hosts, a router on each, connected, and Docker's network `weft` there.
-#[track_caller]
-fn hosts_with_networks(count: usize) -> Bed {
-    let bed = Bed::up(count);
-    bed.launch(&[]);
-    bed.on_all(network_is_there);
-    bed
-}
+use super::names::hosts;
 
-/// Waits for the network that the plugin makes of itself.
+/// Waits until the plugin has created Docker's network `weft`.
 #[track_caller]
-pub(crate) fn network_is_there(bed: &Bed, host: &str) {
+pub(crate) fn wait_for_weft_network(bed: &Bed, host: &str) {
     eventually("Docker has the network weft", SOON, || {
         let found = bed.on(host, &["docker", "network", "inspect", "weft"]);
         ensure(found.code == Some(0), format!("{found:?}"))
     });
 }
 
-/// Runs a container on a network until it is ended.
+/// Starts a container that sleeps forever, with these options of `docker run`.
 #[track_caller]
 pub(crate) fn start(bed: &Bed, host: &str, name: &str, more: &[&str]) {
     let begin = ["docker", "run", "-d", "--name", name];
@@ -33,7 +25,7 @@ pub(crate) fn start(bed: &Bed, host: &str, name: &str, more: &[&str]) {
     bed.ok(host, &[&begin, more, program.as_slice()].concat());
 }
 
-/// A container's address on a network.
+/// Returns a container's IPv4 address on a Docker network.
 #[track_caller]
 pub(crate) fn address(bed: &Bed, host: &str, container: &str, network: &str) -> String {
     let format = format!("{{{{.NetworkSettings.Networks.{network}.IPAddress}}}}");
@@ -41,7 +33,7 @@ pub(crate) fn address(bed: &Bed, host: &str, container: &str, network: &str) -> 
     found.trim().to_owned()
 }
 
-/// The addresses the router holds for containers, with their holders.
+/// Returns the addresses that the router holds for containers, with their holders, as JSON.
 #[track_caller]
 fn holders(bed: &Bed, host: &str) -> String {
     bed.ok(host, &["weft", "report", "--format", "{{ipam.holders}}"])
@@ -49,8 +41,8 @@ fn holders(bed: &Bed, host: &str) -> String {
 
 #[test]
 fn the_network_made_at_launch_joins_the_containers_of_two_hosts() {
-    let bed = hosts_with_networks(2);
-    // Nobody has been asked for an address so far.
+    let bed = hosts(2);
+    // Creating the network allocates no address.
     for host in bed.names() {
         assert_eq!(holders(&bed, &host).trim(), "[]");
     }
@@ -79,60 +71,60 @@ fn the_network_made_at_launch_joins_the_containers_of_two_hosts() {
 }
 
 #[test]
-fn a_missing_or_wedged_router_is_an_error_soon_and_its_return_makes_things_work() {
-    let bed = hosts_with_networks(1);
+fn docker_run_fails_quickly_while_the_router_is_frozen_or_stopped_and_works_afterwards() {
+    let bed = hosts(1);
     let host = "node01";
     start(&bed, host, "app01", &["--net=weft"]);
     let try_to_start = || {
         let begin = Instant::now();
         let run = ["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"];
-        let said = bed.on(host, &run).any_failure();
-        assert!(begin.elapsed() < Duration::from_secs(20), "{said}");
+        let stderr = bed.on(host, &run).any_failure();
+        assert!(begin.elapsed() < Duration::from_secs(20), "{stderr}");
         bed.ok(host, &["docker", "run", "--rm", BUSYBOX, "true"]);
-        said
+        stderr
     };
-    // Wedged: nothing answers, but dockerd must not wait for ever.
+    // The router is frozen and answers nothing, but dockerd must not wait for ever.
     let router = bed.ok(host, &["cat", "/run/weft/weft.pid"]);
     bed.ok(host, &["kill", "-STOP", router.trim()]);
-    let said = try_to_start();
-    assert!(said.contains("no address") && said.contains("weft network ranges"), "{said}");
+    let stderr = try_to_start();
+    assert!(stderr.contains("no address") && stderr.contains("weft network ranges"), "{stderr}");
     bed.ok(host, &["docker", "rm", "-f", "app01"]);
     bed.ok(host, &["kill", "-CONT", router.trim()]);
 
     bed.ok(host, &["weft", "stop"]);
-    let said = try_to_start();
-    assert!(said.contains("start it with `weft launch`"), "{said}");
+    let stderr = try_to_start();
+    assert!(stderr.contains("start it with `weft launch`"), "{stderr}");
     bed.ok(host, &["weft", "launch"]);
     bed.ok(host, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
 }
 
 #[test]
 fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and_the_host() {
-    let mut bed = hosts_with_networks(2);
+    let mut bed = hosts(2);
     start(&bed, "node01", "app01", &["--net=weft", "--restart=always"]);
     start(&bed, "node02", "app02", &["--net=weft", "--restart=always"]);
-    let reached = |bed: &Bed| {
+    let wait_for_recovery = |bed: &Bed| {
         eventually("app02 reaches app01", SOON, || {
             let there = address(bed, "node01", "app01", "weft");
             ensure(!there.is_empty(), "app01 has no address")?;
             bed.ping("node02", "app02", &there)
         });
-        // Whatever was held before is given back, or used again.
+        // The address from before is either freed or used again.
         eventually("one address is held", SOON, || {
             let held = holders(bed, "node01");
             ensure(held.matches("cidr").count() == 1, held)
         });
     };
-    reached(&bed);
+    wait_for_recovery(&bed);
     bed.ok("node01", &["docker", "restart", "-t", "0", "app01"]);
-    reached(&bed);
+    wait_for_recovery(&bed);
     bed.stop_docker("node01");
     bed.start_docker("node01");
-    reached(&bed);
+    wait_for_recovery(&bed);
     // dockerd goes last: containerd, its child, ends with it and might be gone before its turn.
     bed.sh("node01", "kill -9 $(pgrep -x containerd) $(pgrep -x dockerd)");
     bed.start_docker("node01");
-    reached(&bed);
+    wait_for_recovery(&bed);
 
     let plugins = "pgrep -f '^weft --socket .* plugin'";
     let before = bed.sh("node01", plugins);
@@ -142,7 +134,7 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
         ensure(found.code == Some(0) && found.stdout != before, format!("{found:?}"))
     });
     bed.ok("node01", &["docker", "restart", "-t", "0", "app01"]);
-    reached(&bed);
+    wait_for_recovery(&bed);
 
     bed.power_off("node01");
     bed.power_on("node01");

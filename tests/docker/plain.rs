@@ -1,4 +1,4 @@
-//! Plain `docker run`: by the runtime, by the proxy that `weft env` leads to, and what both leave as it is.
+//! Plain `docker run` through weft's runtime and through the proxy of `weft env`, and the behaviour that both preserve.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -8,7 +8,7 @@ use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
 use support::{ensure, eventually};
 
-/// Docker on this many hosts, a router on each with these arguments, connected.
+/// Starts this many hosts with Docker, and connected routers that are launched with these arguments.
 #[track_caller]
 fn hosts(count: usize, launch: &[&str]) -> Bed {
     let bed = Bed::up(count);
@@ -16,9 +16,9 @@ fn hosts(count: usize, launch: &[&str]) -> Bed {
     bed
 }
 
-/// The same where dockerd knows the runtime.
+/// Starts hosts as [`hosts`] does, and installs weft's runtime in each dockerd.
 #[track_caller]
-fn hosts_set_up(count: usize, launch: &[&str]) -> Bed {
+fn hosts_with_runtime(count: usize, launch: &[&str]) -> Bed {
     let bed = hosts(count, launch);
     bed.on_all(|bed, host| {
         bed.ok(host, &["weft", "setup", "docker"]);
@@ -26,42 +26,44 @@ fn hosts_set_up(count: usize, launch: &[&str]) -> Bed {
     bed
 }
 
-/// Runs a line in a shell that `weft env` told where Docker is.
+/// Runs a shell command after `eval $(weft env)`, so that Docker's client uses the proxy.
 #[track_caller]
-fn led(bed: &Bed, host: &str, line: &str) -> String {
+fn sh_with_proxy(bed: &Bed, host: &str, line: &str) -> String {
     bed.sh(host, &format!("eval $(weft env 2>/dev/null); {line}"))
 }
 
-/// What follows `inet` in what `ip` shows.
-fn in_text(shown: &str) -> Option<String> {
+/// Returns the first IPv4 address in the output of `ip addr`.
+fn first_ipv4_address(shown: &str) -> Option<String> {
     let word = shown.split_whitespace().skip_while(|word| *word != "inet").nth(1);
     word.map(str::to_owned)
 }
 
-/// The addresses of the container app01 on `ethwe`, of IPv4 and of IPv6.
+/// Returns the IPv4 and IPv6 addresses of the container app01 on `ethwe`.
 fn both_addresses(bed: &Bed) -> Result<[String; 2], String> {
     let show = ["docker", "exec", "app01", "ip", "-o", "addr", "show", "ethwe", "scope", "global"];
     let shown = bed.on("node01", &show);
     let mut words = shown.stdout.split_whitespace();
     let mut after = |family: &str| words.find(|word| *word == family).and(words.next());
-    let both = after("inet").zip(after("inet6"));
-    let both = both.map(|(four, six)| [four.to_owned(), six.to_owned()]);
-    both.ok_or_else(|| format!("not both addresses: {shown:?}"))
+    after("inet")
+        .zip(after("inet6"))
+        .map(|(ipv4, ipv6)| [ipv4.to_owned(), ipv6.to_owned()])
+        .ok_or_else(|| format!("not both addresses: {shown:?}"))
 }
 
-/// The address on `ethwe` in what a container's first instruction, `ip addr show ethwe`, has shown.
+/// Returns the address in the output of a container's first command, `ip addr show ethwe`, and asserts that the
+/// interface was already up.
 #[track_caller]
-fn at_first(shown: &str) -> String {
+fn address_at_start(shown: &str) -> String {
     assert!(shown.contains(",UP,LOWER_UP"), "not up at first: {shown}");
-    in_text(shown).unwrap_or_else(|| panic!("no address at first: {shown}"))
+    first_ipv4_address(shown).unwrap_or_else(|| panic!("no address at first: {shown}"))
 }
 
-/// What is learned from tutorials, word for word; `script` gives the terminal that `-it` wants.
+/// Runs the usual commands of Weave Net tutorials word for word. `script` provides the terminal that `-it` needs.
 #[track_caller]
-fn tell_the_story(bed: &Bed, first: &str, second: &str) {
+fn run_tutorial(bed: &Bed, first: &str, second: &str) {
     for (host, app) in [("node01", first), ("node02", second)] {
         let run = format!("docker container run -d --name {app} {BUSYBOX} tail -f /dev/null");
-        led(bed, host, &run);
+        sh_with_proxy(bed, host, &run);
     }
     for (host, from, to) in [("node02", second, first), ("node01", first, second)] {
         eventually("the other has heard of the name", SOON, || {
@@ -69,8 +71,8 @@ fn tell_the_story(bed: &Bed, first: &str, second: &str) {
             ensure(lookup.code == Some(0), lookup.stderr)
         });
         let ping = format!("docker container exec -it {from} ping -c 4 {to}");
-        let said = led(bed, host, &format!("script -qec '{ping}' /dev/null"));
-        assert!(said.contains(" 0% packet loss"), "{said}");
+        let stdout = sh_with_proxy(bed, host, &format!("script -qec '{ping}' /dev/null"));
+        assert!(stdout.contains(" 0% packet loss"), "{stdout}");
     }
 }
 
@@ -83,12 +85,12 @@ fn the_tutorial_works_word_for_word_with_and_without_setting_docker_up() {
     let env = bed.on("node01", &["weft", "env"]);
     assert!(env.stderr.contains("weft setup docker"), "{env:?}");
     assert_eq!(env.stdout, "export DOCKER_HOST=unix:///run/weft/docker.sock\n");
-    tell_the_story(&bed, "app01", "app02");
+    run_tutorial(&bed, "app01", "app02");
     for host in bed.names() {
         bed.ok(&host, &["weft", "setup", "docker"]);
         assert_eq!(bed.on(&host, &["weft", "env"]).stderr, "");
     }
-    tell_the_story(&bed, "app03", "app04");
+    run_tutorial(&bed, "app03", "app04");
     let runtime = ["docker", "inspect", "-f", "{{.HostConfig.Runtime}}", "app03"];
     assert_eq!(bed.ok("node01", &runtime).trim(), "weft");
     let restored = "eval $(weft env); eval $(weft env --restore); echo \"[$DOCKER_HOST]\"";
@@ -97,7 +99,7 @@ fn the_tutorial_works_word_for_word_with_and_without_setting_docker_up() {
 
 #[test]
 fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruction_on() {
-    let bed = hosts_set_up(3, &[]);
+    let bed = hosts_with_runtime(3, &[]);
     let mut addresses = BTreeSet::new();
     let first = "ip addr show ethwe; exec sleep infinity";
     bed.on_all(|bed, host| {
@@ -119,7 +121,7 @@ fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruct
                 let is_there = logs.stdout.contains("inet ");
                 ensure(is_there, format!("{logs:?}")).map(|()| logs.stdout)
             });
-            let address = at_first(&logs);
+            let address = address_at_start(&logs);
             assert!(addresses.insert(address.clone()), "{address} was given twice");
         }
     }
@@ -127,69 +129,67 @@ fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruct
 }
 
 #[test]
-fn fifty_short_containers_in_a_row_do_with_fourteen_addresses_of_three_hosts() {
-    let bed = hosts_set_up(3, &["--ipalloc-range=10.9.0.0/28"]);
+fn fifty_short_lived_containers_on_three_hosts_reuse_fourteen_addresses() {
+    let bed = hosts_with_runtime(3, &["--ipalloc-range=10.9.0.0/28"]);
     for number in 0..50 {
         let host = format!("node0{}", number % 3 + 1);
         let run = ["docker", "run", "--rm", "--runtime=weft", BUSYBOX];
         let show = ["ip", "addr", "show", "ethwe"];
         let shown = bed.ok(&host, &[&run, show.as_slice()].concat());
-        let address = at_first(&shown);
+        let address = address_at_start(&shown);
         assert!(address.starts_with("10.9.0."), "{address}");
     }
 }
 
 #[test]
-fn a_container_keeps_its_address_and_name_whatever_is_started_again() {
+fn a_container_keeps_its_address_and_name_across_every_kind_of_restart() {
     let ranges = "--ipalloc-range=10.32.0.0/12,fd57:7::/64";
-    let mut bed = hosts_set_up(1, &[ranges]);
+    let mut bed = hosts_with_runtime(1, &[ranges]);
     let run = ["docker", "run", "-d", "--runtime=weft", "--restart=always", "--name", "app01"];
     bed.ok("node01", &[&run, [BUSYBOX, "sleep", "infinity"].as_slice()].concat());
     let before = both_addresses(&bed).unwrap();
     assert!(before[1].starts_with("fd57:7:"), "{before:?}");
-    let still = |bed: &Bed, what: &str| {
+    let assert_unchanged_after = |bed: &Bed, what: &str| {
         eventually(&format!("app01 is as it was after {what}"), COMMAND_TIMEOUT, || {
             let shown = both_addresses(bed)?;
             ensure(shown == before, format!("{shown:?}"))?;
             let name = bed.on("node01", &["weft", "dns-lookup", "app01"]);
-            let is_found = |cidr: &String| {
-                let bare = cidr.split('/').next();
-                name.stdout.lines().any(|line| Some(line) == bare)
-            };
-            ensure(before.iter().all(is_found), format!("{name:?}"))
+            let has_both =
+                before.iter().all(|cidr| name.stdout.lines().any(|line| Some(line) == cidr.split('/').next()));
+            ensure(has_both, format!("{name:?}"))
         });
     };
-    still(&bed, "nothing");
+    assert_unchanged_after(&bed, "nothing");
     bed.sh("node01", "kill -9 $(docker inspect -f '{{.State.Pid}}' app01)");
-    still(&bed, "its own end");
+    assert_unchanged_after(&bed, "its own end");
     bed.ok("node01", &["docker", "restart", "-t", "0", "app01"]);
-    still(&bed, "docker restart");
+    assert_unchanged_after(&bed, "docker restart");
     bed.ok("node01", &["weft", "stop"]);
     bed.ok("node01", &["weft", "launch", ranges]);
-    still(&bed, "a restart of the router");
+    assert_unchanged_after(&bed, "a restart of the router");
     bed.sh("node01", "kill -9 $(cat /run/weft/weft.pid)");
     bed.ok("node01", &["weft", "launch", ranges]);
-    still(&bed, "the death of the router");
+    assert_unchanged_after(&bed, "the death of the router");
     bed.stop_docker("node01");
     bed.start_docker("node01");
-    still(&bed, "a restart of dockerd");
+    assert_unchanged_after(&bed, "a restart of dockerd");
     bed.power_off("node01");
     bed.power_on("node01");
     bed.ok("node01", &["weft", "launch", ranges]);
     bed.start_docker("node01");
-    still(&bed, "a loss of power");
+    assert_unchanged_after(&bed, "a loss of power");
 }
 
 #[test]
-fn what_docker_prints_is_the_same_through_the_proxy() {
-    let bed = hosts_set_up(1, &[]);
-    led(&bed, "node01", "docker run -d --name app01 busybox sleep infinity");
+fn docker_commands_print_the_same_through_the_proxy() {
+    let bed = hosts_with_runtime(1, &[]);
+    sh_with_proxy(&bed, "node01", "docker run -d --name app01 busybox sleep infinity");
     bed.sh("node01", "mkdir /run/b && printf 'FROM busybox\\nCOPY f /f\\nRUN cat /f\\n' > /run/b/Dockerfile && head -c 3000000 /dev/zero > /run/b/f");
     // So that both builds below find the same in Docker's cache, and print the same.
     bed.sh("node01", "DOCKER_BUILDKIT=0 docker build -q /run/b");
-    // Names have two letters at least, as Docker wants: with one of a single letter nothing is made, and `docker attach` or
-    // `docker rm` takes the letter for the beginning of another container's identifier. Docker by itself was seen to lose what is
-    // written to a container just attached to, which is said again and again therefore.
+    // Docker requires names of at least two letters: with a single letter no container is created, and `docker attach`
+    // or `docker rm` takes the letter for the start of another container's id. Docker itself can lose input that is
+    // written right after `docker attach`, so that input is repeated.
     for line in [
         "docker ps -a --format '{{.Names}} {{.Image}}'; docker images -q; docker version",
         "docker run --rm busybox sh -c 'echo out; echo err >&2; exit 3' 2>/run/err; echo $?; cat /run/err",
@@ -204,22 +204,22 @@ fn what_docker_prints_is_the_same_through_the_proxy() {
         "mkdir -p /run/c && cd /run/c && printf 'services:\\n  web:\\n    image: busybox\\n    command: sleep infinity\\n    stop_grace_period: 1s\\n' > docker-compose.yml && docker-compose up -d && docker-compose ps && docker-compose exec -T web cat /etc/passwd && docker-compose down",
         "docker inspect none; docker run --rm nosuchimage@sha256:0 2>&1; echo $?",
     ] {
-        // `script` writes a NUL at the end of its own input, which the terminal may show in time or not; and which number
-        // a terminal has depends on when the one before was given back.
+        // `script` writes a NUL at the end of its input, which the terminal may or may not echo in time. A terminal's
+        // number depends on when the previous one was released. Both are filtered out.
         let line = format!("exec 2>&1; ({line}) | sed 's/^^@//'; true");
         let plain = bed.sh("node01", &line);
-        let through = led(&bed, "node01", &line);
+        let through = sh_with_proxy(&bed, "node01", &line);
         assert_eq!(through, plain, "{line}");
     }
 }
 
 #[test]
 fn a_compose_project_gets_only_its_own_service_of_a_name() {
-    let bed = hosts_set_up(2, &[]);
+    let bed = hosts_with_runtime(2, &[]);
     let run = |host: &str, project: &str, service: &str, more: &str| {
         let labels = format!("-l com.docker.compose.project={project} -l com.docker.compose.service={service}");
         let line = format!("docker run {labels} --name {project}-{service}-1 {more}");
-        led(&bed, host, &line)
+        sh_with_proxy(&bed, host, &line)
     };
     let idle = format!("-d {BUSYBOX} sleep infinity");
     run("node01", "prod", "db", &idle);
@@ -229,7 +229,8 @@ fn a_compose_project_gets_only_its_own_service_of_a_name() {
     bed.pings("node01", "test-app-1", "db.prod.weft.local");
     bed.pings("node01", "test-app-1", "db.test.weft.local");
     let own = bed.ok("node01", &["weft", "dns-lookup", "db.test.weft.local"]);
-    // Even its first query, which comes before Docker tells of a container on the plugin's network.
+    // This holds even for a container's first query, which comes before Docker reports a container on the plugin's
+    // network.
     let pings = "for n in 1 2 3 4 5 6; do ping -c 1 db | head -n 1; done";
     for (service, way) in [("first", "--net weft"), ("second", "")] {
         let more = format!("--rm {way} {BUSYBOX} sh -c '{pings}'");
@@ -256,13 +257,13 @@ fn a_compose_project_gets_only_its_own_service_of_a_name() {
 
 #[test]
 fn services_of_compose_find_each_other_across_hosts() {
-    let bed = hosts_set_up(2, &[]);
+    let bed = hosts_with_runtime(2, &[]);
     for (host, service) in [("node01", "web"), ("node02", "db")] {
         let file = format!("services:\n  {service}:\n    image: {BUSYBOX}\n    command: sleep infinity\n");
         bed.sh(host, "mkdir /run/shop");
         std::fs::write(bed.path(host, "/run/shop/docker-compose.yml"), file).unwrap();
         let scale = format!("cd /run/shop && docker-compose up -d --scale {service}=2");
-        led(&bed, host, &scale);
+        sh_with_proxy(&bed, host, &scale);
     }
     bed.pings("node02", "shop_db_1", "web");
     bed.pings("node01", "shop_web_2", "db");
@@ -271,12 +272,12 @@ fn services_of_compose_find_each_other_across_hosts() {
         let found = bed.on("node01", &["weft", "dns-lookup", "db"]);
         ensure(found.stdout.split_whitespace().count() == 2, format!("{found:?}"))
     });
-    led(&bed, "node02", "cd /run/shop && docker-compose restart -t 0");
+    sh_with_proxy(&bed, "node02", "cd /run/shop && docker-compose restart -t 0");
     bed.pings("node01", "shop_web_1", "db");
-    led(&bed, "node02", "cd /run/shop && docker-compose down -t 0");
+    sh_with_proxy(&bed, "node02", "cd /run/shop && docker-compose down -t 0");
     bed.on("node02", &["weft", "dns-lookup", "db"]).any_failure();
     let holders = bed.ok("node02", &["weft", "report", "--format", "{{ipam.holders}}"]);
-    // The names went with the containers; the addresses go with what Docker no longer has.
+    // The names are removed when the containers stop; the addresses are freed once Docker no longer has the containers.
     eventually("their addresses are free again", COMMAND_TIMEOUT, || {
         let now = bed.ok("node02", &["weft", "report", "--format", "{{ipam.holders}}"]);
         ensure(now.trim() == "[]", format!("{holders} {now}"))
@@ -284,32 +285,32 @@ fn services_of_compose_find_each_other_across_hosts() {
 }
 
 #[test]
-fn a_router_that_is_stuck_or_gone_is_in_the_way_of_nothing_but_the_network() {
-    let bed = hosts_set_up(1, &[]);
-    let stop = |signal: &str| bed.sh("node01", &format!("kill -{signal} $(cat /run/weft/weft.pid)"));
-    let others_work = || {
+fn a_frozen_or_dead_router_fails_only_proxied_starts_that_need_the_network() {
+    let bed = hosts_with_runtime(1, &[]);
+    let signal_router = |signal: &str| bed.sh("node01", &format!("kill -{signal} $(cat /run/weft/weft.pid)"));
+    let error_of_proxied_run = || {
         let begin = Instant::now();
-        led(&bed, "node01", "docker ps; docker run --rm --net=host busybox true");
+        sh_with_proxy(&bed, "node01", "docker ps; docker run --rm --net=host busybox true");
         assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
         let begin = Instant::now();
         let refused = bed.on("node01", &["sh", "-c", "eval $(weft env); docker run --rm busybox true"]).any_failure();
         assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
         refused
     };
-    led(&bed, "node01", "docker run --rm busybox true");
-    stop("STOP");
-    let refused = others_work();
+    sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
+    signal_router("STOP");
+    let refused = error_of_proxied_run();
     assert!(refused.contains("does not answer"), "{refused}");
-    stop("CONT");
-    led(&bed, "node01", "docker run --rm busybox true");
-    stop("KILL");
-    let refused = others_work();
+    signal_router("CONT");
+    sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
+    signal_router("KILL");
+    let refused = error_of_proxied_run();
     assert!(refused.contains("weft launch"), "{refused}");
-    // Docker would never start it again if it did not start now.
+    // A container of the runtime starts without a router, because Docker never retries a failed start.
     let run = ["docker", "run", "--rm", "--runtime=weft", BUSYBOX, "true"];
     bed.ok("node01", &run);
     bed.ok("node01", &["weft", "launch"]);
-    led(&bed, "node01", "docker run --rm busybox true");
+    sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
     bed.ok("node01", &["weft", "reset"]);
     assert!(!bed.path("node01", "/run/weft/docker.sock").exists());
 }

@@ -1,28 +1,28 @@
-//! Policies ask for the labels that Docker's containers have, however they come to the network.
+//! Policies select Docker containers by their labels, however the containers were attached.
 
 use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT};
 use support::{ensure, eventually};
 
-use super::networks::network_is_there;
+use super::networks::wait_for_weft_network;
 
 const POLICY: &str = r#"{ "metadata": { "name": "db" }, "spec": {
     "podSelector": { "matchLabels": { "role": "db" } },
     "ingress": [{ "from": [{ "podSelector": { "matchLabels": { "role": "web" } } }] }] } }"#;
 
 #[test]
-fn a_policy_is_about_containers_by_their_labels() {
+fn a_policy_selects_docker_containers_by_their_labels() {
     let bed = Bed::up(2);
     bed.launch(&[]);
-    bed.on_all(network_is_there);
+    bed.on_all(wait_for_weft_network);
     bed.on_all(|bed, host| {
         bed.ok(host, &["weft", "setup", "docker"]);
     });
-    // One is there before the policy, one comes after it; by the plugin's network and by the runtime.
-    let run = |host: &str, name: &str, role: &str, way: &str| {
+    // Containers on the plugin's network start before the policy is applied, and containers of the runtime after it.
+    let run = |host: &str, name: &str, role: &str, network_option: &str| {
         bed.sh(
             host,
-            &format!("docker run -d --name {name} --label role={role} {way} $(weft dns-args) {BUSYBOX} sleep infinity"),
+            &format!("docker run -d --name {name} --label role={role} {network_option} $(weft dns-args) {BUSYBOX} sleep infinity"),
         );
     };
     run("node01", "web1", "web", "--net weft");
@@ -31,7 +31,7 @@ fn a_policy_is_about_containers_by_their_labels() {
     run("node02", "idle", "other", "--net weft");
     bed.pings("node01", "other1", "db1");
     bed.pings("node01", "other1", "idle");
-    // Those that the policy does not concern notice nothing of it.
+    // Containers that the policy does not select lose no packet while it is applied.
     bed.sh("node01", &format!(
         "docker exec other1 ping -c 5 idle >/tmp/pings & echo '{POLICY}' | weft policy apply -; wait; grep ' 0% packet loss' /tmp/pings || ! cat /tmp/pings"
     ));
@@ -49,10 +49,10 @@ fn a_policy_is_about_containers_by_their_labels() {
             });
         }
     }
-    // Labels of a container on Docker's network are Docker's.
+    // A container on a Docker network takes its labels from Docker only.
     let refused = bed.on("node01", &["weft", "attach", "--label", "role=db", "other1"]);
     assert!(refused.any_failure().contains("docker run --label"));
-    // Whoever is not selected is open.
+    // A container that no policy selects accepts all traffic.
     bed.pings("node02", "db1", "other1");
     let selected = bed.ok("node01", &["weft", "policy", "list"]);
     assert!(selected.contains("selects 2 addresses"), "{selected}");

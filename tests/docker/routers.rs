@@ -5,9 +5,9 @@ use support::bed::images::{self, BUSYBOX};
 use support::bed::{Bed, SOON};
 use support::{ensure, eventually};
 
-use super::networks::network_is_there;
+use super::networks::wait_for_weft_network;
 
-/// How a container is told to ask weft for names.
+/// The options of `docker run` that make a container use weft's resolver.
 pub(crate) const DNS: [&str; 4] = ["--dns", "169.254.67.83", "--dns-search", "weft.local"];
 
 #[test]
@@ -18,7 +18,8 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
     images::build_router(&bed, "node03");
     launch_as_container(&bed, "node03", &["node01"]);
     for number in 1..=3 {
-        let (host, container) = (format!("node0{number}"), format!("app0{number}"));
+        let host = format!("node0{number}");
+        let container = format!("app0{number}");
         start_container(&bed, &host, &container, &[]);
         let attach = ["weft", "attach", &container];
         let inside: &[&str] = if number == 3 { &["docker", "exec", "weft"] } else { &[] };
@@ -26,13 +27,14 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
     }
     for from in 1..=3 {
         for to in (1..=3).filter(|to| *to != from) {
-            let (host, container) = (format!("node0{from}"), format!("app0{from}"));
+            let host = format!("node0{from}");
+            let container = format!("app0{from}");
             bed.pings(&host, &container, &format!("app0{to}"));
             bed.pings(&host, &container, &format!("app0{to}.weft.local"));
         }
     }
     // The plugin is in the router's container too.
-    network_is_there(&bed, "node03");
+    wait_for_weft_network(&bed, "node03");
     start_container(&bed, "node03", "app04", &["--net=weft"]);
     bed.pings("node01", "app01", "app04");
     bed.pings("node03", "app04", "app01");
@@ -60,25 +62,27 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
 fn a_host_keeps_its_containers_over_a_restart_of_docker_and_a_loss_of_power() {
     let mut bed = Bed::up(1);
     start_container(&bed, "node01", "app01", &["--restart=always"]);
-    let runs = |bed: &Bed| {
-        eventually("app01 runs again", SOON, || {
-            let up = bed.on("node01", &["docker", "exec", "app01", "true"]);
-            ensure(up.code == Some(0), up.stderr)
-        });
-    };
     bed.stop_docker("node01");
     let refused = bed.on("node01", &["docker", "ps"]).any_failure();
     assert!(refused.contains("docker.sock"), "{refused}");
     bed.start_docker("node01");
-    runs(&bed);
+    wait_until_app01_runs(&bed);
     bed.power_off("node01");
     bed.power_on("node01");
     assert!(!bed.path("node01", "/run/docker.pid").exists());
     bed.start_docker("node01");
-    runs(&bed);
+    wait_until_app01_runs(&bed);
 }
 
-/// Runs a container that lasts until it is ended.
+#[track_caller]
+fn wait_until_app01_runs(bed: &Bed) {
+    eventually("app01 runs again", SOON, || {
+        let up = bed.on("node01", &["docker", "exec", "app01", "true"]);
+        ensure(up.code == Some(0), up.stderr)
+    });
+}
+
+/// Starts a container that uses weft's resolver and sleeps forever.
 #[track_caller]
 pub(crate) fn start_container(bed: &Bed, host: &str, name: &str, more: &[&str]) {
     let begin = ["docker", "run", "-d", "--name", name];
@@ -92,12 +96,12 @@ pub(crate) fn launch_as_container(bed: &Bed, host: &str, peers: &[&str]) {
     bed.sh(host, &command_of_the_manual().replace("HOST1", &peers.join(" ")));
     eventually("the router in a container answers", SOON, || {
         let status = bed.on(host, &["docker", "exec", "weft", "weft", "status"]);
-        let logs = || bed.on(host, &["docker", "logs", "weft"]);
-        ensure(status.code == Some(0), format!("{status:?} {:?}", logs()))
+        let logs = bed.on(host, &["docker", "logs", "weft"]);
+        ensure(status.code == Some(0), format!("{status:?} {logs:?}"))
     });
 }
 
-/// The command by which `docs/install.md` runs the router as a container.
+/// Returns the command by which `docs/install.md` runs the router as a container.
 fn command_of_the_manual() -> String {
     let page = include_str!("../../docs/install.md");
     let begin = page.find("docker run -d --name weft ").unwrap();

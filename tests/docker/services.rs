@@ -1,4 +1,4 @@
-//! Services of Docker's containers: they outlast them, and show them their clients.
+//! Services with Docker containers as backends: they outlast their backends, and can preserve clients' addresses.
 
 use std::thread;
 use std::time::Duration;
@@ -14,34 +14,39 @@ use super::names::hosts;
 const SERVER: &str = "sh -c 'echo $HOST >/tmp/index.html; exec httpd -f -v -p 8080 -h /tmp'";
 
 #[test]
-fn nginx_in_front_of_a_declared_service_goes_on_when_the_backends_are_back_on_another_host() {
+fn nginx_in_front_of_a_service_recovers_when_its_backend_moves_to_another_host() {
     let bed = hosts(3);
     let labels = "-l weft.service=api -l weft.service.ports=80:8080";
     let start = |host: &str| {
         bed.sh(host, &format!("docker run -d --init --name app --net weft -e HOST={host} {labels} {BUSYBOX} {SERVER}"))
     };
     start("node02");
-    shows(&bed, "node01", "weft service list", "1 container");
+    wait_for_output(&bed, "node01", "weft service list", "1 container");
     start_nginx(&bed, "node01");
     let get = "curl -s -m 2 http://node01:8000/";
-    shows(&bed, "node03", get, "node02");
+    wait_for_output(&bed, "node03", get, "node02");
 
     bed.sh("node02", "docker stop app");
-    shows(&bed, "node01", "weft check", "it is down, and refuses connections: its last container ran on node02 until");
-    shows(&bed, "node03", "weft service list", "0 containers");
-    shows(&bed, "node01", "weft trace proxy api:80", "its last container ran on node02");
-    shows(&bed, "node03", get, "502 Bad Gateway");
+    wait_for_output(
+        &bed,
+        "node01",
+        "weft check",
+        "it is down, and refuses connections: its last container ran on node02 until",
+    );
+    wait_for_output(&bed, "node03", "weft service list", "0 containers");
+    wait_for_output(&bed, "node01", "weft trace proxy api:80", "its last container ran on node02");
+    wait_for_output(&bed, "node03", get, "502 Bad Gateway");
     bed.sh("node02", "docker rm app");
-    shows(&bed, "node03", "weft service list | grep -q api || echo unlisted", "unlisted");
+    wait_for_output(&bed, "node03", "weft service list | grep -q api || echo unlisted", "unlisted");
     thread::sleep(Duration::from_secs(10) * u32::try_from(volume()).unwrap());
     bed.on_all(|bed, host| drop(bed.sh(host, &format!("docker run -d --net weft {BUSYBOX} sleep infinity"))));
 
     start("node03");
-    shows(&bed, "node02", get, "node03");
+    wait_for_output(&bed, "node02", get, "node03");
     bed.sh("node03", "docker stop app");
-    shows(&bed, "node01", "weft service list", "it is down");
+    wait_for_output(&bed, "node01", "weft service list", "it is down");
     bed.sh("node01", "weft service remove api");
-    shows(&bed, "node03", "weft service list | grep -q api || echo unlisted", "unlisted");
+    wait_for_output(&bed, "node03", "weft service list | grep -q api || echo unlisted", "unlisted");
 }
 
 #[test]
@@ -52,12 +57,12 @@ fn in_the_local_mode_a_backends_log_has_the_clients_address() {
         &format!("docker run -d --name app --net weft -p 8001:8080 -e HOST=node01 -l app=web {BUSYBOX} {SERVER}"),
     );
     bed.sh("node01", "weft service add web --port 80:8080 --label app=web --publish 8000:80 --publish-local");
-    shows(&bed, "node02", "curl -s -m 2 http://node01:8000/", "node01");
-    shows(&bed, "node01", "docker logs app 2>&1", "10.77.0.2");
+    wait_for_output(&bed, "node02", "curl -s -m 2 http://node01:8000/", "node01");
+    wait_for_output(&bed, "node01", "docker logs app 2>&1", "10.77.0.2");
     // Docker's own port answers as before, and so does the published one for the host and its other containers.
-    shows(&bed, "node02", "curl -s -m 2 http://node01:8001/", "node01");
-    shows(&bed, "node01", "curl -s -m 2 http://node01:8000/", "node01");
-    shows(
+    wait_for_output(&bed, "node02", "curl -s -m 2 http://node01:8001/", "node01");
+    wait_for_output(&bed, "node01", "curl -s -m 2 http://node01:8000/", "node01");
+    wait_for_output(
         &bed,
         "node01",
         &format!("docker run --rm --net weft {BUSYBOX} timeout 3 wget -qO- http://10.77.0.1:8000/"),
@@ -71,7 +76,7 @@ fn in_the_local_mode_a_backends_log_has_the_clients_address() {
         .on("node02", &["sh", "-c", "for _ in $(seq 20); do weft trace client app | grep ✗ && break; sleep 1; done"]);
     bed.sh("node01", "docker unpause app");
     assert!(traced.stdout.contains("app is paused"), "{traced:?}");
-    shows(&bed, "node02", "weft trace client app:8080", "TCP port 8080 accepts connections");
+    wait_for_output(&bed, "node02", "weft trace client app:8080", "TCP port 8080 accepts connections");
 }
 
 /// Starts nginx with the plain configuration, by which it resolves `api` once. It uses this machine's libraries.
@@ -93,7 +98,7 @@ fn start_nginx(bed: &Bed, host: &str) {
 
 /// Waits until a command prints some text, whatever its exit code.
 #[track_caller]
-fn shows(bed: &Bed, host: &str, command: &str, text: &str) {
+fn wait_for_output(bed: &Bed, host: &str, command: &str, text: &str) {
     eventually(&format!("`{command}` on {host} prints {text}"), SOON, || {
         let outcome = bed.on(host, &["sh", "-c", command]);
         ensure(outcome.stdout.contains(text), format!("{outcome:?}"))

@@ -1,4 +1,4 @@
-//! A swarm of two nodes with weft's plugin on each: the second half of what is learned from tutorials.
+//! A swarm of two nodes with weft's plugin on each, as in the swarm part of Weave Net tutorials.
 
 use std::process::Command;
 
@@ -6,15 +6,15 @@ use support::bed::images::{self, BUSYBOX};
 use support::bed::{Bed, COMMAND_TIMEOUT, INTERNET, SOON};
 use support::{ensure, eventually, run};
 
-use super::networks::network_is_there;
+use super::networks::wait_for_weft_network;
 
 /// The driver's name as a swarm wants it.
 const DRIVER: &str = "weft2:latest";
-/// How a network of a swarm is made.
+/// The command that creates the swarm network `weavenet1` with weft's plugin.
 pub(crate) const CREATE: &str =
     "docker network create --driver=weft2:latest --ipam-driver=weft2:latest --attachable weavenet1";
 
-/// Docker and a router on this many hosts.
+/// Starts this many hosts, each with Docker and a router.
 #[track_caller]
 pub(crate) fn hosts(count: usize) -> Bed {
     let bed = Bed::up(count);
@@ -23,14 +23,13 @@ pub(crate) fn hosts(count: usize) -> Bed {
         bed.sh(host, "echo nameserver 10.77.0.254 > /etc/resolv.conf");
     });
     bed.launch(&[]);
-    // Docker was seen once to answer nothing about plugins any more, and to start no task, after a swarm had begun while it
-    // called a plugin for the first time; which it does when the router makes its network.
-    bed.on_all(network_is_there);
+    // If a swarm starts during Docker's first call to a plugin, Docker can stop answering about plugins and start no
+    // task. That call happens when the router creates its network, so wait for the network.
+    bed.on_all(wait_for_weft_network);
     bed
 }
 
-/// Makes one swarm of all hosts. node01 is its manager, and all others are what their token makes them,
-/// `worker` or `manager`.
+/// Forms one swarm of all hosts. node01 is a manager, and the others join in the role `others`: `worker` or `manager`.
 #[track_caller]
 pub(crate) fn join(bed: &Bed, others: &str) {
     bed.ok("node01", &["docker", "swarm", "init", "--advertise-addr", "10.77.0.1"]);
@@ -41,22 +40,23 @@ pub(crate) fn join(bed: &Bed, others: &str) {
     }
 }
 
-/// Has Docker run the plugin on all hosts.
+/// Installs and enables the managed plugin on all hosts.
 #[track_caller]
-pub(crate) fn set_up(bed: &Bed) {
-    set_up_with(bed, &[]);
+pub(crate) fn install_plugin(bed: &Bed) {
+    install_plugin_with(bed, &[]);
 }
 
-/// Has Docker run the plugin on all hosts, with these options of `weft setup docker-plugin`; returns the command's advice.
+/// Installs the managed plugin on all hosts with these options of `weft setup docker-plugin`; returns the command's
+/// advice.
 #[track_caller]
-fn set_up_with(bed: &Bed, options: &[&str]) -> String {
+fn install_plugin_with(bed: &Bed, options: &[&str]) -> String {
     let advice = std::sync::Mutex::new(String::new());
     let small = images::stripped();
     bed.on_all(|bed, host| {
         let folder = bed.path(host, "/run/small");
         std::fs::create_dir(&folder).unwrap();
-        // By another process: a program that this one has open for writing is "busy" as long as a child that
-        // another thread has just forked has it open too.
+        // `cp` does the copying: a program that this process has opened for writing stays "busy" as long as a child
+        // that another thread has just forked has it open too.
         let from = small.path().join("weft");
         run(Command::new("cp").arg(from).arg(&folder)).success();
         let done = bed.on(host, &[&["/run/small/weft", "setup", "docker-plugin"], options].concat());
@@ -69,12 +69,12 @@ fn set_up_with(bed: &Bed, options: &[&str]) -> String {
 
 /// Waits until the manager knows of the plugin on all nodes: before that it gives them no task that wants it.
 #[track_caller]
-pub(crate) fn plugins_are_known(bed: &Bed) {
-    driver_is_known(bed, DRIVER);
+pub(crate) fn wait_for_plugins(bed: &Bed) {
+    wait_for_driver(bed, DRIVER);
 }
 
 #[track_caller]
-fn driver_is_known(bed: &Bed, driver: &str) {
+fn wait_for_driver(bed: &Bed, driver: &str) {
     for host in bed.names() {
         eventually(&format!("the manager knows of the plugin on {host}"), COMMAND_TIMEOUT, || {
             let plugins = ["docker", "node", "inspect", "-f", "{{.Description.Engine.Plugins}}", &host];
@@ -84,29 +84,29 @@ fn driver_is_known(bed: &Bed, driver: &str) {
     }
 }
 
-/// The names of a service's containers on a host.
+/// Returns the names of a service's containers on a host.
 pub(crate) fn tasks(bed: &Bed, host: &str, service: &str) -> Vec<String> {
     let filter = format!("label=com.docker.swarm.service.name={service}");
     let list = bed.on(host, &["docker", "ps", "-f", &filter, "--format", "{{.Names}}"]);
     list.stdout.lines().map(str::to_owned).collect()
 }
 
-/// Waits until a service has one task on each host, and gives back their names.
+/// Waits until a service has one task on each host, and returns their container names.
 #[track_caller]
-fn one_on_each(bed: &Bed, service: &str) -> [String; 2] {
+fn wait_for_task_on_each_host(bed: &Bed, service: &str) -> [String; 2] {
     eventually(&format!("{service} runs on both hosts"), COMMAND_TIMEOUT, || {
         let running = ["node01", "node02"].map(|host| tasks(bed, host, service));
-        let told = || bed.on("node01", &["docker", "service", "ps", "--no-trunc", service]);
+        let task_states = || bed.on("node01", &["docker", "service", "ps", "--no-trunc", service]);
         match running {
             [one, other] if one.len() == 1 && other.len() == 1 => Ok([one[0].clone(), other[0].clone()]),
-            other => Err(format!("{other:?} {:?}", told())),
+            other => Err(format!("{other:?} {:?}", task_states())),
         }
     })
 }
 
-/// Makes a service on the network, with so many tasks spread over the nodes.
+/// Creates a swarm service on the network, with `replicas` tasks spread over the nodes.
 #[track_caller]
-pub(crate) fn serve(bed: &Bed, manager: &str, name: &str, replicas: usize) {
+pub(crate) fn create_service(bed: &Bed, manager: &str, name: &str, replicas: usize) {
     let create = format!(
         "docker service create -d --name {name} --endpoint-mode dnsrr --replicas {replicas} \
          --placement-pref spread=node.id --network weavenet1 --no-resolve-image {BUSYBOX} tail -f /dev/null"
@@ -118,13 +118,13 @@ pub(crate) fn serve(bed: &Bed, manager: &str, name: &str, replicas: usize) {
 fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
     let bed = hosts(2);
     join(&bed, "worker");
-    set_up(&bed);
-    plugins_are_known(&bed);
+    install_plugin(&bed);
+    wait_for_plugins(&bed);
     bed.sh("node01", CREATE);
-    serve(&bed, "node01", "web", 2);
-    serve(&bed, "node01", "db", 2);
-    let web = one_on_each(&bed, "web");
-    let db = one_on_each(&bed, "db");
+    create_service(&bed, "node01", "web", 2);
+    create_service(&bed, "node01", "db", 2);
+    let web = wait_for_task_on_each_host(&bed, "web");
+    let db = wait_for_task_on_each_host(&bed, "db");
     let inside = bed.ok("node02", &["docker", "exec", &web[1], "ip", "-4", "-o", "addr"]);
     assert!(inside.contains("ethwe0"), "{inside}");
     assert!(inside.contains("/12"), "{inside}");
@@ -145,7 +145,7 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
         ensure(found.code == Some(0) && has_both, format!("{found:?}"))
     });
 
-    // A container by hand, and one that is on weft without the swarm: they find the services too.
+    // A container that is started by hand on the swarm's network reaches the tasks too.
     let run = format!("docker run -d --name hand --network weavenet1 {BUSYBOX} sleep infinity");
     bed.sh("node02", &run);
     bed.pings("node02", "hand", &web[0]);
@@ -156,7 +156,7 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
             ensure(count == if name == "hand" { 1 } else { 2 }, format!("{found:?}"))
         });
     }
-    goes_without_a_trace(&bed);
+    remove_all_and_assert_clean(&bed);
 }
 
 #[test]
@@ -164,18 +164,18 @@ fn a_swarm_network_with_only_the_plugins_name_and_a_subnet_connects_its_services
     let driver = "store/weaveworks/net-plugin:2.5.2";
     let bed = hosts(2);
     join(&bed, "worker");
-    let advice = set_up_with(&bed, &["--name", driver]);
+    let advice = install_plugin_with(&bed, &["--name", driver]);
     assert!(advice.contains(&format!("-d {driver} --ipam-driver {driver} ")), "{advice}");
-    driver_is_known(&bed, driver);
+    wait_for_driver(&bed, driver);
     bed.sh(
         "node01",
         &format!("docker network create --driver={driver} --subnet 10.1.1.0/24 --gateway 10.1.1.1 weavenet1"),
     );
 
-    serve(&bed, "node01", "web", 2);
-    serve(&bed, "node01", "db", 2);
-    let web = one_on_each(&bed, "web");
-    let db = one_on_each(&bed, "db");
+    create_service(&bed, "node01", "web", 2);
+    create_service(&bed, "node01", "db", 2);
+    let web = wait_for_task_on_each_host(&bed, "web");
+    let db = wait_for_task_on_each_host(&bed, "db");
     let inside = bed.ok("node02", &["docker", "exec", &web[1], "ip", "-4", "-o", "addr", "show", "ethwe0"]);
     assert!(inside.contains("inet 10.1.1."), "{inside}");
     bed.pings("node01", &web[0], "db");
@@ -183,9 +183,9 @@ fn a_swarm_network_with_only_the_plugins_name_and_a_subnet_connects_its_services
     bed.pings("node02", &db[1], &web[0]);
 }
 
-/// Everything is removed again, and so are the addresses.
+/// Removes the services, the network and the plugin, and asserts that no address or name is left.
 #[track_caller]
-fn goes_without_a_trace(bed: &Bed) {
+fn remove_all_and_assert_clean(bed: &Bed) {
     bed.ok("node02", &["docker", "rm", "-f", "hand"]);
     bed.ok("node01", &["docker", "service", "rm", "web", "db"]);
     eventually("no task is left", COMMAND_TIMEOUT, || {

@@ -1,4 +1,4 @@
-//! What is left of weft on a host where it was used in every way, when it is given up: nothing.
+//! `weft reset` leaves nothing behind on a host where weft was used in every way.
 
 use std::collections::BTreeSet;
 
@@ -6,11 +6,11 @@ use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
 use support::{ensure, eventually};
 
-use super::networks::network_is_there;
+use super::networks::wait_for_weft_network;
 
-/// What can be left: links, routes, rules, namespaces, sockets, files in `/run`, processes. Counters are left
-/// out, and Docker's namespaces, which it takes away when it likes; and so is the folder `/run/weft`, which may be
-/// a mount, but not what is in it.
+/// A script that lists what weft could leave behind: links, routes, rules, namespaces, sockets, files in `/run` and
+/// processes. It omits counters, Docker's namespaces, which Docker removes at its own pace, and the folder `/run/weft`
+/// itself, which may be a mount.
 const LIST_TRACES: &str = "\
     ip -o link | sed 's/^[0-9]*: /link /; s/[@:].*//'; ip -4 rule; ip -4 route show table all | sed 's/linkdown//; s/^/route /'; \
     for save in iptables-save iptables-legacy-save; do $save | sed 's/\\[.*//; /^#/d'; done; \
@@ -19,9 +19,9 @@ const LIST_TRACES: &str = "\
     find /run/netns /run/docker/plugins /run/bin /etc/docker /etc/cni; find /run/weft -mindepth 1; find /run -type s; \
     ps -eo comm= | sed 's/^/process /'; docker network ls --format 'network {{.Name}}'; docker ps -a --format 'container {{.Names}}'";
 
-/// Everything on a host, each line once.
+/// Returns the distinct lines that [`LIST_TRACES`] prints on a host.
 #[track_caller]
-fn look(bed: &Bed, host: &str) -> BTreeSet<String> {
+fn list_traces(bed: &Bed, host: &str) -> BTreeSet<String> {
     let seen = bed.sh(host, &format!("({LIST_TRACES}) 2>/dev/null; true"));
     seen.lines().map(|line| line.trim().to_owned()).collect()
 }
@@ -29,14 +29,15 @@ fn look(bed: &Bed, host: &str) -> BTreeSet<String> {
 #[test]
 fn nothing_is_left_after_a_reset_however_weft_was_used() {
     let bed = Bed::up(2);
-    // Docker's own, which it makes with the first container on a plugin's network, and keeps.
+    // Docker creates this bridge with the first container on a plugin's network and keeps it, so it must exist
+    // beforehand.
     let gateway = "docker network create -o com.docker.network.bridge.name=docker_gwbridge \
         -o com.docker.network.bridge.enable_icc=false -o com.docker.network.bridge.enable_ip_masquerade=true docker_gwbridge";
     bed.on_all(|bed, host| {
         bed.sh(host, gateway);
         bed.sh(host, &format!("docker run --rm -p 8080:80 {BUSYBOX} true"));
     });
-    let before: Vec<_> = bed.names().iter().map(|host| look(&bed, host)).collect();
+    let before: Vec<_> = bed.names().iter().map(|host| list_traces(&bed, host)).collect();
     for host in bed.names() {
         let peer = if host == "node01" { "node02" } else { "node01" };
         let trusted = "--trusted-subnets=10.77.0.0/24";
@@ -48,7 +49,7 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
             let run = format!("docker run -d --name {name} {more} {BUSYBOX} sleep infinity");
             bed.sh(host, &run);
         };
-        network_is_there(bed, host);
+        wait_for_weft_network(bed, host);
         run("runtime", "--runtime=weft");
         run("blue", "--runtime=weft -e WEFT_NETWORK=blue");
         run("plugin", "--net=weft -p 8080:80");
@@ -72,8 +73,9 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
     });
     for (host, before) in bed.names().iter().zip(&before) {
         eventually("all is as it was before weft", COMMAND_TIMEOUT, || {
-            let now = look(&bed, host);
-            let (more, less): (Vec<_>, Vec<_>) = (now.difference(before).collect(), before.difference(&now).collect());
+            let now = list_traces(&bed, host);
+            let more: Vec<_> = now.difference(before).collect();
+            let less: Vec<_> = before.difference(&now).collect();
             ensure(more.is_empty() && less.is_empty(), format!("{host} has {more:#?}, and lacks {less:#?}"))
         });
     }

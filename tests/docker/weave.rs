@@ -16,15 +16,15 @@ use std::time::{Duration, Instant};
 use support::bed::{Bed, SOON};
 use support::{ensure, eventually};
 
-/// One after the other, each on what the one before left, but without its containers.
+/// The transcripts. They run in order, each on the state that the previous one left, but without its containers.
 const TRANSCRIPTS: &str = include_str!("weave/transcripts.txt");
 
-/// Something typed, and what it must print.
+/// One command of a transcript, and the output that it must print.
 #[derive(Debug)]
 struct Step<'a> {
     host: String,
     line: &'a str,
-    patient: bool,
+    is_retried: bool,
     expected: Vec<&'a str>,
 }
 
@@ -34,15 +34,16 @@ fn scripts_for_weave_net_run_unchanged() {
     bed.on_all(|bed, host| {
         bed.sh(host, "WEAVE_CNI_PLUGIN_DIR=/run/cni weft setup weave --bin-dir /run/bin");
     });
-    // To look into one: all others but the first, which launches, are left out.
+    // `WEFT_TEST_SCRIPT` selects transcripts by title. The first one always runs, because it launches the routers.
     let only = std::env::var("WEFT_TEST_SCRIPT").unwrap_or_default();
-    let (mut passed, mut failed) = (0, Vec::new());
+    let mut passed = 0;
+    let mut failed = Vec::new();
     for transcript in TRANSCRIPTS.split("\n# ").skip(1) {
         let (title, text) = transcript.split_once('\n').unwrap();
         if passed > 0 && !title.contains(&only) {
             continue;
         }
-        match steps(text).iter().try_for_each(|step| take(&bed, step)) {
+        match parse_steps(text).iter().try_for_each(|step| run_step(&bed, step)) {
             Ok(()) => passed += 1,
             Err(why) => failed.push(format!("# {title}\n{why}")),
         }
@@ -77,7 +78,7 @@ fn a_container_with_a_fixed_address_starts_once_the_second_host_is_up() {
     });
 }
 
-fn steps(text: &str) -> Vec<Step<'_>> {
+fn parse_steps(text: &str) -> Vec<Step<'_>> {
     let mut steps: Vec<Step<'_>> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         let typed = line.split_at_checked(3).filter(|(prompt, _)| {
@@ -87,7 +88,7 @@ fn steps(text: &str) -> Vec<Step<'_>> {
             (Some((prompt, line)), _) => steps.push(Step {
                 host: format!("node0{}", &prompt[..1]),
                 line,
-                patient: prompt.ends_with("~ "),
+                is_retried: prompt.ends_with("~ "),
                 expected: Vec::new(),
             }),
             (None, Some(step)) => step.expected.push(line),
@@ -97,34 +98,33 @@ fn steps(text: &str) -> Vec<Step<'_>> {
     steps
 }
 
-fn take(bed: &Bed, step: &Step<'_>) -> Result<(), String> {
+fn run_step(bed: &Bed, step: &Step<'_>) -> Result<(), String> {
     let begin = Instant::now();
     loop {
         let done = bed.on(&step.host, &["sh", "-c", step.line]);
         let printed: Vec<&str> = done.stdout.lines().filter(|line| !line.is_empty()).collect();
-        let fits = printed.len() == step.expected.len() && { step.expected.iter().zip(&printed) }
-            .all(|(pattern, line)| is_like(line, pattern));
+        let fits = printed.len() == step.expected.len()
+            && step.expected.iter().zip(&printed).all(|(pattern, line)| matches_pattern(line, pattern));
         if fits {
             return Ok(());
         }
-        if !step.patient || begin.elapsed() > SOON {
-            return Err(format!("{} typed: {}\nprinted: {printed:#?}\nsaid: {}", step.host, step.line, done.stderr));
+        if !step.is_retried || begin.elapsed() > SOON {
+            return Err(format!("{} typed: {}\nstdout: {printed:#?}\nstderr: {}", step.host, step.line, done.stderr));
         }
         thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Whether a line is what a pattern says.
-fn is_like(line: &str, pattern: &str) -> bool {
+/// Returns whether a line matches a pattern in which `*` stands for any text.
+fn matches_pattern(line: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
-    let Some(rest) = line.strip_prefix(parts.next().unwrap_or_default()) else {
+    let Some(mut rest) = line.strip_prefix(parts.next().unwrap_or_default()) else {
         return false;
     };
     let parts: Vec<&str> = parts.collect();
     let Some((last, between)) = parts.split_last() else {
         return rest.is_empty();
     };
-    let mut rest = rest;
     for part in between {
         let Some(at) = rest.find(part) else {
             return false;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use support::lab::{Lab, SOON, metrics};
 use support::{ensure, eventually};
 
-/// Runs lines for the shell on a host, where the program is `weave` as well.
+/// Runs a shell script on a host where the program is also installed as `weave`, and returns its standard output.
 #[track_caller]
 fn script(lab: &Lab, host: &str, text: &str) -> String {
     let with_name = format!(
@@ -20,12 +20,12 @@ fn a_script_for_weave_net_runs_unchanged() {
     script("host1", "export WEAVE_PASSWORD=wfvAwt7sj; weave --local launch --no-restart --plugin=false");
     script("host2", "export WEAVE_PASSWORD=wfvAwt7sj; weave launch host1");
     script("host2", "weave attach 10.2.1.2/24 netns:c2; weave dns-add netns:c2 -h db.weave.local");
-    let printed = script(
+    let stdout = script(
         "host1",
         "weave attach 10.2.1.1/24 netns:c1; weave expose 10.2.1.100/24; weave ps; weave dns-args; ip -o link show weave",
     );
-    assert!(printed.starts_with("10.2.1.1\n10.2.1.100\nweave:expose "), "{printed}");
-    assert!(printed.contains("--dns-search=weave.local."), "{printed}");
+    assert!(stdout.starts_with("10.2.1.1\n10.2.1.100\nweave:expose "), "{stdout}");
+    assert!(stdout.contains("--dns-search=weave.local."), "{stdout}");
     lab.pings("c1", "10.2.1.2", SOON);
     for (words, expected) in [
         ("weave report -f '{{.Router.NickName}} {{.DNS.Domain}}'", "host2 weave.local."),
@@ -54,7 +54,7 @@ fn a_script_for_weave_net_runs_unchanged() {
 }
 
 #[test]
-fn programs_read_weave_nets_paths_and_types() {
+fn the_http_port_serves_weave_nets_paths_and_json_types() {
     let lab = Lab::bare("weaveport", 1, 0);
     let script = |text: &str| script(&lab, "host1", text);
     script("weave launch; weave prime; weave expose 10.32.0.9/12 10.2.1.9/24");
@@ -81,7 +81,7 @@ fn programs_read_weave_nets_paths_and_types() {
 }
 
 #[test]
-fn a_launch_replaces_the_peers_and_a_router_that_crashes_comes_back_with_its_last_ones() {
+fn launch_replaces_the_targets_and_a_crashed_router_restarts_with_its_last_ones() {
     let lab = Lab::bare("weavecrash", 1, 0);
     let script = |text: &str| script(&lab, "host1", text);
     let targets = "weave status targets | sort | xargs";
@@ -112,14 +112,15 @@ fn cni_configurations_that_name_weave_nets_plugins_work() {
     script("weave launch; weave setup-cni --conf-dir /run/net.d; ip netns add pod");
     let call = |plugin: &str, command: &str, config: &Value| -> Value {
         let variables = format!("CNI_COMMAND={command} CNI_CONTAINERID=pod1 CNI_NETNS=/run/netns/pod CNI_IFNAME=eth7");
-        let printed = script(&format!("echo '{config}' | {variables} /run/cni/{plugin} || true"));
-        serde_json::from_str(&printed).unwrap_or_default()
+        let stdout = script(&format!("echo '{config}' | {variables} /run/cni/{plugin} || true"));
+        serde_json::from_str(&stdout).unwrap_or_default()
     };
     let is_held = || script("weave --json status ipam").contains("pod1");
 
     let config = json!({ "cniVersion": "0.3.0", "name": "weave", "type": "weave-net", "hairpinMode": true });
     let result = call("weave-net", "ADD", &config);
-    let (address, gateway) = (&result["ips"][0]["address"], &result["ips"][0]["gateway"]);
+    let address = &result["ips"][0]["address"];
+    let gateway = &result["ips"][0]["gateway"];
     let inside = script("ip -n pod addr show eth7; ip -n pod route");
     assert!(inside.contains(address.as_str().unwrap()), "{result} and {inside}");
     assert!(inside.contains(&format!("default via {}", gateway.as_str().unwrap())), "{inside}");
@@ -140,7 +141,7 @@ fn cni_configurations_that_name_weave_nets_plugins_work() {
 fn a_warning_that_the_resolver_cannot_listen_ends_when_it_can() {
     let lab = Lab::bare("alsolisten", 1, 0);
     let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
-    let warns = |expected: bool| {
+    let wait_for_warning = |expected: bool| {
         eventually(&format!("the status warns: {expected}"), SOON, || {
             let status = sh("weft status");
             ensure(status.contains("cannot listen") == expected, status)
@@ -148,7 +149,7 @@ fn a_warning_that_the_resolver_cannot_listen_ends_when_it_can() {
     };
     // As at boot, before Docker has made its bridge.
     sh("weft launch --dns-also-listen 172.17.0.1");
-    warns(true);
+    wait_for_warning(true);
     sh("ip link add docker0 up type bridge; ip addr add 172.17.0.1/16 dev docker0");
-    warns(false);
+    wait_for_warning(false);
 }

@@ -6,17 +6,17 @@ use support::Outcome;
 use support::bed::{Bed, images};
 use support::programs::tool;
 
-use super::{BLUE, Container, Engine, HOST, end, spawn, works};
+use super::{BLUE, Container, Engine, HOST, spawn, stop_daemon, wait_for_success};
 
 pub(super) struct Containerd;
 
-/// A line for the shell that finds containerd's programs.
+/// Returns the shell command with containerd's programs added to its `PATH`.
 fn with_programs(line: &str) -> String {
     let root = tool("WEFT_TEST_CONTAINERD");
     format!("PATH={0}/usr/bin:{0}/usr/sbin:$PATH; {line}", root.display())
 }
 
-/// The beginning of a line that starts a container; the files and its name come last.
+/// Returns the start of a `ctr run` command, to be followed by the root file system and the container's name.
 fn ctr_run(bed: &Bed, name: &str) -> String {
     format!("ctr run --cgroup /{}/{name}", bed.cgroup())
 }
@@ -28,7 +28,7 @@ impl Engine for Containerd {
         let config = "version = 3\ndisabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.cri.v1.runtime', 'io.containerd.cri.v1.images']";
         fs::write(bed.path(HOST, "/run/containerd.toml"), config).unwrap();
         spawn(bed, "containerd", &with_programs("containerd -c /run/containerd.toml"));
-        works(bed, HOST, &with_programs("ctr version | grep -c 'Version: *v\\?2\\.' | grep 2"));
+        wait_for_success(bed, HOST, &with_programs("ctr version | grep -c 'Version: *v\\?2\\.' | grep 2"));
     }
 
     fn set_up(bed: &Bed) {
@@ -40,14 +40,15 @@ impl Engine for Containerd {
     }
 
     fn restart(bed: &Bed) {
-        end(bed, "containerd");
+        stop_daemon(bed, "containerd");
         Self::boot(bed);
     }
 
     fn start(bed: &Bed, container: Container) -> Outcome {
         let name = container.name;
         let resolver = "--mount type=bind,src=/var/lib/resolv.conf,dst=/etc/resolv.conf,options=rbind:ro";
-        let (run, labels) = (ctr_run(bed, name), container.label_flags());
+        let run = ctr_run(bed, name);
+        let labels = container.label_flags();
         let mut line = format!(
             "{run} -d --null-io --cni {labels} {resolver} --rootfs /var/lib/busybox {name} {}",
             container.command()

@@ -3,7 +3,7 @@
 use support::Outcome;
 use support::bed::{Bed, images};
 
-use super::{BLUE, Container, Engine, HOST, works};
+use super::{BLUE, Container, Engine, HOST, wait_for_success};
 use crate::networks;
 
 pub(super) struct Docker;
@@ -16,7 +16,7 @@ fn create_networks(bed: &Bed, driver: &str) {
     bed.sh(HOST, &format!("{create} -o weft.network=blue --subnet {BLUE} blue"));
 }
 
-/// What `docker run` and `docker service create` share.
+/// Returns the arguments that `docker run` and `docker service create` share.
 fn arguments(container: Container) -> String {
     let network = if container.is_on_blue { "blue" } else { "dual" };
     format!("--name {} --network {network} $(weft dns-args) busybox {}", container.name, container.command())
@@ -31,7 +31,7 @@ impl Engine for Docker {
 
     fn set_up(bed: &Bed) {
         images::load_busybox(bed, HOST, "docker");
-        networks::network_is_there(bed, HOST);
+        networks::wait_for_weft_network(bed, HOST);
         create_networks(bed, "weft");
     }
 
@@ -54,7 +54,7 @@ impl Engine for Docker {
     }
 
     fn release(bed: &Bed) {
-        // One more setup to undo.
+        // This gives `weft uninstall` one more setting to undo.
         bed.sh(HOST, "weft setup docker --dns");
     }
 }
@@ -68,7 +68,7 @@ impl Engine for Swarm {
 
     fn set_up(bed: &Bed) {
         images::load_busybox(bed, HOST, "docker");
-        networks::network_is_there(bed, HOST);
+        networks::wait_for_weft_network(bed, HOST);
         bed.sh(HOST, "weft setup docker-plugin && docker swarm init --advertise-addr 10.77.0.1");
         create_networks(bed, "weft2:latest");
     }
@@ -78,7 +78,7 @@ impl Engine for Swarm {
     }
 
     fn start(bed: &Bed, container: Container) -> Outcome {
-        works(bed, HOST, "docker node ls");
+        wait_for_success(bed, HOST, "docker node ls");
         let labels = container.label_flags().replace("--label", "--container-label");
         let port = if container.is_published { "-p mode=host,published=8080,target=80" } else { "" };
         let plain = "-d --no-resolve-image --endpoint-mode dnsrr --restart-condition none --stop-grace-period 0s";
@@ -102,7 +102,7 @@ impl Engine for Swarm {
     fn release(bed: &Bed) {
         bed.sh(HOST, "docker service rm $(docker service ls -q)");
         for network in ["dual", "blue"] {
-            works(bed, HOST, &format!("docker network rm {network}; ! docker network inspect {network}"));
+            wait_for_success(bed, HOST, &format!("docker network rm {network}; ! docker network inspect {network}"));
         }
     }
 }

@@ -1,10 +1,10 @@
-//! One set of scenarios for all container engines: the features of `docs/engines.md`, the bad days, and `weft uninstall`.
+//! One set of scenarios for all container engines: the features of `docs/engines.md`, failures, and `weft uninstall`.
 //!
 //! The engine runs on [`HOST`]. The other host has none; its containers are network namespaces.
 
-mod bad_days;
 mod containerd;
 mod docker;
+mod failures;
 mod features;
 mod nomad;
 mod podman;
@@ -24,40 +24,40 @@ const BLUE: &str = "10.70.0.0/16";
 struct Container {
     name: &'static str,
     labels: &'static [(&'static str, &'static str)],
-    /// Whether it is in the namespace `shop`.
+    /// True if the container is in the namespace `shop`.
     is_in_shop: bool,
     is_on_blue: bool,
-    /// Whether port 8080 of the host leads to it.
+    /// True if port 8080 of the host is forwarded to the container.
     is_published: bool,
-    /// Whether its program is missing, so that it fails once it has its network.
+    /// True if the container's program is missing, so that it fails after its network is set up.
     is_broken: bool,
 }
 
-/// What the scenarios do with an engine, in the ways that the manual gives.
+/// The operations that the scenarios perform on a container engine, each as the manual describes it.
 trait Engine {
-    /// Its column in the manual's table.
+    /// The heading of the engine's column in the manual's table.
     const NAME: &str;
 
-    /// Starts its daemons, as at boot.
+    /// Starts the engine's daemons, as at boot.
     fn boot(bed: &Bed);
-    /// Makes weft known to it, for the default network and for `blue`.
+    /// Configures the engine to use weft, for the default network and for `blue`.
     fn set_up(bed: &Bed);
-    /// Stops its daemons and starts them again.
+    /// Stops the engine's daemons and starts them again.
     fn restart(bed: &Bed);
     fn start(bed: &Bed, container: Container) -> Outcome;
     fn remove(bed: &Bed, name: &str);
     /// Starts and removes a container that has nothing to do with weft.
     fn run_without_weft(bed: &Bed);
 
-    /// What a container of this name is called in the network.
+    /// Returns the DNS name that the engine's container of this name gets.
     fn dns_name(name: &str) -> String {
         name.to_owned()
     }
 
-    /// Leaves what a power failure at the worst moment would.
+    /// Creates the state that a power failure at the worst moment would leave behind.
     fn before_power_fails(_: &Bed) {}
 
-    /// What has to be removed by hand before `weft uninstall --force`.
+    /// Prepares for `weft uninstall --force`, for example by removing what a user has to remove by hand.
     fn release(_: &Bed) {}
 }
 
@@ -66,13 +66,13 @@ impl Container {
         Self { name, ..Self::default() }
     }
 
-    /// Its command. The realm is what its process is found by.
+    /// Returns the container's command. Its name is passed as httpd's realm, by which [`find_pid`] finds the process.
     fn command(self) -> String {
         let program = if self.is_broken { "missing" } else { "httpd" };
         format!("/bin/{program} -f -h /etc -r {}", self.name)
     }
 
-    /// Its labels and its namespace as `--label` flags.
+    /// Returns the container's labels and namespace as `--label` flags.
     fn label_flags(self) -> String {
         let shop = self.is_in_shop.then_some(&("weft.namespace", "shop"));
         self.labels.iter().chain(shop).map(|(key, value)| format!(" --label {key}={value}")).collect()
@@ -83,7 +83,7 @@ impl Container {
     }
 }
 
-/// Two hosts with weft installed and running, the engine on one, and the namespace `peer` attached on the other.
+/// Starts two hosts with weft, the engine on one, and the namespace `peer` attached on the other.
 fn hosts<E: Engine>() -> Bed {
     let bed = Bed::bare(2);
     bed.sh(HOST, "cp $(command -v weft) /usr/local/bin/; echo nameserver 10.77.0.254 >/etc/resolv.conf");
@@ -105,25 +105,25 @@ fn launch(bed: &Bed) {
 fn run<E: Engine>(bed: &Bed, container: Container) {
     E::start(bed, container).success();
     eventually(&format!("{} runs", container.name), SOON * 2, || {
-        process(bed, container.name).ok_or("it has no process")
+        find_pid(bed, container.name).ok_or("it has no process")
     });
 }
 
-/// The process of a container, if it runs.
-fn process(bed: &Bed, name: &str) -> Option<String> {
+/// Returns the PID of a container's process, if it is running.
+fn find_pid(bed: &Bed, name: &str) -> Option<String> {
     let found = bed.on(HOST, &["pgrep", "-of", &format!("^/bin/httpd .* -r {name}$")]);
-    (found.code == Some(0)).then(|| found.stdout.trim().to_owned())
+    if found.code == Some(0) { Some(found.stdout.trim().to_owned()) } else { None }
 }
 
-/// The beginning of a line that runs a command with a container's network and files.
+/// Returns a command prefix that runs a program in a container's network and mount namespaces.
 #[track_caller]
-fn inside(bed: &Bed, name: &str) -> String {
-    format!("nsenter -n -m -t {} env PATH=/bin", process(bed, name).unwrap())
+fn nsenter_prefix(bed: &Bed, name: &str) -> String {
+    format!("nsenter -n -m -t {} env PATH=/bin", find_pid(bed, name).unwrap())
 }
 
-/// Waits until a line for the shell succeeds, and returns what it printed.
+/// Repeats a shell command until it succeeds, and returns its standard output.
 #[track_caller]
-fn works(bed: &Bed, host: &str, line: &str) -> String {
+fn wait_for_success(bed: &Bed, host: &str, line: &str) -> String {
     eventually(line, SOON * 2, || {
         let outcome = bed.on(host, &["sh", "-c", line]);
         ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.stdout)
@@ -135,10 +135,10 @@ fn spawn(bed: &Bed, name: &str, line: &str) {
     bed.sh(HOST, &format!("{line} >>/var/lib/{name}.log 2>&1 </dev/null & echo $! >/run/{name}-test.pid"));
 }
 
-/// Ends a daemon that [`spawn`] has started.
-fn end(bed: &Bed, name: &str) {
+/// Stops a daemon that [`spawn`] has started.
+fn stop_daemon(bed: &Bed, name: &str) {
     bed.sh(HOST, &format!("kill $(cat /run/{name}-test.pid)"));
-    works(bed, HOST, &format!("! kill -0 $(cat /run/{name}-test.pid)"));
+    wait_for_success(bed, HOST, &format!("! kill -0 $(cat /run/{name}-test.pid)"));
 }
 
 macro_rules! scenarios {
@@ -147,15 +147,15 @@ macro_rules! scenarios {
             use super::*;
 
             #[test]
-            fn has_the_features_of_the_manual_and_works_on_without_weft() {
+            fn has_the_documented_features_and_still_works_after_uninstall() {
                 let bed = hosts::<$engine>();
                 features::check::<$engine>(&bed);
                 uninstall::check::<$engine>(&bed);
             }
 
             #[test]
-            fn bad_days_leave_names_and_addresses_to_the_containers_that_run() {
-                bad_days::check::<$engine>(&mut hosts::<$engine>());
+            fn after_failures_only_running_containers_have_names_and_addresses() {
+                failures::check::<$engine>(&mut hosts::<$engine>());
             }
         }
     )*};

@@ -6,7 +6,7 @@ use support::Outcome;
 use support::bed::{Bed, images};
 use support::programs::tool;
 
-use super::{BLUE, Container, Engine, HOST, end, spawn, works};
+use super::{BLUE, Container, Engine, HOST, spawn, stop_daemon, wait_for_success};
 
 pub(super) struct Nomad;
 
@@ -45,7 +45,11 @@ plugin "docker" {
 
 fn start_agent(bed: &Bed) {
     spawn(bed, "nomad", "nomad agent -config /etc/nomad.hcl");
-    works(bed, HOST, "nomad node status -self -t '{{.Status}} {{.Drivers.docker.Healthy}}' | grep 'ready true'");
+    wait_for_success(
+        bed,
+        HOST,
+        "nomad node status -self -t '{{.Status}} {{.Drivers.docker.Healthy}}' | grep 'ready true'",
+    );
 }
 
 fn submit(bed: &Bed, container: Container, network: &str) -> Outcome {
@@ -109,7 +113,7 @@ impl Engine for Nomad {
     }
 
     fn restart(bed: &Bed) {
-        end(bed, "nomad");
+        stop_daemon(bed, "nomad");
         start_agent(bed);
     }
 
@@ -123,7 +127,7 @@ impl Engine for Nomad {
 
     fn remove(bed: &Bed, name: &str) {
         bed.ok(HOST, &["nomad", "job", "stop", "-detach", "-namespace", "*", name]);
-        works(
+        wait_for_success(
             bed,
             HOST,
             &format!(
@@ -134,7 +138,7 @@ impl Engine for Nomad {
 
     fn run_without_weft(bed: &Bed) {
         submit(bed, Container::called("plain"), "").success();
-        works(bed, HOST, "pgrep -f '^/bin/httpd .* plain$'");
+        wait_for_success(bed, HOST, "pgrep -f '^/bin/httpd .* plain$'");
         Self::remove(bed, "plain");
     }
 

@@ -3,8 +3,8 @@
 use support::Outcome;
 use support::bed::{Bed, INTERNET};
 
-use super::features::fetch;
-use super::{BLUE, Container, Engine, HOST, OTHER, hosts, inside, run, works};
+use super::features::fetch_command;
+use super::{BLUE, Container, Engine, HOST, OTHER, hosts, nsenter_prefix, run, wait_for_success};
 
 pub(super) struct Podman;
 
@@ -26,7 +26,7 @@ impl Engine for Podman {
         bed.sh(HOST, &format!("podman network create -d weft -o weft.network=blue --subnet {BLUE} blue"));
     }
 
-    /// It has no daemon; this is what its service does.
+    /// Restarts all containers as podman's service does, since podman has no daemon.
     fn restart(bed: &Bed) {
         bed.sh(HOST, "podman restart $(podman ps -q) && podman network reload --all");
     }
@@ -52,22 +52,22 @@ fn pods_quadlets_and_podmans_own_networks_work_with_weft() {
     bed.sh(HOST, "podman network create --disable-dns own; podman network create -d weft --subnet 10.50.0.0/24 -o weft.label.tier=front part");
     for networks in ["--network own --network weft", "--network own --network blue", "--network part"] {
         start(bed, edge, networks).success();
-        works(bed, OTHER, "curl -fsm2 http://node01:8080/passwd");
-        works(bed, HOST, "curl -fsm2 http://127.0.0.1:8080/passwd");
-        works(bed, HOST, &format!("{} ping -c1 -W1 {INTERNET}", inside(bed, "edge")));
+        wait_for_success(bed, OTHER, "curl -fsm2 http://node01:8080/passwd");
+        wait_for_success(bed, HOST, "curl -fsm2 http://127.0.0.1:8080/passwd");
+        wait_for_success(bed, HOST, &format!("{} ping -c1 -W1 {INTERNET}", nsenter_prefix(bed, "edge")));
         Podman::remove(bed, "edge");
     }
 
     run::<Podman>(bed, Container::called("old"));
     bed.sh(HOST, "podman rename old new && podman network reload new");
-    works(bed, OTHER, &format!("{} && ! weft dns-lookup old", fetch("peer", "new", 80, 4)));
+    wait_for_success(bed, OTHER, &format!("{} && ! weft dns-lookup old", fetch_command("peer", "new", 80, 4)));
     assert!(bed.sh(HOST, "weft ps new").starts_with("new "));
 
     let pod = "{ apiVersion: v1, kind: Pod, metadata: { name: cart, labels: { weft.service: till, weft.service.ports: \"80\" } },
         spec: { containers: [ { name: main, image: localhost/busybox, command: [httpd, -f, -h, /etc] } ] } }";
     bed.sh(HOST, &format!("echo '# YAML\n{pod}' | podman kube play --network weft -"));
-    works(bed, OTHER, &fetch("peer", "cart", 80, 4));
-    works(bed, OTHER, &fetch("peer", "till", 80, 4));
+    wait_for_success(bed, OTHER, &fetch_command("peer", "cart", 80, 4));
+    wait_for_success(bed, OTHER, &fetch_command("peer", "till", 80, 4));
     bed.sh(HOST, "podman pod rm -f -t 0 cart");
 
     let quadlet =

@@ -7,16 +7,17 @@ use support::{ensure, eventually, run, words};
 
 use super::{Engine, HOST};
 
-/// Where engines keep what they like, such as the names of networks that containers were on.
-const OF_ENGINES: &str = "/(docker|containerd|containers/storage|nomad|cni/results|libpod)/";
+/// A pattern for the engines' own data directories, where the names of former networks may remain.
+const ENGINE_DIRS: &str = "/(docker|containerd|containers/storage|nomad|cni/results|libpod)/";
 
 pub(super) fn check<E: Engine>(bed: &Bed) {
     let refused = bed.on(HOST, &["weft", "uninstall"]).any_failure();
     assert!(refused.contains("containers depend on weft"), "{refused}");
     // A container is listed once: under its engine's network, if that can be asked.
-    let is_listed =
-        |line: &str| line.contains("attached now: ") || line.contains("'s network ") && line.contains("web");
-    assert!(refused.lines().any(is_listed), "{refused}");
+    let is_listed = refused
+        .lines()
+        .any(|line| line.contains("attached now: ") || line.contains("'s network ") && line.contains("web"));
+    assert!(is_listed, "{refused}");
     bed.ok(HOST, &["weft", "status"]);
 
     E::release(bed);
@@ -24,7 +25,7 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
     assert!(done.stderr.ends_with("weft is off this host\n"), "{done:?}");
     let log = || fs::read_to_string(bed.disk(HOST).join("dockerd.log")).unwrap_or_default();
     let before = log().len();
-    for name in ["web", "apart", "edge"].into_iter().filter(|name| super::process(bed, name).is_some()) {
+    for name in ["web", "apart", "edge"].into_iter().filter(|name| super::find_pid(bed, name).is_some()) {
         E::remove(bed, name);
     }
     E::run_without_weft(bed);
@@ -36,11 +37,13 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
 
     let kernel = "ip -d link; ip addr; ip rule; ip -6 rule; ip route show table all; ip -6 route show table all; nft list ruleset; iptables-save; ip6tables-save";
     let kernel = bed.sh(HOST, kernel);
-    let is_ours = |line: &&str| ["weft", "169.254.67.83", "10.32.", "fd57:"].iter().any(|ours| line.contains(ours));
-    assert_eq!(Vec::from_iter(kernel.lines().filter(is_ours)), [""; 0]);
-    // An overlay marks what is deleted below it by a character device.
+    let markers = ["weft", "169.254.67.83", "10.32.", "fd57:"];
+    let traces: Vec<_> = kernel.lines().filter(|line| markers.iter().any(|marker| line.contains(marker))).collect();
+    assert_eq!(traces, [""; 0]);
+
+    // overlayfs marks a deleted file of a lower layer with a character device.
     let list = format!(
-        "find . -path '*weft*' ! -type c | grep -Ev '{OF_ENGINES}'; grep -ls weft etc/docker/*; find run/docker/plugins -name '*weft*'; true"
+        "find . -path '*weft*' ! -type c | grep -Ev '{ENGINE_DIRS}'; grep -ls weft etc/docker/*; find run/docker/plugins -name '*weft*'; true"
     );
     let files = run(words(&["sh", "-c", &list]).current_dir(bed.disk(HOST))).stdout;
     assert_eq!(files, "");

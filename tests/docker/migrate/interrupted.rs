@@ -9,7 +9,7 @@ use support::{ensure, eventually};
 
 use super::{BOOT, CNI_DIR, Cluster, WEAVE_RUNS, launch_weave_net, names};
 
-/// All that users can observe of a host, by its subject.
+/// The user-visible state of a host, by subject.
 type Observed = BTreeMap<&'static str, String>;
 
 #[test]
@@ -19,7 +19,7 @@ fn move_and_back_are_completed_after_a_kill_at_any_action() {
     cluster.migrate("node01", "start");
     let kills = interrupt_each_action(bed, "node02", &[Step::Interrupted("move node01"), Step::Interrupted("back")]);
     assert!(kills["move node01"] >= 9 && kills["back"] >= 8, "{kills:?}");
-    cluster.talks();
+    cluster.wait_for_traffic();
     assert_eq!(cluster.client_address(), "10.77.0.3");
 }
 
@@ -38,7 +38,7 @@ fn start_and_finish_are_completed_after_a_kill_at_any_action() {
 }
 
 #[test]
-fn a_half_moved_host_is_named_and_a_failed_way_back_keeps_its_names() {
+fn a_half_moved_host_is_reported_and_keeps_its_names_when_migrate_back_fails() {
     let cluster = Cluster::launch("");
     let bed = &cluster.bed;
     cluster.migrate("node01", "start");
@@ -65,11 +65,11 @@ fn a_half_moved_host_is_named_and_a_failed_way_back_keeps_its_names() {
 
     bed.sh("node02", "weave attach p2");
     cluster.migrate("node02", "back");
-    cluster.has_its_names("node03");
-    cluster.talks();
+    cluster.wait_for_original_names("node03");
+    cluster.wait_for_traffic();
 }
 
-/// The words of one `weft migrate` in a cycle of commands that ends where it has begun.
+/// The arguments of one `weft migrate` command, in a cycle of commands that returns to its starting state.
 #[derive(Clone, Copy)]
 enum Step {
     Interrupted(&'static str),

@@ -17,7 +17,7 @@ use support::{ensure, eventually};
 const HOSTS: [&str; 3] = ["node01", "node02", "node03"];
 /// The last bytes of each host's addresses under Weave Net.
 const PARTS: [Range<u8>; 3] = [0..128, 128..192, 192..255];
-/// Keeps the state of each unit in a file.
+/// A fake `systemctl` that keeps the state of each unit in a file.
 const SYSTEMCTL: &str = "#!/bin/sh
 case $1 in is-enabled) cat /run/units/$2 ;; enable | disable) echo $1d >/run/units/$2 ;; *) exit 1 ;; esac";
 const CNI_DIR: &str = "WEAVE_CNI_PLUGIN_DIR=/run/cni";
@@ -55,7 +55,7 @@ fn launch_weave_net(bed: &Bed, host: &str, arguments: &str) {
 /// Three hosts with Weave Net, see [`launch_weave_net`]. Each `appN` talks to the next.
 struct Cluster {
     bed: Bed,
-    /// The names at the beginning.
+    /// The DNS records from before the migration, as `NAME ADDRESS`.
     names: Vec<String>,
     interfaces: Vec<String>,
 }
@@ -82,19 +82,19 @@ impl Cluster {
             bed.sh(host, &format!("{talk} echo {detached} {talk} call {address} {name} /run/talk {detached}"));
         }
         let cluster = Self { bed, names, interfaces };
-        cluster.talks();
+        cluster.wait_for_traffic();
         cluster
     }
 
-    /// Runs `weft migrate`; returns what it said.
+    /// Runs `weft migrate` and returns its standard output and standard error.
     #[track_caller]
     fn migrate(&self, host: &str, words: &str) -> String {
         self.bed.sh(host, &format!("{CNI_DIR} weft migrate {words} 2>&1"))
     }
 
-    /// Waits until every connection has carried more, and every name was found again.
+    /// Waits until every host's long-lived TCP connection and its repeated name lookup have made progress.
     #[track_caller]
-    fn talks(&self) {
+    fn wait_for_traffic(&self) {
         let counts = |host| -> Vec<u64> {
             let text = fs::read_to_string(self.bed.path(host, "/run/talk")).unwrap_or_default();
             let mut words = text.split(' ').map(|word| word.parse().unwrap_or(0));
@@ -120,7 +120,7 @@ impl Cluster {
 
     /// Starts a container of each kind on a host, and removes them when `other` knows them. Returns their addresses.
     #[track_caller]
-    fn come_and_go(&self, host: &str, other: &str) -> Vec<Ipv4Addr> {
+    fn start_and_remove_containers(&self, host: &str, other: &str) -> Vec<Ipv4Addr> {
         let by_proxy = "if [ -L /run/bin/weave ]
             then docker -H unix:///var/run/weave/weave.sock run -d --name xp busybox sleep 1000; else weave run xp; fi";
         let line = format!(
@@ -138,13 +138,13 @@ impl Cluster {
         let new = ["xa", "xp", "xn"].map(|name| address_of(&all, &format!("{name}.weave.local")));
         self.bed.pings(other, &format!("app{}", &other[5..]), &new[0].to_string());
         self.bed.sh(host, "docker rm -f xa xp xn");
-        self.has_its_names(other);
+        self.wait_for_original_names(other);
         new.to_vec()
     }
 
-    /// Waits until a host has the names of the beginning, each once.
+    /// Waits until a host has exactly the DNS records from before the migration.
     #[track_caller]
-    fn has_its_names(&self, host: &str) {
+    fn wait_for_original_names(&self, host: &str) {
         eventually(&format!("{host} has the names of the beginning"), SOON, || {
             let now = names(&self.bed, host);
             ensure(now == self.names, format!("{now:?}\nin place of {:?}", self.names))
@@ -169,12 +169,12 @@ impl Cluster {
         seen.trim().to_owned()
     }
 
-    /// Checks that all hosts are weft's, with all that they had.
+    /// Asserts that all hosts run weft, with the names, interfaces and addresses that they had under Weave Net.
     #[track_caller]
-    fn has_arrived(&self) {
-        self.talks();
+    fn assert_migrated(&self) {
+        self.wait_for_traffic();
         for (n, host) in HOSTS.iter().enumerate() {
-            self.has_its_names(host);
+            self.wait_for_original_names(host);
             assert_eq!(interface(&self.bed, n), self.interfaces[n]);
             assert_eq!(self.bed.sh(host, WEAVE_RUNS), "false no\n");
             assert_eq!(self.bed.sh(host, BOOT), "disabled enabled\n");
@@ -187,20 +187,24 @@ impl Cluster {
     }
 }
 
-/// All names as `NAME ADDRESS`, sorted, from whichever router has Weave Net's port.
+/// Returns all DNS records as sorted `NAME ADDRESS` lines, from whichever router has Weave Net's port.
 fn names(bed: &Bed, host: &str) -> Vec<String> {
     let report = bed.sh(host, "curl -s http://127.0.0.1:6784/report");
     let report: Value = serde_json::from_str(&report).unwrap();
-    let text = |value: &Value| value.as_str().unwrap().trim_end_matches('.').to_owned();
-    let entries = report["DNS"]["Entries"].as_array().unwrap().iter();
-    let entries = entries.map(|it| format!("{} {}", text(&it["Hostname"]), text(&it["Address"])));
-    let mut names: Vec<String> = entries.collect();
+    let entries = report["DNS"]["Entries"].as_array().unwrap();
+    let mut names: Vec<String> =
+        entries.iter().map(|entry| format!("{} {}", text_of(&entry["Hostname"]), text_of(&entry["Address"]))).collect();
     names.sort();
     names
 }
 
+/// Returns a JSON string without its trailing dots.
+fn text_of(value: &Value) -> &str {
+    value.as_str().unwrap().trim_end_matches('.')
+}
+
 fn address_of(names: &[String], name: &str) -> Ipv4Addr {
-    let mut found = names.iter().filter_map(|it| it.strip_prefix(name)?.trim().parse().ok());
+    let mut found = names.iter().filter_map(|record| record.strip_prefix(name)?.trim().parse().ok());
     found.next().unwrap_or_else(|| panic!("no {name} in {names:?}"))
 }
 
@@ -208,7 +212,7 @@ fn pid(container: &str) -> String {
     format!("docker inspect -f '{{{{.State.Pid}}}}' {container}")
 }
 
-/// MAC and addresses of the interface of a host's attached container.
+/// Returns the MAC and IP addresses of the attached container on the host with index `n`.
 fn interface(bed: &Bed, n: usize) -> String {
     let line = format!("docker exec app{} ip addr show ethwe | grep -E 'ether|inet '", n + 1);
     bed.sh(HOSTS[n], &line)
@@ -219,7 +223,7 @@ fn is_in_part(address: &Ipv4Addr, n: usize) -> bool {
 }
 
 #[test]
-fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
+fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
     let cluster = Cluster::launch("--dns-ttl 2 --no-default-ipalloc=false --token secret");
     let bed = &cluster.bed;
     let of_cni = bed.sh("node02", "weave create nightly >/dev/null; weave cni pod");
@@ -245,14 +249,14 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     }
     assert_eq!(bed.sh("node02", &format!("test ! -e /etc/weft/weft.toml && {WEAVE_RUNS}")), "true always\n");
 
-    let said = bed.on("node02", &["weft", "migrate", "move", "node01"]).any_failure();
-    assert!(said.contains("weft migrate start"), "{said}");
+    let output = bed.on("node02", &["weft", "migrate", "move", "node01"]).any_failure();
+    assert!(output.contains("weft migrate start"), "{output}");
     for step in ["start", "back", "start"] {
         cluster.migrate("node01", step);
     }
-    let said = cluster.migrate("node02", "move node01");
-    assert!(said.contains("--token is not kept") && !said.contains("secret"), "{said}");
-    cluster.talks();
+    let output = cluster.migrate("node02", "move node01");
+    assert!(output.contains("--token is not kept") && !output.contains("secret"), "{output}");
+    cluster.wait_for_traffic();
     cluster.print_pauses("the first move");
     assert_eq!(cluster.client_address(), "10.77.0.3");
     for host in ["node01", "node02"] {
@@ -263,21 +267,23 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
         let status = bed.sh(host, "weft status");
         assert!(!status.contains("is not connected"), "{status}");
     }
-    let new = cluster.come_and_go("node02", "node03");
+    let new = cluster.start_and_remove_containers("node02", "node03");
     assert!(new.iter().all(|address| is_in_part(address, 1)), "{new:?}");
-    cluster.come_and_go("node03", "node02");
+    cluster.start_and_remove_containers("node03", "node02");
 
-    // All of the host's part is given out, and nothing else, until the last request has to wait.
+    // The host allocates all of its own part of the range and nothing else, until a request has to wait.
     let fill = "for n in $(seq 70); do
         curl -fsS -m 5 -X POST --unix-socket /run/weft/weft.sock http://weft/ip/fill$n || break; echo; done";
-    let filled = bed.sh("node02", fill);
-    let filled = filled.lines().filter_map(|line| line.split(['"', '/']).find_map(|word| word.parse().ok()));
-    let filled: Vec<Ipv4Addr> = filled.collect();
+    let filled: Vec<Ipv4Addr> = bed
+        .sh("node02", fill)
+        .lines()
+        .filter_map(|line| line.split(['"', '/']).find_map(|word| word.parse().ok()))
+        .collect();
     assert!(filled.iter().all(|address| is_in_part(address, 1)), "{filled:?}");
-    let in_use = |address: &Ipv4Addr| {
+    let has_reused = filled.iter().any(|address| {
         of_cni.trim() == address.to_string() || cluster.names.iter().any(|name| name.ends_with(&format!(" {address}")))
-    };
-    assert!(filled.len() > 30 && !filled.iter().any(in_use), "{filled:?}");
+    });
+    assert!(filled.len() > 30 && !has_reused, "{filled:?}");
     let empty =
         "for n in $(seq 70); do curl -s -X DELETE --unix-socket /run/weft/weft.sock http://weft/ip/fill$n; done";
     bed.sh("node02", empty);
@@ -292,8 +298,8 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     assert!(finish().contains("10.77.0.3"));
     bed.sh("node03", "docker stop weave");
     eventually("the host is missed", SOON, || {
-        let said = finish();
-        ensure(said.contains("(node03)") && !said.contains("(node02)"), said)
+        let output = finish();
+        ensure(output.contains("(node03)") && !output.contains("(node02)"), output)
     });
     // Weave Net finds only the names of containers again.
     bed.sh("node03", &format!(
@@ -302,7 +308,7 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     ));
     cluster.migrate("node03", "move node01");
     cluster.migrate("node01", "finish");
-    cluster.has_arrived();
+    cluster.assert_migrated();
     eventually("frames take the fast datapath", SOON, || {
         let connections = bed.sh("node02", "weave status connections");
         ensure(connections.matches("fastdp").count() == 2, connections)
@@ -313,10 +319,10 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     bed.sh("node02", "docker start nightly; docker restart -t 0 p2");
     for (container, starts) in [("nightly", 1), ("p2", 2)] {
         eventually(&format!("the program of {container} runs"), SOON, || {
-            let said = bed.sh("node02", &format!("docker logs {container}"));
+            let output = bed.sh("node02", &format!("docker logs {container}"));
             let found = bed.on("node01", &["weft", "dns-lookup", container]).stdout;
-            let own = said.lines().nth(starts - 1).and_then(|line| line.split(' ').next());
-            ensure(own == Some(found.trim()), format!("{said} and {found}"))
+            let own = output.lines().nth(starts - 1).and_then(|line| line.split(' ').next());
+            ensure(own == Some(found.trim()), format!("{output} and {found}"))
         });
     }
     // The address of a container that CNI attached is freed through the plugin's old name.
@@ -344,12 +350,12 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     let bed = &cluster.bed;
     cluster.migrate("node01", "start");
     cluster.migrate("node02", "move node01");
-    cluster.talks();
+    cluster.wait_for_traffic();
     cluster.print_pauses("the first move");
     // A packet that may be fragmented arrives as well.
     let moved = address_of(&cluster.names, "c2.weave.local");
     bed.sh("node03", &format!("nsenter -t $({}) -n ping -c 1 -w 20 -M dont -s 4000 {moved}", pid("p3")));
-    cluster.come_and_go("node02", "node01");
+    cluster.start_and_remove_containers("node02", "node01");
 
     cluster.migrate("node03", "move node01");
     // A repair shows that the router has seen its new ports.
@@ -361,21 +367,21 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     bed.sh("node03", "eval $(weave env); docker run -d --name late busybox sleep 1000");
     // Slowly, so that the router has time to restore whatever is taken from it while it runs.
     let slowly = "strace -o /dev/null -e trace=connect -e inject=connect:delay_enter=1s:when=1";
-    let said = bed.sh("node03", &format!("{slowly} weft migrate back 2>&1"));
-    assert!(said.contains("late was created for weft"), "{said}");
+    let output = bed.sh("node03", &format!("{slowly} weft migrate back 2>&1"));
+    assert!(output.contains("late was created for weft"), "{output}");
     bed.pings("node03", "late", "c1.weave.local");
     bed.sh("node03", "docker rm -f late; test ! -L /run/bin/weave; test ! -L /run/cni/weave-net");
     assert_eq!(bed.sh("node03", WEAVE_RUNS), "true always\n");
     assert_eq!(bed.sh("node03", BOOT), "enabled disabled\n");
     let mtu = bed.sh("node03", "docker exec app3 cat /sys/class/net/ethwe/mtu");
     assert_eq!(mtu, "65535\n");
-    cluster.talks();
-    cluster.has_its_names("node03");
+    cluster.wait_for_traffic();
+    cluster.wait_for_original_names("node03");
 
     cluster.migrate("node03", "move node01");
     cluster.migrate("node01", "finish");
-    cluster.has_arrived();
-    cluster.come_and_go("node01", "node03");
+    cluster.assert_migrated();
+    cluster.start_and_remove_containers("node01", "node03");
 
     // After `finish` a host joins with the same command. A reboot has removed Weave Net's old bridge by then.
     bed.sh("node03", "ip link del weave-old");
@@ -383,5 +389,5 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     let plan = cluster.migrate("node03", "move node01 --dry-run");
     assert!(plan.contains("app3") && !plan.contains("`finish`"), "{plan}");
     cluster.migrate("node03", "move node01");
-    cluster.has_arrived();
+    cluster.assert_migrated();
 }
