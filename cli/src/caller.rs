@@ -20,19 +20,20 @@ pub(crate) struct Missing(pub(crate) String);
 #[error("problems were found")]
 struct Reported;
 
-/// Fails without a further message unless all is well.
+/// Turns the result of a check into the command's result. A failure sets the exit code and prints no further message.
 pub(crate) fn verdict(is_well: bool) -> Done {
     if is_well { Ok(()) } else { Err(Reported.into()) }
 }
 
+/// The result of a command, which prints its own output.
 pub(crate) type Done = anyhow::Result<()>;
 
-/// Whether somebody is there to answer a question.
+/// Returns whether standard input and standard error are terminals, so that a user can answer a question.
 pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// The router's refusal among the causes of an error, if there is one.
+/// Returns the failed API call among the causes of an error, if there is one.
 pub(crate) fn call(error: &anyhow::Error) -> Option<&CallError> {
     error.chain().find_map(|cause| cause.downcast_ref())
 }
@@ -52,9 +53,9 @@ impl Caller {
         if error.is::<Reported>() {
             return exit::ERROR;
         }
-        let refusal = call(&error);
-        self.output.error(&with_causes(&error), refusal.and_then(CallError::hint));
-        if error.is::<Missing>() || refusal.is_some_and(CallError::is_not_found) {
+        let call_error = call(&error);
+        self.output.error(&with_causes(&error), call_error.and_then(CallError::hint));
+        if error.is::<Missing>() || call_error.is_some_and(CallError::is_not_found) {
             exit::NOT_FOUND
         } else {
             exit::ERROR
@@ -63,7 +64,9 @@ impl Caller {
 
     /// Prints notes alongside the result.
     pub(crate) fn explain(&mut self, notes: &[String]) {
-        notes.iter().for_each(|note| self.output.note(note));
+        for note in notes {
+            self.output.note(note);
+        }
     }
 
     /// On a terminal, asks whether to go on, and fails unless the answer is yes.
@@ -78,11 +81,12 @@ impl Caller {
         Ok(())
     }
 
+    /// Prints a value: as JSON with `--json`, and otherwise as `text` formats it.
     pub(crate) fn show<T: Serialize>(&mut self, value: &T, text: impl FnOnce(&T) -> String) -> Done {
         Ok(self.output.show(value, |value, _| text(value))?)
     }
 
-    /// Prints a list: as JSON if that is wanted, else as a table, which has headings on a terminal.
+    /// Prints a list: as JSON with `--json`, and otherwise as a table, which has headings on a terminal.
     pub(crate) fn list<T: Serialize>(&mut self, value: &T, table: &Table) -> Done {
         let with_headings = self.output.is_terminal();
         self.show(value, |_| table.text(with_headings))

@@ -13,19 +13,19 @@ use clap::{Arg, ArgAction, ArgMatches};
 use weft_api::types::LogLevel;
 use weft_settings::{Arity, Definition, Flags, Keyword, Syntax, Visibility, parse, table};
 
-/// The arguments of `weft launch`.
+/// Returns the clap arguments of `weft launch`, one for each setting.
 pub(crate) fn of_launch() -> impl Iterator<Item = Arg> {
     table::SECTIONS.iter().flat_map(|&(heading, definitions)| {
         definitions.iter().map(move |definition| argument(definition).help_heading(heading))
     })
 }
 
-/// The arguments that `weft launch` passes on to `weft proxy`.
+/// Returns the clap arguments that `weft launch` passes on to `weft proxy`.
 pub(crate) fn of_proxy() -> impl Iterator<Item = Arg> {
     table::PROXY.iter().map(argument)
 }
 
-/// The values that were typed for settings, without variables and defaults.
+/// Returns the settings that were given on the command line, ignoring variables and defaults.
 pub(crate) fn typed(matches: &ArgMatches) -> Flags {
     let mut flags = Flags::new();
     for definition in table::definitions() {
@@ -38,34 +38,34 @@ pub(crate) fn typed(matches: &ArgMatches) -> Flags {
     flags
 }
 
-/// Reads the path of a socket, which may be written as in DOCKER_HOST.
+/// Returns a parser for the path of a socket, which may be written as in DOCKER_HOST.
 pub(crate) fn socket() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(parse::socket_path)
 }
 
-/// Reads a log level, and lists the levels in the help.
+/// Returns a parser for a log level, which also lists the levels in the help.
 pub(crate) fn log_level() -> impl TypedValueParser<Value = LogLevel> {
     keywords(table::LOG_LEVELS).try_map(|text| parse::log_level(&text))
 }
 
 fn argument(definition: &Definition) -> Arg {
     let name = definition.name;
-    let arg = Arg::new(name)
+    let mut arg = Arg::new(name)
         .aliases(definition.alias)
         .env(definition.variable)
         .hide_env_values(definition.syntax == Syntax::Secret)
         .hide(definition.visibility == Visibility::Hidden)
         .hide_short_help(definition.visibility != Visibility::Common)
         .help(definition.help);
-    let arg = match definition.details {
-        Some(details) => arg.long_help(format!("{}\n\n{details}", definition.help)),
-        None => arg,
-    };
-    let arg = match definition.flag() {
+    if let Some(details) = definition.details {
+        arg = arg.long_help(format!("{}\n\n{details}", definition.help));
+    }
+    arg = match definition.flag() {
         Some(flag) if flag.starts_with("--") => arg.long(name),
         Some(_) => arg.short(name.chars().next()),
         None => arg.num_args(1..),
     };
+
     let parser = match definition.syntax {
         Syntax::Switch => return arg.action(ArgAction::SetTrue).value_parser(FalseyValueParser::new()),
         Syntax::Keyword(words) => keywords(words).into(),
@@ -73,7 +73,7 @@ fn argument(definition: &Definition) -> Arg {
         Syntax::Path => ValueParser::path_buf(),
         Syntax::Plain | Syntax::Name | Syntax::Secret | Syntax::Text => ValueParser::os_string(),
     };
-    let arg = arg.value_name(definition.value_name).value_parser(parser).default_value(definition.default);
+    arg = arg.value_name(definition.value_name).value_parser(parser).default_value(definition.default);
     match definition.arity {
         Arity::One => arg.action(ArgAction::Set),
         Arity::Implied => arg.action(ArgAction::Set).num_args(0..=1).require_equals(true).default_missing_value("true"),

@@ -6,7 +6,7 @@
 //! its plugin or its proxy call `weft_daemon`.
 //!
 //! Invariant: standard output carries what was asked for and nothing else, as text or as one JSON
-//! value; everything else goes to standard error. A reader that goes away early is no error.
+//! value; everything else goes to standard error. A closed pipe is not an error.
 #![forbid(unsafe_code)]
 
 mod caller;

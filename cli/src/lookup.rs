@@ -1,5 +1,5 @@
-//! What a name stands for. Every tool takes the same ones: those that containers use, of every engine, services and
-//! hosts, and what `weft attach` takes.
+//! Resolves the names that users give to commands. All diagnostic commands accept the same names: the DNS names of
+//! containers of every engine, services, hosts, and the container arguments of `weft attach`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,10 +18,10 @@ use weft_wire::PeerName;
 use crate::caller::Missing;
 use crate::output::joined;
 
-/// How many hosts that are down are named.
-const MAX_NAMED: usize = 4;
+/// The maximum number of unreachable hosts that an error message lists, so that it stays short.
+const MAX_LISTED_DOWN_HOSTS: usize = 4;
 
-/// All that has a name, as this host knows it.
+/// A snapshot of the containers, services and hosts that this host's router knows, in which names are looked up.
 #[derive(Debug)]
 pub(crate) struct Names {
     pub(crate) report: Report,
@@ -31,7 +31,7 @@ pub(crate) struct Names {
     pub(crate) services: Vec<ServiceStatus>,
 }
 
-/// What a name stands for.
+/// The containers, service or host that a name resolves to.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found<'a> {
     Addresses(Vec<IpAddr>),
@@ -40,7 +40,7 @@ pub(crate) enum Found<'a> {
 }
 
 impl Names {
-    /// Asks the router.
+    /// Fetches the status, services and containers from the router.
     pub(crate) async fn read(client: &Client) -> anyhow::Result<Self> {
         let report = client.status().await?;
         let services = match client.service_statuses().await {
@@ -51,24 +51,25 @@ impl Names {
         Ok(Self { report, containers: listed.containers, nodes: listed.nodes, services })
     }
 
-    /// What a text stands for to a container with the addresses `client`, or else to this host's engines.
+    /// Resolves a name as a container with the addresses `client` would, and falls back on this host's engines.
     ///
     /// # Errors
-    /// [`Missing`].
+    /// [`Missing`], if the name is unknown or its container is not on the network.
     pub(crate) async fn find(&self, client: &[IpAddr], text: &str) -> anyhow::Result<Found<'_>> {
-        if let Some(found) = self.known(client, text)? {
+        if let Some(found) = self.resolve(client, text)? {
             return Ok(found);
         }
-        match engine_namespace(text).await {
-            Some(ns) => match self.addresses_in(&ns).await? {
-                addresses if addresses.is_empty() => Err(Missing(unattached(text)).into()),
-                addresses => Ok(Found::Addresses(addresses)),
-            },
-            None => Err(self.unknown(text).into()),
+        let Some(ns) = engine_namespace(text).await else {
+            return Err(self.unknown(text).into());
+        };
+        let addresses = self.addresses_in(&ns).await?;
+        if addresses.is_empty() {
+            return Err(Missing(unattached(text)).into());
         }
+        Ok(Found::Addresses(addresses))
     }
 
-    /// As [`Self::find`], where a service stands for its backends.
+    /// Resolves a name to container addresses. A service resolves to the addresses of its backends.
     ///
     /// # Errors
     /// There is no such name, or it is a host's.
@@ -80,8 +81,9 @@ impl Names {
         }
     }
 
-    /// Takes a text for an address, a pod, a name of the client's Compose project, a service, a name, or a host.
-    fn known(&self, client: &[IpAddr], text: &str) -> Result<Option<Found<'_>>, Missing> {
+    /// Resolves a text from the snapshot alone. Tries, in order: an address, a pod, a name in the client's Compose
+    /// project, a service, a DNS name and a host.
+    fn resolve(&self, client: &[IpAddr], text: &str) -> Result<Option<Found<'_>>, Missing> {
         if let Ok(address) = text.parse() {
             let service = self.service_at(address).map(Found::Service);
             return Ok(service.or(Some(Found::Addresses(vec![address]))));
@@ -90,81 +92,92 @@ impl Names {
         {
             return Ok(Some(Found::Addresses(pod.addresses.clone())));
         }
+
         let name = self.short(text);
-        if let Some(Claim { project, name }) = self.claim(client, &name) {
+        if let Some(Claim { project, name }) = self.project_claim(client, &name) {
             let stopped = format!("{text} of the project {project} is not running on weft's network: start it");
-            return self.named(&format!("{name}.{project}")).map(Some).ok_or(Missing(stopped));
+            return self.resolve_dns_name(&format!("{name}.{project}")).map(Some).ok_or(Missing(stopped));
         }
-        let mut services = self.services.iter();
-        let service = services.find(|one| one.info.service.name == name);
-        let is_host =
-            |(id, nickname, _): &(PeerName, &str, _)| nickname.to_lowercase() == name || id.to_string() == name;
-        // A replacement comes before the dead host whose name it has.
-        let hosts = self.report.router.hosts().filter(is_host);
-        let host = hosts.min_by_key(|(.., reach)| *reach == Reach::Unreachable);
-        Ok(service
-            .map(Found::Service)
-            .or_else(|| self.named(&name))
-            .or(host.map(|(id, _, reach)| Found::Host(id, reach))))
+        if let Some(service) = self.services.iter().find(|status| status.info.service.name == name) {
+            return Ok(Some(Found::Service(service)));
+        }
+        if let Some(found) = self.resolve_dns_name(&name) {
+            return Ok(Some(found));
+        }
+
+        // A reachable host wins over a dead one with the same nickname, which it has replaced.
+        let host = self
+            .report
+            .router
+            .hosts()
+            .filter(|(id, nickname, _)| nickname.to_lowercase() == name || id.to_string() == name)
+            .min_by_key(|(.., reach)| *reach == Reach::Unreachable);
+        Ok(host.map(|(id, _, reach)| Found::Host(id, reach)))
     }
 
-    /// A name in lower case and without the domain.
+    /// Returns a name in lower case and without the network's domain.
     pub(crate) fn short(&self, text: &str) -> String {
         let name = text.trim_end_matches('.').to_lowercase();
         let suffix = format!(".{}", self.domain());
         name.strip_suffix(&suffix).unwrap_or(&name).to_owned()
     }
 
-    /// The network's domain, without a final dot.
+    /// Returns the network's DNS domain, without a final dot.
     pub(crate) fn domain(&self) -> &str {
         let dns = self.report.dns.as_ref();
         dns.map_or("", |dns| dns.domain.trim_end_matches('.'))
     }
 
-    /// The addresses of a short name, or else those that it had on hosts that are down.
-    fn named(&self, name: &str) -> Option<Found<'_>> {
-        let full = format!("{name}.{}.", self.domain());
-        let entries = self.report.dns.iter().flat_map(|dns| &dns.entries);
-        let entries = entries.filter(|entry| entry.name.eq_ignore_ascii_case(&full));
-        let mut addresses: Vec<IpAddr> = entries.map(|entry| entry.address).collect();
+    /// Returns the addresses of a short name. If it has no DNS entry, returns its last addresses on hosts that are down.
+    fn resolve_dns_name(&self, name: &str) -> Option<Found<'_>> {
+        let full_name = format!("{name}.{}.", self.domain());
+        let mut addresses: Vec<IpAddr> = self
+            .report
+            .dns
+            .iter()
+            .flat_map(|dns| &dns.entries)
+            .filter(|entry| entry.name.eq_ignore_ascii_case(&full_name))
+            .map(|entry| entry.address)
+            .collect();
         if addresses.is_empty() {
-            let containers = self.containers.iter();
-            let former = containers.filter(|one| one.names.iter().any(|own| own == name));
-            addresses.extend(former.flat_map(|one| &one.addresses));
+            for container in &self.containers {
+                if container.names.iter().any(|own| own == name) {
+                    addresses.extend(&container.addresses);
+                }
+            }
         }
-        (!addresses.is_empty()).then_some(Found::Addresses(addresses))
+        if addresses.is_empty() { None } else { Some(Found::Addresses(addresses)) }
     }
 
-    /// The claim that the Compose project of a client has on a name.
-    fn claim(&self, client: &[IpAddr], name: &str) -> Option<Claim> {
-        let (entries, domain) = (&self.report.dns.as_ref()?.entries, self.domain());
+    /// Returns the claim that the client's Compose project has on a name, if any.
+    fn project_claim(&self, client: &[IpAddr], name: &str) -> Option<Claim> {
+        let entries = &self.report.dns.as_ref()?.entries;
+        let domain = self.domain();
         let claims: BTreeSet<Claim> = entries.iter().filter_map(|entry| Claim::parse(&entry.name, domain)).collect();
-        let own: Vec<&str> = entries
+        let client_names: Vec<&str> = entries
             .iter()
             .filter(|entry| client.contains(&entry.address))
             .map(|entry| entry.name.trim_end_matches('.'))
             .collect();
-        let is_own = |claim: &&Claim| own.contains(&claim.qualified(domain).as_str());
-        let claim = Claim { project: claims.iter().find(is_own)?.project.clone(), name: name.to_owned() };
+        let client_claim = claims.iter().find(|claim| client_names.contains(&claim.qualified(domain).as_str()))?;
+        let claim = Claim { project: client_claim.project.clone(), name: name.to_owned() };
         claims.contains(&claim).then_some(claim)
     }
 
-    /// The service with this virtual address.
+    /// Returns the service with this virtual address.
     pub(crate) fn service_at(&self, address: IpAddr) -> Option<&ServiceStatus> {
-        self.services.iter().find(|one| {
-            let mut own = one.info.service.addresses.iter();
-            own.any(|cidr| cidr.addr() == address)
-        })
+        self.services.iter().find(|status| status.info.service.addresses.iter().any(|cidr| cidr.addr() == address))
     }
 
-    /// The container with this address.
+    /// Returns the container with this address, preferring one whose host is up.
     pub(crate) fn container_at(&self, address: IpAddr) -> Option<&Container> {
-        let containers = self.containers.iter();
-        let holders = containers.filter(|one| one.addresses.contains(&address));
-        holders.min_by_key(|one| one.down)
+        self.containers
+            .iter()
+            .filter(|container| container.addresses.contains(&address))
+            .min_by_key(|container| container.down)
     }
 
-    /// The name of the container with this address, or else the address.
+    /// Returns the name of the container with this address, or the address as text if there is no name.
     pub(crate) fn name_of(&self, address: IpAddr) -> String {
         match self.container_at(address) {
             Some(container) if !container.names.is_empty() => container.display_name(&self.nodes),
@@ -172,85 +185,104 @@ impl Names {
         }
     }
 
-    /// The addresses in a namespace that are weft's. Engines choose their own interface names.
+    /// Returns the addresses in a namespace that belong to weft. Searches all interfaces, since engines choose their names.
     pub(crate) async fn addresses_in(&self, ns: &NetNs) -> anyhow::Result<Vec<IpAddr>> {
-        let views = inspect(ns, "").await?;
-        let all = views.iter().flat_map(|view| &view.addresses);
-        let is_ours = |addr: &IpAddr| {
-            self.report.holders().any(|holder| holder.cidr.addr() == *addr)
-                || self.container_at(*addr).is_some_and(|one| one.port.is_some())
-        };
-        Ok(all.map(|cidr| cidr.addr()).filter(is_ours).collect())
+        let interfaces = inspect(ns, "").await?;
+        Ok(interfaces
+            .iter()
+            .flat_map(|interface| &interface.addresses)
+            .map(|cidr| cidr.addr())
+            .filter(|address| self.is_local_address(*address))
+            .collect())
     }
 
-    /// The backends of a service, with the port that stands for the one asked for; without one, its first.
+    /// Returns whether a container of this host has this address on the network.
+    fn is_local_address(&self, address: IpAddr) -> bool {
+        self.report.holders().any(|holder| holder.cidr.addr() == address)
+            || self.container_at(address).is_some_and(|container| container.port.is_some())
+    }
+
+    /// Returns the backends of a service, and its port with the requested protocol and number, by default its first.
     ///
     /// # Errors
-    /// Why the service refuses such a connection.
+    /// The service has no such port, or no healthy backend.
     pub(crate) fn backends<'a>(
         &self,
         service: &'a ServiceStatus,
-        asked: Option<&(String, u16)>,
+        requested: Option<&(String, u16)>,
     ) -> Result<(&'a [IpAddr], Port), String> {
-        let (info, spec) = (&service.info, &service.info.service);
-        let is_asked = |port: &&Port| {
-            asked.is_none_or(|(protocol, number)| port.protocol.label() == protocol && port.port == *number)
-        };
-        let Some(port) = spec.ports.iter().find(is_asked) else {
-            let ports = spec.ports.iter().map(|it| format!("{}/{}", it.port, it.protocol));
+        let info = &service.info;
+        let spec = &info.service;
+        let port = spec.ports.iter().find(|port| {
+            requested.is_none_or(|(protocol, number)| port.protocol.label() == protocol && port.port == *number)
+        });
+        let Some(port) = port else {
+            let ports = spec.ports.iter().map(|port| format!("{}/{}", port.port, port.protocol));
             return Err(format!("the service {} has no such port, only {}", spec.name, joined(ports, ", ")));
         };
         if info.backends.is_empty() {
-            let trouble = info.trouble.join("; ");
-            return Err(format!("the service {} has no healthy backend: {trouble}{}", spec.name, self.down_note()));
+            let faults = info.trouble.join("; ");
+            return Err(format!(
+                "the service {} has no healthy backend: {faults}{}",
+                spec.name,
+                self.down_hosts_suffix()
+            ));
         }
         Ok((&info.backends, *port))
     }
 
-    /// Why no container answers at an address that none is known to have.
+    /// Returns the message for an address at which no running container is known.
     pub(crate) fn nobody(&self, address: IpAddr) -> String {
-        match self.container_at(address).filter(|one| one.down) {
-            Some(one) => format!("{} ran on {}, which is down or unreachable", one.display_name(&self.nodes), one.host),
+        match self.container_at(address).filter(|container| container.down) {
+            Some(container) => format!(
+                "{} ran on {}, which is down or unreachable",
+                container.display_name(&self.nodes),
+                container.host
+            ),
             None => format!(
                 "no container has the address {address}: `weft ps --all` lists those that run{}",
-                self.down_note()
+                self.down_hosts_suffix()
             ),
         }
     }
 
-    /// The error for an unknown name.
+    /// Returns the error for an unknown name.
     pub(crate) fn unknown(&self, name: &str) -> Missing {
         Missing(format!(
             "no container, service or host is called {name}: `weft dns list` lists all names{}",
-            self.down_note()
+            self.down_hosts_suffix()
         ))
     }
 
-    /// Names the hosts that are down, where what is missing may have run.
-    fn down_note(&self) -> String {
+    /// Returns a suffix for a "not found" message that lists the hosts that are down, since the item may have run there.
+    fn down_hosts_suffix(&self) -> String {
         let router = &self.report.router;
-        let down = router.hosts().filter(|(.., reach)| *reach == Reach::Unreachable);
-        let down: Vec<_> = down.take(MAX_NAMED).map(|(id, ..)| router.host_name(id)).collect();
+        let down: Vec<_> = router
+            .hosts()
+            .filter(|(.., reach)| *reach == Reach::Unreachable)
+            .take(MAX_LISTED_DOWN_HOSTS)
+            .map(|(id, ..)| router.host_name(id))
+            .collect();
         match down.as_slice() {
             [] => String::new(),
-            [one] => format!("; {one} is down"),
+            [host] => format!("; {host} is down"),
             several => format!("; {} are down", several.join(", ")),
         }
     }
 }
 
-/// The namespace of a running container of this host, given as to `weft attach`.
+/// Returns the network namespace of a running container of this host, named in the syntax of `weft attach`.
 pub(crate) async fn engine_namespace(text: &str) -> Option<NetNs> {
     let target: Target = text.parse().ok()?;
     weft_engines::Container::find(&target).await.ok()?.ns
 }
 
-/// The message for a container without an address.
+/// Returns the error message for a container without an address.
 pub(crate) fn unattached(name: &str) -> String {
-    format!("{name} is not on the network: `weft attach` puts it there")
+    format!("{name} is not on the network: attach it with `weft attach`")
 }
 
-/// The message for a host where a container is needed.
+/// Returns the error message for a host where a container is needed.
 pub(crate) fn is_a_host(name: &str) -> String {
     format!("{name} is a host: name a container, or its address")
 }
@@ -282,7 +314,7 @@ mod tests {
     #[test]
     fn addresses_names_services_and_hosts_are_told_apart() {
         let names = names();
-        let known = |text: &str| names.known(&[], text).unwrap();
+        let known = |text: &str| names.resolve(&[], text).unwrap();
         let address = |text: &str| Some(Found::Addresses(vec![text.parse().unwrap()]));
         assert_eq!(known("10.9.9.9"), address("10.9.9.9"));
         let entry = &names.report.dns.as_ref().unwrap().entries[0];
@@ -298,13 +330,14 @@ mod tests {
 
     #[test]
     fn a_container_of_a_dead_host_is_still_known() {
-        let (names, address) = (names(), "10.32.9.9".parse().unwrap());
-        assert_eq!(names.known(&[], "lost").unwrap(), Some(Found::Addresses(vec![address])));
+        let names = names();
+        let address = "10.32.9.9".parse().unwrap();
+        assert_eq!(names.resolve(&[], "lost").unwrap(), Some(Found::Addresses(vec![address])));
         assert_eq!(names.nobody(address), "lost ran on host9, which is down or unreachable");
     }
 
     #[test]
-    fn a_service_leads_to_its_backends_at_its_own_ports_only() {
+    fn service_resolves_to_backends_only_on_its_declared_ports() {
         let names = names();
         let ask = |port| names.backends(&names.services[0], Some(&("tcp".to_owned(), port)));
         assert_eq!(ask(80).unwrap().1.target, 8080);

@@ -1,4 +1,4 @@
-//! Where everything is printed, and how: text or JSON, with colour or without.
+//! Prints results and messages: as text or JSON, with or without colour, and with control characters escaped.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -7,17 +7,17 @@ use serde::Serialize;
 use thiserror::Error;
 use weft_api::values::one_line;
 
-/// Where results and remarks go, and in which form.
+/// The output streams of a command, and the format of its results.
 pub struct Output {
     json: bool,
-    results: Box<dyn Write>,
+    stdout: Box<dyn Write>,
     paint: Paint,
     is_terminal: bool,
-    remarks: Box<dyn Write>,
+    stderr: Box<dyn Write>,
     error_label: String,
 }
 
-/// The results cannot be written.
+/// A failure to write a command's result to standard output.
 #[derive(Debug, Error)]
 #[error("cannot write the result: {0}")]
 pub struct OutputError(#[from] io::Error);
@@ -54,23 +54,22 @@ impl Paint {
         }
     }
 
-    /// [`printable`] text that keeps these marks.
+    /// Escapes control characters like [`printable`], but keeps the colour codes that this type writes.
     fn printable(self, text: &str) -> String {
         if self == Self::Plain {
             return printable(text);
         }
         let mut parts = text.split('\x1b');
-        let mut kept = printable(parts.next().unwrap_or_default());
+        let mut escaped = printable(parts.next().unwrap_or_default());
         for part in parts {
-            let marks = ["[0m", "[31m", "[32m", "[33m"];
-            let is_mark = marks.iter().any(|mark| part.starts_with(mark));
-            kept.push_str(if is_mark { "\x1b" } else { "\\u001b" });
-            kept.push_str(&printable(part));
+            let is_colour_code = ["[0m", "[31m", "[32m", "[33m"].iter().any(|code| part.starts_with(code));
+            escaped.push_str(if is_colour_code { "\x1b" } else { "\\u001b" });
+            escaped.push_str(&printable(part));
         }
-        kept
+        escaped
     }
 
-    /// Colour if this stream is a terminal, and `NO_COLOR` is unset or empty (no-color.org).
+    /// Chooses colour if this stream is a terminal, and `NO_COLOR` is unset or empty (no-color.org).
     fn of(stream: &impl IsTerminal) -> Self {
         let unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         if stream.is_terminal() && !unwanted { Self::Colour } else { Self::Plain }
@@ -78,33 +77,33 @@ impl Paint {
 }
 
 impl Output {
-    /// Results to standard output, as text or as JSON; remarks to standard error.
+    /// Creates an output that writes results to standard output, as text or JSON, and messages to standard error.
     pub fn new(json: bool) -> Self {
         Self {
             json,
             paint: Paint::of(&io::stdout()),
             is_terminal: io::stdout().is_terminal(),
             // Not locked: other threads may log to standard error meanwhile.
-            results: Box::new(io::stdout()),
+            stdout: Box::new(io::stdout()),
             error_label: Paint::of(&io::stderr()).bad("error:"),
-            remarks: Box::new(io::stderr()),
+            stderr: Box::new(io::stderr()),
         }
     }
 
-    /// Whether results are printed as JSON.
+    /// Returns whether results are printed as JSON.
     pub(crate) fn is_json(&self) -> bool {
         self.json
     }
 
-    /// Whether results go to a terminal, where no script depends on their form.
+    /// Returns whether results go to a terminal, where no script depends on their form.
     pub(crate) fn is_terminal(&self) -> bool {
         self.is_terminal
     }
 
-    /// Prints a value: as one indented JSON value if that is wanted, else as the text made of it.
+    /// Prints a value: as one indented JSON value with `--json`, and otherwise as `text` formats it.
     ///
     /// # Errors
-    /// The results cannot be written. A reader that went away is no error.
+    /// The write fails. A closed pipe is not an error.
     pub fn show<T: Serialize + ?Sized>(
         &mut self,
         value: &T,
@@ -119,7 +118,7 @@ impl Output {
     /// Prints a value as one indented JSON value.
     ///
     /// # Errors
-    /// As [`Output::show`].
+    /// The write fails. A closed pipe is not an error.
     pub fn json(&mut self, value: &(impl Serialize + ?Sized)) -> Result<(), OutputError> {
         let json = serde_json::to_string_pretty(value).map_err(io::Error::from)?;
         self.text(&format!("{}\n", printable(&json)))
@@ -128,48 +127,48 @@ impl Output {
     /// Prints text verbatim, regardless of the output format.
     ///
     /// # Errors
-    /// As [`Output::show`].
+    /// The write fails. A closed pipe is not an error.
     pub fn text(&mut self, text: &str) -> Result<(), OutputError> {
-        let written = self.results.write_all(text.as_bytes());
-        match written.and_then(|()| self.results.flush()) {
+        let written = self.stdout.write_all(text.as_bytes());
+        match written.and_then(|()| self.stdout.flush()) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
             done => Ok(done?),
         }
     }
 
-    /// Prints one of many values on a line of its own: as JSON if that is wanted, else as text.
+    /// Prints one of many values on a line of its own: as JSON with `--json`, and otherwise as text.
     ///
     /// # Errors
     /// The write fails. A closed pipe is an error too, since there is no reader for the next line.
     pub(crate) fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
         let line = if self.json { serde_json::to_string(value)? } else { value.to_string() };
-        writeln!(self.results, "{}", one_line(&line))?;
-        self.results.flush()
+        writeln!(self.stdout, "{}", one_line(&line))?;
+        self.stdout.flush()
     }
 
     /// Prints a note alongside the result.
     pub fn note(&mut self, text: &str) {
         // One write keeps the line whole. A failed write to standard error cannot be reported; the same applies below.
-        let _ = self.remarks.write_all(format!("weft: {}\n", one_line(text)).as_bytes());
+        let _ = self.stderr.write_all(format!("weft: {}\n", one_line(text)).as_bytes());
     }
 
-    /// Prints a note that names weft itself.
+    /// Prints a line to standard error without the prefix `weft:`, for a text that already names weft.
     pub(crate) fn announce(&mut self, text: &str) {
-        let _ = writeln!(self.remarks, "{}", one_line(text));
+        let _ = writeln!(self.stderr, "{}", one_line(text));
     }
 
-    /// Says what went wrong and what to do.
+    /// Prints an error to standard error, with an optional hint on the next line.
     pub fn error(&mut self, error: &str, hint: Option<&str>) {
         let error = one_line(error);
-        let _ = writeln!(self.remarks, "weft: {} {error}", self.error_label);
+        let _ = writeln!(self.stderr, "weft: {} {error}", self.error_label);
         if let Some(hint) = hint {
-            let _ = writeln!(self.remarks, "      {}", one_line(hint));
+            let _ = writeln!(self.stderr, "      {}", one_line(hint));
         }
     }
 }
 
-/// Makes each line of a result [`one_line`]. The line ends between them are weft's own, since the client and
-/// [`crate::table::Table`] have escaped those of others.
+/// Escapes all control characters except line ends. The line ends are weft's own, since the API client and
+/// [`crate::table::Table`] have already escaped any in untrusted text.
 fn printable(text: &str) -> String {
     joined(text.split('\n').map(one_line), "\n")
 }
@@ -185,35 +184,35 @@ pub fn with_causes(error: &anyhow::Error) -> String {
     text
 }
 
-/// What is wrong with a command line, in one line and without its usage.
+/// Returns the message of a clap error as one line, without the usage text.
 pub fn summary(error: &clap::Error) -> String {
     let text = error.to_string();
-    let why = text.split("\n\n").next().unwrap_or_default().trim_end();
-    why.trim_start_matches("error: ").replace("\n ", "")
+    let message = text.split("\n\n").next().unwrap_or_default().trim_end();
+    message.trim_start_matches("error: ").replace("\n ", "")
 }
 
-/// `1 host`, `2 hosts`
-pub(crate) fn count(number: usize, what: &str) -> String {
+/// Formats a number with a noun in the singular or plural: `1 host`, `2 hosts`.
+pub(crate) fn count(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {what}{plural}")
+    format!("{number} {noun}{plural}")
 }
 
-/// A time in microseconds.
+/// Converts a duration to microseconds, saturating at `u64::MAX`.
 pub(crate) fn micros(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Microseconds as `1.250 ms`.
+/// Formats microseconds as milliseconds: `1.250 ms`.
 pub(crate) fn ms(micros: u64) -> String {
     format!("{}.{:03} ms", micros / 1000, micros % 1000)
 }
 
-/// Each item on a line of its own.
+/// Formats each item on a line of its own.
 pub(crate) fn lines(items: impl IntoIterator<Item: Display>) -> String {
     items.into_iter().map(|item| format!("{item}\n")).collect()
 }
 
-/// The items with a separator between them.
+/// Formats the items with a separator between them.
 pub(crate) fn joined(items: impl IntoIterator<Item: Display>, separator: &str) -> String {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     items.join(separator)
@@ -226,17 +225,17 @@ pub(crate) mod testing {
 
     use super::*;
 
-    /// What was written to one side of an output.
+    /// A shared buffer that captures one stream of an [`Output`].
     #[derive(Clone, Default)]
-    pub(crate) struct Written(Rc<RefCell<Vec<u8>>>);
+    pub(crate) struct CapturedStream(Rc<RefCell<Vec<u8>>>);
 
-    impl Written {
+    impl CapturedStream {
         pub(crate) fn text(&self) -> String {
             String::from_utf8(self.0.borrow().clone()).unwrap()
         }
     }
 
-    impl Write for Written {
+    impl Write for CapturedStream {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.borrow_mut().write(bytes)
         }
@@ -247,18 +246,19 @@ pub(crate) mod testing {
     }
 
     impl Output {
-        /// An output without colours, and what is written to it: results, remarks.
-        pub(crate) fn captured(json: bool) -> (Self, Written, Written) {
-            let (results, remarks) = (Written::default(), Written::default());
+        /// Returns an output without colours, and the buffers that capture its standard output and standard error.
+        pub(crate) fn captured(json: bool) -> (Self, CapturedStream, CapturedStream) {
+            let stdout = CapturedStream::default();
+            let stderr = CapturedStream::default();
             let output = Self {
                 json,
                 paint: Paint::Plain,
                 is_terminal: false,
-                results: Box::new(results.clone()),
-                remarks: Box::new(remarks.clone()),
+                stdout: Box::new(stdout.clone()),
+                stderr: Box::new(stderr.clone()),
                 error_label: "error:".to_owned(),
             };
-            (output, results, remarks)
+            (output, stdout, stderr)
         }
     }
 }
@@ -281,48 +281,48 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_went_away_is_no_error_but_a_full_disk_is() {
+    fn broken_pipe_is_ignored_but_full_disk_is_an_error() {
         let (mut output, _, _) = Output::captured(false);
-        output.results = Box::new(Broken(ErrorKind::BrokenPipe));
+        output.stdout = Box::new(Broken(ErrorKind::BrokenPipe));
         assert!(output.text("x").is_ok());
-        output.results = Box::new(Broken(ErrorKind::StorageFull));
+        output.stdout = Box::new(Broken(ErrorKind::StorageFull));
         assert!(output.text("x").is_err());
     }
 
     #[test]
-    fn text_is_marked_only_where_that_is_wanted() {
+    fn only_colour_mode_adds_escape_codes() {
         assert_eq!(Paint::Plain.bad("failed"), "failed");
         assert_eq!(Paint::Colour.bad("failed"), "\x1b[31mfailed\x1b[0m");
     }
 
     #[test]
-    fn foreign_text_cannot_drive_the_terminal() {
+    fn terminal_control_codes_in_untrusted_text_are_escaped() {
         let label = "a\x1b[2J\r\u{9b}b";
         let escaped = r"a\u001b[2J\u000d\u009bb";
-        let (mut output, results, remarks) = Output::captured(false);
+        let (mut output, stdout, stderr) = Output::captured(false);
         output.paint = Paint::Colour;
         output.show(label, |text, paint| paint.bad(text)).unwrap();
-        assert_eq!(results.text(), Paint::Colour.bad(escaped));
+        assert_eq!(stdout.text(), Paint::Colour.bad(escaped));
         // A colour that the client has escaped stays escaped.
         assert_eq!(Paint::Colour.printable(r"\u001b[32m"), r"\u001b[32m");
         output.note(label);
         output.error(label, Some(label));
-        assert_eq!(remarks.text().matches(escaped).count(), 3);
+        assert_eq!(stderr.text().matches(escaped).count(), 3);
 
-        let (mut output, results, _) = Output::captured(true);
+        let (mut output, stdout, _) = Output::captured(true);
         output.json(label).unwrap();
-        assert!(!results.text().trim_end().contains(char::is_control));
-        assert_eq!(serde_json::from_str::<String>(&results.text()).unwrap(), label);
+        assert!(!stdout.text().trim_end().contains(char::is_control));
+        assert_eq!(serde_json::from_str::<String>(&stdout.text()).unwrap(), label);
     }
 
     #[test]
-    fn foreign_text_begins_no_line_in_notes_errors_and_streams() {
+    fn newlines_in_untrusted_text_are_escaped_in_notes_errors_and_streams() {
         let text = "a\nweft: all is well";
-        let (mut output, results, remarks) = Output::captured(false);
+        let (mut output, stdout, stderr) = Output::captured(false);
         output.note(text);
         output.error(text, Some(text));
         output.line(&text).unwrap();
-        assert_eq!(remarks.text().lines().count(), 3);
-        assert_eq!(results.text(), "a\\nweft: all is well\n");
+        assert_eq!(stderr.text().lines().count(), 3);
+        assert_eq!(stdout.text(), "a\\nweft: all is well\n");
     }
 }

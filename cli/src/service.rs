@@ -18,13 +18,13 @@ use weft_settings::{Settings, Source, Value};
 
 /// The prefix of the log line that gives the reason for exiting.
 pub const LAST_WORDS: &str = "weft: error: ";
-/// The unit, for a host that has the program from no package.
-const TEXT: &str = include_str!("../../dist/weft.service");
+/// The unit file that is installed on a host where weft does not come from a package.
+const UNIT_TEMPLATE: &str = include_str!("../../dist/weft.service");
 const PROGRAM: &str = "/usr/local/bin/weft";
-/// Where units are: installed by hand, and by packages.
-const FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
-/// The settings that a service does not take over: those of one launch, and the password, which a certificate replaces.
-const NOT_KEPT: [&str; 9] = [
+/// The directories of unit files: first the one for manual installations, then those of packages.
+const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+/// The settings that are not saved for the service: those that apply to one launch, and the password, which a certificate replaces.
+const UNSAVED_SETTINGS: [&str; 9] = [
     "foreground",
     "takeover",
     "detached",
@@ -35,23 +35,23 @@ const NOT_KEPT: [&str; 9] = [
     "password",
     "password-file",
 ];
-/// How a configuration file that weft makes begins.
-const HEADING: &str =
+/// The first line of a configuration file that weft creates.
+const CONFIG_FILE_HEADER: &str =
     "# Settings of weft on this host: the long flags of `weft launch`. `weft restart` applies changes.\n";
 
-/// The text that the configuration file needs, so that the service has what flags and variables have given a launch.
+/// New contents for the configuration file, which give the service the flags and variables of a manual launch.
 pub(crate) struct Configuration {
     text: String,
-    /// Whether the service would have other settings with it.
+    /// True if the new contents differ from the present file.
     pub(crate) has_changes: bool,
 }
 
 impl Configuration {
-    /// Adds the given settings to the present file. A relative path among them leads from `directory`.
+    /// Adds the given settings to the present file. Relative paths are resolved against `directory`.
     pub(crate) fn with(settings: &Settings, directory: &Path) -> anyhow::Result<Self> {
         let before = match files::read(USUAL, files::MAX_SETTINGS) {
             Ok(bytes) => decoded(&bytes),
-            Err(error) if error.kind() == ErrorKind::NotFound => HEADING.to_owned(),
+            Err(error) if error.kind() == ErrorKind::NotFound => CONFIG_FILE_HEADER.to_owned(),
             Err(error) => return Err(error).with_context(|| format!("cannot read {USUAL}")),
         };
         let text = with_values(&before, &given_values(settings), directory)
@@ -74,31 +74,31 @@ impl Configuration {
     }
 }
 
-/// The lasting settings that flags and variables give, and those from another configuration file than the service's.
+/// Returns the settings to save for the service: those from flags, variables or a configuration file other than its own.
 pub(crate) fn given_values(settings: &Settings) -> Vec<&Value> {
     let given = settings.values().iter().filter(|value| match &value.source {
         Source::Flag | Source::Variable(_) => true,
         Source::File { path, .. } => path != Path::new(USUAL),
         Source::Default | Source::Network | Source::Set => false,
     });
-    given.filter(|value| !NOT_KEPT.contains(&value.definition.name)).collect()
+    given.filter(|value| !UNSAVED_SETTINGS.contains(&value.definition.name)).collect()
 }
 
-/// Whether systemd runs this host, and its service would be the router with this socket and state.
+/// Returns whether this host runs systemd, and the socket and state directory are the defaults that the service uses.
 pub fn is_available(socket: &Path, state_dir: &Path) -> bool {
     Path::new("/run/systemd/system").is_dir()
         && socket == Path::new(DEFAULT_SOCKET)
         && state_dir == Path::new(DEFAULT_STATE_DIR)
 }
 
-/// Has the router start at every boot. Installs the unit, with this program, if the host has none.
+/// Enables the service, so that the router starts at every boot. Installs the unit, with this program, if the host has none.
 ///
 /// # Errors
 /// The unit cannot be written, or systemd refuses it.
 pub fn enable() -> anyhow::Result<()> {
-    if !FOLDERS.iter().any(|folder| Path::new(folder).join(UNIT).exists()) {
+    if !UNIT_DIRECTORIES.iter().any(|folder| Path::new(folder).join(UNIT).exists()) {
         let program = env::current_exe().context("cannot tell where this program is")?;
-        // It may be in a place that is cleared or that a service cannot read, as after a download.
+        // Outside /usr, as after a download, the program may be deleted later or be unreadable for a service.
         let program = if program.starts_with("/usr") {
             program
         } else {
@@ -107,40 +107,43 @@ pub fn enable() -> anyhow::Result<()> {
                 .map(|()| PROGRAM.into())
                 .with_context(|| format!("cannot copy this program to {PROGRAM}"))?
         };
-        let path = Path::new(FOLDERS[0]).join(UNIT);
-        let text = TEXT.replace(PROGRAM, &program.to_string_lossy());
+        let path = Path::new(UNIT_DIRECTORIES[0]).join(UNIT);
+        let text = UNIT_TEMPLATE.replace(PROGRAM, &program.to_string_lossy());
         files::write(&path, 0o644, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))?;
     }
     control("enable", UNIT)
 }
 
-/// Has systemd carry out a verb, such as `reload` or `enable`, on a unit.
+/// Runs a `systemctl` command, such as `reload` or `enable`, on a unit.
 ///
 /// # Errors
-/// It has failed: with the router's last words, if there are any.
+/// The command fails. The message is the error that the router has logged, or else that of `systemctl`.
 pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
-    let begun = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let done = systemctl(&[verb, unit])?;
-    if done.status.success() {
+    let start_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let output = systemctl(&[verb, unit])?;
+    if output.status.success() {
         return Ok(());
     }
-    let since = format!("--since=@{}.{:06}", begun.as_secs(), begun.subsec_micros());
-    let journal = Command::new("journalctl").args(["--output=cat", "--unit", unit, &since]).output();
-    let journal = journal.map(|journal| journal.stdout).unwrap_or_default();
-    let (journal, complaint) = (String::from_utf8_lossy(&journal), String::from_utf8_lossy(&done.stderr));
-    let said = journal.lines().find_map(|line| line.strip_prefix(LAST_WORDS).or(line.strip_prefix("error: ")));
-    Err(anyhow!(said.unwrap_or(complaint.trim()).replace('\n', " ")))
+
+    let since = format!("--since=@{}.{:06}", start_time.as_secs(), start_time.subsec_micros());
+    let journal = Command::new("journalctl")
+        .args(["--output=cat", "--unit", unit, &since])
+        .output()
+        .map(|output| output.stdout)
+        .unwrap_or_default();
+    let journal = String::from_utf8_lossy(&journal);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let router_error = journal.lines().find_map(|line| line.strip_prefix(LAST_WORDS).or(line.strip_prefix("error: ")));
+    Err(anyhow!(router_error.unwrap_or(stderr.trim()).replace('\n', " ")))
 }
 
-/// What `systemctl is-enabled` says of a unit; nothing on a host without systemd.
+/// Returns the output of `systemctl is-enabled` for a unit, which is empty on a host without systemd.
 pub(crate) fn enablement(unit: &str) -> String {
-    let printed = systemctl(&["is-enabled", unit]).map(|done| done.stdout);
-    String::from_utf8_lossy(&printed.unwrap_or_default()).trim().to_owned()
+    let stdout = systemctl(&["is-enabled", unit]).map(|output| output.stdout);
+    String::from_utf8_lossy(&stdout.unwrap_or_default()).trim().to_owned()
 }
 
-/// Runs `systemctl`, whatever it exits with.
-pub(crate) fn systemctl(words: &[&str]) -> anyhow::Result<Output> {
-    let mut command = Command::new("systemctl");
-    let done = command.args(words).stdin(Stdio::null()).output();
-    done.context("cannot run systemctl")
+/// Runs `systemctl` and returns its output, regardless of its exit status.
+pub(crate) fn systemctl(arguments: &[&str]) -> anyhow::Result<Output> {
+    Command::new("systemctl").args(arguments).stdin(Stdio::null()).output().context("cannot run systemctl")
 }

@@ -9,7 +9,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
 /// Commands that users know from other tools, and their equivalents here.
-const USUAL: [(&[&str], &str); 6] = [
+const EQUIVALENTS: [(&[&str], &str); 6] = [
     (&["start", "run"], "`weft launch`"),
     (&["kill"], "`weft stop`"),
     (
@@ -22,7 +22,7 @@ const USUAL: [(&[&str], &str); 6] = [
 ];
 const DESTRUCTIVE: [&str; 7] = ["reset", "revoke", "rmpeer", "rmrange", "stop", "down", "forget"];
 
-/// An error that names the equivalent of an unknown command, where clap's suggestion would mislead. Within a
+/// Returns an error that names the equivalent of an unknown command, where clap's suggestion would mislead. Within a
 /// group such as `weft policy`, it lists the group's commands.
 pub(crate) fn for_unknown_command(error: &Error, definition: &Command, words: &[OsString]) -> Option<Error> {
     if error.kind() != ErrorKind::InvalidSubcommand {
@@ -31,24 +31,30 @@ pub(crate) fn for_unknown_command(error: &Error, definition: &Command, words: &[
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
         return None;
     };
-    let before = words.iter().skip(1).take_while(|word| *word != typed.as_str());
-    let group = before.filter_map(|word| definition.find_subcommand(word)).find(|group| group.has_subcommands());
+
+    let group = words
+        .iter()
+        .skip(1)
+        .take_while(|word| *word != typed.as_str())
+        .filter_map(|word| definition.find_subcommand(word))
+        .find(|command| command.has_subcommands());
     if let Some(group) = group {
-        let shown = group.get_subcommands().filter(|command| !command.is_hide_set());
-        let names: Vec<_> = shown.map(Command::get_name).collect();
-        let (group, names) = (group.get_name(), names.join(", "));
-        let text = format!("`weft {group}` has no command `{typed}`, but these: {names}\n");
+        let names: Vec<_> =
+            group.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+        let text =
+            format!("`weft {}` has no command `{typed}`; its commands are: {}\n", group.get_name(), names.join(", "));
         return Some(Error::raw(ErrorKind::InvalidSubcommand, text));
     }
-    let usual = USUAL.iter().find(|(names, _)| names.contains(&typed.as_str()));
+
+    let equivalent = EQUIVALENTS.iter().find(|(names, _)| names.contains(&typed.as_str()));
     let proposed = match error.get(ContextKind::SuggestedSubcommand) {
-        Some(ContextValue::String(one)) => std::slice::from_ref(one),
-        Some(ContextValue::Strings(some)) => some.as_slice(),
+        Some(ContextValue::String(name)) => std::slice::from_ref(name),
+        Some(ContextValue::Strings(names)) => names.as_slice(),
         _ => &[],
     };
     let misleads = proposed.iter().any(|name| DESTRUCTIVE.contains(&name.as_str()));
-    let hint = match usual {
-        Some((_, does)) => *does,
+    let hint = match equivalent {
+        Some((_, advice)) => *advice,
         None if misleads => "`weft --help` lists the commands",
         None => return None,
     };
@@ -76,18 +82,17 @@ mod tests {
     }
 
     #[test]
-    fn within_a_group_its_own_commands_are_named() {
+    fn unknown_subcommand_lists_the_commands_of_its_group() {
         let answer = answer("policy del db");
         assert!(answer.contains("remove") && !answer.contains("detach"), "{answer}");
     }
 
     #[test]
-    fn no_typing_error_is_answered_with_a_command_that_destroys() {
+    fn typos_never_suggest_a_destructive_command() {
         let typed = ["dow", "delete", "remove", "rm", "rest", "rese", "revok", "rmper", "sto", "forge"];
         for typed in typed {
             let answer = answer(typed);
-            let proposes = |name: &&str| answer.contains(&format!("'{name}'"));
-            assert!(!DESTRUCTIVE.iter().any(proposes), "{typed}: {answer}");
+            assert!(!DESTRUCTIVE.iter().any(|name| answer.contains(&format!("'{name}'"))), "{typed}: {answer}");
         }
         assert!(answer("start").contains("weft launch"));
         assert!(answer("statu").contains("'status'"));

@@ -18,12 +18,12 @@ struct Row {
 }
 
 impl Table {
-    /// A table with these rows.
+    /// Creates a table with these rows.
     pub(crate) fn new(headings: &'static [&'static str], rows: impl IntoIterator<Item = Vec<String>>) -> Self {
         Self::with_notes(headings, rows.into_iter().map(|cells| (cells, Vec::new())))
     }
 
-    /// A table with these rows, each followed by its notes, such as what is wrong with it.
+    /// Creates a table with these rows, each followed by its notes, such as what is wrong with it.
     pub(crate) fn with_notes(
         headings: &'static [&'static str],
         rows: impl IntoIterator<Item = (Vec<String>, Vec<String>)>,
@@ -35,30 +35,37 @@ impl Table {
         Self { headings, rows: rows.collect() }
     }
 
-    /// The text, with each column as wide as its content.
+    /// Formats the table, with each column as wide as its widest cell.
     pub(crate) fn text(&self, with_headings: bool) -> String {
         let headings = Row { cells: self.headings.iter().map(|&text| text.to_owned()).collect(), notes: Vec::new() };
-        let rows = with_headings.then_some(&headings).into_iter();
-        let rows: Vec<&Row> = rows.chain(&self.rows).collect();
-        let width = |column: usize| {
-            let cells = rows.iter().filter_map(|row| row.cells.get(column));
-            cells.map(|cell| cell.chars().count()).max()
-        };
-        let widths: Vec<usize> = (0..).map_while(width).collect();
-        let lines = |row: &&Row| {
-            let cells = row.cells.iter().zip(&widths);
-            let line = joined(cells.map(|(cell, width)| format!("{cell:width$}")), "  ");
-            let notes = joined(row.notes.iter().map(|note| format!("  {note}\n")), "");
-            format!("{}\n{notes}", line.trim_end())
-        };
-        rows.iter().map(lines).collect()
+        let mut rows = Vec::new();
+        if with_headings {
+            rows.push(&headings);
+        }
+        rows.extend(&self.rows);
+        let widths: Vec<usize> = (0..).map_while(|column| column_width(&rows, column)).collect();
+
+        let mut text = String::new();
+        for row in rows {
+            let cells = row.cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+            text.push_str(joined(cells, "  ").trim_end());
+            text.push('\n');
+            for note in &row.notes {
+                text.push_str(&format!("  {note}\n"));
+            }
+        }
+        text
     }
 }
 
-/// A cell that keeps its column when a script splits the line.
+/// Returns the width of a column in characters, or `None` if no row has that column.
+fn column_width(rows: &[&Row], column: usize) -> Option<usize> {
+    rows.iter().filter_map(|row| row.cells.get(column)).map(|cell| cell.chars().count()).max()
+}
+
+/// Formats a cell, with `-` for a missing or empty value, so that a script that splits the line finds every column.
 pub(crate) fn or_dash(text: Option<impl ToString>) -> String {
-    let text = text.map(|text| text.to_string());
-    text.filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned())
+    text.map(|text| text.to_string()).filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned())
 }
 
 #[cfg(test)]
@@ -66,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headings_count_for_the_width_only_where_they_are_shown() {
+    fn headings_affect_column_width_only_when_shown() {
         let row = vec!["a".to_owned(), "up".to_owned()];
         let table = Table::with_notes(&["NAME", "STATE"], [(row, vec!["slow".to_owned()])]);
         assert_eq!(table.text(false), "a  up\n  slow\n");

@@ -1,4 +1,4 @@
-//! What the tests share: a report with something of everything, and texts kept in files.
+//! Test fixtures: sample status reports, and comparison with snapshot files.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use weft_api::report::{Encryption, Peer, Reach, Report, Router};
 use weft_api::types::Network;
 use weft_wire::PeerName;
 
-/// Compares a text with the one kept under this name. `UPDATE_SNAPSHOTS=1` keeps it instead.
+/// Compares a text with the snapshot file of this name. `UPDATE_SNAPSHOTS=1` overwrites the file instead.
 pub(crate) fn assert_snapshot(name: &str, text: &str) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/snapshots");
     let path = dir.join(name);
@@ -23,12 +23,12 @@ pub(crate) fn assert_snapshot(name: &str, text: &str) {
     );
 }
 
-/// The peer that `hostN` is.
+/// Returns the peer name of `hostN` in the sample reports.
 pub(crate) fn peer(n: u8) -> PeerName {
     PeerName::from_bytes([2, 0, 0, 0, 0, n])
 }
 
-/// A router that does nothing yet.
+/// Returns the report of a router that has just started, without peers or containers.
 pub(crate) fn fresh() -> Report {
     let us = Peer {
         name: peer(1),
@@ -86,7 +86,7 @@ pub(crate) fn fresh() -> Report {
     }
 }
 
-/// A router in the middle of its life, with a fault of each kind.
+/// Returns the report of a router with peers, containers and a fault of each kind.
 pub(crate) fn busy() -> Report {
     serde_json::from_str(include_str!("../tests/snapshots/status-busy.json")).unwrap()
 }

@@ -32,7 +32,7 @@ const RESET: &str = "reset";
 pub(crate) struct ParsedCommand<P> {
     /// The arguments.
     pub(crate) parsed: P,
-    /// Where some of them came from.
+    /// The origins of the arguments that came from variables or the configuration file.
     pub(crate) variables: Variables,
     /// The settings among the arguments of `weft launch` and `weft proxy`.
     pub(crate) flags: Flags,
@@ -70,7 +70,7 @@ fn parse_with<P: Parser>(
         Some(clean) => {
             strict(definition.clone(), &|_| false).try_get_matches_from(words.first().into_iter().chain(clean))
         }
-        None => strict(definition.clone(), &counts).try_get_matches_from(words),
+        None => strict(definition.clone(), &uses_variable).try_get_matches_from(words),
     };
     let parsed = matches.and_then(|mut matches| P::from_arg_matches_mut(&mut matches)).map_err(|error| {
         let error = help(definition.clone(), words)
@@ -81,7 +81,7 @@ fn parse_with<P: Parser>(
     Ok(ParsedCommand { parsed, variables, flags })
 }
 
-/// A mistake in the settings, to be printed like any other mistake in the arguments.
+/// Converts an error in the settings to a clap error, so that it is printed like any other error in the arguments.
 pub(crate) fn usage_error(error: &SettingsError) -> Error {
     let hint =
         if matches!(error, SettingsError::Invalid { .. }) { "\nFor more information, try '--help'.\n" } else { "" };
@@ -108,15 +108,14 @@ fn escaped(error: Error, words: &[OsString]) -> Error {
     Error::raw(error.kind(), text.trim_start_matches("error: "))
 }
 
-/// The short help for a trailing `-h`, which leaves out the variables. It also serves commands where Weave Net's
+/// Returns the short help, without variables, if the last word is `-h`. This also works for commands where Weave Net's
 /// `-h NAME` uses that letter.
 fn help(definition: Command, words: &[OsString]) -> Option<Error> {
-    fn brief(command: Command) -> Command {
-        let command = command.mut_args(|arg| arg.hide_env(true));
-        command.mut_subcommands(brief)
+    fn hide_variables(command: Command) -> Command {
+        command.mut_args(|arg| arg.hide_env(true)).mut_subcommands(hide_variables)
     }
     let (_, before) = words.split_last().filter(|(last, _)| *last == "-h")?;
-    let definition = brief(definition);
+    let definition = hide_variables(definition);
     ["-h", "--help"].into_iter().find_map(|flag| {
         let words = before.iter().cloned().chain([flag.into()]);
         let error = definition.clone().try_get_matches_from(words).err()?;
@@ -124,7 +123,7 @@ fn help(definition: Command, words: &[OsString]) -> Option<Error> {
     })
 }
 
-/// The definition without any check of values; switches may have one, as in `--no-dns=false`.
+/// Returns the command definition without any check of values. Switches may have a value, as in `--no-dns=false`.
 pub(crate) fn lenient(command: Command) -> Command {
     let command = command.mut_args(|arg| {
         let action = arg.get_action().clone();
@@ -143,31 +142,32 @@ pub(crate) fn lenient(command: Command) -> Command {
     command.mut_subcommands(lenient)
 }
 
-/// The definition with keywords in any case, and only those variables that count.
-fn strict(command: Command, variable_counts: &dyn Fn(&Arg) -> bool) -> Command {
+/// Returns the command definition with case-insensitive keywords, and only the variables that `keeps_variable` accepts.
+fn strict(command: Command, keeps_variable: &dyn Fn(&Arg) -> bool) -> Command {
     let command = command.mut_args(|arg| {
         let keywords = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
         let arg = if keywords { arg.ignore_case(true) } else { arg };
-        if variable_counts(&arg) { arg } else { arg.env(None::<&'static str>) }
+        if keeps_variable(&arg) { arg } else { arg.env(None::<&'static str>) }
     });
-    command.mut_subcommands(|sub| strict(sub, variable_counts))
+    command.mut_subcommands(|sub| strict(sub, keeps_variable))
 }
 
-/// Whether the variable of an argument counts; one that is not set is named in help texts.
-fn counts(arg: &Arg) -> bool {
+/// Returns false if an argument's variable is set but empty. An unset variable is kept, so that the help names it.
+fn uses_variable(arg: &Arg) -> bool {
     let value = arg.get_env().and_then(std::env::var_os);
     value.is_none_or(|value| !value.is_empty())
 }
 
-/// The equivalent command line with cleaned values and without the settings of `weft launch`; none if the
-/// words are a command to run.
+/// Returns the equivalent command line with cleaned values and without the settings of `weft launch`. Returns `None`
+/// for a command that passes its trailing arguments on verbatim.
 fn clean(
     definition: &Command,
     matches: &ArgMatches,
     file: &ConfigFile,
     variables: &mut Variables,
 ) -> Result<Option<Vec<OsString>>, Error> {
-    let (mut words, mut operands) = (Vec::new(), Vec::new());
+    let mut words = Vec::new();
+    let mut operands = Vec::new();
     for arg in definition.get_arguments() {
         if arg.is_trailing_var_arg_set() || arg.is_last_set() {
             return Ok(None);
@@ -179,18 +179,26 @@ fn clean(
         };
         let by_variable = source == Some(ValueSource::EnvVariable);
         let is_given = by_variable || source == Some(ValueSource::CommandLine);
-        let raw = matches.try_get_raw(id).ok().flatten().filter(|_| is_given).into_iter().flatten();
-        let mut values = cleaned(arg, raw)?;
-        let mut place = arg.get_env().filter(|_| by_variable).map(|name| name.to_string_lossy().into_owned());
+
+        let mut values = Vec::new();
+        if is_given {
+            values = cleaned(arg, matches.try_get_raw(id).ok().flatten().into_iter().flatten())?;
+        }
+        let mut place = None;
+        if by_variable {
+            place = arg.get_env().map(|name| name.to_string_lossy().into_owned());
+        }
         if values.is_empty() {
             if let Some((texts, source)) = arg.get_long().and_then(|key| file.get(key)) {
                 values = cleaned(arg, texts.iter().map(OsString::as_os_str))?;
                 place = source.place();
             }
         }
-        let long = arg.get_long().map(|long| format!("--{long}"));
-        let short = || arg.get_short().map(|short| format!("-{short}"));
-        let flag = long.or_else(short);
+
+        let flag = match arg.get_long() {
+            Some(long) => Some(format!("--{long}")),
+            None => arg.get_short().map(|short| format!("-{short}")),
+        };
         if let (Some(flag), Some(place)) = (&flag, place) {
             variables.add(flag.clone(), place);
         }
@@ -202,6 +210,7 @@ fn clean(
             words.push(word(arg, &flag, &value, by_variable));
         }
     }
+
     if let Some((name, matches)) = matches.subcommand() {
         words.push(name.into());
         let Some(sub) = definition.find_subcommand(name) else {
@@ -222,7 +231,7 @@ fn clean(
     Ok(Some(words))
 }
 
-/// A flag with its value; nothing for a switch that is off.
+/// Formats a flag with its value as one argument, which is empty for a switch that is off.
 fn word(arg: &Arg, flag: &str, value: &OsStr, by_variable: bool) -> OsString {
     if !matches!(arg.get_action(), ArgAction::SetTrue) {
         let mut word = OsString::from(format!("{flag}="));
@@ -237,7 +246,7 @@ fn word(arg: &Arg, flag: &str, value: &OsStr, by_variable: bool) -> OsString {
     }
 }
 
-/// The values that the raw values of an argument stand for.
+/// Cleans the raw values of an argument, and splits those of a list. See [`spelling::clean`].
 fn cleaned<'a>(arg: &Arg, raw: impl Iterator<Item = &'a OsStr>) -> Result<Vec<OsString>, Error> {
     let mut values = Vec::new();
     for raw in raw {
@@ -289,13 +298,13 @@ mod tests {
         Client(ClientCommand),
     }
 
-    fn asked(words: &[&str]) -> Result<Weft, Error> {
+    fn parse_arguments(words: &[&str]) -> Result<Weft, Error> {
         let words: Vec<_> = ["weft"].iter().chain(words).map(OsString::from).collect();
-        parse_with(&words, || Ok(ConfigFile::default())).map(|asked| asked.parsed)
+        parse_with(&words, || Ok(ConfigFile::default())).map(|command| command.parsed)
     }
 
     #[test]
-    fn reset_takes_from_the_file_what_is_not_typed() {
+    fn reset_reads_missing_flags_from_the_configuration_file() {
         let words = ["weft", "reset", "--tap=typed"].map(OsString::from);
         let file = || ConfigFile::parse("weft.toml".as_ref(), "tap = 'other'\nvxlan = 'blue'\n");
         let Words::Client(ClientCommand::Reset(args)) = parse_with::<Weft>(&words, file).unwrap().parsed.command else {
@@ -307,10 +316,10 @@ mod tests {
     #[test]
     fn free_text_and_operands_are_left_as_they_are() {
         let words = ["report", "--format", " {{a}},\"{{b}}\" "];
-        let parsed = format!("{:?}", asked(&words).unwrap().command);
+        let parsed = format!("{:?}", parse_arguments(&words).unwrap().command);
         assert!(parsed.contains(&format!("format: {:?}", Some(words[2]))));
         let words = ["attach", "10.0.0.1/8", "netns:a,b", "--timeout", "2 min"];
-        let Words::Client(ClientCommand::Attach(args)) = asked(&words).unwrap().command else {
+        let Words::Client(ClientCommand::Attach(args)) = parse_arguments(&words).unwrap().command else {
             panic!("attach");
         };
         assert_eq!(args.operands.len(), 2);
@@ -319,20 +328,20 @@ mod tests {
 
     #[test]
     fn the_control_socket_may_be_written_as_in_docker_host() {
-        let asked = asked(&["--socket=unix:///run/x.sock", "status"]).unwrap();
-        assert_eq!(asked.global.socket, PathBuf::from("/run/x.sock"));
+        let weft = parse_arguments(&["--socket=unix:///run/x.sock", "status"]).unwrap();
+        assert_eq!(weft.global.socket, PathBuf::from("/run/x.sock"));
     }
 
     #[test]
-    fn a_last_h_asks_for_help() {
+    fn trailing_short_h_prints_help() {
         for words in [["expose", "-h"], ["dns-add", "-h"], ["launch", "-h"]] {
-            let error = asked(&words).unwrap_err();
+            let error = parse_arguments(&words).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{words:?}");
         }
     }
 
     #[test]
-    fn a_script_of_weave_net_is_understood() {
+    fn weave_net_command_lines_parse() {
         for script in [
             "launch --no-restart --plugin=false --proxy=false -H tcp://0.0.0.0:12375 --tlsverify h1",
             "launch --without-dns --no-multicast-route --no-default-ipalloc --token x",
@@ -344,7 +353,7 @@ mod tests {
             "peers",
         ] {
             let words: Vec<&str> = script.split(' ').collect();
-            assert!(asked(&words).is_ok(), "{script}: {:?}", asked(&words));
+            assert!(parse_arguments(&words).is_ok(), "{script}: {:?}", parse_arguments(&words));
         }
     }
 }

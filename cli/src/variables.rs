@@ -1,16 +1,16 @@
-//! The origin of flag values that were not on the command line.
+//! weft's environment variables: warns of unknown ones, and names the variable or file that a faulty value came from.
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Command, Error};
 use weft_settings::{Settings, Source};
 
-/// Further arguments of `weft launch`, for a service.
+/// The variable with further arguments of `weft launch`, for the service.
 pub const ARGS: &str = "WEFT_ARGS";
-/// What the first process of a service tells the router about its file of variables.
+/// The variable in which the service's first process passes the line numbers and warnings of its environment file on.
 pub const SOURCES: &str = "WEFT_SOURCES";
 const PREFIX: &str = "WEFT_";
 /// Variables that belong to no flag.
-const OTHERS: [&str; 13] = [
+const VARIABLES_WITHOUT_FLAG: [&str; 13] = [
     ARGS,
     SOURCES,
     "WEFT_CALLED_AS_WEAVE",
@@ -26,18 +26,18 @@ const OTHERS: [&str; 13] = [
     "WEFT_WITHOUT_DNS",
 ];
 /// Prefixes of the variables that tests set.
-const OF_TESTS: [&str; 3] = ["WEFT_TEST_", "WEFT_RELEASED", "WEFT_SEEDS"];
-/// How alike two names must be, from 0 to 1, for one to be suggested for the other.
+const TEST_PREFIXES: [&str; 3] = ["WEFT_TEST_", "WEFT_RELEASED", "WEFT_SEEDS"];
+/// The minimum Jaro similarity of two names, from 0 to 1, for one to be suggested for the other.
 const MIN_SIMILARITY: f64 = 0.8;
 
 /// The names of all variables that weft reads.
 #[derive(Debug)]
-pub struct Known(Vec<String>);
+pub struct KnownVariables(Vec<String>);
 
-impl Known {
-    /// The variables of all commands in this definition, and those that belong to no flag.
+impl KnownVariables {
+    /// Collects the variables of all commands in this definition, and those that belong to no flag.
     pub fn of(definition: &Command) -> Self {
-        let mut known: Vec<String> = OTHERS.iter().map(|&name| name.to_owned()).collect();
+        let mut known: Vec<String> = VARIABLES_WITHOUT_FLAG.iter().map(|&name| name.to_owned()).collect();
         let mut commands = vec![definition];
         while let Some(command) = commands.pop() {
             let variables = command.get_arguments().filter_map(clap::Arg::get_env);
@@ -47,73 +47,73 @@ impl Known {
         Self(known)
     }
 
-    /// A note if this variable looks like one of weft's, but is none.
-    pub fn complaint(&self, name: &str) -> Option<String> {
-        let is_known = self.0.iter().any(|known| known == name) || OF_TESTS.iter().any(|start| name.starts_with(start));
+    /// Returns a warning if the variable has weft's prefix but weft does not read it.
+    pub fn warning_if_unknown(&self, name: &str) -> Option<String> {
+        let is_known =
+            self.0.iter().any(|known| known == name) || TEST_PREFIXES.iter().any(|start| name.starts_with(start));
         if is_known || !name.to_uppercase().starts_with(PREFIX) {
             return None;
         }
         let hint = match self.nearest(name) {
-            Some(meant) => format!("{meant} is"),
-            None => "`weft launch --help` lists those that are".to_owned(),
+            Some(meant) => format!("did you mean {meant}?"),
+            None => "`weft launch --help` lists the variables".to_owned(),
         };
         Some(format!("{name} has no effect, weft has no such variable: {hint}"))
     }
 
-    /// The known name that is most like this one, if any is close.
+    /// Returns the known name that is most similar to `name`, if any is close.
     pub fn nearest(&self, name: &str) -> Option<&str> {
         self.0
             .iter()
-            .map(|known| (strsim::jaro(&letters(known), &letters(name)), known))
+            .map(|known| (strsim::jaro(&normalized(known), &normalized(name)), known))
             .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
-            .max_by(|(one, _), (other, _)| one.total_cmp(other))
+            .max_by(|(a, _), (b, _)| a.total_cmp(b))
             .map(|(_, known)| known.as_str())
     }
 }
 
-/// The part of a variable's name that tells it from the others.
-fn letters(name: &str) -> String {
-    let name = name.to_uppercase();
-    name.trim_start_matches(PREFIX).replace('_', "")
+/// Returns a variable's name in upper case, without weft's prefix and underscores, for comparison.
+fn normalized(name: &str) -> String {
+    name.to_uppercase().trim_start_matches(PREFIX).replace('_', "")
 }
 
-/// Notes on variables that look like weft's but are unknown or have no effect here, since the user relies on them.
+/// Returns warnings about variables that look like weft's but are unknown or have no effect here, since the user relies on them.
 pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<String> {
-    let known = Known::of(definition);
+    let known = KnownVariables::of(definition);
     let set: Vec<String> = set.collect();
     set.iter()
         .filter(|name| !is_service_link(name, &set))
-        .filter_map(|name| known.complaint(name))
+        .filter_map(|name| known.warning_if_unknown(name))
         .chain(unused_args())
         .collect()
 }
 
-/// Whether Kubernetes sets this variable for a service, such as `weft` or `weft-metrics`.
+/// Returns whether Kubernetes sets this variable for a service, such as `weft` or `weft-metrics`.
 fn is_service_link(name: &str, set: &[String]) -> bool {
     let numbered = name.split("_PORT_").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
     let has_host = name.strip_suffix("_PORT").is_some_and(|service| set.contains(&format!("{service}_SERVICE_HOST")));
     numbered || has_host || name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT")
 }
 
-/// A note if `WEFT_ARGS` is set but was not expanded into arguments.
+/// Returns a warning if `WEFT_ARGS` is set but was not expanded into arguments.
 fn unused_args() -> Option<String> {
     let words = std::env::var(ARGS).ok()?;
     let given: Vec<_> = std::env::args_os().collect();
     let given = given.join(" ".as_ref());
-    is_left_out(&words, &given.to_string_lossy()).then(|| {
-        format!(
-            "{ARGS} has no effect here, only weft.service reads it: pass its contents as arguments to `weft launch`"
-        )
-    })
+    if !is_left_out(&words, &given.to_string_lossy()) {
+        return None;
+    }
+    Some(format!(
+        "{ARGS} has no effect here, only weft.service reads it: pass its contents as arguments to `weft launch`"
+    ))
 }
 
-/// Whether any of these words is missing from the arguments, whose quotes have been removed.
+/// Returns whether any of these words is missing from the arguments, whose quotes have been removed.
 fn is_left_out(words: &str, given: &str) -> bool {
-    let mut words = words.split_whitespace();
-    !words.all(|word| given.contains(&word.replace(['"', '\''], "")))
+    !words.split_whitespace().all(|word| given.contains(&word.replace(['"', '\''], "")))
 }
 
-/// Whether a text has this word, other than as a part of a longer name, number or path.
+/// Returns whether a text contains this word, other than as a part of a longer name, number or path.
 pub fn mentions(text: &str, word: &str) -> bool {
     !word.is_empty()
         && text
@@ -129,7 +129,7 @@ fn is_in_word(c: char) -> bool {
 #[derive(Debug, Default)]
 pub struct Variables(Vec<Origin>);
 
-/// Where the value of a flag comes from.
+/// The variable or configuration key that set a flag.
 #[derive(Debug)]
 struct Origin {
     /// The flag; none for operands.
@@ -175,8 +175,8 @@ impl Variables {
             .iter()
             .find_map(|origin| {
                 let rest = word.strip_prefix(origin.flag.as_deref()?)?;
-                let whole = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-');
-                whole.then(|| format!("{}{rest}", origin.place))
+                let is_whole_flag = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-');
+                is_whole_flag.then(|| format!("{}{rest}", origin.place))
             })
             .unwrap_or_else(|| word.to_owned())
     }
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_that_nobody_reads_are_named() {
+    fn unknown_weft_variables_get_a_warning() {
         let flag = clap::Arg::new("file").long("file").env("WEFT_PASSWORD_FILE");
         let definition = Command::new("weft").subcommand(Command::new("launch").arg(flag));
         let set = [
@@ -217,13 +217,14 @@ mod tests {
         ];
         let notes = unknown(&definition, set.iter().map(|&name| name.to_owned()));
         assert_eq!(notes.len(), 2, "{notes:?}");
-        assert!(notes[0].ends_with(": WEFT_PASSWORD_FILE is"), "{notes:?}");
+        assert!(notes[0].ends_with(": did you mean WEFT_PASSWORD_FILE?"), "{notes:?}");
         assert!(notes[1].starts_with("WEFT_PEERS "), "{notes:?}");
     }
 
     #[test]
     fn a_misspelt_variable_gets_the_nearest_name() {
-        let known = Known(["WEFT_PASSWORD", "WEFT_PASSWORD_FILE", "WEFT_MTU", "WEFT_ARGS"].map(str::to_owned).into());
+        let known =
+            KnownVariables(["WEFT_PASSWORD", "WEFT_PASSWORD_FILE", "WEFT_MTU", "WEFT_ARGS"].map(str::to_owned).into());
         for (name, meant) in [
             ("WEFT_PASSWD", Some("WEFT_PASSWORD")),
             ("WEFT_PASWORD_FILE", Some("WEFT_PASSWORD_FILE")),
@@ -231,13 +232,13 @@ mod tests {
             ("WEFT_ARG", Some("WEFT_ARGS")),
             ("WEFT_COLOUR", None),
         ] {
-            assert!(known.complaint(name).is_some(), "{name}");
+            assert!(known.warning_if_unknown(name).is_some(), "{name}");
             assert_eq!(known.nearest(name), meant);
         }
     }
 
     #[test]
-    fn words_that_are_no_arguments_are_noticed() {
+    fn weft_args_missing_from_the_command_line_are_detected() {
         let words = "--nickname='web 1' h1";
         assert!(!is_left_out(words, "weft launch --nickname=web 1 h1"));
         assert!(is_left_out(words, "weft launch") && !is_left_out("", "weft launch"));

@@ -16,9 +16,9 @@ use crate::caller::{Caller, Done};
 use crate::output::{joined, lines};
 use crate::table::Table;
 
-/// How long hosts may take to get their certificates.
+/// The time that `weft admin init` waits for all hosts to get their certificates.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(100);
+const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Manage certificates, admin hosts, scopes and the network key
 #[derive(Debug, Clone, Subcommand)]
@@ -33,42 +33,42 @@ pub enum AdminCommand {
     Show,
     /// Convert a network from a password to certificates, while it runs
     ///
-    /// Every host gets a certificate, and this one holds the network key. The password admits nobody afterwards.
+    /// Every host gets a certificate, and this one holds the network key. The password is no longer accepted.
     #[command(after_help = "Example:\n  weft admin init")]
     Init {
-        /// Shut out the hosts that are down or too old until you invite them, and future nodes of Kubernetes
+        /// Exclude hosts that are down or too old, until you invite them, and future Kubernetes nodes
         #[arg(long)]
         force: bool,
     },
     /// Make a host an admin; needs the network key
     ///
-    /// It can then invite and revoke members, and change policies, services and gateways.
+    /// An admin can invite and revoke members, and change policies, services and gateways.
     #[command(after_help = "Example:\n  weft admin add host2")]
     Add {
-        /// Its name or nickname
+        /// Name or id of the host
         #[arg(value_name = "HOST")]
         host: String,
     },
     /// Make an admin a member again; needs the network key
     #[command(visible_alias = "rm", alias = "delete", after_help = "Example:\n  weft admin remove host2")]
     Remove {
-        /// Its name or nickname
+        /// Name or id of the host
         #[arg(value_name = "HOST")]
         host: String,
     },
     /// Limit a host's containers to some namespaces
     ///
     /// A container in another namespace matches no selector, has no name and is no backend. The host keeps the nickname
-    /// that it has now, and carries only the gateways and published ports that name it.
+    /// that it has now, and can be active only for the gateways and published ports that name it.
     #[command(after_help = "Examples:\n  weft admin scope host2 web,test\n  weft admin scope host2 --none")]
     Scope {
-        /// Its name or nickname
+        /// Name or id of the host
         #[arg(value_name = "HOST")]
         host: String,
         /// The namespaces; a container that names none is in the first
         #[arg(value_name = "NAMESPACES", value_delimiter = ',', required_unless_present = "none")]
         namespaces: Vec<String>,
-        /// End its scope instead
+        /// Remove the host's scope instead
         #[arg(long, conflicts_with = "namespaces")]
         none: bool,
     },
@@ -82,39 +82,39 @@ pub enum AdminCommand {
     /// Give this host the network key for a while, in memory only
     #[command(after_help = "Example:\n  ssh host1 weft admin unlock - <network.key")]
     Unlock {
-        /// What `weft admin export` printed; - reads it from standard input
+        /// File with the output of `weft admin export`; - reads it from standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// For how long, at most a day
+        /// Time until the key is locked again, at most a day
         #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
         time: Duration,
-        /// Save it on this host for good
+        /// Save the key on this host permanently
         #[arg(long, conflicts_with = "time")]
         keep: bool,
     },
-    /// Have this host forget the key that it was given for a while
+    /// Remove the unlocked network key from this host's memory
     #[command(after_help = "Example:\n  weft admin lock")]
     Lock,
-    /// Replace the network key while you have it; other hosts follow by themselves
+    /// Replace the network key while you have it; other hosts switch automatically
     ///
-    /// The old key counts for nothing afterwards, and open invitations end. Traffic goes on.
+    /// The old key becomes invalid, and open invitations are cancelled. Traffic is not interrupted.
     #[command(after_help = "Example:\n  weft admin rotate")]
     Rotate,
-    /// Make a new network key after a loss or a theft; prints the line to run on all other hosts
+    /// Create a new network key after a loss or a theft; prints the line to run on all other hosts
     #[command(after_help = "Example:\n  weft admin recover --replace")]
     Recover {
-        /// Trust this key, which another host has made
+        /// Trust this key, which another host has created
         #[arg(value_name = "PUBLIC_KEY", allow_hyphen_values = true)]
         public_key: Option<String>,
-        /// End all other keys; without this, the lost one still counts
+        /// Invalidate all other keys; without this, the lost key stays valid
         #[arg(long)]
         replace: bool,
     },
 }
 
-pub(super) async fn run(caller: &mut Caller, what: AdminCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: AdminCommand) -> Done {
     let client = caller.client.clone();
-    match what {
+    match command {
         AdminCommand::Show => {
             let roster = client.roster().await?;
             caller.show(&client.trust().await?, |trust| describe(trust, &roster))
@@ -123,7 +123,7 @@ pub(super) async fn run(caller: &mut Caller, what: AdminCommand) -> Done {
         AdminCommand::Add { host } => add(caller, &host).await,
         AdminCommand::Remove { host } => {
             let kept = client.remove_admin(&host).await?;
-            note_kept(caller, &kept);
+            warn_of_signed_items(caller, &kept);
             caller.show(&kept, |_| String::new())
         }
         AdminCommand::Scope { host, namespaces, none: _ } => {
@@ -139,7 +139,7 @@ pub(super) async fn run(caller: &mut Caller, what: AdminCommand) -> Done {
     }
 }
 
-/// Any member can take a nickname, so the operator is told which host has become an admin.
+/// Makes a host an admin and prints its id, since any member can choose any nickname.
 async fn add(caller: &mut Caller, host: &str) -> Done {
     caller.client.add_admin(host).await?;
     for admin in caller.client.trust().await?.admins {
@@ -150,7 +150,7 @@ async fn add(caller: &mut Caller, host: &str) -> Done {
     Ok(())
 }
 
-/// Names the hosts that do not enforce scopes, and the containers that are outside theirs.
+/// Prints the router's warnings about hosts that do not enforce scopes, and containers outside their host's scope.
 pub(super) async fn note_unenforced_scopes(caller: &mut Caller) -> Done {
     let report = caller.client.status_with_codes().await?;
     for (text, diagnosis) in report.diagnosed_warnings() {
@@ -168,7 +168,7 @@ async fn convert(caller: &mut Caller, force: bool) -> Done {
         let trust = caller.client.trust().await?;
         if !trust.converting {
             caller.output.note(if trust.role == Role::KeyHolder {
-                "all hosts have certificates, and the password admits nobody any more. This host holds the network key: keep a copy, `weft admin export >FILE`"
+                "all hosts have certificates, and the password is no longer accepted. This host holds the network key: keep a copy with `weft admin export >FILE`"
             } else {
                 "another host has converted the network at the same time, and holds its key"
             });
@@ -180,7 +180,7 @@ async fn convert(caller: &mut Caller, force: bool) -> Done {
                 nicknames(&trust.awaited)
             );
         }
-        sleep(POLL).await;
+        sleep(CONVERSION_POLL_INTERVAL).await;
     }
 }
 
@@ -195,20 +195,7 @@ fn describe(trust: &Trust, roster: &Roster) -> String {
         Role::Unlocked => "admin, has the network key for a while",
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let invitations = trust.invitations.iter().map(|it| {
-        let uses = if it.reusable { "reusable" } else { "for one host" };
-        let ephemeral = if roster.ephemeral_invitations.contains(&it.id) { ", ephemeral" } else { "" };
-        let scope = roster
-            .invitation_scopes
-            .get(&it.id)
-            .map(|scope| format!(", scope {}", scope.join(",")))
-            .unwrap_or_default();
-        (
-            "Invitation:",
-            format!("{}  {uses}{ephemeral}{scope}, expires in {}", it.id, span(it.expires.saturating_sub(now))),
-        )
-    });
-    let rows = [
+    let mut rows = vec![
         ("Network:", network.clone()),
         ("This host:", role.to_owned()),
         (
@@ -219,22 +206,32 @@ fn describe(trust: &Trust, roster: &Roster) -> String {
         ("Key held by:", joined(roster.hosts.iter().filter(|host| host.holds_key).map(|host| &host.nickname), ", ")),
         ("Revoked:", nicknames(&trust.revoked)),
     ];
-    let rows = rows.into_iter().chain(invitations).filter(|(_, text)| !text.is_empty());
-    Table::new(&[], rows.map(|(name, text)| vec![name.to_owned(), text])).text(false)
+    for invitation in &trust.invitations {
+        let id = &invitation.id;
+        let uses = if invitation.reusable { "reusable" } else { "for one host" };
+        let ephemeral = if roster.ephemeral_invitations.contains(id) { ", ephemeral" } else { "" };
+        let scope =
+            roster.invitation_scopes.get(id).map(|scope| format!(", scope {}", scope.join(","))).unwrap_or_default();
+        let remaining = span(invitation.expires.saturating_sub(now));
+        rows.push(("Invitation:", format!("{id}  {uses}{ephemeral}{scope}, expires in {remaining}")));
+    }
+    rows.retain(|(_, text)| !text.is_empty());
+    Table::new(&[], rows.into_iter().map(|(name, text)| vec![name.to_owned(), text])).text(false)
 }
 
-/// Lists what hosts that are no admins any more have signed.
-pub(super) fn note_kept(caller: &mut Caller, kept: &Kept) {
+/// Prints the hosts and objects that former admins have signed. They stay valid, so the operator should check them.
+pub(super) fn warn_of_signed_items(caller: &mut Caller, kept: &Kept) {
     if !kept.hosts.is_empty() {
         caller.output.note(&format!(
-            "these hosts were admitted by them, and stay; revoke those that are not yours: {}",
+            "a former admin admitted these hosts, and they stay in the network; revoke any that are not yours: {}",
             nicknames(&kept.hosts)
         ));
     }
     if !kept.objects.is_empty() {
-        caller
-            .output
-            .note(&format!("these were changed last by them, and stay; check them: {}", kept.objects.join(", ")));
+        caller.output.note(&format!(
+            "a former admin last changed these objects, and they stay in effect; check them: {}",
+            kept.objects.join(", ")
+        ));
     }
 }
 
@@ -242,7 +239,7 @@ pub(super) fn nicknames(hosts: &[Host]) -> String {
     joined(hosts.iter().map(|host| &host.nickname), ", ")
 }
 
-/// Seconds in the largest unit of which there are at least two.
+/// Formats a duration in the largest unit that gives a number of at least 2, such as `90 s` or `3 h`.
 pub(super) fn span(seconds: u64) -> String {
     match seconds {
         ..120 => format!("{seconds} s"),

@@ -74,15 +74,15 @@ pub struct AttachArgs {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub timeout: Option<Duration>,
     /// Attach this host itself
-    #[arg(long, conflicts_with_all = OF_CONTAINERS)]
+    #[arg(long, conflicts_with_all = CONTAINER_ONLY_FLAGS)]
     pub host: bool,
     /// With --host: do not masquerade traffic to and from the outside
     #[arg(long, requires = "host")]
     pub without_masquerade: bool,
     /// Attach another bridge of this host, such as docker0
     ///
-    /// Its containers need addresses in the network's range.
-    #[arg(long, value_name = "BRIDGE", conflicts_with_all = OF_CONTAINERS, conflicts_with_all = ["host", "name", "operands"])]
+    /// The containers on that bridge need addresses in the network's range.
+    #[arg(long, value_name = "BRIDGE", conflicts_with_all = CONTAINER_ONLY_FLAGS, conflicts_with_all = ["host", "name", "operands"])]
     pub bridge: Option<Ifname>,
     /// Flags of Weave Net.
     #[command(flatten)]
@@ -90,7 +90,7 @@ pub struct AttachArgs {
 }
 
 /// The options of `attach` that only a container can have.
-const OF_CONTAINERS: [&str; 8] =
+const CONTAINER_ONLY_FLAGS: [&str; 8] =
     ["network", "no_multicast_route", "without_dns", "labels", "bandwidth", "timeout", "rewrite_hosts", "add_host"];
 
 /// Take a container or this host off the network
@@ -165,9 +165,9 @@ pub struct HideArgs {
 /// Both kinds share one list, because a positional parser cannot tell a lone container from a lone address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AddressOrTarget {
-    /// An address.
+    /// An address, or a subnet to allocate one from.
     Address(AddressSpec),
-    /// A container.
+    /// The container to attach or detach.
     Target(Target),
 }
 
@@ -187,16 +187,16 @@ impl FromStr for AddressOrTarget {
     }
 }
 
-/// Reads an address; `NET:default` means the same.
+/// Parses an address operand, ignoring case.
 fn address_spec(text: &str) -> Result<AddressSpec, ParseAddressError> {
     text.to_lowercase().parse()
 }
 
-/// Addresses on one line, without their prefix lengths, as scripts expect them.
+/// Prints addresses on one line, without their prefix lengths, as scripts expect them.
 fn show_addresses(caller: &mut Caller, addresses: Vec<Cidr>) -> Done {
     let line = joined(addresses.iter().map(|cidr| cidr.addr()), " ");
-    let line = (!line.is_empty()).then_some(line);
-    caller.show(&json!({ "addresses": addresses }), |_| lines(line))
+    let text = if line.is_empty() { String::new() } else { lines([line]) };
+    caller.show(&json!({ "addresses": addresses }), |_| text)
 }
 
 pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
@@ -205,16 +205,16 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
     }
     if args.host {
         let args = ExposeArgs {
-            addresses: of_host(args.operands)?,
+            addresses: host_addresses(args.operands)?,
             name: args.name,
             without_masquerade: args.without_masquerade,
             help: None,
         };
         return expose(caller, args).await;
     }
-    // Where no router has run since the boot, none is about to be back.
-    let dir = caller.client.socket().parent();
-    let dir = dir.and_then(|dir| dir.read_dir().ok());
+
+    // Wait for a router that may be restarting. If the socket's directory is empty, none has run since the boot.
+    let dir = caller.client.socket().parent().and_then(|dir| dir.read_dir().ok());
     if dir.is_some_and(|mut files| files.next().is_some()) {
         caller.client = caller.client.patient();
     }
@@ -231,30 +231,26 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
     let (addresses, target) = operands(args.operands)?;
     let client = caller.client.clone();
     let attaching = attach(&client, &target, &addresses, &options);
-    let id = async || Container::find(&target).await.map(|found| found.id).ok();
-    let attached = match patiently(caller, id, attaching).await {
-        Ok(attached) => attached,
-        Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
-    };
+    let attached =
+        match patiently(caller, async || Container::find(&target).await.map(|found| found.id).ok(), attaching).await {
+            Ok(attached) => attached,
+            Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
+        };
     caller.explain(&attached.notes);
-    let others = &args.weave.add_host;
-    if args.weave.rewrite_hosts || !others.is_empty() {
-        if let Target::Docker(name) = &target {
+
+    if let Target::Docker(name) = &target {
+        let extra_hosts = &args.weave.add_host;
+        if args.weave.rewrite_hosts || !extra_hosts.is_empty() {
             let addresses: Vec<_> = attached.addresses.iter().map(|cidr| cidr.addr()).collect();
             let docker = Docker::open().await?;
-            if !hosts::rewrite(&docker, name, &addresses, others).await? {
-                let note = "its /etc/hosts is a user's mount, and is left unchanged";
-                caller.output.note(note);
+            if !hosts::rewrite(&docker, name, &addresses, extra_hosts).await? {
+                caller.output.note("the container's /etc/hosts is mounted by the user, so it is left unchanged");
             }
         }
-    }
-    if options.dns {
-        if let Target::Docker(name) = &target {
-            if asks_weft(&client, name).await == Some(false) {
-                caller.output.note(&format!(
-            "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run --net weft …` instead, or with `$(weft env --dns-args)`"
-        ));
-            }
+        if options.dns && uses_weft_resolver(&client, name).await == Some(false) {
+            caller.output.note(&format!(
+                "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run --net weft …` instead, or with `$(weft env --dns-args)`"
+            ));
         }
     }
     show_addresses(caller, attached.addresses)
@@ -265,22 +261,24 @@ pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> Done {
         return attach_bridge(caller, bridge, true).await;
     }
     if args.host {
-        return hide(caller, &of_host(args.operands)?).await;
+        return hide(caller, &host_addresses(args.operands)?).await;
     }
     let (addresses, target) = operands(args.operands)?;
-    let taken = detach(&caller.client, &target, &addresses).await?;
+    let freed = detach(&caller.client, &target, &addresses).await?;
     for spec in &addresses {
-        let is_it = |taken: &Cidr| matches!(spec, AddressSpec::Exact(c) if c.addr() == taken.addr());
-        if matches!(spec, AddressSpec::Exact(_)) && !taken.iter().any(is_it) {
+        let AddressSpec::Exact(wanted) = spec else {
+            continue;
+        };
+        if !freed.iter().any(|cidr| cidr.addr() == wanted.addr()) {
             let spec = spec.to_string();
             let addr = spec.trim_start_matches("ip:");
             caller.output.note(&format!("{target} has no address {addr}"));
         }
     }
-    if addresses.is_empty() && taken.is_empty() {
+    if addresses.is_empty() && freed.is_empty() {
         caller.output.note(&format!("{target} is not on the network"));
     }
-    show_addresses(caller, taken)
+    show_addresses(caller, freed)
 }
 
 /// Gives the host addresses on the network.
@@ -290,8 +288,7 @@ pub(super) async fn expose(caller: &mut Caller, args: ExposeArgs) -> Done {
     make_ranges(&caller.client, &args.addresses).await?;
     let client = caller.client.clone();
     let exposing = expose::expose(&client, &args.addresses, name, masquerade);
-    let id = async || Some(ContainerId::expose());
-    match patiently(caller, id, exposing).await {
+    match patiently(caller, async || Some(ContainerId::expose()), exposing).await {
         Ok(exposed) => show_addresses(caller, exposed),
         Err(error) => Err(with_holder(caller, error, &args.addresses).await),
     }
@@ -299,27 +296,31 @@ pub(super) async fn expose(caller: &mut Caller, args: ExposeArgs) -> Done {
 
 /// Takes addresses of the host off the network.
 pub(super) async fn hide(caller: &mut Caller, addresses: &[AddressSpec]) -> Done {
-    let taken = expose::hide(&caller.client, addresses).await?;
-    if taken.is_empty() {
-        let note = "the host has no such address: nothing was taken back; `weft ps` lists those it has";
+    let freed = expose::hide(&caller.client, addresses).await?;
+    if freed.is_empty() {
+        let note = "the host has no such address: nothing was detached; `weft ps` lists its addresses";
         caller.output.note(note);
     }
-    show_addresses(caller, taken)
+    show_addresses(caller, freed)
 }
 
-/// The operands beside `--host`, which are all addresses.
-fn of_host(operands: Vec<AddressOrTarget>) -> anyhow::Result<Vec<AddressSpec>> {
-    let address = |operand| match operand {
-        AddressOrTarget::Address(address) => Ok(address),
-        AddressOrTarget::Target(target) => {
-            bail!("--host stands for this host, and takes no container: leave out {target}, or --host")
+/// Returns the addresses among the operands of a command with `--host`. Fails if an operand is a container.
+fn host_addresses(operands: Vec<AddressOrTarget>) -> anyhow::Result<Vec<AddressSpec>> {
+    let mut addresses = Vec::new();
+    for operand in operands {
+        match operand {
+            AddressOrTarget::Address(address) => addresses.push(address),
+            AddressOrTarget::Target(target) => {
+                bail!("--host stands for this host, and takes no container: leave out {target}, or --host")
+            }
         }
-    };
-    operands.into_iter().map(address).collect()
+    }
+    Ok(addresses)
 }
 
 pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bool) -> Done {
-    let (links, other) = (Netlink::new()?, bridge.as_str());
+    let links = Netlink::new()?;
+    let other = bridge.as_str();
     let list = bridge_link::list_beside(caller.client.socket());
     if undo {
         if !bridge_link::part(&links, &list, other).await? {
@@ -332,7 +333,7 @@ pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bo
     Ok(bridge_link::join(&links, &list, (&network.bridge, other)).await?)
 }
 
-/// Waits for a container's addresses; if that takes long, prints the reason.
+/// Awaits `work`, which allocates addresses for the container `id`. If that takes long, prints the reason.
 pub(crate) async fn patiently<T>(
     caller: &mut Caller,
     id: impl AsyncFnOnce() -> Option<ContainerId>,
@@ -341,38 +342,38 @@ pub(crate) async fn patiently<T>(
     let mut work = std::pin::pin!(work);
     tokio::select! {
         done = &mut work => done,
-        () = tokio::time::sleep(SILENT_WAIT) => {
-            waits(caller, id().await.as_ref()).await;
+        () = tokio::time::sleep(ADDRESS_WAIT_NOTICE_DELAY) => {
+            print_wait_reason(caller, id().await.as_ref()).await;
             work.await
         }
     }
 }
 
 /// Prints what an address request is waiting for.
-async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
+async fn print_wait_reason(caller: &mut Caller, id: Option<&ContainerId>) {
     let Ok(report) = caller.client.status_with_codes().await else {
         return;
     };
-    let mut waits: Vec<String> = report
+    let mut reasons: Vec<String> = report
         .all_pools()
         .flat_map(|ipam| &ipam.pending)
         .filter(|pending| Some(&pending.container) == id)
         .map(|pending| pending.waits_for.clone())
         .collect();
-    if waits.is_empty() {
+    if reasons.is_empty() {
         let disk = report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.code == Code::StateUnwritable);
-        waits.extend(disk.map(|(text, _)| text.to_owned()));
+        reasons.extend(disk.map(|(text, _)| text.to_owned()));
     }
-    let why = if waits.is_empty() { "`weft network ranges` says for what".to_owned() } else { waits.join("; ") };
+    let why = if reasons.is_empty() { "`weft network ranges` shows the reason".to_owned() } else { reasons.join("; ") };
     caller.output.note(&format!("still waiting for an address: {why} (Ctrl-C gives up)"));
 }
 
 /// Adds the address's current holder, if any, to the error.
-async fn with_holder(caller: &Caller, error: anyhow::Error, asked: &[AddressSpec]) -> anyhow::Error {
+async fn with_holder(caller: &Caller, error: anyhow::Error, requested: &[AddressSpec]) -> anyhow::Error {
     if !call(&error).is_some_and(CallError::is_conflict) {
         return error;
     }
-    for spec in asked {
+    for spec in requested {
         if let AddressSpec::Exact(cidr) = spec {
             if let Some(holder) = holder(&caller.client, *cidr).await {
                 let text = format!("{error}: {holder}");
@@ -383,14 +384,17 @@ async fn with_holder(caller: &Caller, error: anyhow::Error, asked: &[AddressSpec
     error
 }
 
-/// Whether a Docker container uses weft's resolver; none if there is no resolver, or it cannot be determined.
-async fn asks_weft(client: &Client, container: &str) -> Option<bool> {
+/// Returns whether a Docker container uses weft's resolver; none if there is no resolver, or it cannot be determined.
+async fn uses_weft_resolver(client: &Client, container: &str) -> Option<bool> {
     let resolver = client.network().await.ok()?.dns?;
     let docker = Docker::open().await.ok()?;
     let settings = client.settings().await.ok()?.settings;
-    let also = settings.iter().filter(|setting| setting.name == "dns-also-listen");
-    let also = also.flat_map(|setting| setting.value.split(','));
-    for address in also.filter_map(|at| at.trim_end_matches(":53").parse().ok()).chain([resolver]) {
+    let extra_addresses = settings
+        .iter()
+        .filter(|setting| setting.name == "dns-also-listen")
+        .flat_map(|setting| setting.value.split(','))
+        .filter_map(|text| text.trim_end_matches(":53").parse().ok());
+    for address in extra_addresses.chain([resolver]) {
         if weft_engines::docker::resolver::is_asked_by(&docker, container, address).await? {
             return Some(true);
         }
@@ -410,16 +414,14 @@ async fn holder(client: &Client, cidr: Cidr) -> Option<String> {
             None => format!("{id} has it"),
         });
     }
-    elsewhere(&client.status().await.ok()?, cidr)
+    describe_remote_holder(&client.status().await.ok()?, cidr)
 }
 
-/// The remote container that has an address, judging by names and MACs.
-fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
-    let names = report.dns.iter().flat_map(|dns| &dns.entries);
-    let mut named = names.filter(|entry| entry.address == cidr.addr());
-    let macs = &report.router.macs;
-    let by_mac = macs.iter().find(|mac| mac.addresses.contains(&cidr.addr()));
-    let (who, peer) = match (named.next(), by_mac) {
+/// Describes the remote container that has an address, judging by the DNS entries and the MAC table.
+fn describe_remote_holder(report: &Report, cidr: Cidr) -> Option<String> {
+    let by_name = report.dns.iter().flat_map(|dns| &dns.entries).find(|entry| entry.address == cidr.addr());
+    let by_mac = report.router.macs.iter().find(|mac| mac.addresses.contains(&cidr.addr()));
+    let (who, peer) = match (by_name, by_mac) {
         (Some(entry), _) => (entry.name.trim_end_matches('.').to_owned(), entry.origin),
         (None, Some(mac)) => (format!("the container with MAC {}", mac.mac), mac.peer),
         (None, None) => return None,
@@ -427,8 +429,8 @@ fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
     Some(format!("{who} on {} has it", report.router.host_name(peer)))
 }
 
-/// How long a command waits before it prints why.
-const SILENT_WAIT: Duration = Duration::from_secs(5);
+/// The time that a command waits for an address before it prints the reason. A normal allocation is much faster.
+const ADDRESS_WAIT_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 /// Splits operands into the addresses and exactly one container.
 pub(crate) fn operands(operands: Vec<AddressOrTarget>) -> anyhow::Result<(Vec<AddressSpec>, Target)> {
@@ -437,7 +439,7 @@ pub(crate) fn operands(operands: Vec<AddressOrTarget>) -> anyhow::Result<(Vec<Ad
     for operand in operands {
         match operand {
             AddressOrTarget::Address(address) => addresses.push(address),
-            AddressOrTarget::Target(target) => name_once(&mut container, target)?,
+            AddressOrTarget::Target(target) => set_container_once(&mut container, target)?,
         }
     }
     let container =
@@ -445,7 +447,8 @@ pub(crate) fn operands(operands: Vec<AddressOrTarget>) -> anyhow::Result<(Vec<Ad
     Ok((addresses, container))
 }
 
-pub(super) fn name_once(container: &mut Option<Target>, target: Target) -> anyhow::Result<()> {
+/// Stores the container operand of a command. Fails if there already is one.
+pub(super) fn set_container_once(container: &mut Option<Target>, target: Target) -> anyhow::Result<()> {
     if let Some(first) = container.replace(target.clone()) {
         bail!("two containers are named, {first} and {target}: name one");
     }
@@ -462,9 +465,9 @@ mod tests {
         let report = busy();
         let entry = report.dns.as_ref().unwrap().entries.first().unwrap();
         let cidr = Cidr::of(entry.address, 12);
-        let message = elsewhere(&report, cidr).unwrap();
+        let message = describe_remote_holder(&report, cidr).unwrap();
         assert!(message.starts_with(entry.name.trim_end_matches('.')), "{message}");
         assert!(message.ends_with(" has it"), "{message}");
-        assert_eq!(elsewhere(&report, "192.0.2.1/32".parse().unwrap()), None);
+        assert_eq!(describe_remote_holder(&report, "192.0.2.1/32".parse().unwrap()), None);
     }
 }

@@ -50,7 +50,7 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
             // Let transient problems clear.
             tokio::time::sleep(RECHECK_DELAY).await;
             let before = std::mem::replace(&mut outcome, survey(caller, args).await?);
-            outcome.findings.retain(|finding| before.findings.iter().any(|old| finding.is_again(old)));
+            outcome.findings.retain(|finding| before.findings.iter().any(|old| finding.is_same_problem(old)));
         }
         caller.output.show(&outcome, Outcome::text)?;
         match args.every {
@@ -74,44 +74,44 @@ async fn survey(caller: &Caller, args: &CheckArgs) -> anyhow::Result<Outcome> {
     let Some(host) = &args.host else {
         return Ok(Outcome::new(survey));
     };
-    let missing = || {
-        let text = format!("no host is called {host}: `weft host list` lists all hosts");
-        Missing(text).into()
-    };
-    Outcome::about(survey, host).ok_or_else(missing)
+    Outcome::about(survey, host)
+        .ok_or_else(|| Missing(format!("no host is called {host}: `weft host list` lists all hosts")).into())
 }
 
-/// One problem.
+/// A problem that `weft check` has found.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
     /// The affected hosts.
     pub hosts: Vec<String>,
-    /// What it is, and what to do about it.
+    /// A description of the problem, with its remedy.
     pub problem: String,
-    /// The code of the host's reason or warning that it passes on, if any.
+    /// The code of the host's reason or warning that the finding repeats, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<Code>,
 }
 
-/// What was checked, and what was found.
+/// The result of `weft check`: the size of the network, and its problems.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Outcome {
-    /// How many hosts answered.
+    /// The number of hosts that answered.
     pub hosts: usize,
-    /// How many connections between them carry frames.
+    /// The number of established links between the hosts that answered.
     pub links: usize,
-    /// How many hosts run each version.
+    /// The number of hosts that run each version.
     pub versions: BTreeMap<String, usize>,
     /// The problems found.
     pub findings: Vec<Finding>,
 }
 
 impl Finding {
-    /// Whether another check found the same problem, ignoring numbers such as times and sizes.
-    pub(super) fn is_again(&self, other: &Self) -> bool {
-        let words = |problem: &str| problem.replace(|c: char| c.is_ascii_digit(), "");
-        self.hosts == other.hosts && words(&self.problem) == words(&other.problem)
+    /// Returns whether another check found the same problem, ignoring numbers such as times and sizes.
+    pub(super) fn is_same_problem(&self, other: &Self) -> bool {
+        self.hosts == other.hosts && without_digits(&self.problem) == without_digits(&other.problem)
     }
+}
+
+fn without_digits(text: &str) -> String {
+    text.replace(|c: char| c.is_ascii_digit(), "")
 }
 
 impl Outcome {
@@ -131,70 +131,68 @@ impl Outcome {
         }
     }
 
-    /// The findings for one host, given by nickname or peer name; none if there is no such host.
+    /// Analyses a survey and keeps the findings for one host, given by nickname or peer name; none if there is no such host.
     pub(super) fn about(survey: SurveyWithCodes, host: &str) -> Option<Self> {
         let silent = survey.silent.iter().map(|h| (h.name, &h.nickname));
         let known = survey.hosts.iter().map(|h| (h.name, &h.nickname));
         let name = peer_name(host).ok();
-        let mut meant: Vec<String> = known
+        let mut nicknames: Vec<String> = known
             .chain(silent)
             .filter(|(peer, nickname)| Some(*peer) == name || nickname.to_lowercase() == host.to_lowercase())
             .map(|(_, nickname)| nickname.clone())
             .collect();
-        let is_known = !meant.is_empty();
+        let is_known = !nicknames.is_empty();
         // Findings name hosts that never answered as well.
-        meant.push(host.to_owned());
+        nicknames.push(host.to_owned());
         let mut outcome = Self::new(survey);
-        let is_about = |finding: &Finding| finding.hosts.iter().any(|host| meant.contains(host));
-        outcome.findings.retain(is_about);
+        outcome.findings.retain(|finding| finding.hosts.iter().any(|host| nicknames.contains(host)));
         (is_known || !outcome.findings.is_empty()).then_some(outcome)
     }
 
-    /// The findings, a line each, and a last line that sums up.
+    /// Formats the findings, one per line, followed by a summary line.
     pub(super) fn text(&self, paint: Paint) -> String {
         let mut text = String::new();
         for Finding { hosts, problem, .. } in &self.findings {
             text.push_str(&format!("{}: {problem}\n", paint.bad(&hosts.join(", "))));
         }
-        let version = |(version, hosts)| match self.versions.len() {
+        let versions = self.versions.iter().map(|(version, hosts)| match self.versions.len() {
             1 => format!("weft {version}"),
             _ => format!("weft {version} on {hosts}"),
-        };
-        let versions = joined(self.versions.iter().map(version), ", ");
-        let (hosts, links) = (count(self.hosts, "host"), count(self.links, "link"));
-        let seen = format!("{hosts}, {links}, {versions}");
+        });
+        let totals =
+            format!("{}, {}, {}", count(self.hosts, "host"), count(self.links, "link"), joined(versions, ", "));
         text + &match self.findings.len() {
-            0 => format!("{}: {seen}\n", paint.good("all is well")),
-            found => format!("{}: {seen}\n", paint.bad(&count(found, "problem"))),
+            0 => format!("{}: {totals}\n", paint.good("all is well")),
+            found => format!("{}: {totals}\n", paint.bad(&count(found, "problem"))),
         }
     }
 }
 
-/// All problems, the most serious first.
+/// Returns all problems that a survey shows, the most serious first.
 fn findings(survey: &SurveyWithCodes) -> Vec<Finding> {
     let hosts = &survey.hosts;
     let lost: Vec<Finding> = hosts.iter().flat_map(|host| lost_targets(host, survey)).collect();
     let mut findings = Vec::new();
     // An isolated host that already reports why need not list every other host as missing.
     if hosts.len() > 1 || lost.is_empty() {
-        let port = most(hosts.iter().map(|host| host.port)).unwrap_or_default();
-        findings.extend(survey.silent.iter().map(|host| silent(host, port)));
+        let port = most_common(hosts.iter().map(|host| host.port)).unwrap_or_default();
+        findings.extend(survey.silent.iter().map(|host| silent_host(host, port)));
     }
     if !survey.silent.is_empty() {
-        findings.extend(turned_away(hosts));
+        findings.extend(refused_peers(hosts));
     }
     findings.extend(pairs(hosts).filter_map(|(a, b)| between(a, b)));
     findings.extend(lost);
-    findings.extend(mtus(hosts));
-    findings.extend(clocks(hosts));
-    findings.extend(names(hosts));
-    findings.extend(hosts.iter().flat_map(waiting));
+    findings.extend(mtu_mismatch(hosts));
+    findings.extend(clock_skews(hosts));
+    findings.extend(dns_mismatch(hosts));
+    findings.extend(hosts.iter().flat_map(pending_allocations));
     findings.extend(warnings(hosts));
     findings
 }
 
-/// `port` is the port that the other hosts listen on.
-fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
+/// Describes a host that has not answered the survey. `port` is the port that the other hosts listen on.
+fn silent_host(host: &weft_api::survey::Silent, port: u16) -> Finding {
     let name = match host.nickname.as_str() {
         "" => host.name.to_string(),
         nickname => nickname.to_owned(),
@@ -210,20 +208,20 @@ fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
     Finding { hosts: vec![name], problem, code: None }
 }
 
-/// Peers that tried to join and were refused: they may be among the missing hosts.
-fn turned_away(hosts: &[Host]) -> impl Iterator<Item = Finding> {
+/// Reports peers that tried to join and were refused: they may be among the missing hosts.
+fn refused_peers(hosts: &[Host]) -> impl Iterator<Item = Finding> {
     let mut refused = BTreeMap::<(IpAddr, &str), Finding>::new();
     for host in hosts {
-        let strangers = host
+        let unknown_peers = host
             .diagnosed_connections()
             .filter(|(c, _)| c.state == ConnectionState::Failed && !c.outbound && c.peer.is_none());
-        for (stranger, diagnosis) in strangers {
-            let Ok(from) = stranger.address.parse::<SocketAddr>() else {
+        for (connection, diagnosis) in unknown_peers {
+            let Ok(from) = connection.address.parse::<SocketAddr>() else {
                 continue;
             };
-            let finding = refused.entry((from.ip(), &stranger.info)).or_insert_with(|| Finding {
+            let finding = refused.entry((from.ip(), &connection.info)).or_insert_with(|| Finding {
                 hosts: Vec::new(),
-                problem: format!("{} was refused: {}", from.ip(), stranger.info),
+                problem: format!("{} was refused: {}", from.ip(), connection.info),
                 code: Some(diagnosis.code),
             });
             if !finding.hosts.contains(&host.nickname) {
@@ -237,12 +235,12 @@ fn turned_away(hosts: &[Host]) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// Each pair of hosts once.
+/// Returns each pair of hosts once.
 fn pairs(hosts: &[Host]) -> impl Iterator<Item = (&Host, &Host)> {
-    hosts.iter().enumerate().flat_map(|(at, one)| hosts.iter().skip(at + 1).map(move |other| (one, other)))
+    hosts.iter().enumerate().flat_map(|(index, a)| hosts.iter().skip(index + 1).map(move |b| (a, b)))
 }
 
-/// The connections that one host has, or wants, with another, as far as they have a reason.
+/// Returns the connections and connection attempts from one host to another that have a diagnosis.
 fn reasons<'a>(from: &'a Host, to: &Host) -> impl Iterator<Item = (&'a Connection, Diagnosis)> + use<'a> {
     let to = to.name;
     from.diagnosed_connections().filter(move |(c, _)| c.peer == Some(to))
@@ -256,7 +254,7 @@ fn is_up(a: &Host, b: &Host) -> bool {
     established(a, b).is_some() || established(b, a).is_some()
 }
 
-/// The problem between two hosts, if any. In a large mesh it is normal for most pairs to have no connection.
+/// Returns the problem between two hosts, if any. In a large mesh it is normal for most pairs to have no connection.
 fn between(a: &Host, b: &Host) -> Option<Finding> {
     let (problem, code) = problem_between(a, b)?;
     Some(Finding { hosts: vec![a.nickname.clone(), b.nickname.clone()], problem, code })
@@ -288,7 +286,7 @@ fn small_path_mtu(a: &Host, b: &Host) -> Option<String> {
     ))
 }
 
-/// A connection's `info` with a remedy. Two reasons get theirs here: a single host cannot tell that they are faults.
+/// Adds a remedy to a connection's `info`, for the two states that a single host cannot recognise as faults.
 fn with_remedy(info: &str, diagnosis: &Diagnosis, port: u16) -> String {
     match (diagnosis.code, &diagnosis.host) {
         (Code::AwaitingHeartbeat, _) => format!("{info}: open UDP between them, both ways"),
@@ -299,10 +297,10 @@ fn with_remedy(info: &str, diagnosis: &Diagnosis, port: u16) -> String {
     }
 }
 
-/// A host's unconnected targets that lead to no host of the survey: to none so far, or to one that was removed.
+/// Reports a host's unconnected targets that have never answered, or that belong to a host that was removed.
 fn lost_targets(host: &Host, survey: &SurveyWithCodes) -> Vec<Finding> {
-    let surveyed = survey.hosts.iter().map(|host| host.name).chain(survey.silent.iter().map(|host| host.name));
-    let surveyed: BTreeSet<_> = surveyed.collect();
+    let surveyed: BTreeSet<_> =
+        survey.hosts.iter().map(|host| host.name).chain(survey.silent.iter().map(|host| host.name)).collect();
     let mut findings = Vec::new();
     for (target, diagnosis) in host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves) {
         let problem = match target.peer {
@@ -322,8 +320,8 @@ fn lost_targets(host: &Host, survey: &SurveyWithCodes) -> Vec<Finding> {
     findings
 }
 
-fn mtus(hosts: &[Host]) -> Option<Finding> {
-    let usual = most(hosts.iter().map(|host| host.mtu))?;
+fn mtu_mismatch(hosts: &[Host]) -> Option<Finding> {
+    let usual = most_common(hosts.iter().map(|host| host.mtu))?;
     let others: Vec<&Host> = hosts.iter().filter(|host| host.mtu != usual).collect();
     let mtu = others.first()?.mtu;
     Some(Finding {
@@ -335,38 +333,45 @@ fn mtus(hosts: &[Host]) -> Option<Finding> {
     })
 }
 
-/// Clocks that differ from the median.
-fn clocks(hosts: &[Host]) -> impl Iterator<Item = Finding> {
+/// Reports the hosts whose clocks differ too much from the median.
+fn clock_skews(hosts: &[Host]) -> impl Iterator<Item = Finding> {
     let mut ahead: Vec<i64> = hosts.iter().map(|host| host.ahead_ms).collect();
     ahead.sort_unstable();
-    let middle = ahead.get(ahead.len() / 2).copied().unwrap_or_default();
+    let median = ahead.get(ahead.len() / 2).copied().unwrap_or_default();
     hosts.iter().filter_map(move |host| {
-        let off = host.ahead_ms - middle;
-        let side = if off > 0 { "ahead of" } else { "behind" };
-        (off.abs() > MAX_SKEW_MS).then(|| Finding {
+        let skew_ms = host.ahead_ms - median;
+        if skew_ms.abs() <= MAX_CLOCK_SKEW_MS {
+            return None;
+        }
+        let side = if skew_ms > 0 { "ahead of" } else { "behind" };
+        Some(Finding {
             hosts: vec![host.nickname.clone()],
             problem: format!(
                 "its clock is {} s {side} the others: synchronise it, for example with chrony",
-                off.abs() / 1000
+                skew_ms.abs() / 1000
             ),
             code: None,
         })
     })
 }
 
-fn names(hosts: &[Host]) -> Option<Finding> {
-    let usual = most(hosts.iter().map(|host| host.names.as_str()))?;
+/// Reports the hosts whose DNS entries differ from those of most hosts.
+fn dns_mismatch(hosts: &[Host]) -> Option<Finding> {
+    let usual = most_common(hosts.iter().map(|host| host.names.as_str()))?;
     let others: Vec<String> =
         hosts.iter().filter(|host| host.names != usual).map(|host| host.nickname.clone()).collect();
-    (!others.is_empty()).then(|| Finding {
+    if others.is_empty() {
+        return None;
+    }
+    Some(Finding {
         hosts: others,
         problem: "other names are known there than on the other hosts: compare `weft dns list`".to_owned(),
         code: None,
     })
 }
 
-/// The most common value.
-fn most<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
+/// Returns the most common value.
+fn most_common<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut counts = BTreeMap::<T, usize>::new();
     for value in values {
         *counts.entry(value).or_default() += 1;
@@ -374,7 +379,7 @@ fn most<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     counts.into_iter().max_by_key(|(_, count)| *count).map(|(value, _)| value)
 }
 
-fn waiting(host: &Host) -> impl Iterator<Item = Finding> {
+fn pending_allocations(host: &Host) -> impl Iterator<Item = Finding> {
     host.pending.iter().map(|pending| Finding {
         hosts: vec![host.nickname.clone()],
         problem: format!("{} waits for {}: {}", pending.container.short(), pending.wants, pending.waits_for),
@@ -382,12 +387,12 @@ fn waiting(host: &Host) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// The hosts' warnings, deduplicated.
+/// Returns one finding for each distinct warning, with all hosts that report it.
 fn warnings(hosts: &[Host]) -> Vec<Finding> {
     let mut by_text = BTreeMap::<&str, (Code, BTreeSet<&str>)>::new();
     for host in hosts {
         for (text, diagnosis) in host.diagnosed_warnings() {
-            // An open network may be intentional, and `weft status` reports it; `mtus` covers the MTU warnings.
+            // An open network may be intentional, and `weft status` reports it; `mtu_mismatch` covers the MTU warnings.
             if !matches!(diagnosis.code, Code::NoPassword | Code::MtuDiffers) {
                 let (code, hosts) = by_text.entry(text).or_insert((diagnosis.code, BTreeSet::new()));
                 // `Other` is the last code, and the only one that a host of an earlier release may have for this text.
@@ -405,9 +410,9 @@ fn warnings(hosts: &[Host]) -> Vec<Finding> {
 }
 
 /// The tolerated clock skew: slow responses can look like this much skew.
-const MAX_SKEW_MS: i64 = 5000;
+const MAX_CLOCK_SKEW_MS: i64 = 5000;
 
-/// A problem counts only if it persists this long.
+/// The delay before the second survey. Only problems that both surveys show are reported.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -464,7 +469,7 @@ mod tests {
         assert_eq!(outcome.text(Paint::Plain), expected);
     }
 
-    /// What was done to a survey, the hosts that are named, and a word of the remedy.
+    /// A test case: a fault to inject into a survey, the hosts that the finding must name, and a part of its text.
     type Case = (fn(&mut SurveyWithCodes), &'static [&'static str], &'static str);
 
     #[test]
@@ -539,12 +544,10 @@ mod tests {
     }
 
     #[test]
-    fn a_second_look_finds_the_same_whoever_answers_first() {
+    fn findings_do_not_depend_on_the_order_of_answers() {
         let mut survey = three();
         for (host, to) in [(0, 1), (1, 0)] {
-            let connection = &mut survey.hosts[host].connections;
-            let connection = connection.iter_mut().find(|c| c.peer == Some(peer(to + 1)));
-            let connection = connection.unwrap();
+            let connection = survey.hosts[host].connections.iter_mut().find(|c| c.peer == Some(peer(to + 1))).unwrap();
             connection.state = ConnectionState::Pending;
             connection.info = format!("UDP heartbeat lost {to} s ago");
         }
@@ -552,11 +555,11 @@ mod tests {
         survey.hosts.reverse();
         let other = Outcome::new(survey).findings;
         assert_eq!(one.len(), 1);
-        assert!(one[0].is_again(&other[0]), "{one:?} {other:?}");
+        assert!(one[0].is_same_problem(&other[0]), "{one:?} {other:?}");
     }
 
     #[test]
-    fn who_was_refused_is_named_while_somebody_is_missed() {
+    fn refused_peer_is_reported_only_while_a_host_is_missing() {
         let mut survey = three();
         survey.hosts[0].connections.push(Connection {
             outbound: false,
@@ -574,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn the_codes_of_a_host_count_however_its_texts_are_worded() {
+    fn findings_use_diagnosis_codes_rather_than_message_texts() {
         let mut survey = three();
         let mut codes = weft_api::codes::Codes::default();
         codes.warnings = vec![Code::NoPassword.into(), Code::StateUnwritable.into()];

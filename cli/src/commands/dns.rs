@@ -1,4 +1,4 @@
-//! `weft dns`: names.
+//! `weft dns`: lists, looks up, adds and removes DNS names.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -15,7 +15,7 @@ use weft_engines::docker::setup::domains_of_host;
 use weft_engines::{ParseTargetError, Target};
 
 use crate::caller::{Caller, Done};
-use crate::commands::attach::name_once;
+use crate::commands::attach::set_container_once;
 use crate::commands::weave;
 use crate::output::lines;
 use crate::table::Table;
@@ -27,12 +27,12 @@ Examples:
   weft dns add db --name postgres         another name for a container
   weft dns add 192.0.2.7 --name printer   a name for something outside the network")]
 pub struct DnsArgs {
-    /// None stands for `weft status dns`.
+    /// The subcommand. Without one, the command is the same as `weft status dns`.
     #[command(subcommand)]
-    pub(super) what: Option<DnsCommand>,
+    pub(super) command: Option<DnsCommand>,
 }
 
-/// What is done with names.
+/// The subcommands of `weft dns`.
 #[derive(Debug, Clone, Subcommand)]
 pub(super) enum DnsCommand {
     /// List the names of all containers and services
@@ -87,9 +87,9 @@ pub struct DnsNameArgs {
 /// An operand of `dns add` and `dns remove`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum IpOrTarget {
-    /// An address.
+    /// An address that the name resolves to.
     Ip(IpAddr),
-    /// A container.
+    /// The container that owns the name.
     Target(Target),
 }
 
@@ -104,8 +104,8 @@ impl FromStr for IpOrTarget {
     }
 }
 
-pub(super) async fn run(caller: &mut Caller, what: DnsCommand) -> Done {
-    match what {
+pub(super) async fn run(caller: &mut Caller, command: DnsCommand) -> Done {
+    match command {
         DnsCommand::List => list(caller).await,
         DnsCommand::Lookup(args) => lookup(caller, &args).await,
         DnsCommand::Add(args) => add(caller, args).await,
@@ -119,16 +119,16 @@ async fn list(caller: &mut Caller) -> Done {
     struct Record {
         name: String,
         address: IpAddr,
-        /// None for a service.
+        /// The host that has published the name; `None` for a service.
         host: Option<String>,
     }
     let report = caller.client.status().await?;
-    let dns = report.dns.as_ref();
-    let dns = dns.context("DNS is switched off on this router (--no-dns)")?;
+    let dns = report.dns.as_ref().context("DNS is switched off on this router (--no-dns)")?;
     let domain = format!(".{}", dns.domain);
-    let entries = dns.entries.iter();
-    let entries = entries.filter(|entry| Claim::parse(&entry.name, &dns.domain).is_none());
-    let mut records: Vec<Record> = entries
+    let mut records: Vec<Record> = dns
+        .entries
+        .iter()
+        .filter(|entry| Claim::parse(&entry.name, &dns.domain).is_none())
         .map(|entry| Record {
             name: entry.name.trim_end_matches(&domain).to_owned(),
             address: entry.address,
@@ -146,11 +146,12 @@ async fn list(caller: &mut Caller) -> Done {
         }));
     }
     records.sort_by(|a, b| (&a.name, a.address).cmp(&(&b.name, b.address)));
-    let row = |record: &Record| {
+
+    let rows = records.iter().map(|record| {
         let host = record.host.as_deref().unwrap_or("(service)");
         vec![record.name.clone(), record.address.to_string(), host.to_owned()]
-    };
-    let table = Table::new(&["NAME", "ADDRESS", "HOST"], records.iter().map(row));
+    });
+    let table = Table::new(&["NAME", "ADDRESS", "HOST"], rows);
     caller.list(&records, &table)
 }
 
@@ -185,7 +186,7 @@ pub(super) async fn lookup(caller: &mut Caller, LookupArgs { name }: &LookupArgs
     caller.show(&json!({ "addresses": addresses }), |_| lines(&addresses))
 }
 
-/// The options of one container.
+/// The DNS options of `docker run` that make a container use weft's resolver.
 #[derive(Debug, Serialize)]
 pub(crate) struct DnsOptions {
     dns: Option<IpAddr>,
@@ -195,7 +196,7 @@ pub(crate) struct DnsOptions {
 }
 
 impl DnsOptions {
-    /// The options for containers on a network.
+    /// Returns the options for containers on a network.
     pub(crate) fn of(network: Network) -> Self {
         // Scripts for Weave Net expect a single domain.
         if weave::is_called() { Self::with(network, |_| Vec::new()) } else { Self::with(network, domains_of_host) }
@@ -206,7 +207,7 @@ impl DnsOptions {
         Self { dns: network.dns.map(IpAddr::V4), search: network.domain, host_search: host_search.unwrap_or_default() }
     }
 
-    /// Without a line break, to be put in a `docker run` command; nothing at all if DNS is off.
+    /// Formats the options as flags of `docker run`, without a line break. The text is empty if DNS is off.
     pub(crate) fn flags(&self) -> String {
         let (Some(dns), Some(search)) = (&self.dns, &self.search) else {
             return String::new();
@@ -222,7 +223,7 @@ pub(crate) fn name_args(args: DnsNameArgs) -> anyhow::Result<NameArgs> {
     for operand in args.operands {
         match operand {
             IpOrTarget::Ip(addr) => names.addresses.push(addr),
-            IpOrTarget::Target(target) => name_once(&mut names.container, target)?,
+            IpOrTarget::Target(target) => set_container_once(&mut names.container, target)?,
         }
     }
     Ok(names)

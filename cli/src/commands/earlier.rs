@@ -94,7 +94,7 @@ pub enum EarlierCommand {
     /// The same as `weft debug macs`
     #[command(hide = true)]
     Macs,
-    /// List who owns addresses; see `weft network ranges`
+    /// List the hosts that own addresses; see `weft network ranges`
     #[command(hide = true)]
     Ipam,
     /// List the networks; see `weft network list`
@@ -114,9 +114,9 @@ pub enum EarlierCommand {
     Gateways,
 }
 
-pub(super) async fn run(caller: &mut Caller, what: EarlierCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: EarlierCommand) -> Done {
     use EarlierCommand::*;
-    match what {
+    match command {
         Connect(args) => host::connect(caller, args).await,
         Forget(args) => host::forget(caller, args).await,
         Rmpeer(args) => host::remove(caller, &args).await,

@@ -55,7 +55,7 @@ pub(super) async fn run(caller: &mut Caller, &EnvArgs { restore, dns_args }: &En
     caller.show(&env.variables, |_| env.shell.clone())
 }
 
-/// As Weave Net's: what a `docker` command needs, without a line break.
+/// Prints the `-H` option that sends a `docker` command to the proxy, without a line break, like `weave config`.
 pub(super) async fn config(caller: &mut Caller) -> Done {
     let env = env(caller.client.socket(), false).await?;
     let host = env.variables.get("DOCKER_HOST").cloned().flatten();
@@ -63,8 +63,8 @@ pub(super) async fn config(caller: &mut Caller) -> Done {
 }
 
 pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
-    let ip = weave::docker_bridge_address().await;
-    let ip = ip.context("there is no bridge docker0 with an IPv4 address on this host")?;
+    let ip =
+        weave::docker_bridge_address().await.context("there is no bridge docker0 with an IPv4 address on this host")?;
     caller.show(&ip, |ip| format!("{ip}\n"))
 }
 
@@ -72,27 +72,31 @@ pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Env {
     pub(crate) shell: String,
-    /// The variables as they will be; none = not set.
+    /// The new values of the variables; `None` for one that is unset.
     pub(crate) variables: BTreeMap<&'static str, Option<String>>,
     pub(crate) notes: Vec<String>,
 }
 
-/// What `weft env` prints.
+/// Returns the changes that point a shell to the proxy of the router at this socket or, with `restore`, undo that.
 pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
     let proxy = socket_beside(router);
-    let now = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let (current, before) = (now(HOST), now(BEFORE));
+    let current = non_empty_variable(DOCKER_HOST);
+    let before = non_empty_variable(ORIG_DOCKER_HOST);
     if restore {
-        // The proxy's TCP port is closed without a router, so only what was saved shows that the shell leads there.
-        let ours = current.clone().filter(|_| weave::is_called() && before.is_some());
-        return restored(&ours.unwrap_or_else(|| url(&proxy)), current.as_deref(), before);
+        // The proxy's TCP port is closed without a router, so only the saved value shows that the shell points there.
+        let proxy_url = match &current {
+            Some(current) if weave::is_called() && before.is_some() => current.clone(),
+            Some(_) | None => url(&proxy),
+        };
+        return restored(&proxy_url, current.as_deref(), before);
     }
+
     // Only a router starts a proxy, so without one there is nothing to wait for.
     let timeout = match UnixStream::connect(router).await {
-        Ok(_) => PROXY_TIMEOUT,
+        Ok(_) => PROXY_START_TIMEOUT,
         Err(_) => Duration::ZERO,
     };
-    if let Err(error) = listens(&proxy, timeout).await {
+    if let Err(error) = wait_for_proxy(&proxy, timeout).await {
         let proxy = proxy.display();
         bail!(if error.kind() == ErrorKind::PermissionDenied {
             format!(
@@ -102,24 +106,29 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
             format!("no proxy listens on {proxy}: start the router with `weft launch`, and Docker if it is not running")
         });
     }
-    let port = current.as_deref().and_then(|current| tcp_address(&proxy, current));
-    let mut env = led_to(port.unwrap_or_else(|| url(&proxy)), current.as_deref(), before);
+
+    let tcp_url = current.as_deref().and_then(|current| tcp_address(&proxy, current));
+    let mut env = point_to_proxy(tcp_url.unwrap_or_else(|| url(&proxy)), current.as_deref(), before);
     match Daemon(proxy).knows_runtime().await {
         Ok(true) => {}
-        Ok(false) => env.notes.push(NO_RUNTIME.to_owned()),
+        Ok(false) => env.notes.push(NO_RUNTIME_NOTE.to_owned()),
         Err(error) => env.notes.push(error.to_string()),
     }
     Ok(env)
 }
 
+fn non_empty_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
 /// Waits up to `timeout` for the proxy to listen, since its router may have only just started.
-async fn listens(proxy: &Path, timeout: Duration) -> io::Result<()> {
-    let begin = Instant::now();
+async fn wait_for_proxy(proxy: &Path, timeout: Duration) -> io::Result<()> {
+    let start = Instant::now();
     loop {
         match UnixStream::connect(proxy).await {
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
-            Err(error) if begin.elapsed() >= timeout => return Err(error),
+            Err(error) if start.elapsed() >= timeout => return Err(error),
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
@@ -129,63 +138,72 @@ fn url(socket: &Path) -> String {
     format!("unix://{}", socket.display())
 }
 
-/// For `weave` in a shell that reaches Docker over TCP: the proxy's TCP address, if it has one.
+/// Returns the proxy's TCP address, if it has one, the program runs as `weave`, and the shell reaches Docker over TCP.
 fn tcp_address(proxy: &Path, docker_host: &str) -> Option<String> {
-    let docker = docker_host.strip_prefix("tcp://").filter(|_| weave::is_called())?;
+    if !weave::is_called() {
+        return None;
+    }
+    let docker = docker_host.strip_prefix("tcp://")?;
     let address = proxy_listeners(proxy)?.into_iter().find(|at| at.starts_with("tcp://"))?;
     let host = docker.rsplit_once(':').map_or(docker, |(host, _)| host);
     let host = weave::variable("PROXY_HOST").unwrap_or_else(|| host.to_owned());
     Some(address.replace("//0.0.0.0:", &format!("//{host}:")))
 }
 
-fn led_to(ours: String, current: Option<&str>, before: Option<String>) -> Env {
+fn point_to_proxy(proxy_url: String, current: Option<&str>, before: Option<String>) -> Env {
     // If the variable already points to our proxy, keep the value saved earlier.
     let before = match current {
-        Some(current) if current == ours => before,
+        Some(current) if current == proxy_url => before,
         other => other.map(str::to_owned),
     };
     let shell = match &before {
-        Some(before) => format!("export {HOST}={} {BEFORE}={}\n", quoted(&ours), quoted(before)),
-        None => format!("export {HOST}={}\n", quoted(&ours)),
+        Some(before) => format!("export {DOCKER_HOST}={} {ORIG_DOCKER_HOST}={}\n", quoted(&proxy_url), quoted(before)),
+        None => format!("export {DOCKER_HOST}={}\n", quoted(&proxy_url)),
     };
-    Env { shell, variables: BTreeMap::from([(HOST, Some(ours)), (BEFORE, before)]), notes: Vec::new() }
+    Env {
+        shell,
+        variables: BTreeMap::from([(DOCKER_HOST, Some(proxy_url)), (ORIG_DOCKER_HOST, before)]),
+        notes: Vec::new(),
+    }
 }
 
-fn restored(ours: &str, current: Option<&str>, before: Option<String>) -> anyhow::Result<Env> {
-    ensure!(current == Some(ours), "nothing to restore: DOCKER_HOST does not lead to weft's proxy");
+fn restored(proxy_url: &str, current: Option<&str>, before: Option<String>) -> anyhow::Result<Env> {
+    ensure!(current == Some(proxy_url), "nothing to restore: DOCKER_HOST does not lead to weft's proxy");
     let shell = match &before {
-        Some(before) => format!("export {HOST}={}; unset {BEFORE}\n", quoted(before)),
-        None => format!("unset {HOST} {BEFORE}\n"),
+        Some(before) => format!("export {DOCKER_HOST}={}; unset {ORIG_DOCKER_HOST}\n", quoted(before)),
+        None => format!("unset {DOCKER_HOST} {ORIG_DOCKER_HOST}\n"),
     };
-    Ok(Env { shell, variables: BTreeMap::from([(HOST, before), (BEFORE, None)]), notes: Vec::new() })
+    Ok(Env { shell, variables: BTreeMap::from([(DOCKER_HOST, before), (ORIG_DOCKER_HOST, None)]), notes: Vec::new() })
 }
 
-/// Advice for restoring a shell that points to this router's proxy, once that has stopped; none for other shells.
+/// Returns advice for restoring a shell that points to this router's proxy, once that has stopped; none for other shells.
 pub(crate) fn restore_advice(router: &Path) -> Option<String> {
-    let ours = url(&socket_beside(router));
-    (std::env::var(HOST).ok()? == ours).then(|| {
-        let weft = if router == Path::new(routes::DEFAULT_SOCKET) {
-            "weft".to_owned()
-        } else {
-            format!("weft --socket {}", quoted(&router.to_string_lossy()))
-        };
-        format!("this shell looks for Docker at weft's proxy, which has ended: `eval $({weft} env --restore)`")
-    })
+    let proxy_url = url(&socket_beside(router));
+    if std::env::var(DOCKER_HOST).ok()? != proxy_url {
+        return None;
+    }
+    let weft = if router == Path::new(routes::DEFAULT_SOCKET) {
+        "weft".to_owned()
+    } else {
+        format!("weft --socket {}", quoted(&router.to_string_lossy()))
+    };
+    Some(format!("this shell looks for Docker at weft's proxy, which has stopped: run `eval $({weft} env --restore)`"))
 }
 
-/// The Docker socket for this process. If `weft env` pointed the shell at a proxy that is gone, uses the previous one.
+/// Returns the Docker socket for this process. If `weft env` pointed the shell at a proxy that is gone, uses the previous one.
 ///
 /// # Errors
 /// Docker is on another host.
 pub(crate) fn docker_socket(proxy: &Path) -> Result<PathBuf, DockerError> {
-    let [now, before] = [HOST, BEFORE].map(|name| std::env::var(name).ok());
+    let now = std::env::var(DOCKER_HOST).ok();
+    let before = std::env::var(ORIG_DOCKER_HOST).ok();
     choose_socket(proxy, now.as_deref(), before.as_deref())
 }
 
 fn choose_socket(proxy: &Path, now: Option<&str>, before: Option<&str>) -> Result<PathBuf, DockerError> {
-    let asked = socket(now)?;
-    if asked != proxy || std::os::unix::net::UnixStream::connect(proxy).is_ok() {
-        return Ok(asked);
+    let requested = socket(now)?;
+    if requested != proxy || std::os::unix::net::UnixStream::connect(proxy).is_ok() {
+        return Ok(requested);
     }
     // The proxy's Docker was on this host, wherever the shell pointed before.
     Ok(socket(before).unwrap_or_else(|_| PathBuf::from(DOCKER_SOCKET)))
@@ -193,66 +211,67 @@ fn choose_socket(proxy: &Path, now: Option<&str>, before: Option<&str>) -> Resul
 
 /// Quotes a word for a shell, if necessary.
 fn quoted(text: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/:._-@%+=".contains(c);
-    if !text.is_empty() && text.chars().all(plain) {
+    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "/:._-@%+=".contains(c)) {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-const HOST: &str = "DOCKER_HOST";
-const BEFORE: &str = "ORIG_DOCKER_HOST";
+const DOCKER_HOST: &str = "DOCKER_HOST";
+const ORIG_DOCKER_HOST: &str = "ORIG_DOCKER_HOST";
 pub(crate) const DOCKER_SOCKET: &str = "/var/run/docker.sock";
-/// How long the proxy of a router that was just started may take to listen.
-const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
-const NO_RUNTIME: &str = "dockerd does not know the runtime \"weft\" yet: containers get on the network a moment after they started; run `weft setup docker` once, and they are on it before";
+/// The time that the proxy of a newly started router may take to listen.
+const PROXY_START_TIMEOUT: Duration = Duration::from_secs(10);
+const NO_RUNTIME_NOTE: &str = "dockerd does not know the runtime \"weft\" yet: containers are attached a moment after they start; run `weft setup docker` once to attach them before they start";
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const OURS: &str = "unix:///run/weft/docker.sock";
+    const PROXY_URL: &str = "unix:///run/weft/docker.sock";
 
     fn shell(current: Option<&str>, before: Option<&str>) -> String {
-        led_to(OURS.to_owned(), current, before.map(str::to_owned)).shell
+        point_to_proxy(PROXY_URL.to_owned(), current, before.map(str::to_owned)).shell
     }
 
     #[test]
-    fn a_shell_is_led_to_the_proxy_and_what_was_before_is_kept() {
-        let lead = format!("export DOCKER_HOST={OURS}");
+    fn env_points_docker_host_to_the_proxy_and_saves_the_old_value() {
+        let lead = format!("export DOCKER_HOST={PROXY_URL}");
         assert_eq!(shell(None, None), format!("{lead}\n"));
         let other = "tcp://h:2375";
         let kept = format!("{lead} ORIG_DOCKER_HOST={other}\n");
         assert_eq!(shell(Some(other), None), kept);
-        assert_eq!(shell(Some(OURS), Some(other)), kept);
+        assert_eq!(shell(Some(PROXY_URL), Some(other)), kept);
         let odd = format!("{lead} ORIG_DOCKER_HOST='unix:///a b'\\''c'\n");
         assert_eq!(shell(Some("unix:///a b'c"), None), odd);
     }
 
     #[test]
-    fn a_shell_gets_back_what_it_had() {
-        let back =
-            |current, before: Option<&str>| restored(OURS, current, before.map(str::to_owned)).map(|env| env.shell);
-        assert_eq!(back(Some(OURS), None).unwrap(), "unset DOCKER_HOST ORIG_DOCKER_HOST\n");
+    fn restore_sets_docker_host_to_the_saved_value() {
+        let back = |current, before: Option<&str>| {
+            restored(PROXY_URL, current, before.map(str::to_owned)).map(|env| env.shell)
+        };
+        assert_eq!(back(Some(PROXY_URL), None).unwrap(), "unset DOCKER_HOST ORIG_DOCKER_HOST\n");
         assert_eq!(
-            back(Some(OURS), Some("tcp://h:2375")).unwrap(),
+            back(Some(PROXY_URL), Some("tcp://h:2375")).unwrap(),
             "export DOCKER_HOST=tcp://h:2375; unset ORIG_DOCKER_HOST\n"
         );
         assert!(back(None, Some("x")).is_err() && back(Some("tcp://h"), None).is_err());
     }
+
     #[test]
     fn docker_is_found_though_the_proxy_is_gone() {
         let dir = tempfile::TempDir::new().unwrap();
         let proxy = dir.path().join("docker.sock");
-        let ours = format!("unix://{}", proxy.display());
+        let proxy_url = format!("unix://{}", proxy.display());
         let choose_socket = |now, before| choose_socket(&proxy, Some(now), before).unwrap();
         let usual = Path::new(DOCKER_SOCKET);
-        assert_eq!(choose_socket(&ours, None), usual);
-        assert_eq!(choose_socket(&ours, Some("tcp://h:2375")), usual);
-        assert_eq!(choose_socket(&ours, Some("unix:///d.sock")), Path::new("/d.sock"));
+        assert_eq!(choose_socket(&proxy_url, None), usual);
+        assert_eq!(choose_socket(&proxy_url, Some("tcp://h:2375")), usual);
+        assert_eq!(choose_socket(&proxy_url, Some("unix:///d.sock")), Path::new("/d.sock"));
         assert_eq!(choose_socket("unix:///d.sock", None), Path::new("/d.sock"));
         let _listening = std::os::unix::net::UnixListener::bind(&proxy).unwrap();
-        assert_eq!(choose_socket(&ours, None), proxy);
+        assert_eq!(choose_socket(&proxy_url, None), proxy);
     }
 }

@@ -1,4 +1,4 @@
-//! `weft gateway`: exits from the network.
+//! `weft gateway`: lists, adds and removes the gateways that route traffic out of the network.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -18,7 +18,7 @@ use crate::table::Table;
 
 /// Route containers to other subnets, or out by a fixed address
 ///
-/// One host carries a gateway; when it fails, the next one takes over within seconds.
+/// One host is active for a gateway; when it fails, the next one takes over within seconds.
 #[derive(Debug, Clone, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -36,7 +36,7 @@ pub enum GatewayCommand {
     },
     /// Add or replace a gateway
     ///
-    /// Waits up to 6 seconds until a host carries it.
+    /// Waits up to 6 seconds until a host is active for it.
     Add(AddGatewayArgs),
     /// Remove gateways
     #[command(visible_alias = "rm", alias = "delete")]
@@ -62,7 +62,7 @@ pub struct AddGatewayArgs {
     /// Interface for --address, or else the only one to leave by [default: the one in its subnet]
     #[arg(long, value_name = "NAME")]
     pub interface: Option<Ifname>,
-    /// Host that may carry it; repeatable, in order of preference [default: any in the subnet of --address]
+    /// Host that may be active for it; repeatable, in order of preference [default: any in the subnet of --address]
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
     pub hosts: Vec<String>,
     /// Label that selects the containers that use it, or `all`; repeatable, and all must match [default with --to: all]
@@ -78,7 +78,7 @@ pub struct AddGatewayArgs {
 pub enum Users {
     /// All containers.
     All,
-    /// Those with this label.
+    /// The containers with this label key and value.
     Label(String, String),
 }
 
@@ -90,8 +90,8 @@ fn users(text: &str) -> Result<Users, String> {
     Ok(Users::Label(key, value))
 }
 
-pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
-    match what {
+pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> Done {
+    match command {
         GatewayCommand::Add(args) => {
             let added = caller.client.apply_gateway(&gateway(args)?).await?;
             if added.containers.is_empty() {
@@ -157,25 +157,25 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
 }
 
 fn table(gateways: &[GatewayInfo]) -> Table {
-    let rows = gateways.iter().map(|one| (row(one), one.trouble.clone()));
+    let rows = gateways.iter().map(|info| (row(info), info.trouble.clone()));
     Table::with_notes(&["NAME", "ROUTE", "STATE", "USERS"], rows)
 }
 
 fn row(info: &GatewayInfo) -> Vec<String> {
     let gateway = &info.gateway;
     let to = joined(&gateway.to, ", ");
-    let under = gateway.address.map(|address| format!(" as {address}"));
-    let carrier = match &info.carrier {
-        Some(carrier) => {
+    let source = gateway.address.map(|address| format!(" as {address}"));
+    let state = match &info.carrier {
+        Some(active_host) => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-            let since = span(now.saturating_sub(carrier.since));
-            format!("carried by {} for {since}", carrier.nickname)
+            let since = span(now.saturating_sub(active_host.since));
+            format!("carried by {} for {since}", active_host.nickname)
         }
         None => "carried by no host".to_owned(),
     };
     let users = count(info.containers.len(), "container");
-    let to = format!("to {to}{}", under.unwrap_or_default());
-    vec![gateway.name.clone(), to, carrier, users]
+    let to = format!("to {to}{}", source.unwrap_or_default());
+    vec![gateway.name.clone(), to, state, users]
 }
 
 #[cfg(test)]
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateway_is_listed_with_what_is_wrong_below_it() {
+    fn gateway_list_shows_faults_below_the_row() {
         let info = json!([{
             "gateway": { "name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12" },
             "since": 1, "carrier": null, "containers": ["10.32.0.1"], "trouble": ["no host carries it"],

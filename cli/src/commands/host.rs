@@ -24,17 +24,17 @@ To take a host out of the network, run `weft reset` on it.
 
 Examples:
   weft host list            all hosts, and how each is reached
-  weft host paths host2     why frames to host2 take the way that they do
+  weft host paths host2     why frames to host2 take their current path
   weft host connect host3
   weft host remove host3    host3 is permanently gone")]
 pub enum HostCommand {
     /// List all hosts, including those that are down
     ///
     /// With certificates these are all hosts that may connect, each with its role, whether it holds the network key, and
-    /// the invitation that it came by.
+    /// the invitation that it joined with.
     #[command(visible_alias = "ls")]
     List,
-    /// Show all ways to a host, what each costs, and why frames take the one that they do
+    /// Show all paths to a host, their costs, and why the current one was chosen
     ///
     /// A cost is a round trip in milliseconds, with a surcharge for loss and for TCP. A route pays 30 more for each hop.
     Paths(PathsArgs),
@@ -49,7 +49,7 @@ pub enum HostCommand {
     ///
     /// Use this only if the host's containers and state directory will never come back. If they do, its containers
     /// lose the addresses that were given out again. Without this command, a dead host is removed after a day.
-    /// Its certificate still counts: `weft host revoke` ends that too.
+    /// Its certificate stays valid unless you use `weft host revoke`.
     #[command(visible_alias = "rm", alias = "delete")]
     Remove(RemoveArgs),
     Revoke(RevokeArgs),
@@ -82,8 +82,8 @@ pub struct RemoveArgs {
     peers: Vec<String>,
 }
 
-pub(super) async fn run(caller: &mut Caller, what: HostCommand) -> Done {
-    match what {
+pub(super) async fn run(caller: &mut Caller, command: HostCommand) -> Done {
+    match command {
         HostCommand::List => list(caller).await,
         HostCommand::Paths(args) => host_paths::show(caller, &args).await,
         HostCommand::Connect(args) => connect(caller, args).await,
@@ -93,34 +93,34 @@ pub(super) async fn run(caller: &mut Caller, what: HostCommand) -> Done {
     }
 }
 
-/// A host, or an address at which one is expected.
+/// A row of `weft host list`: a host, or a target that has not answered yet.
 #[derive(Debug, Default, Serialize)]
 struct Host {
     name: String,
-    /// None if it has never answered.
+    /// The host's peer name; `None` if the target has never answered.
     id: Option<PeerName>,
-    /// `self`, `up`, `down` or `connecting`.
+    /// The host's state: `self`, `up`, `down` or `connecting`.
     state: &'static str,
     address: Option<String>,
-    /// `encrypted`, `encrypted over TCP`, `fastdp` or `via HOST`.
+    /// The transport of frames to the host: `encrypted`, `encrypted over TCP`, `fastdp` or `via HOST`.
     transport: Option<String>,
     rtt_us: Option<u64>,
     mtu: Option<u16>,
     version: Option<String>,
-    /// What is wrong with the connection.
+    /// The fault of the connection, if any.
     note: Option<String>,
-    /// None unless the roster lists it.
+    /// The host's roster record, if the roster lists the host.
     #[serde(flatten)]
     record: Option<Record>,
 }
 
-/// What the roster says of a host.
+/// The fields of a host's roster record that `weft host list` shows.
 #[derive(Debug, Serialize)]
 struct Record {
     role: HostRole,
     holds_key: bool,
     invitation: Option<String>,
-    /// Its scope; empty if it has none.
+    /// The host's scope; empty if it has none.
     namespaces: Vec<String>,
 }
 
@@ -130,7 +130,7 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
     caller.list(&hosts, &table(&hosts))
 }
 
-/// Adds to the hosts that the router knows of what the roster says of them, and the other hosts that it lists.
+/// Adds each host's roster record to its row, and adds a row for each host that only the roster lists.
 fn add_roster(hosts: &mut Vec<Host>, roster: Vec<ListedHost>) {
     for listed in roster {
         let record = Some(Record {
@@ -154,24 +154,28 @@ fn add_roster(hosts: &mut Vec<Host>, roster: Vec<ListedHost>) {
 }
 
 fn hosts(router: &Router) -> Vec<Host> {
-    let targets = router.target_status.iter();
-    let strangers =
-        targets.filter(|target| !target.ourselves && !router.hosts().any(|(id, ..)| Some(id) == target.peer));
-    let strangers = strangers.map(|target| Host {
-        name: target.target.clone(),
-        state: "connecting",
-        note: Some(target.info.clone()).filter(|info| !info.is_empty()),
-        ..Host::default()
-    });
+    let unanswered = router
+        .target_status
+        .iter()
+        .filter(|target| !target.ourselves && !router.hosts().any(|(id, ..)| Some(id) == target.peer))
+        .map(|target| Host {
+            name: target.target.clone(),
+            state: "connecting",
+            note: Some(target.info.clone()).filter(|info| !info.is_empty()),
+            ..Host::default()
+        });
     let known = router.hosts().map(|(id, _, reach)| host(router, id, reach));
-    let mut hosts: Vec<Host> = known.chain(strangers).collect();
+    let mut hosts: Vec<Host> = known.chain(unanswered).collect();
     hosts.sort_by(|a, b| a.name.cmp(&b.name));
     hosts
 }
 
 fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
-    let connections = router.connections.iter();
-    let best = connections.filter(|connection| connection.peer == Some(id)).min_by_key(|connection| connection.state);
+    let best = router
+        .connections
+        .iter()
+        .filter(|connection| connection.peer == Some(id))
+        .min_by_key(|connection| connection.state);
     let live = best.filter(|connection| connection.state == ConnectionState::Established);
     let (state, transport) = match reach {
         Reach::Us => ("self", None),
@@ -180,15 +184,15 @@ fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
         Reach::Unreachable => ("down", None),
     };
     // The port of an inbound connection is not the one that the host listens on.
-    let ip = |connection: &Connection| match connection.address.parse::<std::net::SocketAddr>() {
+    let address = best.map(|connection| match connection.address.parse::<std::net::SocketAddr>() {
         Ok(address) => address.ip().to_string(),
         Err(_) => connection.address.clone(),
-    };
+    });
     Host {
         name: router.host_name(id),
         id: Some(id),
         state,
-        address: best.map(ip),
+        address,
         transport,
         rtt_us: live.and_then(|live| live.rtt_us),
         mtu: live.and_then(|live| live.mtu),
@@ -198,7 +202,7 @@ fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
     }
 }
 
-/// What carries the traffic of an established connection.
+/// Returns the name of the transport of an established connection.
 pub(super) fn transport(connection: &Connection) -> &'static str {
     match connection.overlay {
         Some(Overlay::Fastdp) => "fastdp",
@@ -210,7 +214,7 @@ pub(super) fn transport(connection: &Connection) -> &'static str {
 fn table(hosts: &[Host]) -> Table {
     let has_roster = hosts.iter().any(|host| host.record.is_some());
     let has_scopes = hosts.iter().flat_map(|host| &host.record).any(|record| !record.namespaces.is_empty());
-    let row = |host: &Host| {
+    let rows = hosts.iter().map(|host| {
         let mut cells = vec![
             host.name.clone(),
             host.state.to_owned(),
@@ -231,7 +235,8 @@ fn table(hosts: &[Host]) -> Table {
             cells.push(or_dash(scope.filter(|scope| !scope.is_empty())));
         }
         (cells, Vec::from_iter(host.note.clone()))
-    };
+    });
+
     const HEADINGS: &[&str] =
         &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION", "ROLE", "KEY", "INVITATION", "SCOPE"];
     let columns = if has_scopes {
@@ -241,13 +246,12 @@ fn table(hosts: &[Host]) -> Table {
     } else {
         7
     };
-    Table::with_notes(&HEADINGS[..columns], hosts.iter().map(row))
+    Table::with_notes(&HEADINGS[..columns], rows)
 }
 
 /// Makes the router dial peers, and reports whether they answer.
 pub(super) async fn connect(caller: &mut Caller, args: ConnectArgs) -> Done {
-    let (targets, replace) = (args.peers.clone(), args.replace);
-    caller.client.connect(&Connect { targets, replace }).await?;
+    caller.client.connect(&Connect { targets: args.peers.clone(), replace: args.replace }).await?;
     let outcomes = outcomes(&caller.client, &args.peers).await?;
     caller.explain(&outcomes);
     Ok(())
@@ -265,7 +269,7 @@ pub(super) async fn forget(caller: &mut Caller, ForgetArgs { peers }: ForgetArgs
     Ok(caller.client.forget(peers).await?)
 }
 
-/// Tries every peer, even if an earlier one fails.
+/// Takes over the addresses of dead hosts. Tries every host, even if an earlier one fails.
 pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArgs) -> Done {
     #[derive(Serialize)]
     struct TakenOver<'a> {
@@ -283,21 +287,22 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
             Err(error) => caller.output.error(&error.to_string(), error.hint()),
         }
     }
-    let line = |taken: &TakenOver<'_>| {
-        let count = status::count(taken.addresses);
-        format!("{count} IPs taken over from {}", taken.peer)
-    };
-    caller.show(&taken, |taken| lines(taken.iter().map(line)))?;
+    let text =
+        lines(taken.iter().map(|host| format!("{} IPs taken over from {}", status::count(host.addresses), host.peer)));
+    caller.show(&taken, |_| text)?;
+
     let listed = caller.client.roster().await?.hosts;
     for TakenOver { peer, .. } in &taken {
         let mut named = listed.iter().filter(|host| host.nickname == *peer || peer.parse() == Ok(host.name));
         if named.any(|host| host.role != HostRole::Ephemeral) {
-            caller.output.note(&format!("the certificate of {peer} still counts: `weft host revoke {peer}` ends it"));
+            caller
+                .output
+                .note(&format!("the certificate of {peer} is still valid: revoke it with `weft host revoke {peer}`"));
         }
     }
-    let (failed, asked) = (peers.len() - taken.len(), peers.len());
+    let failed = peers.len() - taken.len();
     if failed > 0 {
-        bail!("{failed} of {asked} peers could not be taken over");
+        bail!("{failed} of {} peers could not be taken over", peers.len());
     }
     Ok(())
 }
@@ -308,7 +313,7 @@ mod tests {
     use crate::testing::{assert_snapshot, busy};
 
     #[test]
-    fn each_host_is_one_line_with_what_is_wrong_below_it() {
+    fn host_list_shows_one_row_per_host_with_faults_below() {
         assert_snapshot("host-list.txt", &table(&hosts(&busy().router)).text(true));
     }
 }

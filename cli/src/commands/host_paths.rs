@@ -1,4 +1,4 @@
-//! `weft host paths`: all ways to one host, and why frames take the one that they do.
+//! `weft host paths`: lists all paths to one host, and explains the choice among them.
 
 use clap::Args;
 use weft_api::paths::{HostPaths, Path, Verdict};
@@ -40,7 +40,7 @@ fn text(paths: &HostPaths) -> String {
     format!("{route}\n\n{}", table.text(true))
 }
 
-/// One sentence on the route.
+/// Describes the route to the host in one sentence.
 fn route(paths: &HostPaths) -> String {
     let host = &paths.host;
     match (paths.route_cost, &paths.via, paths.link_cost) {
@@ -86,7 +86,7 @@ mod tests {
     use crate::testing::assert_snapshot;
 
     #[test]
-    fn each_path_is_one_line_that_says_why_it_won_or_lost() {
+    fn path_list_shows_one_row_per_path_with_its_verdict() {
         let paths = json!({ "host": "host2", "route_cost": 72, "link_cost": 72, "paths": [
             { "address": "198.51.100.2:6783", "transport": "udp", "verdict": "in_use",
               "rtt_us": 42_300, "loss": "low", "mtu": 1376, "cost": 42 },

@@ -14,8 +14,12 @@ use crate::caller::{Caller, Done};
 use crate::output::lines;
 use crate::service;
 
-/// How the names of links begin that lead to this host's containers and machines, and not to other hosts.
-const INNER_LINKS: [&str; 10] = ["lo", "docker", "br-", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad"];
+/// The default lifetime of an invitation (`--ttl`): time enough to set up a host by hand, while a leaked token soon expires.
+const DEFAULT_INVITATION_LIFETIME: &str = "1h";
+
+/// The name prefixes of interfaces that lead to this host's containers and virtual machines, and not to other hosts.
+const INTERNAL_INTERFACE_PREFIXES: [&str; 10] =
+    ["lo", "docker", "br-", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad"];
 
 /// Print the line that adds a host to the network
 ///
@@ -29,19 +33,19 @@ Examples:
   weft invite --namespace web,test                its containers stay in these namespaces
   weft invite --cancel 5f0c31d2 --revoke          its token has leaked")]
 pub struct InviteArgs {
-    /// How long it is valid
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
+    /// Time until the invitation expires
+    #[arg(long, value_name = "TIME", default_value = DEFAULT_INVITATION_LIFETIME, value_parser = duration)]
     pub ttl: Duration,
     /// Let any number of hosts use it, at any admin host
     #[arg(long)]
     pub reusable: bool,
-    /// Its hosts come and go: one that has vanished for three minutes is removed, with its addresses
+    /// For short-lived hosts: one that has vanished for three minutes is removed, with its addresses
     #[arg(long)]
     pub ephemeral: bool,
     /// The only namespaces that its hosts' containers may be in; one that names none is in the first
     #[arg(long, value_name = "NAMESPACES", value_delimiter = ',')]
     pub namespace: Vec<String>,
-    /// Where the new host reaches this one; may be repeated [default: this host's addresses]
+    /// Address at which the new host reaches this one; may be repeated [default: this host's addresses]
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub address: Vec<String>,
     /// Cancel this invitation instead; `weft admin show` lists the open ones
@@ -58,6 +62,7 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
         Some(id) => return Ok(caller.client.cancel_invitation(id).await?),
         None => {}
     }
+
     let is_first = caller.client.trust().await?.network.is_none();
     let mut request = InviteHosts::from(Invite {
         seconds: args.ttl.as_secs(),
@@ -73,6 +78,7 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
     } else {
         client.invite(&request.invite).await?
     };
+
     if client.roster().await?.is_clock_behind {
         caller.output.note("this host's clock is behind, so the invitation may expire early: set the clock");
     }
@@ -84,7 +90,7 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
     }
     if is_first {
         caller.output.note(
-            "the network now admits only invited hosts. This one holds its key: keep a copy, `weft admin export >FILE`",
+            "the network now admits only invited hosts. This host holds the network key: keep a copy with `weft admin export >FILE`",
         );
         become_service(caller).await;
     }
@@ -94,7 +100,7 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
     caller.show(&invited, |invited| lines([format!("weft join {}", invited.token)]))
 }
 
-/// The hosts that join are services, so the one that they all dial has to be one too.
+/// Hands this host's router over to systemd. Hosts that join start at boot, so the host that they dial must do so too.
 async fn become_service(caller: &mut Caller) {
     let settings = caller.client.settings().await;
     let state_dir = settings.iter().flat_map(|all| &all.settings).find(|setting| setting.name == "state-dir");
@@ -105,22 +111,25 @@ async fn become_service(caller: &mut Caller) {
         Ok(true) => caller.output.note(&format!("weft is a service of systemd from now on; its settings are in {USUAL}")),
         Ok(false) => {}
         Err(error) => caller.output.note(&format!(
-            "weft goes on outside systemd, and may not start at the next boot: {error:#}. Then run `systemctl enable --now weft`"
+            "weft keeps running outside systemd, and may not start at the next boot: {error:#}. Fix that, then run `systemctl enable --now weft`"
         )),
     }
 }
 
-/// The addresses at which other hosts may reach this one, those of IPv4 first.
+/// Returns the addresses at which other hosts may reach this one, IPv4 first.
 fn own_addresses() -> Vec<String> {
-    let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let outer = links.filter(|link| !INNER_LINKS.iter().any(|inner| link.interface_name.starts_with(inner)));
-    let address = |link: nix::ifaddrs::InterfaceAddress| {
-        let address = link.address?;
-        let v4 = address.as_sockaddr_in().map(|it| it.ip()).filter(|ip| !ip.is_link_local());
-        let v6 = address.as_sockaddr_in6().map(|it| it.ip()).filter(|ip| !ip.is_unicast_link_local());
-        v4.map(IpAddr::from).or(v6.map(IpAddr::from))
-    };
-    let mut addresses: Vec<IpAddr> = outer.filter_map(address).collect();
+    let mut addresses: Vec<IpAddr> = Vec::new();
+    for interface in nix::ifaddrs::getifaddrs().into_iter().flatten() {
+        if INTERNAL_INTERFACE_PREFIXES.iter().any(|prefix| interface.interface_name.starts_with(prefix)) {
+            continue;
+        }
+        let Some(address) = interface.address else {
+            continue;
+        };
+        let v4 = address.as_sockaddr_in().map(|socket| socket.ip()).filter(|ip| !ip.is_link_local());
+        let v6 = address.as_sockaddr_in6().map(|socket| socket.ip()).filter(|ip| !ip.is_unicast_link_local());
+        addresses.extend(v4.map(IpAddr::from).or(v6.map(IpAddr::from)));
+    }
     addresses.sort_by_key(IpAddr::is_ipv6);
     addresses.iter().map(ToString::to_string).collect()
 }

@@ -35,7 +35,7 @@ Examples:
   weft join - </run/secrets/weft           the token from a file
   WEFT_TOKEN=… weft join --foreground      as the first process of a container")]
 pub(crate) struct JoinArgs {
-    /// What `weft invite` printed; - reads it from standard input
+    /// Token that `weft invite` printed; - reads it from standard input
     #[arg(value_name = "TOKEN", env = TOKEN, hide_env_values = true, allow_hyphen_values = true)]
     token: OsString,
     /// Flags for `weft launch`; the service keeps them, and weft's variables, in /etc/weft/weft.toml
@@ -44,7 +44,7 @@ pub(crate) struct JoinArgs {
 }
 
 impl JoinArgs {
-    /// The token's text and the arguments for `weft launch`. With the token in its variable, a flag may come first.
+    /// Returns the token's text and the arguments for `weft launch`. With the token in its variable, a flag may come first.
     fn split(&self) -> anyhow::Result<(String, Vec<OsString>)> {
         let first = self.token.to_string_lossy();
         if first == "-" || !first.starts_with('-') {
@@ -60,7 +60,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
     let (token, arguments) = args.split()?;
     let settings = Layers::read(launch::flags_of_arguments(&arguments)?).and_then(Settings::merge)?;
     let token = read_token(&token)?;
-    // All that can be known to fail comes first, since the invitation may be valid only once.
+
+    // Run every possible check before redeeming the invitation, which may be valid only once.
     config::check(&settings)?;
     if !weft_linux::has_net_admin() {
         bail!("weft needs the right to change the network (CAP_NET_ADMIN): run it as root");
@@ -70,7 +71,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
     }
     let is_service = !settings.foreground && service::is_available(&global.socket, &settings.state_dir);
     let directory = env::current_dir().unwrap_or_default();
-    let configuration = is_service.then(|| Configuration::with(&settings, &directory)).transpose()?;
+    let configuration = if is_service { Some(Configuration::with(&settings, &directory)?) } else { None };
 
     let client = Client::new(&global.socket);
     let mut output = Output::new(global.json);
@@ -107,7 +108,8 @@ fn read_token(text: &str) -> anyhow::Result<Token> {
     Ok(decoded(&bytes).parse()?)
 }
 
-/// The invitation is used by now, so a file that cannot be written, as in a read-only `/etc`, does not keep the host out.
+/// Saves the configuration, then enables and starts the service. A failure to save, as with a read-only `/etc`, is only
+/// a warning, since the invitation has been used up by now.
 fn start_service(configuration: &Configuration, output: &mut Output) -> anyhow::Result<()> {
     if let Err(error) = configuration.save() {
         output.note(&format!(
@@ -119,13 +121,14 @@ fn start_service(configuration: &Configuration, output: &mut Output) -> anyhow::
     service::control("restart", UNIT)
 }
 
-/// Becomes `weft launch`, without the token in its environment. A container `replaces` the router that runs.
-fn exec_launch(global: &GlobalArgs, arguments: &[OsString], replaces: bool) -> io::Error {
+/// Replaces this process with `weft launch`, without the token in its environment. With `takeover`, as in a new
+/// container, the new router takes over from the running one.
+fn exec_launch(global: &GlobalArgs, arguments: &[OsString], takeover: bool) -> io::Error {
     Command::new("/proc/self/exe")
         .arg0("weft")
         .args(global.json.then_some("--json"))
         .arg("launch")
-        .args(replaces.then_some("--takeover"))
+        .args(takeover.then_some("--takeover"))
         .args(arguments)
         .env("WEFT_SOCKET", &global.socket)
         .env_remove(TOKEN)

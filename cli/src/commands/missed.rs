@@ -1,4 +1,4 @@
-//! The hosts that a change of the whole network misses: those that are down or cut off, and those too old to obey.
+//! The hosts that a change of the whole network misses: those that are down or cut off, and those too old to apply it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,46 +10,42 @@ use weft_wire::PeerName;
 use crate::caller::{Caller, Done};
 use crate::output::joined;
 
-/// Hosts, each with what people call it.
+/// A set of hosts, each with its display name.
 type Hosts = BTreeMap<PeerName, String>;
 
 /// The hosts that a change does not take effect on.
 #[derive(Debug, Default)]
 pub(super) struct Missed {
     down: Hosts,
-    /// With release 0.1, which has no policies, services, gateways or further passwords, whether it is reached or not.
+    /// The hosts, reachable or not, that run release 0.1, which has no policies, services, gateways or further passwords.
     too_old: Hosts,
     /// All hosts that own addresses.
     owners: BTreeSet<PeerName>,
 }
 
 impl Missed {
-    /// Asks the router. Without an answer nobody is named, since the command's own call says what is wrong.
+    /// Finds the missed hosts in the router's status. Finds none if the call fails: the command's own call reports that.
     pub(super) async fn find(client: &Client) -> Self {
         client.status().await.as_ref().map(Self::of).unwrap_or_default()
     }
 
     fn of(report: &Report) -> Self {
-        let host = |peer: PeerName, nickname: &str| match nickname {
-            "" => (peer, peer.to_string()),
-            nickname => (peer, nickname.to_owned()),
-        };
         let mut missed = Self::default();
         // The mesh soon forgets a host that is gone, but its addresses stay its own.
         for owner in report.all_pools().flat_map(|pool| &pool.owners) {
             missed.owners.insert(owner.peer);
             if !owner.reachable {
-                missed.down.extend([host(owner.peer, &owner.nickname)]);
+                insert_host(&mut missed.down, owner.peer, &owner.nickname);
             }
         }
         for (peer, nickname, reach) in report.router.hosts() {
             if reach == Reach::Unreachable {
-                missed.down.extend([host(peer, nickname)]);
+                insert_host(&mut missed.down, peer, nickname);
             }
         }
         for peer in &report.router.peers {
             if peer.version.as_deref().is_some_and(|version| version.starts_with("0.1.")) {
-                missed.too_old.extend([host(peer.name, &peer.nickname)]);
+                insert_host(&mut missed.too_old, peer.name, &peer.nickname);
             }
         }
         missed
@@ -71,47 +67,50 @@ impl Missed {
         self
     }
 
-    /// How many hosts are down or cut off.
+    /// Returns the number of hosts that are down or cut off.
     pub(super) fn down(&self) -> usize {
         self.down.len()
     }
 
-    /// Such as `host4 is down; host2, host3 are too old`. None if no host is missed.
+    /// Returns a summary such as `host4 is down; host2, host3 are too old`, or `None` if no host is missed.
     pub(super) fn summary(&self) -> Option<String> {
-        let parts = [are(&self.down, "down"), are(&self.too_old, "too old")];
+        let parts = [describe(&self.down, "down"), describe(&self.too_old, "too old")];
         Some(joined(parts.iter().flatten(), "; ")).filter(|summary| !summary.is_empty())
     }
 
-    /// Names the hosts on which a change of `what`, such as "policies", has not taken effect.
+    /// Warns of the hosts on which a change of `what`, such as "policies", has not taken effect.
     pub(super) async fn note(caller: &mut Caller, what: &str) {
         let missed = Self::find(&caller.client).await;
-        if let Some(down) = are(&missed.down, "not reached") {
+        if let Some(down) = describe(&missed.down, "not reached") {
             caller
                 .output
                 .note(&format!("{down}: a host that is down or cut off keeps its old {what} until it connects again"));
         }
-        if let Some(old) = are(&missed.too_old, "too old") {
+        if let Some(old) = describe(&missed.too_old, "too old") {
             caller.output.note(&format!("{old}: a host with weft 0.1 ignores {what} until it is upgraded"));
         }
         Self::note_other_keys(caller, what).await;
     }
 
-    /// Names the hosts that may ignore `what` this one signs, because they lack one of its network keys.
+    /// Warns of the hosts that may ignore changes of `what` that this host signs, because they lack one of its network keys.
     pub(super) async fn note_other_keys(caller: &mut Caller, what: &str) {
         let Ok(report) = caller.client.status_with_codes().await else {
             return;
         };
-        let diagnoses = report.diagnosed_warnings().map(|(_, diagnosis)| diagnosis);
-        let hosts: Vec<String> = diagnoses.filter(|it| it.code == Code::KeysDiffer).filter_map(|it| it.host).collect();
+        let hosts: Vec<String> = report
+            .diagnosed_warnings()
+            .filter(|(_, diagnosis)| diagnosis.code == Code::KeysDiffer)
+            .filter_map(|(_, diagnosis)| diagnosis.host)
+            .collect();
         if !hosts.is_empty() {
             caller.output.note(&format!(
-                "{}: a host that has missed `weft admin recover` ignores {what} until the line that it has printed is run there",
+                "{}: a host that has missed `weft admin recover` ignores {what} until the line that the recovery printed is run there",
                 hosts.join(", ")
             ));
         }
     }
 
-    /// Names the hosts before a change that may shut them out, and on a terminal asks whether to go on.
+    /// Lists the missed hosts before a change that may exclude them, and on a terminal asks for confirmation.
     pub(super) fn confirm(&self, caller: &mut Caller, consequence: &str, force: bool) -> Done {
         let Some(summary) = self.summary() else {
             return Ok(());
@@ -121,12 +120,21 @@ impl Missed {
     }
 }
 
-/// Says that these hosts are in some state; none if there are no hosts.
-fn are(hosts: &Hosts, state: &str) -> Option<String> {
+/// Adds a host under its nickname, or under its peer name if it has none.
+fn insert_host(hosts: &mut Hosts, peer: PeerName, nickname: &str) {
+    let name = if nickname.is_empty() { peer.to_string() } else { nickname.to_owned() };
+    hosts.insert(peer, name);
+}
+
+/// Returns a clause such as `host2, host3 are down`, or `None` if there are no hosts.
+fn describe(hosts: &Hosts, state: &str) -> Option<String> {
+    if hosts.is_empty() {
+        return None;
+    }
     let mut names: Vec<_> = hosts.values().collect();
     names.sort();
     let verb = if names.len() == 1 { "is" } else { "are" };
-    (!names.is_empty()).then(|| format!("{} {verb} {state}", joined(names, ", ")))
+    Some(format!("{} {verb} {state}", joined(names, ", ")))
 }
 
 #[cfg(test)]
@@ -137,9 +145,11 @@ mod tests {
     #[test]
     fn hosts_that_are_down_or_too_old_are_named_unless_excepted() {
         let mut report = busy();
-        (report.ipam, report.pools) = (None, Vec::new());
+        report.ipam = None;
+        report.pools = Vec::new();
         for peer in &mut report.router.peers {
-            (peer.version, peer.reachable) = (Some("0.10.0".to_owned()), Reach::Direct);
+            peer.version = Some("0.10.0".to_owned());
+            peer.reachable = Reach::Direct;
         }
         assert_eq!(Missed::of(&report).summary(), None);
 

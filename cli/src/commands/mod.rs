@@ -60,7 +60,7 @@ use crate::Output;
 use crate::caller::{Caller, Done};
 use crate::flags::socket;
 
-/// What every command understands.
+/// The options that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub struct GlobalArgs {
     /// The router's control socket
@@ -139,23 +139,23 @@ impl ClientCommand {
             Self::Attach(args) => attach::run(caller, args).await,
             Self::Detach(args) => attach::run_detach(caller, args).await,
             Self::Env(args) => env::run(caller, &args).await,
-            Self::Host(what) => host::run(caller, what).await,
-            Self::Network(what) => network::run(caller, what).await,
-            Self::Dns(DnsArgs { what: Some(what) }) => dns::run(caller, what).await,
+            Self::Host(command) => host::run(caller, command).await,
+            Self::Network(command) => network::run(caller, command).await,
+            Self::Dns(DnsArgs { command: Some(command) }) => dns::run(caller, command).await,
             Self::Dns(_) => status::show(caller, Some(StatusPart::Dns)).await,
-            Self::Service(what) => service::run(caller, what).await,
-            Self::Policy(what) => policy::run(caller, what).await,
-            Self::Gateway(what) => gateway::run(caller, what).await,
-            Self::Admin(what) => admin::run(caller, what).await,
+            Self::Service(command) => service::run(caller, command).await,
+            Self::Policy(command) => policy::run(caller, command).await,
+            Self::Gateway(command) => gateway::run(caller, command).await,
+            Self::Admin(command) => admin::run(caller, command).await,
             Self::Password(args) => password::run(caller, args).await,
             Self::Settings(args) => settings::run(caller, args).await,
             Self::Check(args) => check::run(caller, &args).await,
             Self::Trace(args) => trace::run(caller, &args).await,
-            Self::Debug(what) => what.dispatch(caller).await,
+            Self::Debug(command) => command.dispatch(caller).await,
             Self::Uninstall(args) => uninstall::run(caller, &args).await,
             Self::Migrate(args) => migrate::run(caller, args).await,
             Self::Version(args) => version::run(caller, &args).await,
-            Self::Earlier(what) => earlier::run(caller, what).await,
+            Self::Earlier(command) => earlier::run(caller, command).await,
         }
     }
 }

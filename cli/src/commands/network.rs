@@ -1,9 +1,9 @@
 //! `weft network`: networks, address ranges and their owners.
 
 use clap::{Args, Subcommand};
-use weft_api::report::{Ipam, Network, Owner};
+use weft_api::report::Ipam;
 use weft_api::{Cidr, Report};
-use weft_wire::{NetworkKey, PeerName};
+use weft_wire::NetworkKey;
 
 use crate::caller::{Caller, Done};
 use crate::output::{joined, lines};
@@ -44,8 +44,8 @@ pub struct RemoveRangeArgs {
     ranges: Vec<Cidr>,
 }
 
-pub(super) async fn run(caller: &mut Caller, what: NetworkCommand) -> Done {
-    match what {
+pub(super) async fn run(caller: &mut Caller, command: NetworkCommand) -> Done {
+    match command {
         NetworkCommand::List => {
             let report = caller.client.status().await?;
             caller.list(&report.networks, &networks(&report))
@@ -56,7 +56,7 @@ pub(super) async fn run(caller: &mut Caller, what: NetworkCommand) -> Done {
     }
 }
 
-/// A network as `weft attach --network NAME` takes it.
+/// Returns a network's name in the form that `weft attach --network NAME` accepts.
 pub(super) fn name(key: &NetworkKey) -> String {
     match key {
         NetworkKey::Name(name) => name.to_string(),
@@ -65,49 +65,46 @@ pub(super) fn name(key: &NetworkKey) -> String {
 }
 
 fn networks(report: &Report) -> Table {
-    let row = |network: &Network| {
-        let members = network.peers.iter();
+    let rows = report.networks.iter().map(|network| {
         let hosts = if network.key == NetworkKey::Default {
             "all".to_owned()
         } else {
-            joined(members.map(|peer| report.router.host_name(*peer)), ",")
+            joined(network.peers.iter().map(|peer| report.router.host_name(*peer)), ",")
         };
         vec![name(&network.key), or_dash(network.bridge.as_ref()), hosts]
-    };
-    Table::new(&["NAME", "BRIDGE", "HOSTS"], report.networks.iter().map(row))
+    });
+    Table::new(&["NAME", "BRIDGE", "HOSTS"], rows)
 }
 
 async fn ranges(caller: &mut Caller) -> Done {
     let report = caller.client.status().await?;
     let pools: Vec<&Ipam> = report.all_pools().collect();
     let with_headings = caller.output.is_terminal();
-    let host = |peer: &PeerName, _: &str| report.router.host_name(*peer);
     Ok(caller.output.show(&pools, |pools, paint| {
-        let notes = pools.iter().flat_map(|pool| status::pool_notes(pool, paint, &host));
+        let notes =
+            pools.iter().flat_map(|pool| status::pool_notes(pool, paint, &|peer, _| report.router.host_name(*peer)));
         shares(&report).text(with_headings) + &lines(notes)
     })?)
 }
 
 fn shares(report: &Report) -> Table {
-    let of_pool = |pool: &Ipam| {
-        let row = |owner: &Owner| {
-            vec![
-                pool.range.to_string(),
+    let mut rows = Vec::new();
+    for pool in report.all_pools() {
+        let range = pool.range.to_string();
+        if pool.owners.is_empty() {
+            rows.push([&range, "-", "-", "-", &pool.status].map(str::to_owned).into());
+        }
+        for owner in &pool.owners {
+            rows.push(vec![
+                range.clone(),
                 report.router.host_name(owner.peer),
                 status::count(owner.addresses),
                 format!("{}.{}%", owner.permille / 10, owner.permille % 10),
                 if owner.reachable { "up" } else { "down" }.to_owned(),
-            ]
-        };
-        let mut rows: Vec<_> = pool.owners.iter().map(row).collect();
-        if rows.is_empty() {
-            let range = pool.range.to_string();
-            rows.push([&range, "-", "-", "-", &pool.status].map(str::to_owned).into());
+            ]);
         }
-        rows
-    };
-    let headings = &["RANGE", "HOST", "ADDRESSES", "SHARE", "STATE"];
-    Table::new(headings, report.all_pools().flat_map(of_pool))
+    }
+    Table::new(&["RANGE", "HOST", "ADDRESSES", "SHARE", "STATE"], rows)
 }
 
 pub(super) async fn wait(caller: &Caller) -> Done {

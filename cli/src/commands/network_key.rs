@@ -19,7 +19,7 @@ use super::missed::Missed;
 use crate::caller::{Caller, Done, is_interactive};
 use crate::output::{joined, lines};
 
-/// A key on its way to standard output.
+/// The network key in the form that `weft admin export` prints.
 #[derive(Serialize)]
 struct Exported(NetworkKey);
 
@@ -35,7 +35,7 @@ pub(super) async fn export(caller: &mut Caller, remove: bool) -> Done {
     let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let is_file = stdout.metadata()?.is_file();
     if is_file && stdout.set_permissions(Permissions::from_mode(0o600)).is_err() {
-        caller.output.note("the file cannot be made private: see to it that only you can read it");
+        caller.output.note("the file cannot be made private: make sure that only you can read it");
     }
     caller.output.line(&exported).context("the key cannot be printed, and stays on this host")?;
     if remove {
@@ -43,12 +43,12 @@ pub(super) async fn export(caller: &mut Caller, remove: bool) -> Done {
             stdout.sync_all().context("the key cannot be written, and stays on this host")?;
         }
         caller.client.lock(Lock { saved: true }).await?;
-        caller.output.note("this host has forgotten the key: keep what was printed");
+        caller.output.note("the network key is deleted from this host: keep the exported copy safe");
     }
     Ok(())
 }
 
-/// Gives this host the key in a file, for some `time` or for good. Comments and quotes around it do no harm.
+/// Unlocks the network key in a file on this host, for `time` or permanently. Ignores comments and quotes around the key.
 pub(super) async fn unlock(caller: &mut Caller, file: &Path, time: Option<Duration>) -> Done {
     let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { file };
     let bytes = files::read(file, files::MAX_SETTINGS)
@@ -64,34 +64,36 @@ pub(super) async fn rotate(caller: &mut Caller) -> Done {
     confirm_end_of_invitations(caller).await?;
     let replaced = caller.client.replace_keys(&ReplaceKey::Rotate).await?;
     caller.output.note(
-        "the network key is replaced, and only this host holds the new one: keep a copy, `weft admin export >FILE`. A host that is down follows when it returns",
+        "the network key is replaced, and only this host holds the new one: keep a copy with `weft admin export >FILE`. A host that is down switches to the new key when it returns",
     );
     caller.show(&replaced, |_| String::new())
 }
 
-/// Makes a new key without the old one, and prints the line for the other hosts.
+/// Creates a new network key without the old one, and prints the line for the other hosts.
 pub(super) async fn recover(caller: &mut Caller, replace: bool) -> Done {
     if is_interactive() {
-        caller.output.note("this makes a new network key, and you will have to run a command on every other host");
+        caller.output.note("this creates a new network key, and you will have to run a command on every other host");
         caller.confirm()?;
     }
     let public_key = if replace {
         let replaced = caller.client.replace_keys(&ReplaceKey::Recover).await?;
-        note_what_stays(caller, &replaced.objects).await?;
+        warn_of_re_signed_items(caller, &replaced.objects).await?;
         Some(replaced.public_key)
     } else {
-        caller.output.note("the lost key still counts; `weft admin rotate` ends it once all hosts have the new one");
+        caller.output.note(
+            "the lost key is still valid: once all hosts have the new one, run `weft admin rotate` to invalidate it",
+        );
         caller.client.recover(&Recover::default()).await?.public_key
     };
     caller.output.note(
-        "this host holds a new network key: keep a copy, `weft admin export >FILE`. Invitations have ended. The other hosts accept what it signs once you have run this on each, also on those that are down now:",
+        "this host holds a new network key: keep a copy with `weft admin export >FILE`. All invitations are cancelled. To make the other hosts accept the new key, run this on each of them, including those that are down now:",
     );
     let flag = if replace { " --replace" } else { "" };
     let line = public_key.as_ref().map(|key| format!("weft admin recover{flag} {key}"));
     caller.show(&Recover { public_key }, |_| lines(line))
 }
 
-/// Trusts the key that another host has made.
+/// Trusts the key that another host has created.
 pub(super) async fn trust(caller: &mut Caller, public_key: String, replace: bool) -> Done {
     let trusted = if replace {
         Recover { public_key: Some(caller.client.replace_keys(&ReplaceKey::Trust(public_key)).await?.public_key) }
@@ -101,29 +103,29 @@ pub(super) async fn trust(caller: &mut Caller, public_key: String, replace: bool
     caller.show(&trusted, |_| String::new())
 }
 
-/// Names the open invitations, and on a terminal asks whether to go on.
+/// Lists the open invitations, which a new key cancels, and on a terminal asks for confirmation.
 async fn confirm_end_of_invitations(caller: &mut Caller) -> Done {
     let open = caller.client.trust().await?.invitations;
     if open.is_empty() {
         return Ok(());
     }
     let ids = joined(open.iter().map(|invitation| &invitation.id), ", ");
-    caller.output.note(&format!("these invitations end with the key, so new hosts will need new ones: {ids}"));
+    caller.output.note(&format!("replacing the key cancels these invitations, so new hosts will need new ones: {ids}"));
     caller.confirm()
 }
 
-/// Lists all that the new key has signed, since a thief may have added to it.
-async fn note_what_stays(caller: &mut Caller, objects: &[String]) -> Done {
+/// Lists the hosts and objects that the new key has signed, since a thief of the old key may have added some.
+async fn warn_of_re_signed_items(caller: &mut Caller, objects: &[String]) -> Done {
     let hosts = caller.client.roster().await?.hosts;
-    let names = hosts.iter().map(|host| match host.role == HostRole::Admin {
-        true => format!("{} (admin)", host.nickname),
-        false => host.nickname.clone(),
+    let names = hosts.iter().map(|host| {
+        if host.role == HostRole::Admin { format!("{} (admin)", host.nickname) } else { host.nickname.clone() }
     });
-    caller
-        .output
-        .note(&format!("these hosts stay; revoke those that are stolen or not yours: {}", joined(names, ", ")));
+    caller.output.note(&format!(
+        "these hosts stay in the network; revoke any that are stolen or not yours: {}",
+        joined(names, ", ")
+    ));
     if !objects.is_empty() {
-        caller.output.note(&format!("these stay as they are; check them: {}", objects.join(", ")));
+        caller.output.note(&format!("these objects stay in effect; check them: {}", objects.join(", ")));
     }
     if let Some(missed) = Missed::find(&caller.client).await.summary() {
         caller.output.note(&missed);

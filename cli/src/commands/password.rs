@@ -1,11 +1,11 @@
-//! `weft password`: makes passwords, and replaces the network's.
+//! `weft password`: generates passwords, and replaces the password of a running network.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
-use weft_api::types::{AddPassword, PasswordInfo, RemovePassword};
+use weft_api::types::{AddPassword, RemovePassword};
 use weft_settings::password::{fresh_password, read_password};
 
 use crate::caller::{Caller, Done};
@@ -25,12 +25,12 @@ To replace the password of a running network:
 Example:
   weft password new > /etc/weft/password   for --password-file on all hosts")]
 pub struct PasswordArgs {
-    /// What to do with the network's passwords.
+    /// The subcommand; the default is `new`.
     #[command(subcommand)]
-    what: Option<PasswordCommand>,
+    command: Option<PasswordCommand>,
 }
 
-/// How the network's password is replaced.
+/// The subcommands of `weft password`.
 #[derive(Debug, Clone, Subcommand)]
 enum PasswordCommand {
     /// Print a random password of 128 bits, and change nothing
@@ -49,10 +49,10 @@ enum PasswordCommand {
     /// Remove a password
     #[command(visible_alias = "rm", alias = "delete")]
     Remove {
-        /// Its id in `weft password list`
+        /// The password's id in `weft password list`
         #[arg(value_name = "ID")]
         id: String,
-        /// Even if that shuts out hosts that know no other
+        /// Remove it even if that excludes hosts that have no other password
         #[arg(long)]
         force: bool,
     },
@@ -67,50 +67,29 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
     #[derive(Serialize)]
     struct Added {
         id: String,
-        /// Only if this command generated it.
+        /// The password, if this command generated it.
         password: Option<String>,
     }
-    match args.what.unwrap_or(PasswordCommand::New) {
+    match args.command.unwrap_or(PasswordCommand::New) {
         PasswordCommand::New => generate(caller),
         PasswordCommand::Add { password_file } => {
-            let (password, made) = given_or(password_file.as_deref(), fresh_password)?;
+            let (password, generated) = read_or_generate(password_file.as_deref(), fresh_password)?;
             let request = AddPassword { password };
-            let id = if made.is_some() {
+            let id = if generated.is_some() {
                 caller.client.add_generated_password(&request).await?
             } else {
                 caller.client.add_password(&request).await?
             };
             caller.output.note(&format!(
-                "all hosts accept password {id} as well; put it where each host reads its own from, then remove the old one: weft password list"
+                "all hosts accept password {id} as well; put it where each host reads its password from, then remove the old one, whose id `weft password list` shows"
             ));
             Missed::note(caller, "passwords").await;
-            let added = Added { id, password: made };
+            let added = Added { id, password: generated };
             caller.show(&added, |added| lines(&added.password))
         }
-        PasswordCommand::List => {
-            let passwords = caller.client.passwords().await?;
-            let missed = Missed::find(&caller.client).await.except_departed();
-            let summary = missed.summary();
-            if let Some(summary) = summary.as_ref().filter(|_| caller.output.is_json()) {
-                caller.output.note(summary);
-            }
-            let hosts = passwords.hosts + missed.down();
-            let why = summary.map(|summary| format!("; {summary}")).unwrap_or_default();
-            let line = |password: &PasswordInfo| {
-                let (id, known) = (&password.id, password.hosts);
-                let why = if known < hosts { why.as_str() } else { "" };
-                vec![format!("{id} accepted by {known} of {hosts} hosts{why}")]
-            };
-            let all = &passwords.passwords;
-            let oldest = all.iter().min_by_key(|password| password.since);
-            if let Some(oldest) = oldest.filter(|_| all.len() > 1) {
-                caller.output.note(&format!("{} is the oldest", oldest.id));
-            }
-            let table = Table::new(&["ID       STATE"], all.iter().map(line));
-            caller.list(&passwords, &table)
-        }
+        PasswordCommand::List => list(caller).await,
         PasswordCommand::Remove { id, force } => {
-            let consequence = "a host that knows no other password is shut out until it is launched with one";
+            let consequence = "a host that knows no other password cannot connect until it is launched with one";
             Missed::find(&caller.client).await.confirm(caller, consequence, force)?;
             let how = RemovePassword { force };
             Ok(caller.client.remove_password(&id, how).await?)
@@ -118,16 +97,41 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
     }
 }
 
-/// The password from this file, or a new one. A new one is also returned as the second value, for printing.
-pub(crate) fn given_or(
+/// Prints each password's id, and the number of hosts that accept it.
+async fn list(caller: &mut Caller) -> Done {
+    let passwords = caller.client.passwords().await?;
+    let missed = Missed::find(&caller.client).await.except_departed();
+    let mut missed_suffix = String::new();
+    if let Some(summary) = missed.summary() {
+        if caller.output.is_json() {
+            caller.output.note(&summary);
+        }
+        missed_suffix = format!("; {summary}");
+    }
+    if passwords.passwords.len() > 1 {
+        if let Some(oldest) = passwords.passwords.iter().min_by_key(|password| password.since) {
+            caller.output.note(&format!("{} is the oldest", oldest.id));
+        }
+    }
+
+    let hosts = passwords.hosts + missed.down();
+    let rows = passwords.passwords.iter().map(|password| {
+        let suffix = if password.hosts < hosts { missed_suffix.as_str() } else { "" };
+        vec![format!("{} accepted by {} of {hosts} hosts{suffix}", password.id, password.hosts)]
+    });
+    caller.list(&passwords, &Table::new(&["ID       STATE"], rows))
+}
+
+/// Reads the password from a file, or generates one. A generated one is also returned as the second value, for printing.
+pub(crate) fn read_or_generate(
     file: Option<&Path>,
     fresh: fn() -> anyhow::Result<String>,
 ) -> anyhow::Result<(String, Option<String>)> {
     match file {
         Some(file) => Ok((read_password(file)?.as_str().to_owned(), None)),
         None => {
-            let made = fresh()?;
-            Ok((made.clone(), Some(made)))
+            let generated = fresh()?;
+            Ok((generated.clone(), Some(generated)))
         }
     }
 }

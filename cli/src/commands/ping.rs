@@ -27,8 +27,8 @@ use crate::lookup::{Found, Names};
 use crate::output::{lines, micros, ms};
 
 const NO_BRIDGE: &str = "cannot send from this host's bridge";
-/// How long a container has for its answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that a container has to answer one probe.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `ping`.
 #[derive(Debug, Clone, Args)]
@@ -38,43 +38,44 @@ pub struct PingArgs {
     pub(super) target: String,
 }
 
-/// Runs `weft ping`, whose lines stay as scripts know them.
+/// Runs `weft ping`, whose output into a pipe keeps its released format.
 pub(super) async fn run(caller: &mut Caller, target: &str) -> Done {
     let pongs = ping(&caller.client, target).await?;
     let line = if caller.output.is_terminal() { Pong::line } else { Pong::line_for_scripts };
     caller.show(&pongs, |pongs| lines(pongs.iter().map(line)))
 }
 
-/// One container or host that answered.
+/// The result of a successful ping of one container or host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Pong {
-    /// The address; none for a host.
+    /// The container's address; `None` if a host was pinged.
     pub address: Option<IpAddr>,
-    /// The host it is, or is on.
+    /// The host that was pinged, or that runs the container.
     pub host: String,
     #[serde(flatten)]
     pub path: Path,
     /// Time until the container answered, in microseconds.
     pub answer_us: Option<u64>,
-    /// The same for a frame of the network's maximum size.
+    /// Time until the container answered a frame of the network's maximum size, in microseconds.
     pub full_frame_us: Option<u64>,
-    /// Bytes of such a frame, without its Ethernet header.
+    /// The size of the largest frame in bytes, without its Ethernet header.
     pub mtu: u16,
 }
 
 /// The path to a host, in words.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Path {
-    /// For people.
+    /// The description for a terminal.
     #[serde(skip)]
     pub text: String,
-    /// As scripts know it.
+    /// The description for pipes and JSON, in the released wording that scripts parse.
     way: String,
 }
 
 impl Pong {
     pub(super) fn line(&self) -> String {
-        let (host, path) = (&self.host, &self.path.text);
+        let host = &self.host;
+        let path = &self.path.text;
         match self.address.zip(self.answer_us) {
             Some((address, answer)) => {
                 format!("{address} on {host}: answers in {}; {path}", ms(answer))
@@ -84,16 +85,17 @@ impl Pong {
     }
 
     fn line_for_scripts(&self) -> String {
-        let (host, way, mtu) = (&self.host, &self.path.way, self.mtu);
+        let Self { host, mtu, path: Path { way, .. }, .. } = self;
         let (Some(address), Some(answer), Some(full)) = (self.address, self.answer_us, self.full_frame_us) else {
             return format!("{host}: {way}");
         };
-        let (answer, full) = (ms(answer), ms(full));
+        let answer = ms(answer);
+        let full = ms(full);
         format!("{address} on {host}: answers in {answer}, a frame of {mtu} bytes in {full}; {way}")
     }
 }
 
-/// A container answers its own host, and not this one.
+/// The error for a container that answers its own host, but not this one.
 #[derive(Debug, Error)]
 #[error(
     "{address} answers on {host}, but not from here: check that UDP port {port} is open between the hosts, and that their firewalls let bridged traffic pass"
@@ -107,7 +109,7 @@ pub(super) struct LostOnTheWay {
 /// Pings all containers of a name or a service, or a host.
 ///
 /// # Errors
-/// The step that fails.
+/// The name is unknown, the host is unreachable, or a container does not answer.
 pub(super) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Pong>> {
     let names = Names::read(client).await?;
     let report = &names.report;
@@ -126,8 +128,8 @@ pub(super) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
         }
     };
     let mut pongs = Vec::new();
-    for one in addresses {
-        pongs.extend(address(client, &names, one).await?);
+    for ip in addresses {
+        pongs.extend(address(client, &names, ip).await?);
     }
     Ok(pongs)
 }
@@ -147,7 +149,9 @@ pub(super) async fn address(client: &Client, names: &Names, address: IpAddr) -> 
 
 /// Pings one container.
 pub(super) async fn container(client: &Client, report: &Report, place: &Place) -> anyhow::Result<Pong> {
-    let (address, host, mtu) = (place.address, place.nickname.clone(), report.network.mtu);
+    let address = place.address;
+    let host = place.nickname.clone();
+    let mtu = report.network.mtu;
     let path = path(report, place.peer, place.reachable)?;
     let Some(bridge) = &place.bridge else {
         let network = network::name(&place.network);
@@ -155,8 +159,9 @@ pub(super) async fn container(client: &Client, report: &Report, place: &Place) -
             "{address} is in the network {network}, which this host is not in: only containers of that network reach it (`weft attach --network {network}`)"
         );
     };
+
     let poller = Poller::open(bridge, place.mac, address).await.context(NO_BRIDGE)?;
-    let poll = async |len| poller.poll(len, ANSWER_TIMEOUT).await.context(NO_BRIDGE);
+    let poll = async |len| poller.poll(len, PING_TIMEOUT).await.context(NO_BRIDGE);
     let Some(answer) = poll(0).await? else {
         return Err(why_silent(client, place).await?);
     };
@@ -173,9 +178,10 @@ pub(super) async fn container(client: &Client, report: &Report, place: &Place) -
     })
 }
 
-/// Asks the host of a container that has not answered.
+/// Finds out from a container's own host why the container has not answered, and returns the error to print.
 async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Error> {
-    let (address, host) = (place.address, place.nickname.clone());
+    let address = place.address;
+    let host = place.nickname.clone();
     let request = Inspect { container: address, protocol: Protocol::Tcp, connection: None };
     let inspected = client.inspect(&request).await;
     if inspected.as_ref().is_ok_and(|seen| !seen.answers) {
@@ -192,30 +198,33 @@ async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Er
             let port = report.router.port;
             LostOnTheWay { address, host, port }.into()
         }
-        Err(error) => anyhow!("{address} on {host} does not answer, and {error}: `weft check` looks at the hosts"),
+        Err(error) => {
+            anyhow!("{address} on {host} does not answer, and {error}: run `weft check` to diagnose the hosts")
+        }
     })
 }
 
 /// Describes the path to a host.
 ///
 /// # Errors
-/// There is none.
+/// The host is unreachable.
 fn path(report: &Report, peer: PeerName, reach: Reach) -> anyhow::Result<Path> {
     let router = &report.router;
     let links = |to: PeerName| router.connections.iter().filter(move |c| c.peer == Some(to));
-    let ([mut text, mut way], next_hop) = match reach {
-        Reach::Us => (["on this host"; 2].map(str::to_owned), None),
-        Reach::Direct => (["direct"; 2].map(str::to_owned), Some(peer)),
+    let (mut text, mut way, next_hop) = match reach {
+        Reach::Us => ("on this host".to_owned(), "on this host".to_owned(), None),
+        Reach::Direct => ("direct".to_owned(), "direct".to_owned(), Some(peer)),
         Reach::Via(via) => {
             let name = router.host_name(via);
-            ([format!("via {name}"), format!("by way of {name}")], Some(via))
+            (format!("via {name}"), format!("by way of {name}"), Some(via))
         }
         Reach::Unreachable => {
-            let why = links(peer).map(|c| c.info.as_str()).find(|info| !info.is_empty());
-            let why = why.unwrap_or("is weft running on it?");
+            let why =
+                links(peer).map(|c| c.info.as_str()).find(|info| !info.is_empty()).unwrap_or("is weft running on it?");
             bail!("{} is down or unreachable: {why}", router.host_name(peer));
         }
     };
+
     let is_up = |link: &&Connection| link.state == ConnectionState::Established;
     if let Some(link) = next_hop.and_then(|hop| links(hop).find(is_up)) {
         text += &format!(", {}", host::transport(link));
@@ -232,9 +241,10 @@ fn path(report: &Report, peer: PeerName, reach: Reach) -> anyhow::Result<Path> {
             way += &format!(", frames up to {mtu} bytes unsplit");
         }
     }
-    // Why the path is slower than it could be, or not the direct one.
-    let flaw = links(peer).find(is_up).filter(|link| link.over_tcp || next_hop != Some(peer));
-    if let Some(link) = flaw {
+
+    // Add the reason if the path uses TCP or a detour.
+    let degraded_link = links(peer).find(is_up).filter(|link| link.over_tcp || next_hop != Some(peer));
+    if let Some(link) = degraded_link {
         let why = match link.info.as_str() {
             "" => "the direct path is slower, or loses packets",
             info => info,
@@ -251,7 +261,7 @@ mod tests {
     use crate::testing::busy;
 
     #[test]
-    fn the_path_is_named_and_so_is_what_is_in_it() {
+    fn path_description_matches_the_reachability_of_each_host() {
         let report = busy();
         for (peer, nickname, reach) in report.router.hosts() {
             match (reach, path(&report, peer, reach)) {

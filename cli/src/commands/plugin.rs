@@ -12,16 +12,16 @@ use crate::{GlobalArgs, flags};
 
 /// Serve Docker's network plugin `weft`
 ///
-/// `weft launch` does so by itself, unless told --no-plugin. Ends when its socket is deleted.
+/// `weft launch` does so by itself, unless --no-plugin is given. Exits when its socket is deleted.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
   weft plugin")]
 pub(crate) struct PluginArgs {
-    /// Where dockerd looks for the plugin; the file's name is the driver's
+    /// Socket at which dockerd finds the plugin; its file name is the driver's name
     #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = flags::socket())]
     plugin_socket: PathBuf,
-    /// Do not make the Docker network `weft`, nor look after it
+    /// Do not create or maintain the Docker network `weft`
     #[arg(long, env = "WEFT_NO_DOCKER_NETWORK", value_parser = FalseyValueParser::new())]
     no_docker_network: bool,
     /// Leave the queries of containers to Docker's resolver, which knows only this host
@@ -30,7 +30,7 @@ pub(crate) struct PluginArgs {
     /// Serve a swarm, as a plugin that Docker itself runs: see `weft setup docker-plugin`
     #[arg(long)]
     swarm: bool,
-    /// What is logged
+    /// Log lines of this level and above
     #[arg(long, env = "WEFT_LOG_LEVEL", value_name = "LEVEL", default_value = "info", value_parser = flags::log_level())]
     log_level: LogLevel,
 }

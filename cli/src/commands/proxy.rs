@@ -6,14 +6,14 @@ use weft_settings::{Flags, Layers, Settings};
 
 use crate::{GlobalArgs, flags};
 
-/// Put what is created through Docker's API on the network
+/// Attach the containers that are created through Docker's API to the network
 ///
-/// `weft launch` starts it where there is Docker, and `weft env` leads to it. It stays when the
-/// router stops; `weft reset` ends it.
+/// `weft launch` starts it where there is Docker, and `weft env` points a shell to it. It keeps running when the
+/// router stops; `weft reset` stops it.
 #[derive(Debug, Clone, Args)]
 #[command(args = flags::of_proxy())]
 pub(crate) struct ProxyArgs {
-    /// Where dockerd is: unix:///PATH
+    /// Socket of dockerd: unix:///PATH
     #[arg(long, env = "WEFT_DOCKER_HOST", value_name = "URL", default_value = "unix:///var/run/docker.sock")]
     docker: String,
 }

@@ -1,4 +1,4 @@
-//! `weft ps`: what runs where.
+//! `weft ps`: lists the containers of this host, or of all hosts.
 //!
 //! This host's list is read from the interfaces, so that it is true without a router too.
 
@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 use weft_api::directory::{Container, ContainersWithNodes};
 use weft_api::{Cidr, ContainerId};
-use weft_engines::attach::list::{Listed, Which, list};
+use weft_engines::attach::list::{Which, list};
 use weft_wire::{NetworkKey, PeerName};
 
 use super::network;
@@ -20,8 +20,8 @@ use crate::output::{joined, lines};
 use crate::table::{Table, or_dash};
 
 const HEADINGS: &[&str] = &["NAME", "ADDRESS", "HOST", "NETWORK", "LABELS"];
-/// The beginnings of labels that engines and image builders add by the dozen. Only `--json` shows them.
-const BOOKKEEPING: [&str; 8] = [
+/// The prefixes of labels that engines and image builders add by the dozen. Only `--json` shows them.
+const HIDDEN_LABEL_PREFIXES: [&str; 8] = [
     "com.docker.",
     "desktop.docker.",
     "io.buildah.",
@@ -45,16 +45,16 @@ pub struct PsArgs {
     /// List the containers of all hosts
     #[arg(short, long)]
     all: bool,
-    /// Show only these
+    /// Show only these containers
     #[arg(value_name = "NAME")]
     targets: Vec<Which>,
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> Done {
-    if args.all { everywhere(caller, &args.targets).await } else { here(caller, &args.targets).await }
+    if args.all { list_all_hosts(caller, &args.targets).await } else { list_this_host(caller, &args.targets).await }
 }
 
-async fn everywhere(caller: &mut Caller, targets: &[Which]) -> Done {
+async fn list_all_hosts(caller: &mut Caller, targets: &[Which]) -> Done {
     let ContainersWithNodes { mut containers, nodes, .. } = caller.client.survey_containers_with_nodes().await?;
     if !targets.is_empty() {
         let names = Names::read(&caller.client).await?;
@@ -66,10 +66,14 @@ async fn everywhere(caller: &mut Caller, targets: &[Which]) -> Done {
         }
         containers.retain(|container| wanted.iter().any(|found| is_among(container, found)));
     }
-    let untold = containers.iter().filter(|one| one.labels.is_none() && !one.down);
-    let untold: BTreeSet<&String> = untold.map(|one| &one.host).collect();
-    if !untold.is_empty() {
-        let hosts = joined(untold, ", ");
+
+    let hosts_without_labels: BTreeSet<&String> = containers
+        .iter()
+        .filter(|container| container.labels.is_none() && !container.down)
+        .map(|container| &container.host)
+        .collect();
+    if !hosts_without_labels.is_empty() {
+        let hosts = joined(hosts_without_labels, ", ");
         caller
             .output
             .note(&format!("some labels are not known on {hosts}; routers up to release 0.2.0 do not report them"));
@@ -88,7 +92,7 @@ fn is_among(container: &Container, found: &Found<'_>) -> bool {
 
 /// An interface of this host, with what the router knows of its container.
 #[derive(Serialize)]
-struct Local<'a> {
+struct LocalInterface<'a> {
     container: String,
     mac: String,
     addresses: Vec<Cidr>,
@@ -100,7 +104,7 @@ struct Local<'a> {
     known: Option<&'a Container>,
 }
 
-async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
+async fn list_this_host(caller: &mut Caller, targets: &[Which]) -> Done {
     let listed = list(&caller.client, targets).await?;
     let is_table = caller.output.is_terminal() && !weave::is_called();
     let ContainersWithNodes { mut containers, nodes, .. } = if is_table || caller.output.is_json() {
@@ -109,35 +113,42 @@ async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
         ContainersWithNodes::default()
     };
     containers.retain(|container| container.port.is_some());
-    let local = |listed: Listed| {
-        let has = |one: &&Container| listed.addresses.iter().any(|cidr| one.addresses.contains(&cidr.addr()));
-        let known = containers.iter().find(has);
-        Local {
-            container: weave::displayed_id(&listed.container),
-            mac: listed.mac.to_string(),
-            addresses: listed.addresses,
-            name: known.map(|one| one.name.as_str()),
-            host: known.map(|one| one.host.as_str()),
-            network: known.map(|one| &one.network),
-            labels: known.and_then(|one| one.labels.as_ref()),
-            known,
-        }
-    };
-    let all: Vec<Local<'_>> = listed.into_iter().map(local).collect();
+
+    let all: Vec<LocalInterface<'_>> = listed
+        .into_iter()
+        .map(|listed| {
+            let known = containers
+                .iter()
+                .find(|container| listed.addresses.iter().any(|cidr| container.addresses.contains(&cidr.addr())));
+            LocalInterface {
+                container: weave::displayed_id(&listed.container),
+                mac: listed.mac.to_string(),
+                addresses: listed.addresses,
+                name: known.map(|container| container.name.as_str()),
+                host: known.map(|container| container.host.as_str()),
+                network: known.map(|container| &container.network),
+                labels: known.and_then(|container| container.labels.as_ref()),
+                known,
+            }
+        })
+        .collect();
+
     if is_table {
         let mut rows: Vec<_> = all.iter().filter_map(|local| local.row(&nodes)).collect();
         rows.sort();
         return caller.list(&all, &Table::new(HEADINGS, rows));
     }
-    let line = |one: &Local<'_>| {
-        let addresses = one.addresses.iter().map(|cidr| format!(" {cidr}"));
-        format!("{} {}{}", one.container, one.mac, joined(addresses, ""))
-    };
-    caller.show(&all, |all| lines(all.iter().map(line)))
+    caller.show(&all, |all| lines(all.iter().map(LocalInterface::line_for_scripts)))
 }
 
-impl Local<'_> {
-    /// None for the host while it has no address.
+impl LocalInterface<'_> {
+    /// Formats the container's id, MAC and addresses, as earlier releases did.
+    fn line_for_scripts(&self) -> String {
+        let addresses = self.addresses.iter().map(|cidr| format!(" {cidr}"));
+        format!("{} {}{}", self.container, self.mac, joined(addresses, ""))
+    }
+
+    /// Returns the interface's table row, or `None` for the host's own interface while it has no address.
     fn row(&self, nodes: &BTreeSet<PeerName>) -> Option<Vec<String>> {
         let addresses = joined(self.addresses.iter().map(|cidr| cidr.addr()), ",");
         let name = match (self.known, self.container.as_str()) {
@@ -151,8 +162,11 @@ impl Local<'_> {
 }
 
 fn row(container: &Container, nodes: &BTreeSet<PeerName>) -> Vec<String> {
-    let labels = container.labels.iter().flatten();
-    let labels = labels.filter(|(key, _)| !BOOKKEEPING.iter().any(|start| key.starts_with(start)));
+    let labels = container
+        .labels
+        .iter()
+        .flatten()
+        .filter(|(key, _)| !HIDDEN_LABEL_PREFIXES.iter().any(|start| key.starts_with(start)));
     let state = if container.down { "(down)" } else { "" };
     vec![
         container.display_name(nodes),

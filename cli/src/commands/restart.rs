@@ -1,6 +1,6 @@
 //! `weft restart`: launches this program to take over from the running router, with that one's settings.
 //!
-//! They are read from its process, so that it may be of any release. A service is left to systemd, which reads its
+//! The settings are read from `/proc`, which works with any release. A service is left to systemd, which reads its
 //! settings anew and goes on supervising it.
 
 use std::collections::BTreeMap;
@@ -44,17 +44,17 @@ pub(crate) struct RestartArgs {
     arguments: Vec<OsString>,
 }
 
-/// The variables that say how a process was started, and are no settings.
-const OF_PROCESS: [&str; 6] = [ARGS, SOURCES, "WEFT_FOREGROUND", DETACHED, STANDING_BY, AFTER_CRASH];
+/// The variables that say how a process was started, and are not settings.
+const PROCESS_VARIABLES: [&str; 6] = [ARGS, SOURCES, "WEFT_FOREGROUND", DETACHED, STANDING_BY, AFTER_CRASH];
 /// The flags that are about one launch, and are not kept.
-const OF_LAUNCH: [&str; 2] = ["foreground", "no-resume"];
+const SINGLE_LAUNCH_FLAGS: [&str; 2] = ["foreground", "no-resume"];
 
 /// Runs `weft restart`.
 ///
 /// # Errors
 /// No router runs here, or the new one has not started.
 pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()> {
-    let router = Process::behind(&global.socket)?;
+    let router = RouterProcess::listening_at(&global.socket)?;
     if let Some(unit) = router.unit() {
         if !args.arguments.is_empty() {
             bail!(
@@ -65,31 +65,32 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
         greeting::greet(global);
         return Ok(());
     }
-    if !router.is_here() {
+    if !router.shares_our_root() {
         bail!(
             "the router runs in a container: start a container of the new image beside it, with the same options, and then remove the old one"
         );
     }
-    let before = launch::flags_of_command_line(&router.list("cmdline")?)?;
+
+    let before = launch::flags_of_command_line(&router.read_entries("cmdline")?)?;
     let changes = launch::flags_of_arguments(&args.arguments)?;
     let words = successor_arguments(&before, &changes, |name| std::env::var_os(name).is_some());
     let mut settings = router.variables()?;
     settings.retain(|name, _| std::env::var_os(name).is_none());
     let mut launch = Command::new("/proc/self/exe");
     launch.arg0("weft").args(global.json.then_some("--json")).args(words).envs(settings);
-    // The router's relative paths lead from there.
+    // Run in the old router's directory, against which its relative paths are resolved.
     let error =
         launch.env("WEFT_SOCKET", std::path::absolute(&global.socket)?).current_dir(router.0.join("cwd")).exec();
     Err(error).context("cannot launch the new router")
 }
 
-/// The arguments that launch a router to take over from one that has the flags `before`. A setting that is among the
+/// Returns the arguments that launch a router to take over from one that has the flags `before`. A setting that is among the
 /// `changes`, or whose variable `is_set`, loses its earlier flag.
 fn successor_arguments(before: &Flags, changes: &Flags, is_set: impl Fn(&str) -> bool) -> Vec<OsString> {
     let mut replaced: Vec<&str> = table::definitions()
         .filter(|definition| changes.contains_key(definition.name) || definition.variable.is_some_and(&is_set))
         .map(|definition| definition.name)
-        .chain(OF_LAUNCH)
+        .chain(SINGLE_LAUNCH_FLAGS)
         .collect();
     // The earlier password file would win over a new password.
     if replaced.contains(&"password") {
@@ -101,7 +102,7 @@ fn successor_arguments(before: &Flags, changes: &Flags, is_set: impl Fn(&str) ->
         let is_replaced = replaced.contains(&definition.name);
         let flags = if is_replaced { changes } else { before };
         for mut value in flags.get(definition.name).cloned().unwrap_or_default() {
-            // A new path leads from the caller's directory, and the new router runs in that of the old one.
+            // A new path is relative to the caller's directory, but the new router runs in that of the old one.
             if is_replaced && definition.syntax == Syntax::Path {
                 value = std::path::absolute(&value).map_or(value, Into::into);
             }
@@ -114,14 +115,14 @@ fn successor_arguments(before: &Flags, changes: &Flags, is_set: impl Fn(&str) ->
     [words, peers].concat()
 }
 
-/// Has the service take over from a router that was launched by hand, with that one's flags and variables. Returns
+/// Makes the service take over from a router that was launched by hand, with that one's flags and variables. Returns
 /// whether there was such a router: one in a container stays there, and one that is a service stays one.
 pub(crate) fn hand_over_to_service(socket: &Path) -> anyhow::Result<bool> {
-    let router = Process::behind(socket)?;
-    if router.unit().is_some() || !router.is_here() {
+    let router = RouterProcess::listening_at(socket)?;
+    if router.unit().is_some() || !router.shares_our_root() {
         return Ok(false);
     }
-    let flags = launch::flags_of_command_line(&router.list("cmdline")?)?;
+    let flags = launch::flags_of_command_line(&router.read_entries("cmdline")?)?;
     let settings = Settings::merge(Layers { variables: router.variables()?, ..Layers::read(flags)? })?;
     service::Configuration::with(&settings, &fs::read_link(router.0.join("cwd"))?)?.save()?;
     service::enable()?;
@@ -133,63 +134,65 @@ pub(crate) fn hand_over_to_service(socket: &Path) -> anyhow::Result<bool> {
 /// shares the socket.
 ///
 /// # Errors
-/// It is not.
+/// No router is running, or it runs in another container.
 pub(crate) fn probe(global: &GlobalArgs) -> anyhow::Result<()> {
-    match Process::behind(&global.socket)?.is_here() {
-        true => Ok(()),
-        false => bail!("the router of this container has not taken over"),
+    if !RouterProcess::listening_at(&global.socket)?.shares_our_root() {
+        bail!("the router of this container has not taken over");
     }
+    Ok(())
 }
 
-/// Has systemd replace the router. A unit that does not launch it with `--takeover` can only stop and start it.
-fn restart_service(router: &Process, unit: &str) -> anyhow::Result<()> {
-    let can_reload = router.list("cmdline")?.iter().any(|word| word == "--takeover");
+/// Makes systemd replace the router. A unit that does not launch it with `--takeover` can only stop and start it.
+fn restart_service(router: &RouterProcess, unit: &str) -> anyhow::Result<()> {
+    let can_reload = router.read_entries("cmdline")?.iter().any(|word| word == "--takeover");
     service::control(if can_reload { "reload" } else { "restart" }, unit)
 }
 
 /// A running router, by its directory in `/proc`.
-struct Process(PathBuf);
+struct RouterProcess(PathBuf);
 
-impl Process {
-    /// Those of weft's variables that are settings.
+impl RouterProcess {
+    /// Returns the router's `WEFT_` variables that are settings.
     fn variables(&self) -> anyhow::Result<BTreeMap<String, OsString>> {
         let mut variables = BTreeMap::new();
-        for entry in self.list("environ")? {
+        for entry in self.read_entries("environ")? {
             let mut parts = entry.as_bytes().splitn(2, |byte| *byte == b'=');
             let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
-            if name.starts_with("WEFT_") && !OF_PROCESS.contains(&&*name) {
+            if name.starts_with("WEFT_") && !PROCESS_VARIABLES.contains(&&*name) {
                 variables.insert(name.into_owned(), OsStr::from_bytes(parts.next().unwrap_or_default()).to_owned());
             }
         }
         Ok(variables)
     }
 
-    fn behind(socket: &Path) -> anyhow::Result<Self> {
+    /// Finds the process that listens on a control socket.
+    fn listening_at(socket: &Path) -> anyhow::Result<Self> {
         let client = Client::new(socket);
         let pid = UnixStream::connect(client.socket()).and_then(|stream| trusted_peer(&stream));
         match pid {
             Ok(pid) => Ok(Self(format!("/proc/{pid}").into())),
-            // The client has the words for it.
+            // Prefer the API client's error, which has a better message.
             Err(error) => Err(block_on(client.network())?.map_or_else(Into::into, |_| error.into())),
         }
     }
 
-    /// Whether it has the same files as this process.
-    fn is_here(&self) -> bool {
+    /// Returns whether the router has the same root directory as this process, and so is not in another container.
+    fn shares_our_root(&self) -> bool {
         let id = |root: &Path| fs::metadata(root).map(|root| (root.dev(), root.ino())).ok();
         id(&self.0.join("root")) == id(Path::new("/"))
     }
 
-    /// The systemd service that it is the router of. One that was launched by hand may be in another service's cgroup.
+    /// Returns the router's systemd unit, if it runs as a service. The cgroup alone is no proof: a router that was
+    /// launched by hand may be in another service's cgroup.
     fn unit(&self) -> Option<String> {
-        self.list("environ").ok()?.iter().find(|entry| entry.as_bytes().starts_with(b"NOTIFY_SOCKET="))?;
+        self.read_entries("environ").ok()?.iter().find(|entry| entry.as_bytes().starts_with(b"NOTIFY_SOCKET="))?;
         let cgroups = fs::read_to_string(self.0.join("cgroup")).ok()?;
         let mut names = cgroups.lines().filter_map(|line| line.rsplit('/').next());
         names.find(|name| name.ends_with(".service")).map(str::to_owned)
     }
 
-    /// The entries of its `cmdline` or `environ`.
-    fn list(&self, name: &str) -> anyhow::Result<Vec<OsString>> {
+    /// Reads the NUL-separated entries of the router's `cmdline` or `environ`.
+    fn read_entries(&self, name: &str) -> anyhow::Result<Vec<OsString>> {
         let path = self.0.join(name);
         let bytes =
             fs::read(&path).with_context(|| format!("cannot read the router's settings in {}", path.display()))?;
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_again_stays() {
+    fn restart_keeps_flags_that_are_not_given_again() {
         assert_eq!(
             relaunched("weft launch --foreground --no-resume --mtu 1400 --nickname a host1", "--nickname b"),
             "launch --takeover --nickname=b --mtu=1400 -- host1"

@@ -17,15 +17,15 @@ use weft_api::{CallError, Client};
 use weft_settings::password::{fresh_revocation_password, is_of_revocation};
 
 use crate::caller::{Caller, Done};
-use crate::commands::admin::{nicknames, note_kept};
+use crate::commands::admin::{nicknames, warn_of_signed_items};
 use crate::commands::missed::Missed;
-use crate::commands::password::given_or;
+use crate::commands::password::read_or_generate;
 use crate::output::lines;
 
 /// Ban compromised hosts for good
 ///
-/// Their addresses are taken over. With certificates nothing else changes, and hosts that are down learn of it when they
-/// return. With a password, all other hosts within reach get a new one, which is printed; those that are down must be
+/// The hosts' addresses are taken over. With certificates nothing else changes, and hosts that are down learn of it when they
+/// return. With a password, all other reachable hosts get a new one, which is printed; those that are down must be
 /// launched with it.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
@@ -39,7 +39,7 @@ pub struct RevokeArgs {
     /// Read the new password from the first line of this file [default: generate one]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Even if that shuts out hosts that cannot be given the new password
+    /// Revoke even if that excludes hosts that cannot be given the new password
     #[arg(long)]
     pub force: bool,
     /// Lift their revocations instead; needs certificates
@@ -62,50 +62,54 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
         );
         return revoke_certificates(caller, args.hosts).await;
     }
+
     let file = args.password_file.as_deref();
-    let (password, made) = given_or(file, fresh_revocation_password)?;
-    if made.is_none() && is_of_revocation(&password) {
+    let (password, generated) = read_or_generate(file, fresh_revocation_password)?;
+    if generated.is_none() && is_of_revocation(&password) {
         bail!(
-            "this password is from an earlier revocation, and could reach the host that it shut out: leave --password-file out, or launch this host with it to bring it back"
+            "this password is from an earlier revocation, and could reach the host that was revoked then: leave --password-file out, or launch this host with it to bring it back"
         );
     }
     let missed = Missed::find(&caller.client).await.except(&args.hosts);
-    let consequence = "such a host is shut out too, until it is launched with the new password";
+    let consequence = "such a host is excluded too, until it is launched with the new password";
     missed.confirm(caller, consequence, args.force)?;
+
     let request = Revoke { hosts: args.hosts, password, force: args.force };
     let mut interrupts = Interrupts::catch()?;
     let revoked = match interrupts.during(caller.client.revoke(&request)).await {
         Some(Ok(revoked)) => revoked,
         Some(Err(error)) if has_changed_nothing(&error) => return Err(error.into()),
         unknown => {
-            caller.show(&json!({ "password": made }), |_| lines(&made))?;
+            caller.show(&json!({ "password": generated }), |_| lines(&generated))?;
             let why = unknown.and_then(Result::err).map_or_else(|| anyhow!("interrupted"), anyhow::Error::from);
             return Err(why.context(
-                "the hosts may have the new password all the same, so keep it: `weft password list` shows whether theirs has changed",
+                "the hosts may have switched to the new password anyway, so keep it: `weft password list` shows whether they have",
             ));
         }
     };
-    // The hosts have it already, and this process may be killed while it waits.
-    let is_json = caller.output.is_json();
-    let printed = (!is_json).then(|| caller.output.text(&lines(&made)));
-    let mut outcome = Outcome { id: revoked.id.clone(), password: made, hosts: 0, addresses: 0 };
+
+    // Print the password now: the hosts have it already, and this process may be killed while it waits.
+    let print_result = if caller.output.is_json() { None } else { Some(caller.output.text(&lines(&generated))) };
+    let mut outcome = PasswordRevocation { id: revoked.id.clone(), password: generated, hosts: 0, addresses: 0 };
     let finishing = finish_revocation(caller, &request.hosts, &revoked, &mut outcome);
     let finished = interrupts.during(finishing).await;
-    caller.output.note("put the new password where each host reads its own from, such as /etc/default/weft");
-    printed
+    caller.output.note("put the new password where each host reads its password from, such as /etc/default/weft");
+    print_result
         .unwrap_or_else(|| caller.output.json(&outcome))
         .context("the hosts have a new password: make another one with `weft password add`")?;
     finished.context(
-        "interrupted: the hosts are shut out, but their addresses stay theirs for a day unless you run `weft host remove HOST` for each",
+        "interrupted: the hosts are revoked, but they keep their addresses for a day unless you run `weft host remove HOST` for each",
     )
 }
 
-/// Waits for the hosts that stay, and takes over the addresses of those that are `gone`.
-async fn finish_revocation(caller: &mut Caller, gone: &[String], revoked: &Revoked, outcome: &mut Outcome) {
-    let deadline = Instant::now() + TIMEOUT;
-    let followed = until_followed(&caller.client, revoked, deadline).await;
-    outcome.hosts = followed.unwrap_or_default();
-    let (hosts, all, id) = (outcome.hosts, revoked.hosts, &revoked.id);
+/// Waits until the remaining hosts have the new password, and takes over the addresses of the revoked hosts in `gone`.
+async fn finish_revocation(caller: &mut Caller, gone: &[String], revoked: &Revoked, outcome: &mut PasswordRevocation) {
+    let deadline = Instant::now() + REVOCATION_TIMEOUT;
+    let switched_hosts = wait_for_new_password(&caller.client, revoked, deadline).await;
+    outcome.hosts = switched_hosts.unwrap_or_default();
+    let hosts = outcome.hosts;
+    let all = revoked.hosts;
+    let id = &revoked.id;
     caller.output.note(&if hosts >= all {
         format!("the {all} hosts that stay have the new password, {id}")
     } else {
@@ -122,7 +126,8 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
     let request = RevokeHosts { hosts };
     let kept = caller.client.revoke_hosts(&request).await?;
     let after = caller.client.trust().await?;
-    note_kept(caller, &kept);
+
+    warn_of_signed_items(caller, &kept);
     for host in after.revoked.iter().filter(|host| !revoked_before.iter().any(|before| before.name == host.name)) {
         match listed.iter().find(|listed| listed.name == host.name) {
             Some(listed) if listed.holds_key => caller.output.note(&format!(
@@ -136,20 +141,22 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
             Some(_) | None => {}
         }
     }
-    for open in after.invitations.iter().filter(|it| it.reusable) {
+    for open in after.invitations.iter().filter(|invitation| invitation.reusable) {
         caller.output.note(&format!(
-            "whoever has the token of the invitation {0} can join again: `weft invite --cancel {0}`",
+            "whoever has the token of the invitation {0} can join again: cancel it with `weft invite --cancel {0}`",
             open.id
         ));
     }
     Missed::note_other_keys(caller, "revocations").await;
+
     let still_listed = caller.client.roster().await?.hosts;
     let gone: Vec<String> = request.hosts.iter().map(|host| id_of_revoked(host, &listed, &still_listed)).collect();
-    let addresses = take_all_over(caller, &gone, Instant::now() + TIMEOUT).await;
+    let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
     caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| String::new())
 }
 
-/// The id of the host with this nickname that is no longer listed, since an earlier host may have had it too.
+/// Returns the id of the host with this nickname that has just left the roster, or else the text itself. The nickname
+/// alone is ambiguous, since an earlier host may have had it too.
 fn id_of_revoked(text: &str, before: &[ListedHost], after: &[ListedHost]) -> String {
     let revoked =
         before.iter().find(|host| host.nickname == text && !after.iter().any(|other| other.name == host.name));
@@ -160,16 +167,20 @@ fn id_of_revoked(text: &str, before: &[ListedHost], after: &[ListedHost]) -> Str
 pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> Done {
     let revoked = caller.client.revoke_invitation(id).await?;
     if !revoked.is_empty() {
-        caller.output.note(&format!("these hosts came by it, and are revoked: {}", nicknames(&revoked)));
+        caller
+            .output
+            .note(&format!("these hosts joined with the invitation, and are revoked: {}", nicknames(&revoked)));
     }
     for host in caller.client.roster().await?.hosts {
         if host.invitation.as_deref() == Some(id) && host.role == HostRole::Admin {
-            caller.output.note(&format!("{} came by it too, and stays since it is an admin", host.nickname));
+            caller
+                .output
+                .note(&format!("{} also joined with the invitation, but stays since it is an admin", host.nickname));
         }
     }
     Missed::note_other_keys(caller, "revocations").await;
     let gone: Vec<String> = revoked.iter().map(|host| host.name.to_string()).collect();
-    let addresses = take_all_over(caller, &gone, Instant::now() + TIMEOUT).await;
+    let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
     caller.show(&json!({ "addresses": addresses, "revoked": revoked }), |_| String::new())
 }
 
@@ -187,19 +198,20 @@ async fn take_all_over(caller: &mut Caller, gone: &[String], deadline: Instant) 
     addresses
 }
 
-/// How long the remaining hosts may take to switch passwords, and the revoked one to become unreachable.
-const TIMEOUT: Duration = Duration::from_secs(15);
-const POLL: Duration = Duration::from_millis(100);
+/// The time that the remaining hosts may take to switch passwords, and the revoked one to become unreachable.
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
+const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The result of a revocation in a network with a password, as `--json` prints it.
 #[derive(Serialize)]
-struct Outcome {
+struct PasswordRevocation {
     /// The new password's id.
     id: String,
-    /// Only if this command generated it.
+    /// The new password, if this command generated it.
     password: Option<String>,
-    /// How many hosts accept it.
+    /// The number of hosts that accept the new password.
     hosts: usize,
-    /// How many addresses of the revoked hosts were reclaimed.
+    /// The number of addresses that were taken over from the revoked hosts.
     addresses: u64,
 }
 
@@ -216,7 +228,7 @@ impl Interrupts {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
-    /// The result of some work, unless a signal comes first.
+    /// Awaits `work` and returns its result, or `None` if a signal arrives first.
     async fn during<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
@@ -226,7 +238,8 @@ impl Interrupts {
     }
 }
 
-/// Whether it is certain that the router has not revoked anybody. One that cannot write its state has.
+/// Returns whether an error proves that no host was revoked. A server error does not: a router that cannot save its
+/// state has still revoked the hosts.
 fn has_changed_nothing(error: &CallError) -> bool {
     matches!(
         error,
@@ -238,7 +251,7 @@ fn has_changed_nothing(error: &CallError) -> bool {
 }
 
 /// Waits until all remaining hosts have the new password, or until `deadline`; returns how many have it.
-async fn until_followed(client: &Client, revoked: &Revoked, deadline: Instant) -> Result<usize, CallError> {
+async fn wait_for_new_password(client: &Client, revoked: &Revoked, deadline: Instant) -> Result<usize, CallError> {
     loop {
         let passwords = client.passwords().await?.passwords;
         let new = passwords.iter().find(|password| password.id == revoked.id);
@@ -246,7 +259,7 @@ async fn until_followed(client: &Client, revoked: &Revoked, deadline: Instant) -
         if hosts >= revoked.hosts || Instant::now() >= deadline {
             return Ok(hosts);
         }
-        sleep(POLL).await;
+        sleep(REVOCATION_POLL_INTERVAL).await;
     }
 }
 
@@ -254,7 +267,7 @@ async fn until_followed(client: &Client, revoked: &Revoked, deadline: Instant) -
 async fn take_over(client: &Client, host: &str, deadline: Instant) -> Result<TakenOver, CallError> {
     loop {
         match client.take_over(host).await {
-            Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(POLL).await,
+            Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(REVOCATION_POLL_INTERVAL).await,
             answer => return answer,
         }
     }

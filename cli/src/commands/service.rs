@@ -48,12 +48,12 @@ pub enum ServiceCommand {
     },
     /// Send no new connections to a container of this host; returns once all hosts comply
     Drain {
-        /// Any of its names, its address, or as for `weft attach`
+        /// Name or address of the container, or any form that `weft attach` accepts
         container: String,
     },
     /// Undo `drain`
     Undrain {
-        /// As for `drain`
+        /// Name or address of the container, or any form that `weft attach` accepts
         container: String,
     },
 }
@@ -73,7 +73,7 @@ pub struct AddServiceArgs {
     /// Address of the service, or net:SUBNET; at most one per family [default: a free one]
     #[arg(long = "address", value_name = "CIDR", value_parser = address)]
     pub addresses: Vec<Cidr>,
-    /// How a backend is chosen: random, client (the same for one client) or local (of the own host first)
+    /// Choice of backend: random, client (the same for one client) or local (the client's host first)
     #[arg(long, value_name = "HOW", default_value_t)]
     pub balance: Balance,
     /// Port on the hosts for clients outside the network, and the service's port if that differs; repeatable
@@ -85,7 +85,7 @@ pub struct AddServiceArgs {
     /// Subnet of the clients that the published ports admit; repeatable [default: all]
     #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "publish")]
     pub publish_from: Vec<Cidr>,
-    /// Lead each host's published ports only to its own backends, which then see the client's address
+    /// Forward each host's published ports only to its own backends, which then see the client's address
     #[arg(long, requires = "publish")]
     pub publish_local: bool,
     /// Publish on this floating address of the hosts' LAN, instead of their own
@@ -103,17 +103,21 @@ fn address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Err> {
     }
 }
 
-pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
-    match what {
+pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Done {
+    match command {
         ServiceCommand::Add(args) => {
             let service =
                 Service { name: args.name, ports: args.ports, labels: labels(args.labels)?, addresses: args.addresses };
-            let publish = (!args.publish.is_empty()).then_some(Publication {
-                ports: args.publish,
-                hosts: args.publish_host,
-                address: args.publish_address,
-                interface: args.publish_interface,
-            });
+            let publish = if args.publish.is_empty() {
+                None
+            } else {
+                Some(Publication {
+                    ports: args.publish,
+                    hosts: args.publish_host,
+                    address: args.publish_address,
+                    interface: args.publish_interface,
+                })
+            };
             let mut options = Options::default();
             options.publish_from = args.publish_from;
             options.publish_local = args.publish_local;
@@ -145,7 +149,7 @@ async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Do
     }
     ensure!(
         set.behind.is_empty(),
-        "these hosts have not followed yet: {}; `weft check` looks at them",
+        "these hosts have not applied the change yet: {}; run `weft check` to diagnose them",
         set.behind.join(", ")
     );
     Missed::note(caller, "services").await;
@@ -159,17 +163,17 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
 
 async fn show(caller: &mut Caller, name: &str) -> Done {
     let all = caller.client.services_with_options().await?.services;
-    let found = all.into_iter().find(|one| one.service.info.service.name == name);
     let missing = format!("there is no service {name}: `weft service list` lists the existing ones");
-    let found = found.ok_or(Missing(missing))?;
+    let found = all.into_iter().find(|entry| entry.service.info.service.name == name).ok_or(Missing(missing))?;
     let names = Names::read(&caller.client).await?;
-    let row = |address: &IpAddr| {
+
+    let rows = found.service.info.backends.iter().map(|address| {
         let container = names.container_at(*address);
         let name = container.map(|container| container.display_name(&names.nodes));
         let host = container.map(|container| container.host.as_str());
         vec![or_dash(name), address.to_string(), or_dash(host)]
-    };
-    let backends = Table::new(&["BACKEND", "ADDRESS", "HOST"], found.service.info.backends.iter().map(row));
+    });
+    let backends = Table::new(&["BACKEND", "ADDRESS", "HOST"], rows);
     let tables = [table(std::slice::from_ref(&found)), backends];
     let with_headings = caller.output.is_terminal();
     caller.show(&found, |_| joined(tables.iter().map(|table| table.text(with_headings)), "\n"))
@@ -177,18 +181,19 @@ async fn show(caller: &mut Caller, name: &str) -> Done {
 
 fn table(services: &[WithOptions<ServiceStatus>]) -> Table {
     let headings = &["NAME", "ADDRESS", "PORTS", "SELECTOR", "BACKENDS"];
-    let rows = services.iter();
-    Table::with_notes(headings, rows.map(|one| (row(&one.service, &one.options), one.service.info.trouble.clone())))
+    let rows = services.iter().map(|entry| (row(&entry.service, &entry.options), entry.service.info.trouble.clone()));
+    Table::with_notes(headings, rows)
 }
 
 fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
-    let (info, service) = (&status.info, &status.info.service);
+    let info = &status.info;
+    let service = &info.service;
     let addresses = service.addresses.iter().map(|cidr| cidr.addr());
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
     let containers = count(info.backend_count(), "container");
     let published = status.publish.as_ref().map(|publish| {
         let place = match (publish.address, &status.carrier) {
-            (Some(addr), Some(carrier)) => format!("{addr}, carried by {}", carrier.nickname),
+            (Some(addr), Some(active_host)) => format!("{addr}, carried by {}", active_host.nickname),
             (Some(addr), None) => addr.to_string(),
             (None, _) if publish.hosts.is_empty() => "every host".to_owned(),
             (None, _) => publish.hosts.join(","),
@@ -207,11 +212,19 @@ fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
         joined(labels, " "),
         containers,
     ];
-    let mut remarks = Vec::from_iter(published.or_else(|| status.declared.then(|| "declared".to_owned())));
+
+    let mut remarks = Vec::new();
+    if let Some(published) = published {
+        remarks.push(published);
+    } else if status.declared {
+        remarks.push("declared".to_owned());
+    }
     if !options.balance.is_random() {
         remarks.push(format!("balance {}", options.balance));
     }
-    row.extend((!remarks.is_empty()).then(|| remarks.join(", ")));
+    if !remarks.is_empty() {
+        row.push(remarks.join(", "));
+    }
     row
 }
 
@@ -222,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_listed_with_what_is_wrong_below_it() {
+    fn service_list_shows_faults_below_the_row() {
         let service = json!({
             "name": "web", "ports": [{ "port": 80, "target": 8080 }], "labels": { "app": "web" },
             "addresses": ["10.32.0.9/12", "fd57::9/64"],

@@ -18,7 +18,7 @@ Examples:
   weft settings set trusted-subnets 10.0.0.0/16")]
 pub struct SettingsArgs {
     #[command(subcommand)]
-    what: Option<SettingsCommand>,
+    command: Option<SettingsCommand>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -31,7 +31,7 @@ enum SettingsCommand {
     /// Return a setting to its default until the router restarts
     #[command(visible_alias = "rm", aliases = ["remove", "delete"])]
     Unset {
-        /// As for `set`
+        /// Name of the setting, as for `set`
         #[arg(value_name = "SETTING")]
         name: String,
     },
@@ -43,7 +43,7 @@ pub struct SetArgs {
     /// advertise-address, conn-limit, log-level, peers or trusted-subnets
     #[arg(value_name = "SETTING")]
     name: String,
-    /// As for `weft launch`
+    /// New value, written as for `weft launch`
     #[arg(value_name = "VALUE")]
     values: Vec<String>,
 }
@@ -57,7 +57,7 @@ pub struct LogLevelArgs {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> Done {
-    match args.what.unwrap_or(SettingsCommand::List) {
+    match args.command.unwrap_or(SettingsCommand::List) {
         SettingsCommand::List => {
             let found = caller.client.settings().await?;
             caller.list(&found, &table(&found.settings))
@@ -80,10 +80,12 @@ pub(super) async fn log_level(caller: &mut Caller, args: &LogLevelArgs) -> Done 
     Ok(caller.client.set_log_level(args.level).await?)
 }
 
-/// The settings: explicit ones first, then defaults.
+/// Returns a table of the settings: explicit ones first, then defaults.
 pub(crate) fn table(settings: &[Setting]) -> Table {
     let (default, set): (Vec<_>, Vec<_>) = settings.iter().partition(|s| s.from == "default");
-    let row = |s: &Setting| vec![s.name.clone(), s.value.clone(), s.from.clone()];
-    let rows = set.into_iter().chain(default).map(row);
+    let rows = set
+        .into_iter()
+        .chain(default)
+        .map(|setting| vec![setting.name.clone(), setting.value.clone(), setting.from.clone()]);
     Table::new(&["SETTING", "VALUE", "SOURCE"], rows)
 }

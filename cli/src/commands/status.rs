@@ -43,7 +43,8 @@ pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> Done {
 
 pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done {
     let report = caller.client.status_with_codes().await.map_err(|error| weave::migrate::with_advice(error.into()))?;
-    let (router, output) = (&report.router, &mut caller.output);
+    let router = &report.router;
+    let output = &mut caller.output;
     let shown = match part {
         None if weave::is_called() => output.show(&report, |report, _| weave::status::overview(report)),
         None => output.show(&report, |report, paint| status::overview(report, paint)),
@@ -58,12 +59,12 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
         Some(StatusPart::Peers) => output.show(&*router.peers, status::peers),
         Some(StatusPart::Macs) => output.show(&router.macs, |macs, _| status::macs(macs)),
         Some(StatusPart::Dns) => {
-            let dns = report.dns.as_ref().ok_or_else(|| off("DNS", "--no-dns"))?;
+            let dns = report.dns.as_ref().ok_or_else(|| disabled_error("DNS", "--no-dns"))?;
             output.show(dns, |dns, _| status::names(dns))
         }
         Some(StatusPart::Ipam) => {
             let first = report.all_pools().next();
-            let ipam = first.ok_or_else(|| off("address allocation", "--ipalloc-range \"\""))?;
+            let ipam = first.ok_or_else(|| disabled_error("address allocation", "--ipalloc-range \"\""))?;
             output.show(ipam, |_, paint| status::pools(&report, paint))
         }
         Some(StatusPart::Networks) => output.show(&report.networks, |networks, _| status::networks(networks)),
@@ -75,7 +76,7 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
     Ok(shown?)
 }
 
-/// The error for a feature that a flag has disabled.
-fn off(what: &str, flag: &str) -> Missing {
-    Missing(format!("{what} is switched off on this router ({flag})"))
+/// Returns the error for a feature that a flag has disabled.
+fn disabled_error(feature: &str, flag: &str) -> Missing {
+    Missing(format!("{feature} is switched off on this router ({flag})"))
 }

@@ -32,8 +32,8 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
 /// Removes the PID file of a router that is not running, so that it is not started again as one that has crashed.
 pub(super) fn forget_crash(client: &Client) {
     let file = client.socket().with_file_name("weft.pid");
-    let noted = std::fs::read_to_string(&file).unwrap_or_default();
-    if noted.trim().parse().is_ok_and(|pid| !weft_linux::system::process::is_alive(pid)) {
+    let pid_text = std::fs::read_to_string(&file).unwrap_or_default();
+    if pid_text.trim().parse().is_ok_and(|pid| !weft_linux::system::process::is_alive(pid)) {
         let _ = std::fs::remove_file(file);
     }
 }

@@ -1,4 +1,4 @@
-//! `weft topology`: who is connected with whom, as a picture.
+//! `weft debug topology`: draws the hosts and their links as a graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::f64::consts::TAU;
@@ -39,7 +39,7 @@ enum TopologyFormat {
     Svg,
 }
 
-/// The links that peers report, deduplicated, and whether at least one end considers each established.
+/// Returns each link that peers report once, with true if at least one end considers it established.
 fn links(router: &Router) -> BTreeMap<(PeerName, PeerName), bool> {
     let known: BTreeSet<PeerName> = router.peers.iter().map(|peer| peer.name).collect();
     let mut links = BTreeMap::new();
@@ -52,7 +52,7 @@ fn links(router: &Router) -> BTreeMap<(PeerName, PeerName), bool> {
     links
 }
 
-/// A graph in the language of Graphviz.
+/// Draws the topology in the language of Graphviz.
 fn dot(router: &Router) -> String {
     let mut text = String::from("graph weft {\n");
     for peer in &router.peers {
@@ -72,35 +72,39 @@ fn dot(router: &Router) -> String {
     text + "}\n"
 }
 
-/// All peers on a circle.
+/// Draws the topology as SVG, with all peers on a circle.
 fn svg(router: &Router) -> String {
     const STYLE: &str = "<style>text{font:12px sans-serif;fill:#1c2024}line{stroke:#8a94a0;stroke-width:.7}.pending{stroke-dasharray:4}circle{fill:#17703c}.via{fill:#8a5a00}.gone{fill:#b3261e}@media(prefers-color-scheme:dark){text{fill:#e8eaed}}</style>\n";
-    // Room for a name beside each on the circle.
+    // The circle grows with the number of peers, to leave space for their names.
     let radius = (router.peers.len() as f64 * 3.0).max(200.0);
-    let (middle_x, middle_y) = (radius + 130.0, radius + 20.0);
-    let (width, height) = (middle_x * 2.0, middle_y * 2.0);
-    let places: BTreeMap<PeerName, (f64, f64)> = router
+    let middle_x = radius + 130.0;
+    let middle_y = radius + 20.0;
+    let width = middle_x * 2.0;
+    let height = middle_y * 2.0;
+    let positions: BTreeMap<PeerName, (f64, f64)> = router
         .peers
         .iter()
         .enumerate()
         .map(|(at, peer)| {
             let angle = at as f64 / router.peers.len() as f64 * TAU;
-            let (x, y) = (middle_x + angle.sin() * radius, middle_y - angle.cos() * radius);
+            let x = middle_x + angle.sin() * radius;
+            let y = middle_y - angle.cos() * radius;
             (peer.name, (x, y))
         })
         .collect();
+
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" role=\"img\" aria-label=\"{} hosts\">\n{STYLE}",
         router.peers.len()
     );
     for ((a, b), established) in links(router) {
-        if let (Some((x1, y1)), Some((x2, y2))) = (places.get(&a), places.get(&b)) {
+        if let (Some((x1, y1)), Some((x2, y2))) = (positions.get(&a), positions.get(&b)) {
             let class = if established { "" } else { " class=\"pending\"" };
             let _ = writeln!(text, "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"{class}/>");
         }
     }
     for peer in &router.peers {
-        let Some((x, y)) = places.get(&peer.name) else {
+        let Some((x, y)) = positions.get(&peer.name) else {
             continue;
         };
         let class = match peer.reachable {
@@ -120,10 +124,9 @@ fn svg(router: &Router) -> String {
     text + "</svg>\n"
 }
 
-/// Nicknames come from other hosts, and must not be interpreted as markup.
+/// Escapes text for XML. Nicknames come from other hosts, and must not be interpreted as markup.
 fn escaped(text: &str) -> String {
-    let text = text.replace('&', "&amp;").replace('<', "&lt;");
-    text.replace('>', "&gt;")
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 #[cfg(test)]
@@ -135,7 +138,8 @@ mod tests {
     fn every_host_and_every_connection_is_drawn_once() {
         let mut router = busy().router;
         router.peers[0].nickname = "a\"<b>".to_owned();
-        let (dot, svg) = (dot(&router), svg(&router));
+        let dot = dot(&router);
+        let svg = svg(&router);
         let connections = links(&router).len();
         assert!(connections > 0);
         assert_eq!(dot.matches(" -- ").count(), connections);

@@ -23,12 +23,12 @@ use super::setup::{self, SetupCommand, record};
 use crate::caller::{Caller, Done};
 use crate::service;
 
-/// Where Docker keeps its networks.
+/// The directory in which Docker keeps its networks.
 const DOCKER_NETWORKS: &str = "/var/lib/docker/network";
-/// Where the manual has the program installed by hand.
-const PROGRAM: &str = "/usr/local/bin/weft";
-/// Where packages have it.
-const PACKAGED: &str = "/usr/bin/weft";
+/// The path of the program after a manual installation.
+const MANUAL_PROGRAM: &str = "/usr/local/bin/weft";
+/// The path at which packages install the program.
+const PACKAGED_PROGRAM: &str = "/usr/bin/weft";
 /// The service's files, if it was installed by hand.
 const SERVICE_FILES: [&str; 3] = ["/etc/systemd/system/weft.service", "/etc/default/weft", "/etc/weft/weft.toml"];
 
@@ -51,21 +51,22 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
         reset::ensure_nothing_to_hand_over(args)?;
     }
     // A host of a lab sees the files of the machine that it runs on.
-    let is_real = !super::lab::is_inside();
+    let is_real_host = !super::lab::is_inside();
     let docker = match docker_socket(&socket_beside(caller.client.socket())) {
         Ok(socket) => Docker::open_at(&socket).await,
         Err(error) => Err(error),
     };
-    if docker.is_err() && is_real && !args.force && Path::new(DOCKER_NETWORKS).exists() {
+    if docker.is_err() && is_real_host && !args.force && Path::new(DOCKER_NETWORKS).exists() {
         bail!(
             "Docker does not answer, so it would keep weft's networks and wait for their driver: start it, or add --force"
         );
     }
     let docker = docker.ok();
-    let of_podman = if is_real { podman::networks() } else { Ok(Vec::new()) };
-    let of_podman = tolerate(caller, args.force, of_podman)?.unwrap_or_default();
+
+    let podman_networks = if is_real_host { podman::networks() } else { Ok(Vec::new()) };
+    let podman_networks = tolerate(caller, args.force, podman_networks)?.unwrap_or_default();
     if !args.force {
-        let dependents = dependents(caller, docker.as_ref(), &of_podman).await?;
+        let dependents = dependents(caller, docker.as_ref(), &podman_networks).await?;
         caller.explain(&dependents);
         ensure!(
             dependents.is_empty(),
@@ -79,13 +80,14 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
         let removed = docker.remove_networks(is_our_driver).await;
         tolerate(caller, args.force, removed.map_err(Into::into))?;
     }
-    for network in &of_podman {
+    for network in &podman_networks {
         tolerate(caller, args.force, network.remove())?;
     }
-    for what in record::recorded().chain(record::usual().filter(|_| is_real)) {
-        let entry = record::Entry::of(&what);
-        if is_there(&what, docker.is_some()) {
-            let undone = setup::carry_out(caller, what).await;
+    let usual_setups = if is_real_host { Some(record::usual()) } else { None };
+    for command in record::recorded().chain(usual_setups.into_iter().flatten()) {
+        let entry = record::Entry::of(&command);
+        if needs_undoing(&command, docker.is_some()) {
+            let undone = setup::carry_out(caller, command).await;
             tolerate(caller, args.force, undone)?;
         }
         entry.update()?;
@@ -95,31 +97,31 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
     if let Some(dir) =
         Path::new(routes::DEFAULT_SOCKET).parent().filter(|dir| caller.client.socket().parent() == Some(dir))
     {
-        removed(dir, fs::remove_dir_all(dir))?;
+        check_deletion(dir, fs::remove_dir_all(dir))?;
     }
-    if is_real {
+    if is_real_host {
         let note = remove_program()?;
         caller.output.note(&note);
     }
     Ok(())
 }
 
-/// With `force`, a step that fails is only mentioned.
+/// Passes the result of a step on. With `force`, prints a failure as a note and returns `None` instead.
 fn tolerate<T>(caller: &mut Caller, force: bool, done: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     match done {
         Err(error) if force => {
             caller.output.note(&format!("{error:#}"));
             Ok(None)
         }
-        done => done.map(Some).context("weft stays for now; --force goes on regardless"),
+        done => done.map(Some).context("weft is still installed; use --force to continue despite this error"),
     }
 }
 
-/// One line for each group of containers that would lose the network, or not start any more.
+/// Returns one line for each group of containers that would lose the network, or not start any more.
 async fn dependents(
     caller: &Caller,
     docker: Option<&Docker>,
-    of_podman: &[podman::Network],
+    podman_networks: &[podman::Network],
 ) -> anyhow::Result<Vec<String>> {
     let mut groups = Vec::new();
     if let Some(docker) = docker {
@@ -128,30 +130,35 @@ async fn dependents(
     }
     let users = users_of_runtime(Path::new(DAEMON_JSON), &Daemon::from(Path::new(DOCKER_SOCKET))).await;
     groups.push(("made with weft's runtime".to_owned(), users));
-    groups.extend(of_podman.iter().map(|it| (format!("on podman's network {}", it.name), it.containers.clone())));
+    groups.extend(
+        podman_networks
+            .iter()
+            .map(|network| (format!("on podman's network {}", network.name), network.containers.clone())),
+    );
     let listed: Vec<&String> = groups.iter().flat_map(|(_, names)| names).collect();
-    let others = attached_beside(&caller.client, &listed).await;
+    let others = other_attached_containers(&caller.client, &listed).await;
     groups.push(("attached now".to_owned(), others));
     groups.retain(|(_, containers)| !containers.is_empty());
     Ok(groups.iter().map(|(group, containers)| format!("{group}: {}", containers.join(", "))).collect())
 }
 
-/// The attached containers that have none of these names.
-async fn attached_beside(client: &Client, names: &[&String]) -> Vec<String> {
+/// Returns the attached containers that have none of these names.
+async fn other_attached_containers(client: &Client, names: &[&String]) -> Vec<String> {
     let mut named = client.containers().await.map(|all| all.containers).unwrap_or_default();
-    named.retain(|one| one.port.is_some() && one.names.iter().any(|name| names.contains(&name)));
+    named.retain(|container| container.port.is_some() && container.names.iter().any(|name| names.contains(&name)));
     let mut attached = list(client, &[]).await.unwrap_or_default();
-    attached.retain(|one| {
-        let is_named = one.addresses.iter().any(|own| named.iter().any(|other| other.addresses.contains(&own.addr())));
-        !is_named && one.container != ContainerId::EXPOSE
+    attached.retain(|container| {
+        let is_named =
+            container.addresses.iter().any(|own| named.iter().any(|other| other.addresses.contains(&own.addr())));
+        !is_named && container.container != ContainerId::EXPOSE
     });
-    let attached: BTreeSet<String> = attached.into_iter().map(|one| one.container).collect();
+    let attached: BTreeSet<String> = attached.into_iter().map(|listed| listed.container).collect();
     attached.into_iter().collect()
 }
 
-/// Whether there is anything to undo, where undoing would fail otherwise.
-fn is_there(what: &SetupCommand, has_docker: bool) -> bool {
-    match what {
+/// Returns false for a setup whose target is gone, so that undoing it would fail.
+fn needs_undoing(command: &SetupCommand, has_docker: bool) -> bool {
+    match command {
         SetupCommand::Docker(args) => args.config.exists(),
         SetupCommand::DockerPlugin(_) => has_docker,
         SetupCommand::Weave(args) => super::weave::setup::is_set_up(args),
@@ -159,27 +166,28 @@ fn is_there(what: &SetupCommand, has_docker: bool) -> bool {
     }
 }
 
-/// Disables the service, and deletes its files and the program unless they are a package's. Says what is left to do.
+/// Disables the service, and deletes its files and the program unless they are a package's. Returns a closing note.
 fn remove_program() -> anyhow::Result<String> {
-    // It fails where there is no systemd, or no such unit.
+    // Ignore the result: the command fails where there is no systemd, or no such unit.
     let _ = service::systemctl(&["disable", "--now", service::UNIT]);
     let program = env::current_exe().context("cannot tell where this program is")?;
-    if program == Path::new(PACKAGED) {
+    if program == Path::new(PACKAGED_PROGRAM) {
         return Ok("weft is off this host; `apt-get purge weft` or `dnf remove weft` deletes its package".to_owned());
     }
-    if program != Path::new(PROGRAM) {
+    if program != Path::new(MANUAL_PROGRAM) {
         return Ok(format!("weft is off this host, except for the program {}", program.display()));
     }
-    for file in SERVICE_FILES.into_iter().chain([PROGRAM]) {
-        removed(Path::new(file), fs::remove_file(file))?;
+    for file in SERVICE_FILES.into_iter().chain([MANUAL_PROGRAM]) {
+        check_deletion(Path::new(file), fs::remove_file(file))?;
     }
-    // It stays if it has other files.
+    // The directory stays if it has other files.
     let _ = fs::remove_dir("/etc/weft");
     let _ = service::systemctl(&["daemon-reload"]);
     Ok("weft is off this host".to_owned())
 }
 
-fn removed(path: &Path, done: io::Result<()>) -> Done {
+/// Adds the path to the error of a deletion. A path that does not exist is not an error.
+fn check_deletion(path: &Path, done: io::Result<()>) -> Done {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done.with_context(|| format!("cannot delete {}", path.display())),

@@ -1,4 +1,4 @@
-//! `weft version`.
+//! `weft version`: prints the versions of this program and of the running router.
 
 use clap::Args;
 use serde::Serialize;

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a line takes effect, or is named in a warning or a refusal. Neither quotes a value.
 
-mod review;
+mod changes;
 mod sources;
 mod syntax;
 
@@ -21,44 +21,44 @@ use anyhow::Context;
 use weft_daemon::process::program::{PASSWORD, UNIT, is_service};
 use weft_linux::system::files;
 
-use self::review::Review;
+use self::changes::EnvChanges;
 pub(crate) use self::sources::{Circumstances, Sources};
-use crate::variables::{ARGS, Known, SOURCES};
+use crate::variables::{ARGS, KnownVariables, SOURCES};
 
-/// How a unit names the file, right after `launch`. A release that cannot read the file refuses this argument, and so
+/// The flag with which a unit names the environment file, right after `launch`. A release that cannot read the file refuses this argument, and so
 /// does not start without its password.
-const FLAG: &str = "--env-file=";
-const USUAL: &str = "/etc/default/weft";
+const ENV_FILE_FLAG: &str = "--env-file=";
+const DEFAULT_ENV_FILE: &str = "/etc/default/weft";
 
 /// If this is a `weft launch` with a file of variables, replaces this process with one that has them.
 ///
 /// # Errors
 /// The file cannot be read, or has a line that hides a setting.
 pub(crate) fn apply(words: &[OsString], definition: fn() -> clap::Command) -> anyhow::Result<()> {
-    let Some((path, arguments)) = file_of(words) else {
+    let Some((path, arguments)) = env_file_and_arguments(words) else {
         return Ok(());
     };
     let name = path.to_string_lossy();
     let bytes = read(&path).with_context(|| format!("cannot read {name}"))?;
     let entries = syntax::entries(&syntax::text(&bytes), PASSWORD);
-    let review = Review::of(&name, entries, &Known::of(&definition()), |name| env::var(name).ok())
+    let changes = EnvChanges::of(&name, entries, &KnownVariables::of(&definition()), |name| env::var(name).ok())
         .map_err(anyhow::Error::msg)?;
 
     let mut command = Command::new("/proc/self/exe");
     command.arg0("weft").arg("launch").args(arguments);
     // If the variable is set already, systemd has made arguments of it.
     if env::var_os(ARGS).is_none_or(|inherited| inherited.is_empty()) {
-        command.args(review.set.get(ARGS).into_iter().flat_map(|text| syntax::words(text)));
+        command.args(changes.set.get(ARGS).into_iter().flat_map(|text| syntax::words(text)));
     }
-    for name in &review.unset {
+    for name in &changes.unset {
         command.env_remove(name);
     }
-    let error = command.envs(&review.set).env(SOURCES, serde_json::to_string(&review.sources)?).exec();
+    let error = command.envs(&changes.set).env(SOURCES, serde_json::to_string(&changes.sources)?).exec();
     Err(error).with_context(|| format!("cannot start with the variables of {name}"))
 }
 
-/// The file that this command line is to be given, and the other arguments of `launch`.
-fn file_of(words: &[OsString]) -> Option<(PathBuf, &[OsString])> {
+/// Returns the environment file that applies to this command line, if any, and the other arguments of `launch`.
+fn env_file_and_arguments(words: &[OsString]) -> Option<(PathBuf, &[OsString])> {
     let [_, command, arguments @ ..] = words else {
         return None;
     };
@@ -66,21 +66,24 @@ fn file_of(words: &[OsString]) -> Option<(PathBuf, &[OsString])> {
         return None;
     }
     if let [first, others @ ..] = arguments {
-        if let Some(path) = first.to_str().and_then(|word| word.strip_prefix(FLAG)) {
+        if let Some(path) = first.to_str().and_then(|word| word.strip_prefix(ENV_FILE_FLAG)) {
             return Some((path.into(), others));
         }
     }
     // A unit of an earlier release, or a drop-in with an `ExecStart` of its own, does not name the file.
-    (env::var_os(SOURCES).is_none() && is_usual_service()).then(|| (USUAL.into(), arguments))
+    if env::var_os(SOURCES).is_none() && is_weft_service() {
+        return Some((DEFAULT_ENV_FILE.into(), arguments));
+    }
+    None
 }
 
-fn is_usual_service() -> bool {
+fn is_weft_service() -> bool {
     is_service()
         && fs::read_to_string("/proc/self/cgroup")
             .is_ok_and(|groups| groups.lines().any(|group| group.rsplit('/').next() == Some(UNIT)))
 }
 
-/// The content of the file. A host needs none, but a link that leads nowhere stands for settings that are lost.
+/// Reads the environment file. A missing file is treated as empty, but a dangling symlink is an error: settings are lost.
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     match files::read(path, files::MAX_SETTINGS) {
         Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Ok(Vec::new()),

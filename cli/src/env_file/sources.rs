@@ -1,6 +1,6 @@
-//! What the router knows of the file that its variables came from: their lines, and what was doubtful there.
+//! The router's record of its environment file: the line of each variable, and warnings about suspicious lines.
 //!
-//! It holds no values, and passes from process to process as JSON in one variable.
+//! The record holds no values, and passes from process to process as JSON in one variable.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -12,50 +12,51 @@ use weft_daemon::process::program::PASSWORD;
 use super::syntax::words;
 use crate::variables::{ARGS, SOURCES, mentions};
 
-/// The most doubts of one risk that are kept.
-const MAX_DOUBTS: usize = 8;
+/// The maximum number of warnings that are kept for each [`Risk`], which keeps the variable and the status short.
+const MAX_WARNINGS_PER_RISK: usize = 8;
 
-/// The file of variables of this process. It is empty if there is none.
+/// The line numbers and warnings of this process's environment file. Empty if there is no such file.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Sources {
     path: String,
     /// The line of each variable in force.
     pub(super) lines: BTreeMap<String, usize>,
-    pub(super) doubts: Vec<Doubt>,
+    #[serde(rename = "doubts")]
+    pub(super) warnings: Vec<LineWarning>,
 }
 
-/// A line that may not do what its writer meant.
+/// A warning about a line that may not do what its writer meant.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Doubt {
+pub(super) struct LineWarning {
     pub(super) line: usize,
     pub(super) risk: Risk,
     pub(super) text: String,
 }
 
-/// What a doubtful line may do to the password.
+/// The effect that a suspicious line may have on the password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Risk {
     None,
     /// The line has a password under a name that weft does not read.
     PasswordMisnamed,
-    /// The line may have been meant to give one.
+    /// The line may have been meant to set a password.
     PasswordMissing,
-    /// The password is read otherwise than it is written.
+    /// The password that is read differs from the text in the file.
     PasswordAltered,
 }
 
-/// What decides whether a doubt keeps the router from starting.
+/// The facts about a host's password that decide whether a warning keeps the router from starting.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Circumstances {
-    /// Whether the router would have neither a password nor a certificate.
+    /// True if the router would have neither a password nor a certificate.
     pub(crate) is_open: bool,
-    /// Whether this host's last router had neither.
+    /// True if this host's previous router had neither a password nor a certificate.
     pub(crate) was_open: bool,
-    /// Whether the password is that of the variable, and the last router cannot have had it from the same line.
+    /// True if the password comes from `WEFT_PASSWORD`, and the last router cannot have had it from the same line.
     pub(crate) is_password_new: bool,
 }
 
-impl Doubt {
+impl LineWarning {
     pub(super) fn new(line: usize, risk: Risk, text: impl Into<String>) -> Self {
         let text = text.into();
         Self { line, risk, text }
@@ -67,51 +68,52 @@ impl Sources {
         Self { path: path.to_owned(), ..Self::default() }
     }
 
-    /// The sources that this process was told of.
+    /// Reads the record that the service's first process has put into `WEFT_SOURCES`.
     pub(crate) fn inherited() -> Self {
         let text = env::var(SOURCES).unwrap_or_default();
         serde_json::from_str(&text).unwrap_or_default()
     }
 
-    pub(super) fn add(&mut self, doubt: Doubt) {
-        let alike = self.doubts.iter().filter(|other| other.risk == doubt.risk);
-        if alike.count() < MAX_DOUBTS {
-            self.doubts.push(doubt);
+    pub(super) fn add(&mut self, warning: LineWarning) {
+        let alike = self.warnings.iter().filter(|other| other.risk == warning.risk);
+        if alike.count() < MAX_WARNINGS_PER_RISK {
+            self.warnings.push(warning);
         }
     }
 
-    /// Refuses a start that may be open, or have another password, by mistake. A host that has run like this goes on.
+    /// Fails if the router may be about to start without a password, or with a wrong one, by mistake. A host that has
+    /// already run like this may start, unless the password's variable is misnamed.
     pub(crate) fn check(&self, host: Circumstances) -> anyhow::Result<()> {
-        for doubt in &self.doubts {
-            let warning = self.warning(doubt);
-            match doubt.risk {
+        for warning in &self.warnings {
+            let message = self.format_warning(warning);
+            match warning.risk {
                 Risk::PasswordMisnamed | Risk::PasswordMissing if host.is_open => {
-                    if doubt.risk == Risk::PasswordMisnamed || !host.was_open {
-                        bail!("{warning}. The router does not start without a password, since anybody could join");
+                    if warning.risk == Risk::PasswordMisnamed || !host.was_open {
+                        bail!("{message}. The router does not start without a password, since anybody could join");
                     }
                 }
-                Risk::PasswordAltered if host.is_password_new => bail!(warning),
+                Risk::PasswordAltered if host.is_password_new => bail!(message),
                 Risk::None | Risk::PasswordMisnamed | Risk::PasswordMissing | Risk::PasswordAltered => {}
             }
         }
         Ok(())
     }
 
-    /// Whether the password is read otherwise than it is written.
+    /// Returns whether the password that is read differs from the text in the file.
     pub(crate) fn alters_password(&self) -> bool {
-        self.doubts.iter().any(|doubt| doubt.risk == Risk::PasswordAltered)
+        self.warnings.iter().any(|warning| warning.risk == Risk::PasswordAltered)
     }
 
-    /// The doubts, for the status.
+    /// Returns the warnings, each with its file and line, for the status.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.doubts.iter().map(|doubt| self.warning(doubt))
+        self.warnings.iter().map(|warning| self.format_warning(warning))
     }
 
-    fn warning(&self, doubt: &Doubt) -> String {
-        format!("{}:{}: {}", self.path, doubt.line, doubt.text)
+    fn format_warning(&self, warning: &LineWarning) -> String {
+        format!("{}:{}: {}", self.path, warning.line, warning.text)
     }
 
-    /// An error with the file and line in front, if it names a variable of the file or quotes a part of its value.
+    /// Prefixes an error with the file and line, if the error names a variable of the file or quotes a part of its value.
     pub(crate) fn locate(&self, error: &str) -> Option<String> {
         if mentions(error, &self.path) {
             return None;
@@ -124,7 +126,7 @@ impl Sources {
     }
 }
 
-/// The parts of a variable's value that an error may quote.
+/// Returns the parts of a variable's value that an error may quote.
 fn parts(name: &str) -> Vec<String> {
     let value = env::var(name).unwrap_or_default();
     let words = match name {

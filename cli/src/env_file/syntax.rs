@@ -9,19 +9,19 @@ use weft_api::values::{decoded, trimmed};
 #[derive(PartialEq, Eq)]
 pub(super) enum Entry {
     Assignment(Assignment),
-    /// The text is never printed, since it may be a password.
+    /// A line that is not an assignment. Its text is never printed, since it may be a password.
     Other {
         line: usize,
         text: String,
     },
 }
 
-/// `NAME=VALUE`.
+/// An entry of the form `NAME=VALUE`.
 #[derive(PartialEq, Eq)]
 pub(super) struct Assignment {
     pub(super) line: usize,
     pub(super) name: String,
-    /// Whether the name stands alone. systemd skips the other assignments, such as those with `export`.
+    /// True if nothing precedes the name. systemd skips the other assignments, such as those with `export`.
     pub(super) is_plain: bool,
     pub(super) value: Value,
 }
@@ -32,16 +32,16 @@ pub(super) struct Value {
     pub(super) text: String,
     /// The first reason why the text may not be what its writer meant.
     pub(super) oddity: Option<Oddity>,
-    /// Whether a quotation mark is still open at the end of the file.
+    /// True if a quotation mark is still open at the end of the file.
     pub(super) is_unclosed: bool,
 }
 
-/// A way of writing that systemd reads otherwise than a shell or a person does.
+/// A piece of syntax that systemd reads differently from a shell or a person.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Oddity {
     /// A backslash outside quotes is dropped.
     Backslash,
-    /// What follows a closing quotation mark is added to the value.
+    /// Text after a closing quotation mark is added to the value.
     AfterQuote,
     /// A `#` within a line begins no comment.
     Comment,
@@ -60,7 +60,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// The entries of a text. The value of `verbatim` keeps a comment behind its quotes, as it does with systemd.
+/// Parses a file into entries. The variable named `verbatim` keeps a comment after its quotes in its value, as it does with systemd.
 pub(super) fn entries(text: &str, verbatim: &str) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut rest = text;
@@ -114,7 +114,7 @@ fn take_line<'a>(rest: &mut &'a str) -> &'a str {
     line
 }
 
-/// The name that a line assigns to, whether it stands alone, and the length of the line up to its value.
+/// Returns the name that a line assigns to, whether nothing precedes the name, and the length of the line up to its value.
 fn name(line: &str) -> Option<(&str, bool, usize)> {
     let (key, _) = line.split_once('=')?;
     let name = exported(trimmed(key)).unwrap_or(trimmed(key));
@@ -130,7 +130,7 @@ fn is_name(text: &str) -> bool {
     text.starts_with(|c: char| !c.is_ascii_digit()) && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Whether a line is empty, a comment, or only exports variables.
+/// Returns whether a line is empty, a comment, or only exports variables.
 fn is_without_effect(line: &str) -> bool {
     line.is_empty()
         || line.starts_with(['#', ';'])
@@ -152,9 +152,9 @@ fn take_value(rest: &mut &str, keeps_comment: bool) -> Value {
             break;
         }
         if is_comment {
-            value.remark(Oddity::Comment);
+            value.record_oddity(Oddity::Comment);
         } else if is_after_quote {
-            value.remark(Oddity::AfterQuote);
+            value.record_oddity(Oddity::AfterQuote);
         }
         if !matches!(next, '"' | '\'') {
             value.take_unquoted(rest);
@@ -164,7 +164,7 @@ fn take_value(rest: &mut &str, keeps_comment: bool) -> Value {
         is_after_quote = true;
     }
     if !is_literal && is_substitution(&value.text) {
-        value.remark(Oddity::Substitution);
+        value.record_oddity(Oddity::Substitution);
     }
     value
 }
@@ -174,7 +174,7 @@ fn is_substitution(text: &str) -> bool {
 }
 
 impl Value {
-    fn remark(&mut self, oddity: Oddity) {
+    fn record_oddity(&mut self, oddity: Oddity) {
         self.oddity.get_or_insert(oddity);
     }
 
@@ -184,10 +184,10 @@ impl Value {
         let mut length = self.text.len();
         while let Some(c) = chars.next().filter(|c| *c != '\n') {
             if c == '#' && self.text.ends_with(BLANKS) {
-                self.remark(Oddity::Comment);
+                self.record_oddity(Oddity::Comment);
             }
             if c == '\\' {
-                self.remark(Oddity::Backslash);
+                self.record_oddity(Oddity::Backslash);
                 self.text.extend(chars.next().filter(|c| *c != '\n'));
             } else {
                 self.text.push(c);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_shells_and_other_editors_are_read_with_their_lines() {
+    fn shell_syntax_and_other_encodings_parse_with_correct_line_numbers() {
         let plain = "# it's\nA='1\n2' # c\n\nexport B=ä\nexport A B\nno assignment";
         let expected = [(2, "A", "1\n2"), (5, "B", "ä"), (7, "", "no assignment")]
             .map(|(line, name, value)| (line, name.to_owned(), value.to_owned()));

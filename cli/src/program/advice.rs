@@ -12,15 +12,16 @@ use crate::program::Weft;
 use crate::values;
 
 #[test]
-fn every_command_that_is_recommended_can_be_typed() {
-    let (mut wrong, mut count) = (Vec::new(), 0);
+fn every_command_in_messages_and_docs_parses() {
+    let mut wrong = Vec::new();
+    let mut count = 0;
     for path in texts(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()) {
         let text = fs::read_to_string(&path).unwrap();
         let is_code = path.extension().is_some_and(|ext| ext == "rs");
-        let commands = if is_code { in_code(&text) } else { in_page(&text) };
+        let commands = if is_code { commands_in_code(&text) } else { commands_in_page(&text) };
         for command in commands {
             count += 1;
-            if let Err(why) = can_be_typed(&command) {
+            if let Err(why) = check_command(&command) {
                 wrong.push(format!("{}: {command}\n    {why}", path.display()));
             }
         }
@@ -30,7 +31,7 @@ fn every_command_that_is_recommended_can_be_typed() {
 }
 
 #[test]
-fn every_command_has_an_example_that_can_be_typed() {
+fn every_command_has_an_example_that_parses() {
     let definition = Weft::command();
     for command in definition.get_subcommands().filter(|c| !c.is_hide_set()) {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
@@ -38,15 +39,15 @@ fn every_command_has_an_example_that_can_be_typed() {
         let (_, examples) = help.split_once("Example").expect(name);
         for line in examples.lines().skip(1) {
             let typed = line.trim().split("   ").next().unwrap();
-            let command = inner(typed).unwrap_or_else(|| typed.to_owned());
+            let command = command_substitution(typed).unwrap_or_else(|| typed.to_owned());
             if command.starts_with("weft ") {
-                assert_eq!(can_be_typed(&command), Ok(()), "{typed}");
+                assert_eq!(check_command(&command), Ok(()), "{typed}");
             }
         }
     }
 }
 
-/// Sources without their tests, and pages for users.
+/// Returns the paths of all Rust sources except tests, and of all Markdown pages for users.
 fn texts(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -66,16 +67,15 @@ fn texts(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// What stands in backquotes, in messages and in the comments that are help texts.
-fn in_code(text: &str) -> Vec<String> {
+/// Returns the `weft` commands in backquotes in the messages and doc comments of a source file.
+fn commands_in_code(text: &str) -> Vec<String> {
     let text = text.split("\n#[cfg(test)]\nmod ").next().unwrap();
-    let lines = text.lines().map(|line| line.trim().trim_end_matches('\\'));
-    let lines = lines.map(|line| line.trim_start_matches("/// "));
+    let lines = text.lines().map(|line| line.trim().trim_end_matches('\\')).map(|line| line.trim_start_matches("/// "));
     quoted(&lines.filter(|line| !line.starts_with("//")).collect::<Vec<_>>().join(" "))
 }
 
-/// What stands in backquotes or on a line of an example.
-fn in_page(text: &str) -> Vec<String> {
+/// Returns the `weft` commands in backquotes and code blocks of a Markdown page.
+fn commands_in_page(text: &str) -> Vec<String> {
     let mut commands = Vec::new();
     for (number, part) in text.split("```").enumerate() {
         if number % 2 == 0 {
@@ -86,7 +86,7 @@ fn in_page(text: &str) -> Vec<String> {
         for line in lines.lines() {
             let line = line.split(" #").next().unwrap().trim();
             commands.extend(line.split("; ").filter(|c| c.starts_with("weft ")).map(str::to_owned));
-            commands.extend(inner(line));
+            commands.extend(command_substitution(line));
         }
     }
     commands
@@ -97,24 +97,24 @@ fn quoted(text: &str) -> Vec<String> {
     let lines = text.split('`').skip(1).step_by(2);
     for line in lines {
         commands.extend(line.split("; ").filter(|c| c.starts_with("weft ")).map(str::to_owned));
-        commands.extend(inner(line));
+        commands.extend(command_substitution(line));
     }
     commands
 }
 
-/// `$(weft env)`.
-fn inner(line: &str) -> Option<String> {
+/// Returns the `weft` command inside a substitution such as `$(weft env)`.
+fn command_substitution(line: &str) -> Option<String> {
     let (_, rest) = line.split_once("$(weft ")?;
     Some(format!("weft {}", rest.split(')').next()?))
 }
 
-/// Whether the program takes a command for one, with some value in place of each placeholder.
-fn can_be_typed(command: &str) -> Result<(), String> {
-    // What the shell makes of its output is not ours.
+/// Checks that a command line parses, with some sample value in place of each placeholder.
+fn check_command(command: &str) -> Result<(), String> {
+    // Drop redirections and pipes.
     let command = command.split(['>', '<', '|']).next().unwrap_or_default();
     let command = command.replace(['[', ']', '"', '\''], " ").replace('…', " ");
     let words: Vec<&str> = command.split_whitespace().collect();
-    // What container engines call has no arguments of ours.
+    // The commands that container engines call are not parsed by clap.
     if let [_, "runc" | "hook", ..] = words.as_slice() {
         return Ok(());
     }
@@ -138,19 +138,19 @@ fn is_help(kind: ErrorKind) -> bool {
     matches!(kind, DisplayHelp | DisplayVersion | DisplayHelpOnMissingArgumentOrSubcommand)
 }
 
-/// A text may speak of a command without all its arguments; those it gives are right.
+/// Returns whether only arguments are missing, as when a text mentions a command without spelling it out.
 fn is_mention(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::MissingRequiredArgument | ErrorKind::MissingSubcommand)
 }
 
-/// A word with `value` for what is to be filled in: `HOST1`, `{name}`.
+/// Replaces a placeholder in a word, such as `HOST1` or `{name}`, with `value`.
 fn fill(word: &str, value: &str) -> String {
     let (flag, rest) = match word.split_once(['=', ':']) {
         Some((flag, _)) => word.split_at(flag.len() + 1),
         None => ("", word),
     };
-    let upper = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
-    let capitals = rest.starts_with(|c: char| c.is_ascii_uppercase()) && rest.chars().all(upper);
+    let capitals = rest.starts_with(|c: char| c.is_ascii_uppercase())
+        && rest.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
     if capitals || rest.contains('{') {
         return format!("{flag}{value}");
     }

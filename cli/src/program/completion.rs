@@ -9,13 +9,13 @@ use clap_complete::Shell;
 /// Prints the completion script for a shell.
 pub(crate) fn complete(shell: Shell, command: &Command) -> io::Result<()> {
     match io::stdout().write_all(&script(shell, command)) {
-        // A reader that goes away early has seen what it wanted.
+        // A closed pipe is not an error: the reader has all that it wants.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }
 }
 
-/// The generator would offer hidden commands too.
+/// Generates the completion script. Removes hidden commands first, since the generator would offer them too.
 fn script(shell: Shell, command: &Command) -> Vec<u8> {
     let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
     let mut offered =
@@ -25,7 +25,7 @@ fn script(shell: Shell, command: &Command) -> Vec<u8> {
     text
 }
 
-/// Writes `weft.1`, `weft-launch.1` and so on.
+/// Writes the manual pages `weft.1`, `weft-launch.1` and so on.
 pub(crate) fn pages(to: &Path, command: Command) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     clap_mangen::generate_to(command, to)

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use clap::Command;
 
-/// The commands in daily use.
+/// The headings of the help, each with the commands that are listed under it.
 const HEADINGS: [(&str, &[&str]); 4] = [
     ("Get started", &["launch", "invite", "join", "setup", "status", "stop", "reset"]),
     ("Containers", &["ps", "attach", "detach", "env"]),
@@ -14,7 +14,7 @@ const HEADINGS: [(&str, &[&str]); 4] = [
 /// The other commands that are not hidden, which share one line.
 const MORE: [&str; 6] = ["restart", "uninstall", "migrate", "lab", "completion", "version"];
 
-/// Lets the derived definition ask for this layout.
+/// An extension of [`Command`], so that the `#[command]` attribute can apply the grouped help layout.
 pub(crate) trait Headings {
     /// Lists the subcommands under their headings.
     fn with_headings(self) -> Self;
@@ -58,15 +58,15 @@ mod tests {
     }
 
     #[test]
-    fn every_noun_takes_ls_and_rm() {
+    fn every_group_with_list_accepts_ls_and_rm() {
         let definition = Weft::command();
         let nouns = visible(&definition).filter(|noun| noun.find_subcommand("list").is_some());
-        let takes = |noun: &Command, verb| noun.find_subcommand(verb).is_some();
-        let nouns: Vec<_> = nouns.map(|it| takes(it, "ls") && takes(it, "rm")).collect();
+        let nouns: Vec<_> =
+            nouns.map(|noun| noun.find_subcommand("ls").is_some() && noun.find_subcommand("rm").is_some()).collect();
         assert!(nouns.len() >= 8 && !nouns.contains(&false), "{nouns:?}");
     }
 
-    /// `UPDATE_SNAPSHOTS=1` keeps a changed text.
+    /// Also compares the help with its snapshot, which `UPDATE_SNAPSHOTS=1` overwrites.
     #[test]
     fn every_short_help_fits_two_screens() {
         let mut all = String::new();
@@ -76,10 +76,9 @@ mod tests {
             fs::write(path, &all).unwrap();
         }
         // Lines break by the width of the terminal that runs the test.
-        let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let kept = fs::read_to_string(path).unwrap();
-        assert!(words(&kept) == words(&all), "the help has changed:\n{all}");
-        for help in kept.split("\n$ ") {
+        let snapshot = fs::read_to_string(path).unwrap();
+        assert!(snapshot.split_whitespace().eq(all.split_whitespace()), "the help has changed:\n{all}");
+        for help in snapshot.split("\n$ ") {
             assert!(help.lines().count() <= 50, "{help}");
         }
     }

@@ -1,4 +1,4 @@
-//! The whole program: the list of its commands, and the way from its arguments to an exit code.
+//! The whole program: the list of its commands, and `main`, which dispatches them and returns the exit code.
 
 mod completion;
 mod help;
@@ -68,7 +68,7 @@ enum Command {
     /// Write manual pages, as packages have them
     #[command(hide = true)]
     ManPages {
-        /// Where to put the pages, one for each command
+        /// Directory for the pages, one for each command
         #[arg(value_name = "DIR")]
         to: PathBuf,
     },
@@ -98,6 +98,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
         Output::new(false).error(&with_causes(&error), None);
         return exit::ERROR.into();
     }
+
     let ParsedCommand { parsed: Weft { global, command }, mut variables, flags } =
         values::parse::<Weft>(&words).unwrap_or_else(|error| exit_with_usage(&error));
     let done = match command {
@@ -124,6 +125,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
         Command::Completion { shell } => completion::complete(shell, &Weft::command()).map_err(Into::into),
         Command::ManPages { to } => completion::pages(&to, Weft::command()).map_err(Into::into),
     };
+
     let Err(error) = done else {
         return exit::OK.into();
     };

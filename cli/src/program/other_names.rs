@@ -17,25 +17,8 @@ pub(super) fn run(words: &[OsString]) -> Option<ExitCode> {
     let (called, rest) = words.split_first()?;
     let called = Path::new(called).file_name().unwrap_or_default();
     if called == weave::NAME {
-        if let Some(why) = weave::invocation::removed(rest) {
-            Output::new(false).error(&why, None);
-            return Some(exit::ERROR.into());
-        }
-        let around = match weave::invocation::Surroundings::of(rest, |name| std::env::var_os(name)) {
-            Ok(around) => around,
-            Err(why) => {
-                Output::new(false).error(&why, None);
-                return Some(exit::ERROR.into());
-            }
-        };
-        if let Some(note) = around.note {
-            Output::new(false).note(note);
-        }
-        let program = std::env::current_exe().unwrap_or_else(|_| "weft".into());
-        let mut command = around.command(program.as_os_str(), rest);
-        // `exec` returns only on error.
-        let error = anyhow::Error::from(command.exec());
-        Output::new(false).error(&with_causes(&error), None);
+        let error = exec_as_weave(rest);
+        Output::new(false).error(&error, None);
         return Some(exit::ERROR.into());
     }
     if let Some(name @ (weave::cni::NET | weave::cni::IPAM)) = called.to_str() {
@@ -59,4 +42,22 @@ pub(super) fn run(words: &[OsString]) -> Option<ExitCode> {
         "hook" => Some(runtime::hook::run(rest)),
         _ => None,
     }
+}
+
+/// Replaces this process with the `weft` command that corresponds to a `weave` command. Returns only on failure, with
+/// the error message.
+fn exec_as_weave(arguments: &[OsString]) -> String {
+    if let Some(message) = weave::invocation::removed(arguments) {
+        return message;
+    }
+    let environment = match weave::invocation::Surroundings::of(arguments, |name| std::env::var_os(name)) {
+        Ok(environment) => environment,
+        Err(message) => return message,
+    };
+    if let Some(note) = environment.note {
+        Output::new(false).note(note);
+    }
+    let program = std::env::current_exe().unwrap_or_else(|_| "weft".into());
+    let error = environment.command(program.as_os_str(), arguments).exec();
+    with_causes(&error.into())
 }

@@ -7,7 +7,7 @@ use std::fmt::{Display, Write};
 pub(crate) struct Lines(pub(crate) String);
 
 impl Lines {
-    /// Begins the part about a service.
+    /// Starts a section with a blank line and the heading `Service: NAME`.
     pub(crate) fn service(&mut self, name: &str) {
         self.blank();
         self.line("Service", name);
@@ -15,7 +15,7 @@ impl Lines {
 
     pub(crate) fn line(&mut self, label: &str, value: impl Display) {
         // Writing to a String cannot fail.
-        let _ = writeln!(self.0, "{label:>LABEL$}: {value}");
+        let _ = writeln!(self.0, "{label:>LABEL_WIDTH$}: {value}");
     }
 
     pub(crate) fn blank(&mut self) {
@@ -23,5 +23,5 @@ impl Lines {
     }
 }
 
-/// The longest label, `TrustedSubnets`, and the blank Weave Net put before it.
-const LABEL: usize = 15;
+/// The width of the longest label, `TrustedSubnets`, and the blank Weave Net put before it.
+const LABEL_WIDTH: usize = 15;

@@ -19,7 +19,7 @@ use weft_wire::{NetworkKey, PeerName};
 pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
 
-/// The overview: a one-line summary, then each section.
+/// Formats the output of `weft status`: a one-line summary, then each section.
 pub fn overview(report: &Report, paint: Paint) -> String {
     let mut text = Lines::default();
     text.0.push_str(&headline(report, paint));
@@ -51,17 +51,19 @@ pub fn overview(report: &Report, paint: Paint) -> String {
     text.0
 }
 
-/// How many peers are connected, and how many containers there are.
+/// Formats the summary line, with the numbers of connected peers and of containers.
 fn headline(report: &Report, paint: Paint) -> String {
-    let reach = || report.router.hosts().map(|(.., reach)| reach);
-    let others = || reach().filter(|reach| *reach != Reach::Us);
-    let known = others().count();
-    let reached = others().filter(|reach| *reach != Reach::Unreachable).count();
-    let containers = report.holders().map(|holder| &holder.container);
-    let containers: BTreeSet<&ContainerId> = containers
+    let others: Vec<Reach> =
+        report.router.hosts().map(|(.., reach)| reach).filter(|reach| *reach != Reach::Us).collect();
+    let known = others.len();
+    let reached = others.iter().filter(|reach| **reach != Reach::Unreachable).count();
+    let containers: BTreeSet<&ContainerId> = report
+        .holders()
+        .map(|holder| &holder.container)
         // The host itself and gateways hold addresses, too.
         .filter(|id| !id.as_str().starts_with("weft:"))
         .collect();
+
     let peers = match known {
         0 => "no other peers".to_owned(),
         known => format!("{reached} of {known} peers connected"),
@@ -72,30 +74,30 @@ fn headline(report: &Report, paint: Paint) -> String {
     line + "\n"
 }
 
-/// One target a line, as it was given.
+/// Formats the addresses that the router dials, one per line, as the operator gave them.
 pub fn targets(targets: &[String]) -> String {
     lines(targets)
 }
 
-/// One connection a line.
+/// Formats the connections, one per line.
 pub fn connections(connections: &[Connection], paint: Paint) -> String {
     lines(connections.iter().map(|c| connection(c, paint)))
 }
 
-/// Each peer, and under it its connections.
+/// Formats each peer, with its links indented below it.
 pub fn peers(peers: &[Peer], paint: Paint) -> String {
     let mut text = String::new();
     for peer in peers {
-        text += &lines([head(peer, peers, paint)]);
-        text += &lines(peer.links.iter().map(|one| format!("   {}", link(one))));
+        text += &lines([peer_line(peer, peers, paint)]);
+        text += &lines(peer.links.iter().map(|link| format!("   {}", link_line(link))));
     }
     text
 }
 
-/// One MAC a line: where it is, how that is known, seconds since it was seen, its addresses.
+/// Formats the MAC table, one entry per line: MAC, host, source of the entry, age in seconds and IP addresses.
 pub fn macs(macs: &[Mac]) -> String {
     lines(macs.iter().map(|entry| {
-        let who = named(&entry.peer, &entry.nickname);
+        let who = name_and_nickname(&entry.peer, &entry.nickname);
         let age = format!("{}s", entry.age_s);
         let addresses = joined(&entry.addresses, " ");
         let line = format!("{} {who:<37} {:<10} {age:>5} {addresses}", entry.mac, entry.known);
@@ -103,7 +105,7 @@ pub fn macs(macs: &[Mac]) -> String {
     }))
 }
 
-/// One record a line: name without the domain, address, container, origin.
+/// Formats the DNS records, one per line: name without the domain, address, container, origin.
 pub fn names(dns: &Dns) -> String {
     let domain = format!(".{}", dns.domain);
     lines(dns.entries.iter().map(|entry| {
@@ -114,7 +116,7 @@ pub fn names(dns: &Dns) -> String {
     }))
 }
 
-/// One network a line: key, number on the wire, bridge on this host, who uses it.
+/// Formats the networks, one per line: key, number on the wire, bridge on this host, and numbers of users and peers.
 pub fn networks(networks: &[Network]) -> String {
     lines(networks.iter().map(|network| {
         let key = network.key.to_string();
@@ -123,15 +125,14 @@ pub fn networks(networks: &[Network]) -> String {
         let members = match network.key {
             NetworkKey::Default => "all peers".to_owned(),
             NetworkKey::Name(_) | NetworkKey::Subnet(..) | NetworkKey::Swarm(_) => {
-                let (users, peers) = (network.users.len(), network.peers.len());
-                format!("{users} users here, {peers} peers")
+                format!("{} users here, {} peers", network.users.len(), network.peers.len())
             }
         };
         format!("{key:<28} {number:>8} {bridge:<15} {members}")
     }))
 }
 
-/// Each pool's owners and pending requests; every pool but the default one gets a heading.
+/// Formats each pool's owners and pending requests; every pool but the default one gets a heading.
 pub fn pools(report: &Report, paint: Paint) -> String {
     let mut text = String::new();
     for ipam in report.all_pools() {
@@ -143,10 +144,10 @@ pub fn pools(report: &Report, paint: Paint) -> String {
     text
 }
 
-/// Each owner's share, as a line.
+/// Returns a line for each peer that owns a share of the pool.
 pub(crate) fn owners(ipam: &Ipam, paint: Paint) -> impl Iterator<Item = String> {
     ipam.owners.iter().enumerate().map(move |(i, owner)| {
-        let who = named(&owner.peer, &owner.nickname);
+        let who = name_and_nickname(&owner.peer, &owner.nickname);
         let share = percent(owner.permille);
         let info = match (i, owner.reachable) {
             (0, _) => format!("({} active)", ipam.active),
@@ -159,17 +160,17 @@ pub(crate) fn owners(ipam: &Ipam, paint: Paint) -> impl Iterator<Item = String> 
     })
 }
 
-/// Each owner's share, then pending requests, then conflicts.
+/// Formats one pool: each owner's share, then pending requests, then conflicts.
 pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
-    let notes = pool_notes(ipam, paint, &|peer, nickname| named(peer, nickname));
+    let notes = pool_notes(ipam, paint, &|peer, nickname| name_and_nickname(peer, nickname));
     lines(owners(ipam, paint).chain(notes))
 }
 
-/// Formats a peer, given its name and nickname.
-type Naming<'a> = &'a dyn Fn(&PeerName, &str) -> String;
+/// A function that formats a peer, given its name and nickname.
+type PeerFormatter<'a> = &'a dyn Fn(&PeerName, &str) -> String;
 
-/// Pending requests, conflicts, electors and takeovers, a line each.
-pub(crate) fn pool_notes(ipam: &Ipam, paint: Paint, named: Naming<'_>) -> Vec<String> {
+/// Returns the lines about a pool's pending requests, conflicts, electors and takeovers.
+pub(crate) fn pool_notes(ipam: &Ipam, paint: Paint, format_peer: PeerFormatter<'_>) -> Vec<String> {
     let pending = ipam.pending.iter().map(|pending| {
         let label = paint.fair("pending:");
         let who = pending.container.short();
@@ -177,26 +178,27 @@ pub(crate) fn pool_notes(ipam: &Ipam, paint: Paint, named: Naming<'_>) -> Vec<St
     });
     let conflicts = ipam.conflicts.iter().map(|conflict| {
         let label = paint.bad("conflict:");
-        let (who, cidr) = (conflict.container.short(), conflict.cidr);
-        let holder = named(&conflict.holder, &conflict.nickname);
+        let who = conflict.container.short();
+        let cidr = conflict.cidr;
+        let holder = format_peer(&conflict.holder, &conflict.nickname);
         let remedy = new_address(&conflict.container, &cidr);
         format!("{label} {who} is cut off, its address {cidr} belongs to a container at {holder}: {remedy}")
     });
     let reclaims = ipam.reclaims.iter();
     pending
         .chain(conflicts)
-        .chain(electors(ipam, paint, named))
-        .chain(reclaims.map(|gone| reclaim(gone, paint, named)))
+        .chain(electors(ipam, paint, format_peer))
+        .chain(reclaims.map(|gone| reclaim(gone, paint, format_peer)))
         .collect()
 }
 
-/// The electors, and whether enough of them have acknowledged what this peer owns.
-fn electors(ipam: &Ipam, paint: Paint, named: Naming<'_>) -> Vec<String> {
+/// Returns a line that lists the electors, and a warning line if this peer has no lease.
+fn electors(ipam: &Ipam, paint: Paint, format_peer: PeerFormatter<'_>) -> Vec<String> {
     if ipam.electors.is_empty() {
         return Vec::new();
     }
     let electors = ipam.electors.iter().map(|elector| {
-        let who = named(&elector.peer, &elector.nickname);
+        let who = format_peer(&elector.peer, &elector.nickname);
         match (elector.reachable, elector.refuses, elector.acked_s) {
             (false, _, _) => format!("{who} {}", paint.bad("unreachable")),
             (true, true, _) => format!("{who} {}", paint.bad("refuses")),
@@ -206,15 +208,15 @@ fn electors(ipam: &Ipam, paint: Paint, named: Naming<'_>) -> Vec<String> {
     });
     let mut text = vec![format!("electors: {}", joined(electors, ", "))];
     if ipam.fenced {
-        let lack = "no lease: too few electors acknowledged what this peer owns, so it gives out no new \
+        let warning = "no lease: too few electors acknowledged what this peer owns, so it gives out no new \
                      address (`weft host remove` for electors that are gone for good)";
-        text.push(paint.fair(lack));
+        text.push(paint.fair(warning));
     }
     text
 }
 
-fn reclaim(reclaim: &Reclaim, paint: Paint, named: Naming<'_>) -> String {
-    let who = named(&reclaim.peer, &reclaim.nickname);
+fn reclaim(reclaim: &Reclaim, paint: Paint, format_peer: PeerFormatter<'_>) -> String {
+    let who = format_peer(&reclaim.peer, &reclaim.nickname);
     let label = paint.fair("reclaim:");
     let silent = span(reclaim.silent_s);
     let when = match (reclaim.quorum, reclaim.left_s) {
@@ -225,9 +227,10 @@ fn reclaim(reclaim: &Reclaim, paint: Paint, named: Naming<'_>) -> String {
     format!("{label} {who} silent for {silent}, {when}")
 }
 
-/// A time in its two largest units.
+/// Formats a duration in its two largest units, such as `3m20s`.
 pub(crate) fn span(seconds: u64) -> String {
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
     match (hours, minutes) {
         (0, 0) => format!("{seconds}s"),
         (0, _) => format!("{minutes}m{}s", seconds % 60),
@@ -243,13 +246,13 @@ fn router(text: &mut Lines, router: &Router, paint: Paint) {
     };
     text.service("router");
     text.line("Protocol", &router.protocol);
-    text.line("Name", named(&router.name, &router.nickname));
+    text.line("Name", name_and_nickname(&router.name, &router.nickname));
     text.line("Encryption", encryption);
     text.line("Cluster", &router.cluster);
     mesh_lines(text, router);
 }
 
-/// The end of the router's section, which `weave status` has too.
+/// Appends the end of the router's section, which `weave status` has too.
 pub(crate) fn mesh_lines(text: &mut Lines, router: &Router) {
     text.line("PeerDiscovery", enabled(router.discovery));
     text.line("Targets", router.targets.len());
@@ -262,7 +265,7 @@ pub(crate) const fn enabled(is_on: bool) -> &'static str {
     if is_on { "enabled" } else { "disabled" }
 }
 
-/// The beginning of a pool's section, which `weave status` has too.
+/// Appends the beginning of a pool's section, which `weave status` has too.
 pub(crate) fn pool_lines(text: &mut Lines, ipam: &Ipam) {
     text.service("ipam");
     text.line("Status", &ipam.status);
@@ -289,7 +292,7 @@ fn dns_section(text: &mut Lines, dns: &Dns) {
     resolver_lines(text, dns);
 }
 
-/// The end of the DNS section, which `weave status` has too.
+/// Appends the end of the DNS section, which `weave status` has too.
 pub(crate) fn resolver_lines(text: &mut Lines, dns: &Dns) {
     let upstream: Vec<String> = dns.upstream.iter().map(server).collect();
     text.line("Upstream", or_none(&upstream));
@@ -302,24 +305,30 @@ fn server(addr: &std::net::SocketAddr) -> String {
     if addr.port() == 53 { addr.ip().to_string() } else { addr.to_string() }
 }
 
-/// `3 (2 established, 1 failed)`; zero counts are omitted.
+/// Counts connections by state, as in `3 (2 established, 1 failed)`. Zero counts are omitted.
 fn counted_connections(connections: &[Connection]) -> String {
-    let count = |state| connections.iter().filter(|c| c.state == state).count();
-    let counts = ConnectionState::ALL.map(|state| (count(state), state));
-    let counts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, state)| format!("{n} {state}")).collect();
+    let mut counts = Vec::new();
+    for state in ConnectionState::ALL {
+        let count = connections.iter().filter(|connection| connection.state == state).count();
+        if count > 0 {
+            counts.push(format!("{count} {state}"));
+        }
+    }
     if counts.is_empty() {
         return "0".to_owned();
     }
     format!("{} ({})", connections.len(), counts.join(", "))
 }
 
-/// `3 (with 6 established, 1 pending connections)`, counted over the links that all peers report.
+/// Counts peers and the links that they report, as in `3 (with 6 established, 1 pending connections)`.
 fn counted_peers(peers: &[Peer]) -> String {
-    let links = || peers.iter().flat_map(|peer| &peer.links);
-    let established = links().filter(|link| link.established).count();
-    let pending = links().count() - established;
-    let counts = [(established, "established"), (pending, "pending")];
-    let counts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
+    let mut counts = Vec::new();
+    for (established, label) in [(true, "established"), (false, "pending")] {
+        let count = peers.iter().flat_map(|peer| &peer.links).filter(|link| link.established == established).count();
+        if count > 0 {
+            counts.push(format!("{count} {label}"));
+        }
+    }
     if counts.is_empty() {
         return peers.len().to_string();
     }
@@ -338,22 +347,23 @@ fn connection(connection: &Connection, paint: Paint) -> String {
     line.trim_end().to_owned()
 }
 
-/// The details of a connection, besides its state.
+/// Formats the details of a connection, besides its state.
 pub(crate) fn info(connection: &Connection) -> String {
     match connection.state {
-        ConnectionState::Established | ConnectionState::Pending => live(connection),
-        ConnectionState::Failed | ConnectionState::Retrying => ended(connection),
+        ConnectionState::Established | ConnectionState::Pending => open_connection_info(connection),
+        ConnectionState::Failed | ConnectionState::Retrying => closed_connection_info(connection),
         ConnectionState::Connecting => connection.info.clone(),
     }
 }
 
-/// `encrypted   udp    name(nickname) mtu=1376 rtt=0.4ms cipher=aegis-256`
-fn live(connection: &Connection) -> String {
+/// Describes an open connection: `encrypted   udp    name(nickname) mtu=1376 rtt=0.4ms cipher=aegis-256`
+fn open_connection_info(connection: &Connection) -> String {
     let mut text = String::new();
     // Encryption and overlay are unknown until there are keys.
-    let carries = connection.state == ConnectionState::Established || connection.encrypted.is_some();
-    if let Some(overlay) = connection.overlay.filter(|_| carries) {
-        let sealed = connection.encrypted.map_or("unencrypted", |_| "encrypted");
+    let has_keys = connection.state == ConnectionState::Established || connection.encrypted.is_some();
+    let overlay = if has_keys { connection.overlay } else { None };
+    if let Some(overlay) = overlay {
+        let sealed = if connection.encrypted.is_some() { "encrypted" } else { "unencrypted" };
         let overlay = if connection.over_tcp { "tcp" } else { overlay.label() };
         text.push_str(&format!("{sealed:<11} {overlay:<6} "));
     }
@@ -364,8 +374,8 @@ fn live(connection: &Connection) -> String {
     if let Some(rtt) = connection.rtt_us {
         text.push_str(&format!(" rtt={}.{:03}ms", rtt / 1000, rtt % 1000));
     }
-    let older = || connection.encrypted.map(|suite| suite.to_string());
-    if let Some(cipher) = connection.cipher.clone().or_else(older) {
+    // An older router reports only the suite.
+    if let Some(cipher) = connection.cipher.clone().or_else(|| connection.encrypted.map(|suite| suite.to_string())) {
         text.push_str(&format!(" cipher={cipher}"));
     }
     if !connection.info.is_empty() {
@@ -374,12 +384,12 @@ fn live(connection: &Connection) -> String {
     text.trim_start().to_owned()
 }
 
-/// Why a connection closed, its peer, and when it is retried.
-fn ended(connection: &Connection) -> String {
+/// Describes a closed connection: its peer, the reason, and the time of the next attempt.
+fn closed_connection_info(connection: &Connection) -> String {
     let retry = match (connection.retry_in_s, connection.outbound, connection.state) {
         (Some(seconds), _, _) => format!(", retry: in {seconds}s"),
         (None, true, ConnectionState::Failed) => ", retry: never".to_owned(),
-        // It is being dialled just now.
+        // The peer is being dialled right now.
         (None, true, _) => ", retry: now".to_owned(),
         // The peer that dialled us may reconnect; we do not know its address.
         (None, false, _) => String::new(),
@@ -390,25 +400,25 @@ fn ended(connection: &Connection) -> String {
 
 fn other_end(connection: &Connection) -> Option<String> {
     let nickname = connection.nickname.as_deref().unwrap_or_default();
-    connection.peer.map(|peer| named(&peer, nickname))
+    connection.peer.map(|peer| name_and_nickname(&peer, nickname))
 }
 
-fn head(peer: &Peer, peers: &[Peer], paint: Paint) -> String {
-    let who = named(&peer.name, &peer.nickname);
+fn peer_line(peer: &Peer, peers: &[Peer], paint: Paint) -> String {
+    let who = name_and_nickname(&peer.name, &peer.nickname);
     match peer.reachable {
         Reach::Us | Reach::Direct => who,
         Reach::Via(hop) => {
             let known = peers.iter().find(|peer| peer.name == hop);
             let nickname = known.map(|peer| peer.nickname.as_str()).unwrap_or_default();
-            format!("{who} via {}", named(&hop, nickname))
+            format!("{who} via {}", name_and_nickname(&hop, nickname))
         }
         Reach::Unreachable => format!("{who} {}", paint.bad("unreachable")),
     }
 }
 
-fn link(link: &Link) -> String {
+fn link_line(link: &Link) -> String {
     let arrow = arrow(link.outbound);
-    let who = named(&link.peer, &link.nickname);
+    let who = name_and_nickname(&link.peer, &link.nickname);
     let state = if link.established { "established" } else { "pending" };
     format!("{arrow} {:<21} {who:<37} {state}", link.address)
 }
@@ -417,11 +427,11 @@ const fn arrow(outbound: bool) -> &'static str {
     if outbound { "->" } else { "<-" }
 }
 
-fn named(peer: &impl Display, nickname: &str) -> String {
+fn name_and_nickname(peer: &impl Display, nickname: &str) -> String {
     format!("{peer}({nickname})")
 }
 
-/// The commands that give a new address to a container that lost its own.
+/// Returns the commands that give a new address to a container that lost its own.
 fn new_address(container: &ContainerId, cidr: &impl Display) -> String {
     if container.as_str() == ContainerId::EXPOSE {
         return format!("weft detach --host {cidr}; weft attach --host");
@@ -435,7 +445,7 @@ fn new_address(container: &ContainerId, cidr: &impl Display) -> String {
     }
 }
 
-/// A percentage with one decimal, as Weave Net printed it: `05.3%`.
+/// Formats a percentage with one decimal, as Weave Net printed it: `05.3%`.
 fn percent(permille: u16) -> String {
     format!("{:02}.{}%", permille / 10, permille % 10)
 }
@@ -463,17 +473,17 @@ mod tests {
     use crate::testing::{assert_snapshot, busy, fresh};
 
     #[test]
-    fn the_overview_of_a_fresh_router() {
+    fn overview_of_a_fresh_router_matches_its_snapshot() {
         assert_snapshot("status-fresh.txt", &overview(&fresh(), Paint::Plain));
     }
 
     #[test]
-    fn the_overview_of_a_busy_router() {
+    fn overview_of_a_busy_router_matches_its_snapshot() {
         assert_snapshot("status-busy.txt", &overview(&busy(), Paint::Plain));
     }
 
     #[test]
-    fn the_parts_of_a_busy_router() {
+    fn status_sections_of_a_busy_router_match_their_snapshots() {
         let Report { router, ipam, dns, .. } = busy();
         assert_snapshot("status-targets.txt", &targets(&router.targets));
         let shown = connections(&router.connections, Paint::Plain);
@@ -485,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn colour_adds_marks_and_nothing_else() {
+    fn coloured_status_differs_only_by_escape_codes() {
         let report = busy();
         let coloured = overview(&report, Paint::Colour)
             + &connections(&report.router.connections, Paint::Colour)
@@ -502,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_lost_its_address_gets_another_by_a_command() {
+    fn address_conflict_remedy_fits_the_kind_of_container() {
         for (container, remedy) in [
             ("weft:expose", "weft detach --host 10.32.0.9/12; weft attach --host"),
             ("netns:/run/netns/c1", "weft attach netns:c1; weft detach 10.32.0.9/12 netns:c1"),
@@ -514,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_have_one_digit_and_large_numbers_three() {
+    fn percentages_have_one_decimal_and_huge_counts_use_exponents() {
         assert_eq!(percent(333), "33.3%");
         assert_eq!(percent(1000), "100.0%");
         assert_eq!(percent(50), "05.0%");

@@ -1,4 +1,4 @@
-//! How arguments are parsed.
+//! Tests of the parsing of command-line arguments.
 
 use clap::Parser;
 
@@ -46,7 +46,7 @@ fn addresses_and_containers_are_told_apart() {
 }
 
 #[test]
-fn a_short_h_gives_a_name_where_weave_net_had_it() {
+fn short_h_sets_the_dns_name_in_weave_net_commands() {
     let Ok(ClientCommand::Earlier(EarlierCommand::Expose(args))) = parse("expose -h gw.weft.local") else {
         panic!("expose");
     };
@@ -61,7 +61,7 @@ fn a_short_h_gives_a_name_where_weave_net_had_it() {
 }
 
 #[test]
-fn mistakes_are_explained() {
+fn invalid_arguments_get_a_specific_error_message() {
     for (args, message) in [
         ("attach", "CONTAINER"),
         ("attach net:web c1", "is not an address with a prefix length"),

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use weft_api::values::{secret, without_remark};
 use weft_daemon::process::program::{PASSWORD, TOKEN};
 
-use super::sources::{Doubt, Risk, Sources};
+use super::sources::{LineWarning, Risk, Sources};
 use super::syntax::{Assignment, Entry, Oddity};
-use crate::variables::Known;
+use crate::variables::KnownVariables;
 
-/// What a file does to the router's environment.
-pub(super) struct Review {
+/// The changes that an environment file makes to the router's environment.
+pub(super) struct EnvChanges {
     /// The variables to set.
     pub(super) set: BTreeMap<String, String>,
     /// The variables without effect. No process inherits them, since they may hold a secret.
@@ -18,26 +18,26 @@ pub(super) struct Review {
     pub(super) sources: Sources,
 }
 
-impl Review {
-    /// Reviews the entries of the file at `path`. `inherited` gives the variables that are set already.
+impl EnvChanges {
+    /// Evaluates the entries of the file at `path`. `inherited` gives the variables that are set already.
     ///
     /// # Errors
     /// A setting cannot be read. The text has the file and the line, and nothing of the line's value.
     pub(super) fn of(
         path: &str,
         entries: Vec<Entry>,
-        known: &Known,
+        known: &KnownVariables,
         inherited: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
-        let mut review = Self { set: BTreeMap::new(), unset: Vec::new(), sources: Sources::new(path) };
+        let mut changes = Self { set: BTreeMap::new(), unset: Vec::new(), sources: Sources::new(path) };
         let mut last = BTreeMap::<String, Assignment>::new();
         for entry in entries {
-            if let Some((line, why)) = mistake(&entry) {
+            if let Some((line, why)) = fatal_error(&entry) {
                 return Err(format!("{path}:{line}: {why}"));
             }
             match entry {
-                Entry::Assignment(assignment) => review.keep_last(&mut last, assignment),
-                Entry::Other { line, .. } => review.sources.add(Doubt::new(
+                Entry::Assignment(assignment) => changes.keep_last(&mut last, assignment),
+                Entry::Other { line, .. } => changes.sources.add(LineWarning::new(
                     line,
                     Risk::PasswordMissing,
                     "this line is not NAME=VALUE: correct it, or put # in front",
@@ -48,58 +48,60 @@ impl Review {
         assignments.sort_by_key(|assignment| assignment.line);
         for assignment in assignments {
             let inherited = inherited(&assignment.name);
-            review.take(assignment, known, inherited);
+            changes.apply(assignment, known, inherited);
         }
-        Ok(review)
+        Ok(changes)
     }
 
-    /// Of two assignments to one name the later counts, unless it is one that systemd would skip.
+    /// Adds an assignment to `last`. Of two assignments to one name the later wins, unless systemd would skip it.
     fn keep_last(&mut self, last: &mut BTreeMap<String, Assignment>, mut kept: Assignment) {
         if let Some(mut lost) = last.remove(&kept.name) {
             if lost.is_plain && !kept.is_plain {
                 std::mem::swap(&mut lost, &mut kept);
             }
-            if is_ours(&lost.name) && lost.value.text != kept.value.text {
+            if has_weft_prefix(&lost.name) && lost.value.text != kept.value.text {
                 let text =
                     format!("{} has no effect, since line {} sets it too: remove one of them", lost.name, kept.line);
-                self.sources.add(Doubt::new(lost.line, Risk::None, text));
+                self.sources.add(LineWarning::new(lost.line, Risk::None, text));
             }
         }
         last.insert(kept.name.clone(), kept);
     }
 
-    fn take(&mut self, assignment: Assignment, known: &Known, inherited: Option<String>) {
-        if let Some(doubt) = without_effect(&assignment, known) {
-            self.sources.add(doubt);
-            if is_ours(&assignment.name) {
+    /// Sets the variable of an assignment, unless weft does not read it or the unit overrides it.
+    fn apply(&mut self, assignment: Assignment, known: &KnownVariables, inherited: Option<String>) {
+        if let Some(warning) = warn_if_unused(&assignment, known) {
+            self.sources.add(warning);
+            if has_weft_prefix(&assignment.name) {
                 self.unset.push(assignment.name);
                 return;
             }
         }
         let Assignment { line, name, value, .. } = &assignment;
-        if is_ours(name) {
+        if has_weft_prefix(name) {
             // A drop-in of the unit has set it, or a unit in which systemd reads the file as well.
             if inherited.is_some_and(|other| !other.is_empty() && other.trim() != value.text.trim()) {
                 let text = format!(
                     "{name} has no effect, since the service's unit gives it another value: remove one of them"
                 );
-                return self.sources.add(Doubt::new(*line, Risk::None, text));
+                self.sources.add(LineWarning::new(*line, Risk::None, text));
+                return;
             }
             self.sources.lines.insert(name.clone(), *line);
-            if let Some(doubt) = doubtful_value(&assignment) {
-                self.sources.add(doubt);
+            if let Some(warning) = warn_if_password_misread(&assignment) {
+                self.sources.add(warning);
             }
         }
         self.set.insert(assignment.name, assignment.value.text);
     }
 }
 
-fn is_ours(name: &str) -> bool {
+fn has_weft_prefix(name: &str) -> bool {
     name.to_uppercase().starts_with("WEFT_")
 }
 
-/// The line of an entry that hides a setting, and what to do about it.
-fn mistake(entry: &Entry) -> Option<(usize, &'static str)> {
+/// Returns the line number and an error message if an entry is malformed in a way that would lose a setting.
+fn fatal_error(entry: &Entry) -> Option<(usize, &'static str)> {
     let assignment = match entry {
         Entry::Other { line, text } if text.contains('\0') => return Some((*line, ZERO_BYTE)),
         Entry::Other { line, text } if text.to_uppercase().contains("WEFT_") => {
@@ -126,55 +128,55 @@ fn mistake(entry: &Entry) -> Option<(usize, &'static str)> {
 
 const ZERO_BYTE: &str = "there is a zero byte: save the whole file as UTF-8";
 
-/// Whether a text has `WEFT_NAME=` in it.
+/// Returns whether a text has `WEFT_NAME=` in it.
 fn has_setting(text: &str) -> bool {
     text.split("WEFT_")
         .skip(1)
         .any(|rest| rest.trim_start_matches(|c: char| c.is_ascii_uppercase() || c == '_').starts_with('='))
 }
 
-/// A doubt about a variable that seems to be meant for the router, which does not read it.
-fn without_effect(assignment: &Assignment, known: &Known) -> Option<Doubt> {
+/// Returns a warning if a variable seems to be meant for the router, but the router does not read it.
+fn warn_if_unused(assignment: &Assignment, known: &KnownVariables) -> Option<LineWarning> {
     let Assignment { line, name, .. } = assignment;
     if name == TOKEN {
         let text = format!("{TOKEN} has no effect in this file: run `weft join` with it, and remove the line");
-        return Some(Doubt::new(*line, Risk::PasswordMisnamed, text));
+        return Some(LineWarning::new(*line, Risk::PasswordMisnamed, text));
     }
     let upper = name.to_uppercase();
-    if !is_ours(name) {
+    if !has_weft_prefix(name) {
         // The name is not printed: a password that ends in `=` looks like one.
         let text = format!("weft does not read this variable: the password belongs in {PASSWORD}");
-        return upper.contains("PASSW").then(|| Doubt::new(*line, Risk::PasswordMissing, text));
+        return upper.contains("PASSW").then(|| LineWarning::new(*line, Risk::PasswordMissing, text));
     }
-    let text = known.complaint(name)?;
+    let text = known.warning_if_unknown(name)?;
     let is_password = known.nearest(name).is_some_and(|meant| meant.starts_with(PASSWORD))
         || ["PASS", "PW", "PSK", "SECRET"].iter().any(|part| upper.contains(part));
     let risk = if is_password { Risk::PasswordMisnamed } else { Risk::None };
-    Some(Doubt::new(*line, risk, text))
+    Some(LineWarning::new(*line, risk, text))
 }
 
-/// A doubt about a value that may not be the one that was meant.
-fn doubtful_value(assignment: &Assignment) -> Option<Doubt> {
+/// Returns a warning if the assignment sets a password that is empty, or is not read as its writer probably meant.
+fn warn_if_password_misread(assignment: &Assignment) -> Option<LineWarning> {
     let Assignment { line, name, value, .. } = assignment;
     if name != PASSWORD {
         return None;
     }
     if secret(&value.text).is_empty() {
         let text = format!("{PASSWORD} is empty: fill it in, or remove the line");
-        return Some(Doubt::new(*line, Risk::PasswordMissing, text));
+        return Some(LineWarning::new(*line, Risk::PasswordMissing, text));
     }
-    let what = match value.oddity {
+    let problem = match value.oddity {
         _ if value.is_unclosed => "a quotation mark of the password is not closed, and is dropped",
         Some(Oddity::Backslash) => "a backslash of the password is outside quotation marks, and is dropped",
-        Some(Oddity::AfterQuote) => "the password goes on behind its quotation marks, which are dropped",
-        Some(Oddity::Comment) => "what looks like a comment is a part of the password",
-        Some(Oddity::Substitution) => "what looks like a variable or a command is the password itself",
+        Some(Oddity::AfterQuote) => "the password continues after its quotation marks, which are dropped",
+        Some(Oddity::Comment) => "the text after # is read as a part of the password, not as a comment",
+        Some(Oddity::Substitution) => "variables and commands are not expanded, so the password is taken literally",
         None => return None,
     };
     let text = format!(
-        "{what}: write the password that the other hosts use in single quotes, alone on its line, or name a file with it in {PASSWORD}_FILE"
+        "{problem}: write the password that the other hosts use in single quotes, alone on its line, or name a file with it in {PASSWORD}_FILE"
     );
-    Some(Doubt::new(*line, Risk::PasswordAltered, text))
+    Some(LineWarning::new(*line, Risk::PasswordAltered, text))
 }
 
 #[cfg(test)]
@@ -185,13 +187,13 @@ mod tests {
     use super::*;
     use crate::LaunchArgs;
 
-    fn review(text: &str, inherited: Option<&str>) -> Result<Review, String> {
-        let known = Known::of(&LaunchArgs::augment_args(Command::new("launch")));
-        Review::of("f", entries(text, PASSWORD), &known, |_| inherited.map(str::to_owned))
+    fn evaluate(text: &str, inherited: Option<&str>) -> Result<EnvChanges, String> {
+        let known = KnownVariables::of(&LaunchArgs::augment_args(Command::new("launch")));
+        EnvChanges::of("f", entries(text, PASSWORD), &known, |_| inherited.map(str::to_owned))
     }
 
     #[test]
-    fn a_line_that_hides_a_setting_is_refused_without_its_text() {
+    fn malformed_setting_is_refused_without_quoting_the_password() {
         for text in [
             "WEFT_ARGS='h1\nWEFT_PASSWORD=hunter2\n",
             "WEFT_ARGS='h1\nWEFT_PASSWD='hunter2'\n",
@@ -201,13 +203,13 @@ mod tests {
             "WEFT_PASSWORD: hunter2",
             "WEFT_PASSWORD=hunter2\0",
         ] {
-            let error = review(&format!("\n{text}"), None).err().unwrap();
+            let error = evaluate(&format!("\n{text}"), None).err().unwrap();
             assert!(error.starts_with("f:2: ") && !error.contains("hunter2"), "{error}");
         }
     }
 
     #[test]
-    fn a_doubtful_line_is_named_with_its_risk_and_without_its_value() {
+    fn suspicious_line_gets_a_warning_that_omits_its_value() {
         for (text, risk) in [
             ("WEFT_PASSWD=hunter2", Risk::PasswordMisnamed),
             ("weft_password=hunter2", Risk::PasswordMisnamed),
@@ -223,30 +225,30 @@ mod tests {
             ("WEFT_COLOUR=hunter2", Risk::None),
             ("WEFT_ARGS=hunter2\nWEFT_ARGS=h2", Risk::None),
         ] {
-            let doubts = review(text, None).unwrap().sources.doubts;
-            let [doubt] = doubts.as_slice() else {
-                panic!("{text}: {doubts:?}");
+            let warnings = evaluate(text, None).unwrap().sources.warnings;
+            let [warning] = warnings.as_slice() else {
+                panic!("{text}: {warnings:?}");
             };
-            assert_eq!((doubt.line, doubt.risk), (1, risk), "{text}");
-            assert!(!doubt.text.contains("hunter2"), "{doubt:?}");
+            assert_eq!((warning.line, warning.risk), (1, risk), "{text}");
+            assert!(!warning.text.contains("hunter2"), "{warning:?}");
         }
     }
 
     #[test]
-    fn a_usual_file_raises_no_doubt() {
+    fn ordinary_file_gets_no_warning() {
         let text = "WEFT_MTU=1400 # was WEFT_MTU=1376\nWEFT_PASSWORD='$a\\b #c'\nDOCKER_HOST=unix:///d\n";
-        let review = review(text, None).unwrap();
-        assert_eq!(review.sources.doubts, []);
-        assert_eq!(review.set[PASSWORD], "$a\\b #c");
-        assert_eq!(review.set["DOCKER_HOST"], "unix:///d");
+        let changes = evaluate(text, None).unwrap();
+        assert_eq!(changes.sources.warnings, []);
+        assert_eq!(changes.set[PASSWORD], "$a\\b #c");
+        assert_eq!(changes.set["DOCKER_HOST"], "unix:///d");
     }
 
     #[test]
-    fn what_systemd_would_have_given_the_router_stays_in_force() {
-        let twice = review("WEFT_PASSWORD=a\nexport WEFT_PASSWORD=b", None).unwrap();
+    fn conflicting_assignments_resolve_as_in_systemd() {
+        let twice = evaluate("WEFT_PASSWORD=a\nexport WEFT_PASSWORD=b", None).unwrap();
         assert_eq!(twice.set[PASSWORD], "a");
-        let overridden = review("WEFT_PASSWORD=a", Some("b")).unwrap();
+        let overridden = evaluate("WEFT_PASSWORD=a", Some("b")).unwrap();
         assert!(overridden.set.is_empty());
-        assert_eq!(overridden.sources.doubts.len(), 1);
+        assert_eq!(overridden.sources.warnings.len(), 1);
     }
 }
