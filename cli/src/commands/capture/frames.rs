@@ -12,13 +12,13 @@ use weft_api::Report;
 use weft_linux::Netlink;
 use weft_linux::sockets::packet::PacketReceiver;
 
-/// How much to capture.
+/// The amount of traffic to capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Detail {
     /// Only the headers of frames that show who talks to whom.
-    WhoTalks,
+    FlowHeaders,
     /// Every frame in full.
-    Everything,
+    WholeFrames,
 }
 
 /// A frame and its ingress port.
@@ -32,58 +32,61 @@ pub(crate) struct Frame {
 pub(crate) struct Frames {
     links: Netlink,
     detail: Detail,
-    known: BTreeSet<String>,
+    known_ports: BTreeSet<String>,
     readers: JoinSet<()>,
-    frames: (mpsc::Sender<Frame>, mpsc::Receiver<Frame>),
+    sender: mpsc::Sender<Frame>,
+    queue: mpsc::Receiver<Frame>,
     lost: Arc<AtomicU64>,
 }
 
 impl Frames {
     /// Starts capturing on all ports.
     pub(crate) async fn open(detail: Detail, report: &Report) -> anyhow::Result<Self> {
+        let (sender, queue) = mpsc::channel(FRAME_QUEUE_CAPACITY);
         let mut frames = Self {
             links: Netlink::new().context(NO_BRIDGES)?,
             detail,
-            known: BTreeSet::new(),
+            known_ports: BTreeSet::new(),
             readers: JoinSet::new(),
-            frames: mpsc::channel(MOST_FRAMES),
+            sender,
+            queue,
             lost: Arc::default(),
         };
-        frames.follow(report).await?;
+        frames.update_ports(report).await?;
         Ok(frames)
     }
 
-    /// The next frame; the capture runs until this value is dropped.
+    /// Waits for the next frame. The capture runs until this value is dropped.
     pub(crate) async fn next(&mut self) -> Option<Frame> {
-        self.frames.1.recv().await
+        self.queue.recv().await
     }
 
-    /// How many frames were lost because they arrived too fast.
+    /// Returns the number of frames that were lost because they arrived too fast.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
     /// Starts capturing on new ports; the readers of removed ports stop by themselves.
-    pub(crate) async fn follow(&mut self, report: &Report) -> anyhow::Result<()> {
-        let mut there = BTreeSet::new();
+    pub(crate) async fn update_ports(&mut self, report: &Report) -> anyhow::Result<()> {
+        let mut ports_now = BTreeSet::new();
         for bridge in bridges(report) {
-            let ports = self.links.list_ports(&bridge).await;
-            there.extend(ports.context(NO_BRIDGES)?);
+            ports_now.extend(self.links.list_ports(&bridge).await.context(NO_BRIDGES)?);
         }
-        for port in there.difference(&self.known) {
+        for port in ports_now.difference(&self.known_ports) {
             let Ok(index) = self.links.link_index(port).await else {
                 continue;
             };
-            let (receiver, room) = match self.detail {
-                Detail::WhoTalks => (PacketReceiver::watch(index), 256),
-                Detail::Everything => (PacketReceiver::capture(index), LONGEST_FRAME),
+            let (receiver, buffer_len) = match self.detail {
+                Detail::FlowHeaders => (PacketReceiver::watch(index), 256),
+                Detail::WholeFrames => (PacketReceiver::capture(index), MAX_FRAME_LEN),
             };
             let receiver =
-                receiver.with_context(|| format!("cannot listen at {port}, which takes root, or CAP_NET_RAW"))?;
-            let (frames, lost) = (self.frames.0.clone(), Arc::clone(&self.lost));
+                receiver.with_context(|| format!("cannot capture on {port}, which needs root or CAP_NET_RAW"))?;
+            let frames = self.sender.clone();
+            let lost = Arc::clone(&self.lost);
             let port: Arc<str> = port.as_str().into();
             self.readers.spawn(async move {
-                let mut frame = vec![0; room];
+                let mut frame = vec![0; buffer_len];
                 while let Ok(len) = receiver.next(&mut frame).await {
                     let bytes = frame.get(..len).unwrap_or_default().to_vec();
                     let port = Arc::clone(&port);
@@ -93,18 +96,18 @@ impl Frames {
                 }
             });
         }
-        self.known = there;
+        self.known_ports = ports_now;
         Ok(())
     }
 }
 
-/// All of weft's bridges on this host.
+/// Returns the names of all of weft's bridges on this host.
 fn bridges(report: &Report) -> BTreeSet<String> {
     report.networks.iter().filter_map(|net| net.bridge.clone()).chain([report.network.bridge.clone()]).collect()
 }
 
-const NO_BRIDGES: &str = "cannot look at this host's bridges";
+const NO_BRIDGES: &str = "cannot list the ports of this host's bridges";
 /// Capacity of the frame queue.
-const MOST_FRAMES: usize = 4096;
-/// Large enough for frames that were coalesced.
-const LONGEST_FRAME: usize = weft_linux::container::big_tcp::LIMIT as usize;
+const FRAME_QUEUE_CAPACITY: usize = 4096;
+/// The size of the buffer for a whole frame, large enough for frames that were coalesced.
+const MAX_FRAME_LEN: usize = weft_linux::container::big_tcp::LIMIT as usize;

@@ -59,30 +59,32 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
     }
     let names = Names::read(client).await?;
     let mut wanted = macs(&names, args.who.as_deref()).await?;
-    let mut frames = Frames::open(Detail::Everything, &names.report).await?;
+    let mut frames = Frames::open(Detail::WholeFrames, &names.report).await?;
+
     // The file may hold an earlier capture, so overwrite it only once the new one can start.
     let out: Box<dyn Write> = match &args.write {
         Some(path) => Box::new(File::create(path).context(NOT_WRITTEN)?),
         None => Box::new(io::stdout()),
     };
     let mut file = pcapng::Writer::new(BufWriter::new(out)).context(NOT_WRITTEN)?;
-    let mut looks = interval(POLL_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+    let mut refresh = interval(REFRESH_INTERVAL);
+    refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut count = 0;
-    while args.count.is_none_or(|most| count < most) {
+    while args.count.is_none_or(|limit| count < limit) {
         let written = tokio::select! {
             Some(frame) = frames.next() => {
-                if !is_of(&frame.bytes, wanted.as_ref()) {
+                if !involves(&frame.bytes, wanted.as_ref()) {
                     continue;
                 }
                 count += 1;
                 file.frame(&frame.port, SystemTime::now(), &frame.bytes)
             }
-            _ = looks.tick() => {
+            _ = refresh.tick() => {
                 // Containers come and go, and have new MACs after a restart.
                 if let Ok(names) = Names::read(client).await {
                     wanted = macs(&names, args.who.as_deref()).await.unwrap_or(wanted);
-                    frames.follow(&names.report).await?;
+                    frames.update_ports(&names.report).await?;
                 }
                 file.flush()
             }
@@ -100,29 +102,37 @@ pub(crate) async fn capture(client: &Client, args: &CaptureArgs) -> anyhow::Resu
     Ok((count, frames.lost()))
 }
 
-/// The MACs to capture; none means all.
+/// Returns the MACs of the container, service or host `who`, or `None` if all frames are to be captured.
 async fn macs(names: &Names, who: Option<&str>) -> anyhow::Result<Option<BTreeSet<MacAddr>>> {
     let Some(who) = who else {
         return Ok(None);
     };
     let wanted = names.find(&[], who).await.ok();
-    let has_any = |mac: &Mac, addresses: &[IpAddr]| mac.addresses.iter().any(|addr| addresses.contains(addr));
-    let is_wanted = |mac: &&Mac| match &wanted {
-        Some(Found::Addresses(addresses)) => has_any(mac, addresses),
-        Some(Found::Service(service)) => has_any(mac, &service.info.backends),
-        Some(Found::Host(peer, _)) => mac.peer == *peer,
-        None => false,
-    };
-    let macs = names.report.router.macs.iter().filter(is_wanted);
-    let macs: BTreeSet<MacAddr> = macs.map(|mac| mac.mac).collect();
+    let macs: BTreeSet<MacAddr> = names
+        .report
+        .router
+        .macs
+        .iter()
+        .filter(|mac| match &wanted {
+            Some(Found::Addresses(addresses)) => has_any_address(mac, addresses),
+            Some(Found::Service(service)) => has_any_address(mac, &service.info.backends),
+            Some(Found::Host(peer, _)) => mac.peer == *peer,
+            None => false,
+        })
+        .map(|mac| mac.mac)
+        .collect();
     if macs.is_empty() {
         bail!("nothing on the network is called {who}: `weft dns list` and `weft host list` have all names");
     }
     Ok(Some(macs))
 }
 
-/// Whether a frame is from or to one of these MACs, or is broadcast or multicast.
-fn is_of(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
+fn has_any_address(mac: &Mac, addresses: &[IpAddr]) -> bool {
+    mac.addresses.iter().any(|addr| addresses.contains(addr))
+}
+
+/// Returns whether a frame is from or to one of these MACs, or is broadcast or multicast.
+fn involves(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
     let Some(wanted) = wanted else {
         return true;
     };
@@ -133,8 +143,8 @@ fn is_of(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
 }
 
 const NOT_WRITTEN: &str = "cannot write the frames";
-/// How often names and ports are refreshed, and the output is flushed.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which names and ports are refreshed, and the output is flushed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -142,7 +152,7 @@ mod tests {
     use crate::testing::busy;
 
     #[tokio::test]
-    async fn a_capture_that_cannot_begin_leaves_the_file_as_it_is() {
+    async fn a_capture_that_cannot_start_leaves_the_file_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db.pcapng");
         std::fs::write(&path, "frames").unwrap();
@@ -153,21 +163,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_an_address_and_a_host_lead_to_macs() {
-        let (report, containers, services) = (busy(), Vec::new(), Vec::new());
-        let names = Names { report, containers, nodes: Default::default(), services };
+    async fn an_address_and_a_host_name_select_the_frames_of_their_macs() {
+        let names = Names { report: busy(), containers: Vec::new(), nodes: Default::default(), services: Vec::new() };
         let report = &names.report;
         assert_eq!(macs(&names, None).await.unwrap(), None);
-        let known = report.router.macs.iter().find(|mac| !mac.addresses.is_empty());
-        let known = known.unwrap();
+        let known = report.router.macs.iter().find(|mac| !mac.addresses.is_empty()).unwrap();
         let address = known.addresses[0].to_string();
         for who in [address.as_str(), known.nickname.as_str()] {
             let found = macs(&names, Some(who)).await.unwrap().unwrap();
             assert!(found.contains(&known.mac), "{who}");
             let mut frame = [0; 60];
-            assert!(!is_of(&frame, Some(&found)));
+            assert!(!involves(&frame, Some(&found)));
             frame[6..12].copy_from_slice(&known.mac.to_bytes());
-            assert!(is_of(&frame, Some(&found)));
+            assert!(involves(&frame, Some(&found)));
         }
         assert!(macs(&names, Some("no body")).await.is_err());
     }

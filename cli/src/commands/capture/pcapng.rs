@@ -1,4 +1,4 @@
-//! Frames in a file that Wireshark and `tshark` read: pcapng, draft-ietf-opsawg-pcapng.
+//! Writes frames in the pcapng format (draft-ietf-opsawg-pcapng), which Wireshark and `tshark` read.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins the file.
+    /// Starts a pcapng file by writing its section header.
     pub(super) fn new(mut out: W) -> io::Result<Self> {
         // Byte order, version 1.0, a section of unknown length.
         let mut section = 0x1a2b_3c4d_u32.to_le_bytes().to_vec();
@@ -40,13 +40,14 @@ impl<W: Write> Writer<W> {
                 next
             }
         };
+
         let micros = micros(at.duration_since(UNIX_EPOCH).unwrap_or_default());
         let len = u32::try_from(frame.len()).unwrap_or(u32::MAX);
-        let [high, low] = [micros >> 32, micros & u64::from(u32::MAX)];
         let mut body = interface.to_le_bytes().to_vec();
-        for half in [high, low] {
+        for half in [micros >> 32, micros & u64::from(u32::MAX)] {
             body.extend(u32::try_from(half).unwrap_or_default().to_le_bytes());
         }
+        // The captured length and the original length.
         body.extend(len.to_le_bytes());
         body.extend(len.to_le_bytes());
         padded(&mut body, frame);
@@ -59,7 +60,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// A block has its length at both ends.
+/// Writes a pcapng block, which has its length at both ends.
 fn block(out: &mut impl Write, kind: u32, body: &[u8]) -> io::Result<()> {
     let len = u32::try_from(body.len() + 12).map_err(io::Error::other)?.to_le_bytes();
     out.write_all(&[&kind.to_le_bytes()[..], &len, body, &len].concat())
@@ -71,7 +72,7 @@ fn option(body: &mut Vec<u8>, code: u16, value: &[u8]) {
     padded(body, value);
 }
 
-/// Everything is padded to a multiple of four bytes.
+/// Appends bytes to a block's body, and pads it to a multiple of four bytes.
 fn padded(body: &mut Vec<u8>, bytes: &[u8]) {
     body.extend(bytes);
     body.resize(body.len().next_multiple_of(4), 0);
@@ -90,14 +91,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_as_long_as_they_say_at_both_ends() {
+    fn pcapng_blocks_are_aligned_and_have_their_length_at_both_ends() {
         let mut file = Vec::new();
         let mut writer = Writer::new(&mut file).unwrap();
         let at = UNIX_EPOCH + Duration::from_micros(0x1_0000_0002);
         for (port, len) in [("weftpl1", 60), ("weft-tap", 61), ("weftpl1", 1500)] {
             writer.frame(&port.into(), at, &vec![7; len]).unwrap();
         }
-        let (mut kinds, mut rest) = (Vec::new(), &file[..]);
+        let mut kinds = Vec::new();
+        let mut rest = &file[..];
         let word = |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
         while !rest.is_empty() {
             let len = word(rest, 4) as usize;

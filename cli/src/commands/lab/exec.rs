@@ -1,6 +1,6 @@
-//! `weft lab exec`: runs a command in a place, with our standard streams and its exit status.
+//! `weft lab exec`: runs a command in a node, with our standard streams and its exit status.
 //!
-//! This process joins the place's namespaces and starts the command, which is therefore in its pid namespace too. It
+//! This process joins the node's namespaces and starts the command, which is therefore in its pid namespace too. It
 //! then waits, and forwards termination signals to the command.
 
 use std::ffi::OsString;
@@ -12,7 +12,7 @@ use std::{env, io};
 use anyhow::{Context, Result};
 use weft_linux::system::sandbox::{Caught, NamespacesOf, Signals, send_signal, with_open_signals};
 
-use super::layout::Place;
+use super::layout::Node;
 use super::mounts::BIN;
 use super::running::Lab;
 use super::state::LabName;
@@ -20,22 +20,22 @@ use super::{process, say};
 
 /// Run a command on a host, in a container, or on the virtual LAN
 ///
-/// The exit status is the command's; 125 if the lab is not up or has no such place, 126 if the
-/// command cannot be run, 127 if there is none of that name, 128 + N if signal N ended it.
-/// WEFT_* variables (but WEFT_PASSWORD) are not passed on: they are about this machine.
+/// The exit status is the command's own, or 125 if the lab is not up or has no such node, 126 if the
+/// command cannot be run, 127 if it is not found, and 128 + N if signal N killed it.
+/// WEFT_* variables other than WEFT_PASSWORD are not passed on, because they configure this machine.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExecArgs {
     #[command(flatten)]
     pub(crate) lab: super::NameArgs,
-    /// host1, host2, …; c1, c2, …; or lan
-    place: Place,
+    /// The node to run it on: host1, host2, …; c1, c2, …; or lan
+    node: Node,
     /// The command; a shell if none is given
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }
 
-/// The failure happened before the command could run.
-const FAILED: u8 = 125;
+/// The exit status for a failure before the command could run. These three statuses are those of `env` and `chroot`.
+const SETUP_FAILED: u8 = 125;
 const CANNOT_RUN: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
@@ -43,33 +43,35 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// Runs `weft lab exec`.
 pub(crate) fn run(args: &ExecArgs) -> ExitCode {
-    join(&args.lab.name, args.place).and_then(|()| run_here(&args.command)).unwrap_or_else(|error| {
+    join(&args.lab.name, args.node).and_then(|()| run_here(&args.command)).unwrap_or_else(|error| {
         say::progress(&format!("weft lab exec: {error:#}"));
-        ExitCode::from(FAILED)
+        ExitCode::from(SETUP_FAILED)
     })
 }
 
-fn join(name: &LabName, place: Place) -> Result<()> {
+/// Moves this process into a node's namespaces, and keeps its working directory if the node has it.
+fn join(name: &LabName, node: Node) -> Result<()> {
     let lab = Lab::find(name)?;
     let folder = env::current_dir().ok();
-    let pid = lab.holder(place)?;
+    let pid = lab.init_pid(node)?;
     let started = process::started(pid);
     let namespaces = NamespacesOf::open(pid)?;
     // The namespaces are open now: if the pid is still the same process, they are the right ones.
-    anyhow::ensure!(started.is_some() && process::started(pid) == started, "{place} has just gone");
+    anyhow::ensure!(started.is_some() && process::started(pid) == started, "{node} has just exited");
     namespaces.join()?;
     if folder.is_none_or(|folder| env::set_current_dir(folder).is_err()) {
-        env::set_current_dir("/").context("cannot go to /")?;
+        env::set_current_dir("/").context("cannot change to the directory /")?;
     }
     Ok(())
 }
 
+/// Runs a command, or a shell if `words` is empty, and returns its exit status.
 fn run_here(words: &[OsString]) -> Result<ExitCode> {
     let shell = OsString::from("sh");
     let (program, arguments) = words.split_first().unwrap_or((&shell, &[]));
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", path(env::var_os("PATH")));
-    for (name, _) in env::vars_os().filter(|(name, _)| is_of_this_machine(name)) {
+    for (name, _) in env::vars_os().filter(|(name, _)| is_withheld_variable(name)) {
         command.env_remove(name);
     }
     // The Docker of this machine, if there is one, is not the emulated host's.
@@ -77,7 +79,8 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
     // This machine's settings are not those of a host in the lab.
     command.env("WEFT_CONFIG", "");
     with_open_signals(&mut command);
-    let signals = Signals::hold().context("cannot hold back signals")?;
+
+    let signals = Signals::hold().context("cannot block signals")?;
     let child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
@@ -90,7 +93,7 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
     wait(child, &signals).map(exit_code)
 }
 
-/// The search path: weft's directory first, then the caller's.
+/// Returns the command's `PATH`: weft's directory first, then the caller's path.
 fn path(callers: Option<OsString>) -> OsString {
     let mut path = OsString::from(BIN);
     path.push(":");
@@ -98,10 +101,12 @@ fn path(callers: Option<OsString>) -> OsString {
     path
 }
 
-fn is_of_this_machine(name: &std::ffi::OsStr) -> bool {
+/// Returns whether a variable configures weft on this machine, and so must not reach the lab.
+fn is_withheld_variable(name: &std::ffi::OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b"WEFT_") && name != "WEFT_PASSWORD"
 }
 
+/// Waits for the child to exit, and forwards termination signals to it meanwhile.
 fn wait(mut child: Child, signals: &Signals) -> Result<ExitStatus> {
     loop {
         if let Some(status) = child.try_wait().context("cannot wait for the command")? {
@@ -116,7 +121,7 @@ fn wait(mut child: Child, signals: &Signals) -> Result<ExitStatus> {
 
 fn exit_code(status: ExitStatus) -> ExitCode {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(FAILED))
+    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(SETUP_FAILED))
 }
 
 #[cfg(test)]
@@ -125,8 +130,8 @@ mod tests {
 
     #[test]
     fn only_the_password_is_passed_on() {
-        assert!(is_of_this_machine("WEFT_SOCKET".as_ref()) && is_of_this_machine("WEFT_LAB".as_ref()));
-        assert!(!is_of_this_machine("WEFT_PASSWORD".as_ref()) && !is_of_this_machine("HOME".as_ref()));
+        assert!(is_withheld_variable("WEFT_SOCKET".as_ref()) && is_withheld_variable("WEFT_LAB".as_ref()));
+        assert!(!is_withheld_variable("WEFT_PASSWORD".as_ref()) && !is_withheld_variable("HOME".as_ref()));
     }
 
     #[test]
@@ -137,9 +142,8 @@ mod tests {
 
     #[test]
     fn exit_codes_are_those_of_a_shell() {
-        let same = |status: ExitStatus, code: u8| assert_eq!(exit_code(status), ExitCode::from(code));
-        same(ExitStatus::from_raw(0), 0);
-        same(ExitStatus::from_raw(7 << 8), 7);
-        same(ExitStatus::from_raw(9), 137);
+        assert_eq!(exit_code(ExitStatus::from_raw(0)), ExitCode::from(0));
+        assert_eq!(exit_code(ExitStatus::from_raw(7 << 8)), ExitCode::from(7));
+        assert_eq!(exit_code(ExitStatus::from_raw(9)), ExitCode::from(137));
     }
 }

@@ -10,7 +10,7 @@ use weft_linux::system::sandbox::{Caught, Signals};
 use super::say;
 use super::state::{LabDir, Record};
 
-/// Watches for Ctrl-C, SIGTERM and terminal hangup.
+/// A handle to the thread that watches for Ctrl-C, SIGTERM and terminal hangup.
 #[derive(Debug, Clone)]
 pub(crate) struct Interruption(Arc<Mutex<State>>);
 
@@ -26,33 +26,33 @@ const INTERRUPTED: i32 = 130;
 impl Interruption {
     /// Starts watching; from now on an interruption takes the lab down and then exits this process.
     pub(crate) fn watch() -> Result<Self> {
-        let signals = Signals::hold().context("cannot hold back signals")?;
+        let signals = Signals::hold().context("cannot block signals")?;
         let interruption = Self(Arc::default());
-        let ours = interruption.clone();
+        let watcher = interruption.clone();
         thread::spawn(move || {
             while let Ok(caught) = signals.next() {
                 match caught {
                     Caught::Child => {}
-                    Caught::Keyboard | Caught::End(_) => ours.happen(),
+                    Caught::Keyboard | Caught::End(_) => watcher.take_down_and_exit(),
                 }
             }
         });
         Ok(interruption)
     }
 
-    /// Names the lab to take down.
-    pub(crate) fn take_down(&self, dir: &LabDir, record: &Record) {
+    /// Registers the lab that an interruption takes down.
+    pub(crate) fn register_lab(&self, dir: &LabDir, record: &Record) {
         self.state().lab = Some((dir.clone(), record.clone()));
     }
 
     /// Blocks if an interruption is being handled, since any failure is then caused by it.
-    pub(crate) fn yield_to(&self) {
+    pub(crate) fn block_if_interrupted(&self) {
         while self.state().happened {
             thread::park();
         }
     }
 
-    fn happen(&self) -> ! {
+    fn take_down_and_exit(&self) -> ! {
         let lab = {
             let mut state = self.state();
             state.happened = true;

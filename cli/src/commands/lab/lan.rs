@@ -1,9 +1,10 @@
 //! The virtual LAN: PID 1 of a lab. Its network namespace holds a bridge with a port for every host; it spawns the
 //! hosts.
 //!
-//! It exits on request, when killed, or with its parent: its standard input is a pipe from the command that starts the
-//! lab, and if that command exits before it sends `stay`, the lab exits too. When PID 1 exits, the kernel kills every
-//! process of the lab, which removes all namespaces, links and mounts, so no crash can leave anything behind.
+//! This process exits on request, when killed, or with its parent: its standard input is a pipe from the command that
+//! starts the lab, and if that command exits before it sends `stay`, the lab exits too. When PID 1 exits, the kernel
+//! kills every process of the lab, which removes all namespaces, links and mounts, so no crash can leave anything
+//! behind.
 
 use std::io::{self, BufRead};
 use std::process::{Stdio, exit};
@@ -13,15 +14,15 @@ use anyhow::{Context, Result};
 use weft_linux::Netlink;
 use weft_linux::net::netns::NetNs;
 
-use super::layout::{Layout, Place};
-use super::spawn_place::Spawned;
+use super::layout::{Layout, Node};
+use super::spawn_node::SpawnedNode;
 
 /// The bridge that is the virtual LAN.
 const BRIDGE: &str = "lan";
-/// What is written to that pipe when the lab may outlive the command that brought it up.
+/// The line that the starting command sends to the LAN's standard input to let the lab outlive that command.
 pub(crate) const STAY: &str = "stay";
 
-/// Makes the LAN and spawns its hosts; returns when all of them are ready.
+/// Creates the LAN's bridge and spawns the hosts. Returns when all of them are ready.
 pub(crate) async fn set_up(layout: Layout) -> Result<()> {
     let links = Netlink::new()?;
     links.set_up("lo").await?;
@@ -40,8 +41,8 @@ pub(crate) async fn set_up(layout: Layout) -> Result<()> {
 }
 
 /// Spawns a host, and wires it to a port of the bridge.
-async fn spawn(links: &Netlink, host: Place, layout: Layout) -> Result<Spawned> {
-    let mut spawned = Spawned::spawn(host, layout, Stdio::inherit())?;
+async fn spawn(links: &Netlink, host: Node, layout: Layout) -> Result<SpawnedNode> {
+    let mut spawned = SpawnedNode::spawn(host, layout, Stdio::inherit())?;
     let port = host.to_string();
     let far = far_end(host);
     links.add_veth(&port, &far).await?;
@@ -55,12 +56,12 @@ async fn spawn(links: &Netlink, host: Place, layout: Layout) -> Result<Spawned> 
     Ok(spawned)
 }
 
-/// The name a host's link has until the host takes it.
-pub(crate) fn far_end(host: Place) -> String {
+/// Returns the name of the host's end of its veth pair, until the host renames it to `eth0`.
+pub(crate) fn far_end(host: Node) -> String {
     format!("{host}-eth0")
 }
 
-/// Ends this process, and with it the lab, as soon as the pipe from the parent closes.
+/// Exits this process, and with it the lab, if the pipe from the parent closes before [`STAY`] arrives.
 pub(crate) fn exit_with_parent() {
     thread::spawn(|| {
         for line in io::stdin().lock().lines() {

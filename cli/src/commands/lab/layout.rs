@@ -1,8 +1,8 @@
-//! What a lab consists of: its places, their names and their addresses on the virtual LAN.
+//! The layout of a lab: its nodes, their names and their addresses on the virtual LAN.
 //!
 //! Everything derives from two numbers, so every process of a lab can compute the whole layout. Hosts are `host1`,
 //! `host2`, …; containers are numbered consecutively across all hosts (`c1`, `c2`, …); the virtual LAN itself is the
-//! place `lan`.
+//! node `lan`.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// How large a lab is.
+/// The size of a lab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
 pub(crate) struct Layout {
     /// How many hosts to emulate, 1 to 64
@@ -22,28 +22,28 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// All hosts, in order.
-    pub(crate) fn hosts(self) -> impl Iterator<Item = Place> {
-        (1..=self.hosts).map(Place::Host)
+    /// Returns all hosts of the lab, in order.
+    pub(crate) fn hosts(self) -> impl Iterator<Item = Node> {
+        (1..=self.hosts).map(Node::Host)
     }
 
-    /// All containers, in order.
-    pub(crate) fn containers(self) -> impl Iterator<Item = Place> {
-        (1..=self.hosts * self.containers).map(Place::Container)
+    /// Returns all containers of the lab, in order.
+    pub(crate) fn containers(self) -> impl Iterator<Item = Node> {
+        (1..=self.hosts * self.containers).map(Node::Container)
     }
 
-    /// The containers of host number `host`.
-    pub(crate) fn containers_of(self, host: u16) -> impl Iterator<Item = Place> {
+    /// Returns the containers of host number `host`.
+    pub(crate) fn containers_of(self, host: u16) -> impl Iterator<Item = Node> {
         let first = host.saturating_sub(1) * self.containers + 1;
-        (first..first + self.containers).map(Place::Container)
+        (first..first + self.containers).map(Node::Container)
     }
 
-    /// Whether the lab has this place.
-    pub(crate) fn has(self, place: Place) -> bool {
-        match place {
-            Place::Lan => true,
-            Place::Host(number) => (1..=self.hosts).contains(&number),
-            Place::Container(number) => (1..=self.hosts * self.containers).contains(&number),
+    /// Returns whether the lab has this node.
+    pub(crate) fn has(self, node: Node) -> bool {
+        match node {
+            Node::Lan => true,
+            Node::Host(number) => (1..=self.hosts).contains(&number),
+            Node::Container(number) => (1..=self.hosts * self.containers).contains(&number),
         }
     }
 }
@@ -62,9 +62,9 @@ impl fmt::Display for Layout {
     }
 }
 
-/// Somewhere in a lab where a command can run.
+/// A part of a lab with its own namespaces, in which commands can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum Node {
     /// The virtual LAN: its bridge and the hosts' ports, named like the hosts.
     Lan,
     /// An emulated host, counted from 1.
@@ -73,8 +73,9 @@ pub(crate) enum Place {
     Container(u16),
 }
 
-impl Place {
-    /// Address on the virtual LAN (198.18.0.0/15 is set aside for tests, RFC 2544); hosts only.
+impl Node {
+    /// Returns a host's address on the virtual LAN, or `None` for other nodes. RFC 2544 reserves 198.18.0.0/15 for
+    /// tests.
     pub(crate) fn address(self) -> Option<Ipv4Addr> {
         match self {
             Self::Host(number) => u8::try_from(number).ok().map(|last| Ipv4Addr::new(198, 18, 0, last)),
@@ -84,9 +85,9 @@ impl Place {
 }
 
 /// Length of the prefix of the virtual LAN.
-pub(crate) const LAN_PREFIX: u8 = 24;
+pub(crate) const LAN_PREFIX_LEN: u8 = 24;
 
-impl fmt::Display for Place {
+impl fmt::Display for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lan => f.pad("lan"),
@@ -96,28 +97,32 @@ impl fmt::Display for Place {
     }
 }
 
-impl FromStr for Place {
+impl FromStr for Node {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let number = |digits: &str| {
-            let plain = !digits.starts_with('0') && digits.bytes().all(|c| c.is_ascii_digit());
-            plain.then(|| digits.parse().ok()).flatten()
-        };
-        let place = if text == "lan" {
+        let node = if text == "lan" {
             Some(Self::Lan)
         } else if let Some(digits) = text.strip_prefix("host") {
-            number(digits).map(Self::Host)
+            parse_number(digits).map(Self::Host)
         } else {
-            text.strip_prefix('c').and_then(number).map(Self::Container)
+            text.strip_prefix('c').and_then(parse_number).map(Self::Container)
         };
-        place.ok_or_else(|| {
+        node.ok_or_else(|| {
             format!("{text:?} is not part of a lab: give a host (host1, host2, …), a container (c1, c2, …) or lan")
         })
     }
 }
 
-weft_wire::serde_as_text!(Place);
+/// Parses the number in a node's name, which has neither a sign nor a leading zero.
+fn parse_number(digits: &str) -> Option<u16> {
+    if digits.starts_with('0') || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    digits.parse().ok()
+}
+
+weft_wire::serde_as_text!(Node);
 
 #[cfg(test)]
 mod tests {
@@ -126,7 +131,7 @@ mod tests {
     const LAB: Layout = Layout { hosts: 3, containers: 2 };
 
     #[test]
-    fn containers_are_numbered_through_over_the_hosts() {
+    fn containers_are_numbered_consecutively_across_hosts() {
         let of = |host| LAB.containers_of(host).map(|c| c.to_string()).collect::<Vec<_>>();
         assert_eq!(of(1), ["c1", "c2"]);
         assert_eq!(of(3), ["c5", "c6"]);
@@ -138,11 +143,11 @@ mod tests {
         let lab = Layout { hosts: 2, containers: 0 };
         assert_eq!(lab.containers().count(), 0);
         assert_eq!(lab.containers_of(2).count(), 0);
-        assert!(!lab.has(Place::Container(1)));
+        assert!(!lab.has(Node::Container(1)));
     }
 
     #[test]
-    fn a_layout_is_told_by_its_first_and_last_places() {
+    fn a_layout_is_displayed_as_ranges_of_nodes() {
         let describe = |hosts, containers| Layout { hosts, containers }.to_string();
         assert_eq!(describe(3, 2), "host1 to host3, c1 to c6");
         assert_eq!(describe(1, 1), "host1, c1");
@@ -150,24 +155,24 @@ mod tests {
     }
 
     #[test]
-    fn places_are_read_as_they_are_written() {
-        for place in [Place::Lan, Place::Host(1), Place::Host(64), Place::Container(12)] {
-            assert_eq!(place.to_string().parse(), Ok(place));
+    fn node_names_round_trip_and_malformed_ones_are_rejected() {
+        for node in [Node::Lan, Node::Host(1), Node::Host(64), Node::Container(12)] {
+            assert_eq!(node.to_string().parse(), Ok(node));
         }
         for text in ["", "host", "host0", "host01", "c", "c-1", "c+1", "lan1", "x1", "host99999"] {
-            assert!(text.parse::<Place>().is_err(), "{text}");
+            assert!(text.parse::<Node>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn a_lab_knows_its_places() {
-        assert!(LAB.has(Place::Lan) && LAB.has(Place::Host(3)) && LAB.has(Place::Container(6)));
-        assert!(!LAB.has(Place::Host(4)) && !LAB.has(Place::Container(7)) && !LAB.has(Place::Host(0)));
+    fn a_layout_has_only_the_nodes_within_its_size() {
+        assert!(LAB.has(Node::Lan) && LAB.has(Node::Host(3)) && LAB.has(Node::Container(6)));
+        assert!(!LAB.has(Node::Host(4)) && !LAB.has(Node::Container(7)) && !LAB.has(Node::Host(0)));
     }
 
     #[test]
-    fn hosts_have_addresses() {
-        assert_eq!(Place::Host(3).address(), Some(Ipv4Addr::new(198, 18, 0, 3)));
-        assert_eq!(Place::Container(3).address(), None);
+    fn only_hosts_have_a_lan_address() {
+        assert_eq!(Node::Host(3).address(), Some(Ipv4Addr::new(198, 18, 0, 3)));
+        assert_eq!(Node::Container(3).address(), None);
     }
 }

@@ -6,29 +6,29 @@ use std::fmt;
 use anyhow::Result;
 use serde::Serialize;
 
-use super::layout::Place;
-use super::ping::{Answer, milliseconds};
+use super::layout::Node;
+use super::ping::{PingResult, milliseconds};
 use super::running::Lab;
 
 /// Round trips between all containers of a lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Matrix {
-    places: Vec<Place>,
-    cells: BTreeMap<(Place, Place), Result<u64, String>>,
+    nodes: Vec<Node>,
+    cells: BTreeMap<(Node, Node), Result<u64, String>>,
 }
 
 /// One round trip, as `--json` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Cell {
-    from: Place,
-    to: Place,
+    from: Node,
+    to: Node,
     rtt_us: Option<u64>,
     error: Option<String>,
 }
 
-/// How many containers ping at once: enough to be quick, few enough not to measure ourselves.
-const AT_ONCE: usize = 4;
-/// The best of three echoes counts, since the first one waits for ARP; each may take a second.
+/// The number of containers that ping at once: enough to be quick, but too few to inflate the round trips.
+const MAX_CONCURRENT_PINGS: usize = 4;
+/// The ping command. It reports the best of three echoes, since the first one waits for ARP.
 const PING: &str = "weft lab ping --json --count 3 --timeout 1000";
 
 impl Matrix {
@@ -37,34 +37,34 @@ impl Matrix {
     /// # Errors
     /// If the pings cannot be started; a ping that fails is part of the result.
     pub(crate) fn measure(lab: &Lab) -> Result<Self> {
-        let places: Vec<_> = lab.layout().containers().collect();
-        let names: Vec<_> = places.iter().map(ToString::to_string).collect();
+        let nodes: Vec<_> = lab.layout().containers().collect();
+        let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
         let mut cells = BTreeMap::new();
-        for some in places.chunks(AT_ONCE) {
+        for batch in nodes.chunks(MAX_CONCURRENT_PINGS) {
             let mut started = Vec::new();
-            for from in some {
+            for from in batch {
                 let own = from.to_string();
                 let others = names.iter().map(String::as_str).filter(|name| *name != own);
                 let words: Vec<_> = PING.split(' ').chain(others).collect();
-                if places.len() > 1 {
+                if nodes.len() > 1 {
                     started.push((*from, lab.start(*from, &words)?));
                 }
             }
             for (from, ping) in started {
-                let (_, printed, stderr) = ping.outcome()?;
-                cells.extend(read(from, &places, &printed, &stderr));
+                let (_, stdout, stderr) = ping.outcome()?;
+                cells.extend(parse_results(from, &nodes, &stdout, &stderr));
             }
         }
-        Ok(Self { places, cells })
+        Ok(Self { nodes, cells })
     }
 
-    /// Whether every container reached every other.
+    /// Returns whether every container reached every other.
     pub(crate) fn is_full(&self) -> bool {
-        self.cells.len() == self.places.len() * self.places.len().saturating_sub(1)
+        self.cells.len() == self.nodes.len() * self.nodes.len().saturating_sub(1)
             && self.cells.values().all(Result::is_ok)
     }
 
-    /// Who did not reach whom, and why; a line each.
+    /// Returns a line with the reason for each ping that failed.
     pub(crate) fn failures(&self) -> Vec<String> {
         self.cells
             .iter()
@@ -73,40 +73,49 @@ impl Matrix {
             .collect()
     }
 
-    /// All round trips, for `--json`.
+    /// Returns all round trips, for `--json`.
     pub(crate) fn cells(&self) -> Vec<Cell> {
-        let cell = |(&(from, to), result): (&(Place, Place), &Result<u64, String>)| Cell {
-            from,
-            to,
-            rtt_us: result.as_ref().ok().copied(),
-            error: result.as_ref().err().cloned(),
-        };
-        self.cells.iter().map(cell).collect()
+        self.cells
+            .iter()
+            .map(|(&(from, to), result)| Cell {
+                from,
+                to,
+                rtt_us: result.as_ref().ok().copied(),
+                error: result.as_ref().err().cloned(),
+            })
+            .collect()
     }
 }
 
-fn read(from: Place, places: &[Place], printed: &str, stderr: &str) -> Vec<((Place, Place), Result<u64, String>)> {
-    let answers: Vec<Answer> = printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    let result = |to: Place| {
+/// Turns the output of the pings from one container into a row of the matrix. A missing result fails with `stderr`.
+fn parse_results(from: Node, nodes: &[Node], stdout: &str, stderr: &str) -> Vec<((Node, Node), Result<u64, String>)> {
+    let answers: Vec<PingResult> = stdout.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let mut row = Vec::new();
+    for &to in nodes.iter().filter(|to| **to != from) {
         let name = to.to_string();
-        let answer = answers.iter().find(|answer| answer.name == name);
-        let error = || answer.and_then(|answer| answer.error.clone()).unwrap_or_else(|| stderr.trim().to_owned());
-        answer.and_then(|answer| answer.best_us).ok_or_else(error)
-    };
-    places.iter().filter(|to| **to != from).map(|to| ((from, *to), result(*to))).collect()
+        let result = match answers.iter().find(|answer| answer.name == name) {
+            Some(PingResult { best_us: Some(best_us), .. }) => Ok(*best_us),
+            Some(PingResult { error: Some(error), .. }) => Err(error.clone()),
+            Some(_) | None => Err(stderr.trim().to_owned()),
+        };
+        row.push(((from, to), result));
+    }
+    row
+}
+
+/// Formats one line of the table, in columns of equal width.
+fn row(head: &str, cells: Vec<String>) -> String {
+    let cells: String = cells.iter().map(|cell| format!("{cell:>9}")).collect();
+    format!("{head:<9}{cells}").trim_end().to_owned()
 }
 
 impl fmt::Display for Matrix {
-    /// A table, rows from, columns to, in milliseconds; `-` where nothing came back.
+    /// Writes a table of round trips in milliseconds, with a row for each sender and `-` for a failed ping.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = |head: &str, cells: Vec<String>| {
-            let cells: String = cells.iter().map(|cell| format!("{cell:>9}")).collect();
-            format!("{head:<9}{cells}").trim_end().to_owned()
-        };
-        let names = self.places.iter().map(ToString::to_string);
+        let names = self.nodes.iter().map(ToString::to_string);
         f.write_str(&row("from \\ to", names.collect()))?;
-        for from in &self.places {
-            let cells = self.places.iter().map(|to| match self.cells.get(&(*from, *to)) {
+        for from in &self.nodes {
+            let cells = self.nodes.iter().map(|to| match self.cells.get(&(*from, *to)) {
                 Some(Ok(us)) => milliseconds(*us),
                 Some(Err(_)) => "-".to_owned(),
                 None => String::new(),
@@ -121,11 +130,11 @@ impl fmt::Display for Matrix {
 mod tests {
     use super::*;
 
-    const A: Place = Place::Container(1);
-    const B: Place = Place::Container(2);
+    const A: Node = Node::Container(1);
+    const B: Node = Node::Container(2);
 
     fn matrix(back: Result<u64, String>) -> Matrix {
-        Matrix { places: vec![A, B], cells: BTreeMap::from([((A, B), Ok(840)), ((B, A), back)]) }
+        Matrix { nodes: vec![A, B], cells: BTreeMap::from([((A, B), Ok(840)), ((B, A), back)]) }
     }
 
     #[test]
@@ -145,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_that_said_nothing_is_a_failure_to_all() {
-        let cells = read(A, &[A, B], "not json\n", "cannot run weft\n");
+    fn a_ping_without_results_fails_with_its_stderr() {
+        let cells = parse_results(A, &[A, B], "not json\n", "cannot run weft\n");
         assert_eq!(cells, [((A, B), Err("cannot run weft".to_owned()))]);
-        assert!(!Matrix { places: vec![A, B], cells: cells.into_iter().collect() }.is_full());
+        assert!(!Matrix { nodes: vec![A, B], cells: cells.into_iter().collect() }.is_full());
     }
 
     #[test]
-    fn nobody_to_ping_is_a_full_matrix() {
-        assert!(Matrix { places: vec![A], cells: BTreeMap::new() }.is_full());
+    fn the_matrix_of_a_single_container_is_full() {
+        assert!(Matrix { nodes: vec![A], cells: BTreeMap::new() }.is_full());
     }
 }

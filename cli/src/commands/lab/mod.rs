@@ -13,11 +13,11 @@
 //!      +- weft lab run-as c2
 //! ```
 //!
-//! Start with `layout` (the lab's parts), `spawn_place` (how a place is spawned) and `up` (the steps). The whole lab
+//! Start with `layout` (the lab's parts), `spawn_node` (how a node is spawned) and `up` (the steps). The whole lab
 //! exits with one process, see `lan`; its files are in `state`.
 //!
-//! Invariant: this crate is entered before any thread or runtime is started, because only a single-threaded process can
-//! move into a user namespace.
+//! Invariant: this module is entered before any thread or runtime is started, because only a single-threaded process
+//! can move into a user namespace.
 
 mod exec;
 mod host;
@@ -28,12 +28,12 @@ mod matrix;
 mod mounts;
 mod ping;
 mod process;
+mod run_as;
 mod running;
 mod say;
-mod spawn_place;
+mod spawn_node;
 mod state;
 mod status;
-mod take_place;
 mod trial;
 mod tun;
 mod up;
@@ -52,8 +52,8 @@ const DEFAULT_NAME: &str = "default";
 
 /// Emulate a network of several hosts on this machine
 ///
-/// Alone it brings a lab up, shows every container pinging every other by name and the status of a
-/// router, and takes the lab down; it succeeds if all pings do.
+/// Without a subcommand, brings a lab up, shows every container pinging every other by name and the
+/// status of a router, and takes the lab down. It succeeds if all pings do.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "\
@@ -73,7 +73,7 @@ pub struct LabArgs {
 
 #[derive(Debug, clap::Args)]
 struct NameArgs {
-    /// Which lab, where several are up at once
+    /// The name of the lab, if several are up at once
     #[arg(long, value_name = "LAB", env = "WEFT_LAB", default_value = DEFAULT_NAME)]
     name: LabName,
 }
@@ -81,7 +81,7 @@ struct NameArgs {
 #[derive(Debug, Subcommand)]
 enum LabCommand {
     Up(trial::UpArgs),
-    /// Take a lab down: ends everything in it; nothing to do if it is not up
+    /// Take a lab down and stop everything in it; does nothing if it is not up
     Down(NameArgs),
     Status(status::StatusArgs),
     Exec(exec::ExecArgs),
@@ -91,7 +91,7 @@ enum LabCommand {
     /// Undo a cut
     Mend(wires::WireArgs),
     #[command(hide = true)]
-    RunAs(take_place::RunAsArgs),
+    RunAs(run_as::RunAsArgs),
     #[command(hide = true)]
     Rewire(wires::RewireArgs),
 }
@@ -109,7 +109,7 @@ pub fn run(args: LabArgs) -> ExitCode {
         Some(LabCommand::Cut(args)) => succeed(wires::cut(&args)),
         Some(LabCommand::Mend(args)) => succeed(wires::mend(&args)),
         Some(LabCommand::Rewire(args)) => succeed(wires::rewire(&args)),
-        Some(LabCommand::RunAs(args)) => succeed(take_place::run_as(&args)),
+        Some(LabCommand::RunAs(args)) => succeed(run_as::run_as(&args)),
     };
     result.unwrap_or_else(|error| {
         say::progress(&format!("weft lab: {error:#}"));
@@ -121,7 +121,7 @@ fn succeed(result: Result<()>) -> Result<ExitCode> {
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Whether this process runs on a host or in a container of a lab.
+/// Returns whether this process runs on a host or in a container of a lab.
 pub(super) fn is_inside() -> bool {
     std::path::Path::new(mounts::BIN).exists()
 }
@@ -142,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn alone_it_tries_weft_out_on_three_hosts() {
+    fn the_default_lab_has_three_hosts_with_a_container_each() {
         let args = parse("lab").unwrap();
         assert!(args.command.is_none() && args.lab.name.is_default());
         assert_eq!(args.options.layout.to_string(), "host1 to host3, c1 to c3");
     }
 
     #[test]
-    fn what_follows_two_dashes_is_for_the_routers() {
+    fn arguments_after_two_dashes_go_to_weft_launch() {
         let args = parse("lab --hosts 2 -- --mtu 1300").unwrap();
         assert_eq!(args.options.launch, ["--mtu", "1300"]);
         let args = parse("lab up --name a -- --no-discovery").unwrap();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_lab_is_refused() {
+    fn invalid_lab_arguments_are_rejected() {
         for line in [
             "lab --hosts 0",
             "lab --hosts 65",

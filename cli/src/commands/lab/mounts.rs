@@ -1,9 +1,9 @@
-//! A place's private directories: `/etc` (names), `/run` (sockets) and `/var/lib` (state).
+//! A node's private directories: `/etc` (names), `/run` (sockets) and `/var/lib` (state).
 //!
-//! They are in memory. The system's files in `/etc` and `/var/lib` stay reachable through one link each, so programs
-//! find their configuration. Those files cannot be changed or removed from inside; new files go to memory. This works
-//! without root, and whatever the system's files look like (such as a `resolv.conf` that links into `/run`, or is
-//! missing).
+//! All three are in memory. The system's files in `/etc` and `/var/lib` stay reachable through one link each, so
+//! programs find their configuration. Those files cannot be changed or removed from inside; new files go to memory.
+//! This works without root, and whatever the system's files look like (such as a `resolv.conf` that links into `/run`,
+//! or is missing).
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -18,24 +18,25 @@ use weft_linux::system::mounts::{self, Held};
 
 use super::DOMAIN;
 
-/// Where the weft program is, for commands that run in a lab.
+/// The directory with the weft program, for commands that run in a lab.
 pub(crate) const BIN: &str = "/run/lab/bin";
 
 const NO_RESOLVER: &str = "# no name server: hosts of a lab know each other by /etc/hosts\n";
 
-/// Sets up the mounts of a host, which knows these hosts by name.
+/// Sets up the mounts of a host, whose `/etc/hosts` lists `hosts`.
 pub(crate) fn host(name: &str, hosts: &[(Ipv4Addr, String)]) -> Result<()> {
-    let program = std::env::current_exe().context("cannot tell where the weft program is")?;
+    let program = std::env::current_exe().context("cannot find the path of the weft program")?;
     // Open these before mounts hide their paths.
-    let program = hold(&program)?;
-    let etc = hold(Path::new("/etc"))?;
-    let state = hold(Path::new("/var/lib"))?;
+    let program = pin(&program)?;
+    let etc = pin(Path::new("/etc"))?;
+    let state = pin(Path::new("/var/lib"))?;
+
     mounts::mount_tmpfs(Path::new("/run"))?;
     make_dir("/run/lab/etc")?;
     make_dir("/run/lab/var-lib")?;
     make_dir(BIN)?;
     let path = Path::new(BIN).join("weft");
-    fs::write(&path, "").with_context(|| format!("cannot make {}", path.display()))?;
+    fs::write(&path, "").with_context(|| format!("cannot create {}", path.display()))?;
     program.bind_mount(&path)?;
     // These are the system's real directories: emptying `/run` in a lab must not empty them.
     etc.bind_mount_read_only(Path::new("/run/lab/etc"))?;
@@ -45,43 +46,50 @@ pub(crate) fn host(name: &str, hosts: &[(Ipv4Addr, String)]) -> Result<()> {
 
 /// Sets up the mounts of a container, on top of those of its host.
 pub(crate) fn container(name: &str) -> Result<()> {
-    let lab = hold(Path::new("/run/lab"))?;
+    let lab = pin(Path::new("/run/lab"))?;
     mounts::mount_tmpfs(Path::new("/run"))?;
     make_dir("/run/lab")?;
     lab.bind_mount(Path::new("/run/lab"))?;
     shadow_system(name, hosts_file(&[]), weft_resolver())
 }
 
-fn hold(path: &Path) -> Result<Held> {
+fn pin(path: &Path) -> Result<Held> {
     Held::open(path).with_context(|| format!("cannot open {}", path.display()))
 }
 
 fn make_dir(path: &str) -> Result<()> {
-    fs::create_dir_all(path).with_context(|| format!("cannot make {path}"))
+    fs::create_dir_all(path).with_context(|| format!("cannot create {path}"))
 }
 
 /// Replaces a directory by one in memory: our own entries (a file's text, or none for an empty
 /// directory), and links to everything else at `original`.
 fn shadow(directory: &str, original: &str, own: &[(&str, Option<String>)]) -> Result<()> {
-    let others =
-        others(Path::new(directory), Path::new(original), own).with_context(|| format!("cannot read {directory}"))?;
+    let link_targets = link_targets(Path::new(directory), Path::new(original), own)
+        .with_context(|| format!("cannot read {directory}"))?;
     let directory = Path::new(directory);
     mounts::mount_tmpfs(directory)?;
-    for (name, target) in others {
+    for (name, target) in link_targets {
         let path = directory.join(name);
-        symlink(target, &path).with_context(|| format!("cannot make {}", path.display()))?;
+        symlink(target, &path).with_context(|| format!("cannot create {}", path.display()))?;
     }
     for (name, text) in own {
         let path = directory.join(name);
-        let made = text.as_ref().map_or_else(|| fs::create_dir(&path), |text| fs::write(&path, text));
-        made.with_context(|| format!("cannot make {}", path.display()))?;
+        let created = match text {
+            Some(text) => fs::write(&path, text),
+            None => fs::create_dir(&path),
+        };
+        created.with_context(|| format!("cannot create {}", path.display()))?;
     }
     Ok(())
 }
 
-/// A directory's entries other than our own, each with the target of the link that replaces it. Existing links are
-/// copied unchanged, because a relative link only works in its own location.
-fn others(directory: &Path, original: &Path, own: &[(&str, Option<String>)]) -> io::Result<Vec<(OsString, PathBuf)>> {
+/// Returns a directory's entries other than `own`, each with the target of the link that replaces it. Existing links
+/// are copied unchanged, because a relative link only works in its own location.
+fn link_targets(
+    directory: &Path,
+    original: &Path,
+    own: &[(&str, Option<String>)],
+) -> io::Result<Vec<(OsString, PathBuf)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -96,7 +104,7 @@ fn others(directory: &Path, original: &Path, own: &[(&str, Option<String>)]) -> 
     Ok(found)
 }
 
-/// Gives a place its own `/etc` and `/var/lib`.
+/// Gives a node its own `/etc` and `/var/lib`.
 fn shadow_system(name: &str, hosts: String, resolver: String) -> Result<()> {
     // Keep the system's other name sources out of the lab (mDNS claims .local).
     let nsswitch = "passwd: files\ngroup: files\nshadow: files\nhosts: files dns\n";
@@ -119,7 +127,7 @@ fn hosts_file(hosts: &[(Ipv4Addr, String)]) -> String {
     text
 }
 
-/// The `resolv.conf` of a container: weft's resolver, at its default address.
+/// Returns the `resolv.conf` of a container, which names weft's resolver at its default address.
 fn weft_resolver() -> String {
     format!("nameserver 169.254.67.83\nsearch {DOMAIN}\noptions timeout:1 attempts:3\n")
 }
@@ -136,18 +144,18 @@ mod tests {
     }
 
     #[test]
-    fn containers_ask_weft_and_may_leave_the_domain_out() {
+    fn containers_use_the_weft_resolver_and_search_its_domain() {
         let text = weft_resolver();
         assert!(text.contains("nameserver 169.254.67.83\n") && text.contains("search weft.local\n"));
     }
 
     #[test]
-    fn a_shadow_links_to_files_and_keeps_links() {
+    fn a_shadowed_directory_links_to_files_and_copies_symlinks() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("file"), "x").unwrap();
         fs::write(folder.path().join("hosts"), "x").unwrap();
         symlink("../elsewhere", folder.path().join("link")).unwrap();
-        let mut found = others(folder.path(), Path::new("/kept"), &[("hosts", None)]).unwrap();
+        let mut found = link_targets(folder.path(), Path::new("/kept"), &[("hosts", None)]).unwrap();
         found.sort();
         let expected = [("file", "/kept/file"), ("link", "../elsewhere")];
         assert_eq!(found, expected.map(|(name, target)| (OsString::from(name), PathBuf::from(target))));

@@ -1,6 +1,6 @@
 //! Finding the processes of a lab in `/proc`.
 //!
-//! A lab keeps no process table: its processes are the descendants of its PID 1, and the one that holds a place is
+//! A lab keeps no process table: its processes are the descendants of its PID 1, and the one that holds a node is
 //! identified by its command line. A process is identified by its pid *and* its start time, so that a reused pid is
 //! never mistaken for ours.
 
@@ -8,26 +8,29 @@ use std::fs;
 
 use weft_linux::system::process::{pids, stat_field};
 
-use super::layout::Place;
-use super::spawn_place;
+use super::layout::Node;
+use super::spawn_node;
 
-/// When a process started, in clock ticks since boot; none if it is gone or a zombie.
+/// Returns a process's start time in clock ticks since boot, or `None` if it is gone or a zombie.
 pub(crate) fn started(pid: u32) -> Option<u64> {
     stat(pid).filter(|stat| !stat.has_ended()).map(|stat| stat.started)
 }
 
-/// The process that holds a place in the lab with this PID 1.
-pub(crate) fn holder(root: u32, place: Place) -> Option<u32> {
-    // The exact generation tells it from the same place of a lab within the lab.
-    let generations = match place {
-        Place::Lan => return Some(root),
-        Place::Host(_) => 1,
-        Place::Container(_) => 2,
+/// Returns the pid of a node's PID 1, in the lab whose own PID 1 is `root`.
+pub(crate) fn init_pid(root: u32, node: Node) -> Option<u32> {
+    // The exact generation distinguishes the node from its namesake in a nested lab.
+    let generations = match node {
+        Node::Lan => return Some(root),
+        Node::Host(_) => 1,
+        Node::Container(_) => 2,
     };
-    let holds = |pid| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| spawn_place::holds(&line, place));
-    // It was started soon after the root, so few processes are read before it, however many the machine runs.
+    // The node was started soon after the root, so few processes are read before it, however many the machine runs.
     let (later, earlier): (Vec<_>, Vec<_>) = pids().partition(|pid| *pid > root);
-    later.into_iter().chain(earlier).find(|pid| ancestor(*pid, generations) == Some(root) && holds(*pid))
+    later.into_iter().chain(earlier).find(|pid| ancestor(*pid, generations) == Some(root) && runs_as(*pid, node))
+}
+
+fn runs_as(pid: u32, node: Node) -> bool {
+    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| spawn_node::is_init_of(&line, node))
 }
 
 fn ancestor(pid: u32, generations: u8) -> Option<u32> {
@@ -42,8 +45,8 @@ struct Stat {
 }
 
 impl Stat {
-    /// Whether the process has fully exited. The state is that of its first thread, which may exit before the others:
-    /// in a PID 1, the last thread then still waits for the whole pid namespace to exit.
+    /// Returns whether the process has fully exited. `state` is that of its first thread, which may exit before the
+    /// others: in a PID 1, the last thread then still waits for the whole pid namespace to exit.
     fn has_ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X') && self.threads <= 1
     }
@@ -87,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_stat_is_none() {
+    fn a_truncated_stat_line_is_rejected() {
         for line in ["", "42 (x)", "42 (x) S", "42 (x) S 7 1 2 3"] {
             assert!(parse_stat(line).is_none(), "{line}");
         }

@@ -1,4 +1,4 @@
-//! A lab that is up, as seen by the commands that use it: where its places are and how to run
+//! A lab that is up, as seen by the commands that use it: where its nodes are and how to run
 //! something there.
 
 use std::fs;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use weft_linux::system::sandbox;
 
-use super::layout::{Layout, Place};
+use super::layout::{Layout, Node};
 use super::process;
-use super::spawn_place::OURSELVES;
+use super::spawn_node::OWN_EXECUTABLE;
 use super::state::{LabDir, LabName, Record};
 
 /// A lab that is up.
@@ -24,39 +24,38 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
-    /// The lab of this name.
+    /// Finds the running lab with this name.
     ///
     /// # Errors
     /// If it is not up.
     pub(crate) fn find(name: &LabName) -> Result<Self> {
         match LabDir::of(name).running()? {
             Some(record) => Ok(Self { name: name.clone(), record }),
-            None => bail!("{} is not up: bring it up with `weft lab up`", name.in_words()),
+            None => bail!("{} is not up: bring it up with `weft lab up`", name.description()),
         }
     }
 
-    /// The lab's layout.
     pub(crate) fn layout(&self) -> Layout {
         self.record.layout
     }
 
-    /// The pid of a place's PID 1, as seen from outside.
+    /// Returns the pid of a node's PID 1, as seen from outside the lab.
     ///
     /// # Errors
-    /// If the place does not exist, or is gone.
-    pub(crate) fn holder(&self, place: Place) -> Result<u32> {
-        if !self.layout().has(place) {
-            bail!("{} has no {place}: it has {}", self.name.in_words(), self.layout());
+    /// If the node does not exist, or is gone.
+    pub(crate) fn init_pid(&self, node: Node) -> Result<u32> {
+        if !self.layout().has(node) {
+            bail!("{} has no {node}: it has {}", self.name.description(), self.layout());
         }
-        process::holder(self.record.pid, place)
-            .with_context(|| format!("{place} is gone: take the lab down and up again"))
+        process::init_pid(self.record.pid, node)
+            .with_context(|| format!("{node} is gone: take the lab down and up again"))
     }
 
-    /// Starts `words` in a place, with their output piped; the child's exit status is theirs.
-    pub(crate) fn spawn(&self, place: Place, words: &[&str], input: Stdio) -> Result<Child> {
+    /// Starts `words` in a node, with their output piped; the child's exit status is theirs.
+    pub(crate) fn spawn(&self, node: Node, words: &[&str], input: Stdio) -> Result<Child> {
         let name = self.name.to_string();
-        Command::new(OURSELVES)
-            .args(["lab", "exec", "--name", &name, &place.to_string(), "--"])
+        Command::new(OWN_EXECUTABLE)
+            .args(["lab", "exec", "--name", &name, &node.to_string(), "--"])
             .args(words)
             .stdin(input)
             .stdout(Stdio::piped())
@@ -65,29 +64,29 @@ impl Lab {
             .context("cannot start the weft program again")
     }
 
-    /// Starts `words` in a place with no input; the caller waits for the output.
-    pub(crate) fn start(&self, place: Place, words: &[&str]) -> Result<Started> {
-        Ok(Started {
-            place,
+    /// Starts `words` in a node with no input; the caller waits for the output.
+    pub(crate) fn start(&self, node: Node, words: &[&str]) -> Result<RunningCommand> {
+        Ok(RunningCommand {
+            node,
             words: words.join(" "),
-            child: self.spawn(place, words, Stdio::null())?,
-            within: COMMAND_TIMEOUT,
+            child: self.spawn(node, words, Stdio::null())?,
+            timeout: COMMAND_TIMEOUT,
         })
     }
 
-    /// Runs `words` in a place and returns the output.
+    /// Runs `words` in a node and returns the output.
     ///
     /// # Errors
     /// If the command fails; the error includes its output.
-    pub(crate) fn run(&self, place: Place, words: &[&str]) -> Result<String> {
-        self.start(place, words)?.finish()
+    pub(crate) fn run(&self, node: Node, words: &[&str]) -> Result<String> {
+        self.start(node, words)?.finish()
     }
 
-    /// The last lines of what the routers log, host by host; empty if they log nothing.
+    /// Returns the last lines of the routers' logs, host by host; empty if there are no logs.
     pub(crate) fn router_logs(&self) -> String {
         let mut text = String::new();
         for host in self.layout().hosts() {
-            let Ok(pid) = self.holder(host) else { continue };
+            let Ok(pid) = self.init_pid(host) else { continue };
             for path in logs_below(Path::new(&format!("/proc/{pid}/root"))) {
                 text += &format!("--- {host}: {}\n{}", path.display(), tail(&path));
             }
@@ -96,31 +95,32 @@ impl Lab {
     }
 }
 
-/// A command that is running in a place.
+/// A command that is running in a node.
 #[derive(Debug)]
-pub(crate) struct Started {
-    place: Place,
+pub(crate) struct RunningCommand {
+    node: Node,
     words: String,
     child: Child,
-    within: Duration,
+    timeout: Duration,
 }
 
 /// The timeout for commands that the lab itself runs.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
-impl Started {
+impl RunningCommand {
     /// Waits for the command to exit, and returns its output.
     ///
     /// # Errors
     /// If the command fails; the error includes its output.
     pub(crate) fn finish(self) -> Result<String> {
-        let (place, words) = (self.place, self.words.clone());
-        let (success, printed, stderr) = self.outcome()?;
+        let node = self.node;
+        let words = self.words.clone();
+        let (success, stdout, stderr) = self.outcome()?;
         if success {
-            return Ok(printed);
+            return Ok(stdout);
         }
-        let stderr = if stderr.trim().is_empty() { printed } else { stderr };
-        bail!("`{words}` on {place} failed: {}", stderr.trim())
+        let stderr = if stderr.trim().is_empty() { stdout } else { stderr };
+        bail!("`{words}` on {node} failed: {}", stderr.trim())
     }
 
     /// Waits for the command to exit; returns whether it succeeded, its standard output and its standard error.
@@ -128,27 +128,28 @@ impl Started {
     /// # Errors
     /// If waiting fails, or the command times out and is terminated.
     pub(crate) fn outcome(self) -> Result<(bool, String, String)> {
-        let Self { place, words, child, within } = self;
+        let Self { node, words, child, timeout } = self;
         let (done, waiting) = mpsc::channel::<()>();
         let pid = child.id();
         let watchdog = thread::spawn(move || {
-            let late = waiting.recv_timeout(within) == Err(RecvTimeoutError::Timeout);
+            let late = waiting.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
             // The signal is forwarded to the command; a failure means that it has already exited.
             late && sandbox::send_signal(pid, sandbox::TERMINATE).is_ok()
         });
         let output = child.wait_with_output().with_context(|| format!("cannot wait for `{words}`"))?;
         drop(done);
         if watchdog.join().unwrap_or(false) {
-            bail!("`{words}` on {place} did not end within {} s", within.as_secs());
+            bail!("`{words}` on {node} did not end within {} s", timeout.as_secs());
         }
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok((output.status.success(), text(&output.stdout), text(&output.stderr)))
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        Ok((output.status.success(), stdout, stderr))
     }
 }
 
-/// Where a router may log.
+/// The directories in which a router may write its log, relative to its host's root.
 const LOG_FOLDERS: [&str; 3] = ["run/weft", "var/lib/weft", "var/log/weft"];
-/// How much of a log is shown.
+/// The number of lines shown from the end of a log.
 const TAIL_LINES: usize = 20;
 
 fn logs_below(root: &Path) -> Vec<PathBuf> {
@@ -170,15 +171,15 @@ fn tail(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    fn started(script: &str, within: Duration) -> Started {
+    fn started(script: &str, timeout: Duration) -> RunningCommand {
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().unwrap();
-        Started { place: Place::Host(1), words: script.to_owned(), child, within }
+        RunningCommand { node: Node::Host(1), words: script.to_owned(), child, timeout }
     }
 
     #[test]
-    fn what_takes_too_long_is_ended() {
+    fn a_command_that_times_out_is_terminated() {
         let begin = std::time::Instant::now();
         let error = started("exec sleep 60", Duration::from_millis(50)).finish().unwrap_err();
         assert!(error.to_string().contains("on host1 did not end within"), "{error}");
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_told_in_its_own_words() {
+    fn the_error_of_a_failed_command_has_its_stderr_or_else_its_stdout() {
         let error = started("echo out; echo why >&2; exit 3", COMMAND_TIMEOUT).finish().unwrap_err();
         assert!(error.to_string().ends_with("on host1 failed: why"), "{error}");
         let error = started("echo out; exit 3", COMMAND_TIMEOUT).finish().unwrap_err();

@@ -1,8 +1,8 @@
-//! What a lab leaves on disk while it is up: a directory with its record and its log.
+//! The files of a lab that is up: a directory with its record and its log.
 //!
-//! It is `/run/weft-lab/NAME` for root, else below `$XDG_RUNTIME_DIR`, else `/tmp/weft-lab-UID/NAME`. The command that
-//! brings a lab up or takes it down locks the directory. The record identifies the lab's PID 1 by pid, start time and
-//! boot, to distinguish a running lab from the remains of a crash.
+//! The directory is `/run/weft-lab/NAME` for root, else below `$XDG_RUNTIME_DIR`, else `/tmp/weft-lab-UID/NAME`. The
+//! command that brings a lab up or takes it down locks the directory. The record identifies the lab's PID 1 by pid,
+//! start time and boot, to distinguish a running lab from the remains of a crash.
 //!
 //! Invariant: nothing of a lab lives outside its processes and this directory.
 
@@ -26,8 +26,8 @@ use super::process;
 const FORMAT: u32 = 1;
 const RECORD: &str = "lab.json";
 const LOG: &str = "lab.log";
-/// How long the kernel may take to end all processes of a lab.
-const END_WITHIN: Duration = Duration::from_secs(10);
+/// The time that the kernel may take to kill all processes of a lab.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The name of a lab, which distinguishes labs that are up at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,13 +40,13 @@ impl fmt::Display for LabName {
 }
 
 impl LabName {
-    /// Whether this is the default name.
+    /// Returns whether this is the name that a lab has without `--name`.
     pub(crate) fn is_default(&self) -> bool {
         self.0 == super::DEFAULT_NAME
     }
 
-    /// The lab in a sentence: "the lab", or "lab NAME".
-    pub(crate) fn in_words(&self) -> String {
+    /// Returns the lab's name for use in a sentence: "the lab", or "lab NAME".
+    pub(crate) fn description(&self) -> String {
         if self.is_default() { "the lab".to_owned() } else { format!("lab {self}") }
     }
 }
@@ -55,9 +55,9 @@ impl FromStr for LabName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let fits = (1..=32).contains(&text.len())
+        let is_valid = (1..=32).contains(&text.len())
             && text.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
-        if fits {
+        if is_valid {
             Ok(Self(text.to_owned()))
         } else {
             Err(format!("{text:?} cannot name a lab: use 1 to 32 of a-z, 0-9 and -"))
@@ -70,43 +70,42 @@ impl FromStr for LabName {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Record {
     format: u32,
-    /// The boot it was made in.
+    /// The kernel's boot id when the lab was started.
     boot: String,
-    /// The pid of its PID 1, as seen from outside.
+    /// The pid of the lab's PID 1, as seen from outside.
     pub(crate) pid: u32,
-    /// When that started, in clock ticks since boot.
+    /// The start time of the lab's PID 1, in clock ticks since boot.
     started: u64,
-    /// The lab's layout.
     pub(crate) layout: Layout,
 }
 
 impl Record {
-    /// The record of a lab whose PID 1 is `pid`; none if that process has already exited.
+    /// Creates the record of a lab whose PID 1 is `pid`. Returns `None` if that process has already exited.
     pub(crate) fn of(pid: u32, layout: Layout) -> Option<Self> {
         let started = process::started(pid)?;
         Some(Self { format: FORMAT, boot: boot(), pid, started, layout })
     }
 
-    /// Whether the lab's processes are running.
-    pub(crate) fn lives(&self) -> bool {
+    /// Returns whether the lab's processes are running.
+    pub(crate) fn is_running(&self) -> bool {
         self.format == FORMAT && self.boot == boot() && process::started(self.pid) == Some(self.started)
     }
 
-    /// Ends all processes of the lab and waits until they are gone.
+    /// Kills all processes of the lab and waits until they are gone.
     ///
     /// # Errors
     /// If we may not kill them, or they do not exit.
     pub(crate) fn end(&self) -> Result<()> {
-        if !self.lives() {
+        if !self.is_running() {
             return Ok(());
         }
         let pid = self.pid;
-        sandbox::kill_now(pid).with_context(|| format!("cannot end process {pid}"))?;
-        let deadline = Instant::now() + END_WITHIN;
-        while self.lives() {
+        sandbox::kill_now(pid).with_context(|| format!("cannot kill process {pid}"))?;
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        while self.is_running() {
             ensure!(
                 Instant::now() <= deadline,
-                "process {pid} of the lab does not end though it was killed: see what it waits for in /proc/{pid}/stack"
+                "process {pid} of the lab was killed but has not exited: /proc/{pid}/stack shows what it waits for"
             );
             thread::sleep(Duration::from_millis(5));
         }
@@ -126,22 +125,22 @@ pub(crate) struct LabDir {
 }
 
 impl LabDir {
-    /// The directory of the lab with this name, whether or not it exists.
+    /// Returns the directory of the lab with this name, whether or not it exists.
     pub(crate) fn of(name: &LabName) -> Self {
         let user = sandbox::user_id();
         let path = base(user, runtime(user)).join(&name.0);
         Self { name: name.clone(), path }
     }
 
-    /// The error log of the lab's own processes.
+    /// Returns the path of the error log of the lab's own processes.
     pub(crate) fn log(&self) -> PathBuf {
         self.path.join(LOG)
     }
 
-    /// The record of the lab, if one is up.
+    /// Returns the record of the lab, if the lab is up.
     ///
     /// # Errors
-    /// It cannot be read, or is damaged.
+    /// If the record cannot be read, or is damaged.
     pub(crate) fn running(&self) -> Result<Option<Record>> {
         let path = self.path.join(RECORD);
         let text = match fs::read(&path) {
@@ -154,13 +153,13 @@ impl LabDir {
                 path.display()
             )
         })?;
-        Ok(record.lives().then_some(record))
+        Ok(record.is_running().then_some(record))
     }
 
-    /// Makes the directory and locks it.
+    /// Creates the directory and locks it.
     ///
     /// # Errors
-    /// It is already locked, belongs to another user, or cannot be created.
+    /// If the directory is already locked, belongs to another user, or cannot be created.
     pub(crate) fn lock(&self) -> Result<LockedDir> {
         loop {
             self.make()?;
@@ -170,7 +169,9 @@ impl LabDir {
             }
             // The previous holder may have removed the directory, which would make our lock useless.
             let locked = lock.metadata()?;
-            if fs::metadata(&self.path).is_ok_and(|there| (there.dev(), there.ino()) == (locked.dev(), locked.ino())) {
+            if fs::metadata(&self.path)
+                .is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == (locked.dev(), locked.ino()))
+            {
                 return Ok(LockedDir { dir: self.clone(), _lock: lock });
             }
         }
@@ -199,7 +200,7 @@ impl LabDir {
                 Err(error) if error.kind() == io::ErrorKind::NotFound && path == self.path => {
                     return self.make();
                 }
-                Err(error) => return Err(error).with_context(|| cannot("make", path)),
+                Err(error) => return Err(error).with_context(|| cannot("create", path)),
             }
             check_ours(path)?;
         }
@@ -207,11 +208,11 @@ impl LabDir {
     }
 }
 
-/// `/tmp` is world-writable, so another user may have planted this path.
+/// Fails unless `path` is a directory of this user. `/tmp` is world-writable, so another user may have planted it.
 fn check_ours(path: &Path) -> Result<()> {
-    let there = fs::symlink_metadata(path).with_context(|| cannot("look at", path))?;
+    let metadata = fs::symlink_metadata(path).with_context(|| cannot("inspect", path))?;
     ensure!(
-        there.is_dir() && there.uid() == sandbox::user_id(),
+        metadata.is_dir() && metadata.uid() == sandbox::user_id(),
         "{} belongs to another user: remove it, or set XDG_RUNTIME_DIR to a directory of yours",
         path.display()
     );
@@ -222,10 +223,10 @@ fn cannot(action: &str, path: &Path) -> String {
     format!("cannot {action} {}", path.display())
 }
 
-/// The login's runtime directory, if it exists and we own it: `su` passes on another user's.
+/// Returns `$XDG_RUNTIME_DIR`, if it exists and `user` owns it: `su` passes on another user's.
 fn runtime(user: u32) -> Option<PathBuf> {
     let path = PathBuf::from(env::var_os("XDG_RUNTIME_DIR")?);
-    let ours = fs::metadata(&path).is_ok_and(|there| there.is_dir() && there.uid() == user);
+    let ours = fs::metadata(&path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user);
     (path.is_absolute() && ours).then_some(path)
 }
 
@@ -253,10 +254,10 @@ impl LockedDir {
             .with_context(|| cannot("write", &path))
     }
 
-    /// Makes an empty log.
+    /// Creates an empty log file for the lab.
     pub(crate) fn new_log(&self) -> Result<File> {
         let path = self.dir.log();
-        File::create(&path).with_context(|| cannot("make", &path))
+        File::create(&path).with_context(|| cannot("create", &path))
     }
 
     /// Removes the directory and its contents.
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_labs_are_plain() {
+    fn lab_names_allow_only_lower_case_digits_and_hyphens() {
         assert!("ci-7".parse::<LabName>().is_ok());
         for text in ["", "..", "a/b", "A", "a b", &"x".repeat(33)] {
             assert!(text.parse::<LabName>().is_err(), "{text}");
@@ -284,24 +285,24 @@ mod tests {
     }
 
     #[test]
-    fn root_and_others_have_places_of_their_own() {
+    fn each_user_has_a_separate_base_directory() {
         assert_eq!(base(0, Some("/run/user/0".into())), Path::new("/run/weft-lab"));
         assert_eq!(base(7, Some("/run/user/7".into())), Path::new("/run/user/7/weft-lab"));
         assert_eq!(base(7, None), Path::new("/tmp/weft-lab-7"));
     }
 
     #[test]
-    fn a_record_is_of_one_run_of_one_process() {
+    fn a_record_matches_only_the_same_start_time_boot_and_format() {
         let us = Record::of(std::process::id(), LAYOUT).unwrap();
-        assert!(us.lives());
-        assert!(!Record { started: us.started + 1, ..us.clone() }.lives());
-        assert!(!Record { boot: "another".to_owned(), ..us.clone() }.lives());
-        assert!(!Record { format: FORMAT + 1, ..us }.lives());
+        assert!(us.is_running());
+        assert!(!Record { started: us.started + 1, ..us.clone() }.is_running());
+        assert!(!Record { boot: "another".to_owned(), ..us.clone() }.is_running());
+        assert!(!Record { format: FORMAT + 1, ..us }.is_running());
         assert!(Record::of(u32::MAX, LAYOUT).is_none());
     }
 
     #[test]
-    fn what_is_kept_is_found_until_it_is_removed() {
+    fn a_saved_record_is_found_until_its_directory_is_removed() {
         let folder = tempfile::tempdir().unwrap();
         let dir = dir_in(folder.path());
         assert_eq!(dir.running().unwrap(), None);
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn two_cannot_hold_one_lab() {
+    fn a_lab_directory_cannot_be_locked_twice() {
         let folder = tempfile::tempdir().unwrap();
         let dir = dir_in(folder.path());
         let held = dir.lock().unwrap();
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_record_is_damaged_not_absent() {
+    fn a_truncated_record_is_reported_as_damaged() {
         let folder = tempfile::tempdir().unwrap();
         let dir = dir_in(folder.path());
         let _held = dir.lock().unwrap();
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_in_the_place_of_the_directory_is_refused() {
+    fn a_symlink_as_the_base_directory_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let elsewhere = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(elsewhere.path(), folder.path().join("weft-lab")).unwrap();

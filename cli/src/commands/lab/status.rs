@@ -4,12 +4,12 @@ use anyhow::Result;
 use serde::Serialize;
 use weft_api::report::{ConnectionState, Report};
 
-use super::layout::Place;
+use super::layout::Node;
 use super::running::Lab;
 use super::up::report;
 use super::{DOMAIN, NameArgs, say, wires};
 
-/// Show what a lab consists of: hosts, routers, containers, wires that are cut
+/// Show a lab's hosts, routers, containers and cut wires
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -63,12 +63,12 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
 }
 
 fn host(lab: &Lab, number: u16) -> Host {
-    let place = Place::Host(number);
-    let report = report(lab, place).ok();
+    let node = Node::Host(number);
+    let report = report(lab, node).ok();
     let containers = lab.layout().containers_of(number).map(|container| describe_container(container, report.as_ref()));
     Host {
-        name: place.to_string(),
-        address: place.address().map(|a| a.to_string()).unwrap_or_default(),
+        name: node.to_string(),
+        address: node.address().map(|a| a.to_string()).unwrap_or_default(),
         router: report.as_ref().map(router),
         containers: containers.collect(),
     }
@@ -80,7 +80,7 @@ fn router(report: &Report) -> Router {
     Router { peer: report.router.name.to_string(), established: established.count(), connections: connections.len() }
 }
 
-fn describe_container(container: Place, report: Option<&Report>) -> Container {
+fn describe_container(container: Node, report: Option<&Report>) -> Container {
     let name = format!("{container}.{DOMAIN}.");
     let dns = report.and_then(|report| report.dns.as_ref());
     let entries = dns.iter().flat_map(|dns| &dns.entries);
@@ -106,8 +106,8 @@ fn describe(status: &Status) -> String {
             lines.push(format!("  {:<6} {addresses}", container.name));
         }
     }
-    for (one, other) in &status.cuts {
-        lines.push(format!("cut: {one} and {other}"));
+    for (first, second) in &status.cuts {
+        lines.push(format!("cut: {first} and {second}"));
     }
     lines.join("\n")
 }

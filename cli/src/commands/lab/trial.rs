@@ -8,10 +8,10 @@ use serde::Serialize;
 use serde_json::Value;
 use weft_settings::password::fresh_password;
 
-use super::layout::{Layout, Place};
+use super::layout::{Layout, Node};
 use super::matrix::{Cell, Matrix};
 use super::state::{LabDir, LabName};
-use super::up::{Attached, Rising, UpOptions};
+use super::up::{AttachedContainer, StartingLab, UpOptions};
 use super::{NameArgs, say, tun};
 
 /// Bring a lab up: hosts on a virtual LAN, a router on each, containers attached
@@ -19,7 +19,7 @@ use super::{NameArgs, say, tun};
 pub(crate) struct UpArgs {
     #[command(flatten)]
     lab: NameArgs,
-    /// Make hosts and containers only
+    /// Create only hosts and containers, and launch no routers
     #[arg(long, conflicts_with = "launch")]
     no_router: bool,
     /// Print JSON
@@ -29,11 +29,11 @@ pub(crate) struct UpArgs {
     options: UpOptions,
 }
 
-/// What `--json` prints.
+/// The output of `weft lab --json` and `weft lab up --json`.
 #[derive(Debug, Serialize)]
-struct Findings {
+struct JsonOutput {
     hosts: Vec<Host>,
-    containers: Vec<Attached>,
+    containers: Vec<AttachedContainer>,
     round_trips: Vec<Cell>,
     full: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,7 +42,7 @@ struct Findings {
 
 #[derive(Debug, Serialize)]
 struct Host {
-    name: Place,
+    name: Node,
     address: Ipv4Addr,
 }
 
@@ -55,29 +55,31 @@ pub(crate) fn up(args: &UpArgs) -> Result<ExitCode> {
     if !args.no_router {
         tun::check()?;
     }
-    let Some(rising) = begin(&args.lab.name, layout)? else {
+    let Some(starting) = begin(&args.lab.name, layout)? else {
         return Ok(ExitCode::from(ALREADY_UP));
     };
+
     if args.no_router {
-        rising.let_go()?;
+        starting.detach()?;
         return Ok(ExitCode::SUCCESS);
     }
-    let (attached, matrix) = match rising.weave(&args.options.launch) {
-        Ok(woven) => woven,
+    let (attached, matrix) = match starting.start_network(&args.options.launch) {
+        Ok(network) => network,
         Err(error) => {
             say::progress(&format!("weft lab: {error:#}"));
-            rising.take_down()?;
+            starting.take_down()?;
             say::progress("the lab is down again");
             return Ok(ExitCode::FAILURE);
         }
     };
-    rising.let_go()?;
+
+    starting.detach()?;
     if args.json {
         show_json(layout, attached, &matrix, None)?;
     }
     if !matrix.is_full() {
-        complain(&matrix);
-        say::progress("the lab is up all the same: look around, and end it with `weft lab down`");
+        report_failures(&matrix);
+        say::progress("the lab stays up so that you can inspect it; take it down with `weft lab down`");
         return Ok(ExitCode::FAILURE);
     }
     if !args.json {
@@ -86,39 +88,39 @@ pub(crate) fn up(args: &UpArgs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs plain `weft lab`: up, show that it works, down.
+/// Runs plain `weft lab`: brings a lab up, shows that it works, and takes it down.
 pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result<ExitCode> {
     tun::check()?;
-    let Some(rising) = begin(name, options.layout)? else {
+    let Some(starting) = begin(name, options.layout)? else {
         return Ok(ExitCode::from(ALREADY_UP));
     };
-    let shown = demonstrate(&rising, options, json);
+    let shown = demonstrate(&starting, options, json);
     if let Ok(matrix) = &shown {
         if !matrix.is_full() {
-            complain(matrix);
-            say::progress(rising.lab.router_logs().trim_end());
+            report_failures(matrix);
+            say::progress(starting.lab.router_logs().trim_end());
         }
     }
-    rising.take_down()?;
+    starting.take_down()?;
     let matrix = shown?;
     say::progress("the lab is down");
     Ok(if matrix.is_full() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Starts the network, and prints its status.
-fn demonstrate(rising: &Rising, options: &UpOptions, json: bool) -> Result<Matrix> {
-    let (attached, matrix) = rising.weave(&with_password(&options.launch)?)?;
+fn demonstrate(starting: &StartingLab, options: &UpOptions, json: bool) -> Result<Matrix> {
+    let (attached, matrix) = starting.start_network(&with_password(&options.launch)?)?;
     if json {
-        let status = rising.lab.run(Place::Host(1), &["weft", "report"])?;
+        let status = starting.lab.run(Node::Host(1), &["weft", "report"])?;
         let status = serde_json::from_str(&status).context("cannot read the report of host1")?;
         show_json(options.layout, attached, &matrix, Some(status))?;
     } else {
-        show(rising, &attached, &matrix)?;
+        show(starting, &attached, &matrix)?;
     }
     Ok(matrix)
 }
 
-/// These arguments of `weft launch`, with a fresh password unless they give one.
+/// Returns the arguments of `weft launch` with a fresh password added, unless they give one.
 fn with_password(launch: &[String]) -> Result<Vec<String>> {
     let mut words = launch.to_vec();
     if !words.iter().any(|word| word.starts_with("--password")) {
@@ -136,20 +138,23 @@ pub(crate) fn down(name: &LabName) -> Result<()> {
     }
     locked.remove()?;
     let state = if running.is_some() { "down" } else { "not up" };
-    say::progress(&format!("{} is {state}", name.in_words()));
+    say::progress(&format!("{} is {state}", name.description()));
     Ok(())
 }
 
-fn begin(name: &LabName, layout: Layout) -> Result<Option<Rising>> {
-    let rising = Rising::begin(name, layout)?;
-    match &rising {
-        Some(_) => say::progress(&format!("hosts: {} on a virtual LAN", listed(layout))),
-        None => say::progress(&format!("{} is already up; you can take it down with `weft lab down`", name.in_words())),
+/// Creates the lab's nodes and reports that. Returns `None` if the lab is already up.
+fn begin(name: &LabName, layout: Layout) -> Result<Option<StartingLab>> {
+    let starting = StartingLab::begin(name, layout)?;
+    match &starting {
+        Some(_) => say::progress(&format!("hosts: {} on a virtual LAN", describe_hosts(layout))),
+        None => {
+            say::progress(&format!("{} is already up; you can take it down with `weft lab down`", name.description()))
+        }
     }
-    Ok(rising)
+    Ok(starting)
 }
 
-fn listed(layout: Layout) -> String {
+fn describe_hosts(layout: Layout) -> String {
     let hosts: Vec<_> = layout.hosts().filter_map(|host| Some(format!("{host} {}", host.address()?))).collect();
     match hosts.as_slice() {
         [first, _, _, _, .., last] => format!("{first} to {last}"),
@@ -157,30 +162,28 @@ fn listed(layout: Layout) -> String {
     }
 }
 
-fn show(rising: &Rising, attached: &[Attached], matrix: &Matrix) -> Result<()> {
-    for one in attached {
-        let (name, host, addresses) = (one.name, one.host, one.addresses.join(" "));
-        say::line(&format!("{name:<8} on {host:<8} {addresses}"))?;
+fn show(starting: &StartingLab, attached: &[AttachedContainer], matrix: &Matrix) -> Result<()> {
+    for AttachedContainer { name, host, addresses } in attached {
+        say::line(&format!("{name:<8} on {host:<8} {}", addresses.join(" ")))?;
     }
     say::line(&format!("\nround trips by name, in ms\n{matrix}"))?;
     for words in [["weft", "status"].as_slice(), &["weft", "host", "list"]] {
-        let printed = rising.lab.run(Place::Host(1), words)?;
-        say::line(&format!("\nhost1$ {}\n{}", words.join(" "), printed.trim_end()))?;
+        let stdout = starting.lab.run(Node::Host(1), words)?;
+        say::line(&format!("\nhost1$ {}\n{}", words.join(" "), stdout.trim_end()))?;
     }
     Ok(())
 }
 
-fn complain(matrix: &Matrix) {
+fn report_failures(matrix: &Matrix) {
     say::progress("not every container reaches every other:");
     for failure in matrix.failures() {
         say::progress(&format!("  {failure}"));
     }
 }
 
-fn show_json(layout: Layout, containers: Vec<Attached>, matrix: &Matrix, status: Option<Value>) -> Result<()> {
-    let host = |name: Place| name.address().map(|address| Host { name, address });
-    let findings = Findings {
-        hosts: layout.hosts().filter_map(host).collect(),
+fn show_json(layout: Layout, containers: Vec<AttachedContainer>, matrix: &Matrix, status: Option<Value>) -> Result<()> {
+    let findings = JsonOutput {
+        hosts: layout.hosts().filter_map(|name| Some(Host { name, address: name.address()? })).collect(),
         containers,
         round_trips: matrix.cells(),
         full: matrix.is_full(),

@@ -8,17 +8,17 @@ use anyhow::{Context, Result, bail};
 
 const DEVICE: &str = "/dev/net/tun";
 
-/// Opens the device and closes it again.
+/// Fails with advice if `/dev/net/tun` cannot be opened.
 pub(crate) fn check() -> Result<()> {
-    judge(File::options().read(true).write(true).open(DEVICE).map(drop))
+    explain_failure(File::options().read(true).write(true).open(DEVICE).map(drop))
 }
 
-fn judge(opened: io::Result<()>) -> Result<()> {
-    /// ENXIO and ENODEV: a node without a driver behind it.
+fn explain_failure(opened: io::Result<()>) -> Result<()> {
+    /// ENXIO and ENODEV: a device file without a driver behind it.
     const NO_DRIVER: [i32; 2] = [6, 19];
     match opened {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            bail!("{DEVICE} is closed to this user: run as root, or open it with `sudo chmod 0666 {DEVICE}`")
+            bail!("this user may not open {DEVICE}: run as root, or allow it with `sudo chmod 0666 {DEVICE}`")
         }
         Err(error)
             if error.kind() == ErrorKind::NotFound
@@ -38,11 +38,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_way_to_fail_names_its_remedy() {
-        let words = |number| judge(Err(io::Error::from_raw_os_error(number))).unwrap_err().to_string();
+    fn each_error_of_the_tun_device_names_its_remedy() {
+        let words = |number| explain_failure(Err(io::Error::from_raw_os_error(number))).unwrap_err().to_string();
         assert!(words(13).contains("chmod 0666 /dev/net/tun"));
         assert!(words(2).contains("modprobe tun") && words(19).contains("modprobe tun"));
         assert!(words(24).contains("cannot open /dev/net/tun"));
-        assert!(judge(Ok(())).is_ok());
+        assert!(explain_failure(Ok(())).is_ok());
     }
 }

@@ -16,14 +16,14 @@ use weft_api::report::{Reach, Report};
 
 use super::interrupt::Interruption;
 use super::lan::STAY;
-use super::layout::{Layout, Place};
+use super::layout::{Layout, Node};
 use super::matrix::Matrix;
 use super::running::Lab;
-use super::spawn_place::Spawned;
+use super::spawn_node::SpawnedNode;
 use super::state::{LabDir, LabName, LockedDir, Record};
 use super::{DOMAIN, say};
 
-/// What a lab is made of, and how its routers are launched.
+/// The size of a lab, and the arguments with which its routers are launched.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UpOptions {
     #[command(flatten)]
@@ -33,30 +33,30 @@ pub(crate) struct UpOptions {
     pub(crate) launch: Vec<String>,
 }
 
-/// A lab that is starting; dropping this value ends the lab unless it has been let go.
+/// A lab that is starting. Dropping this value stops the lab, unless it has been detached.
 #[derive(Debug)]
-pub(crate) struct Rising {
+pub(crate) struct StartingLab {
     locked: LockedDir,
     pub(crate) lab: Lab,
     parent_pipe: ChildStdin,
     interruption: Interruption,
 }
 
-/// A container and where it is.
+/// An attached container of a lab, with its host and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Attached {
-    pub(crate) name: Place,
-    pub(crate) host: Place,
+pub(crate) struct AttachedContainer {
+    pub(crate) name: Node,
+    pub(crate) host: Node,
     pub(crate) addresses: Vec<String>,
 }
 
-/// How long routers may take to connect, and containers to reach each other: a base time, plus some per host.
-const SETTLE_WITHIN: Duration = Duration::from_secs(30);
-const SETTLE_EACH: Duration = Duration::from_secs(1);
+/// The time that routers may take to connect, and containers to reach each other: a base time, plus some per host.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT_PER_HOST: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Rising {
-    /// Makes hosts and containers; none if a lab of this name is up already.
+impl StartingLab {
+    /// Creates the hosts and containers. Returns `None` if a lab of this name is already up.
     ///
     /// # Errors
     /// If the system does not permit it; nothing is left behind.
@@ -73,8 +73,10 @@ impl Rising {
                 Ok(Some(Self { locked, lab: Lab { name, record }, parent_pipe, interruption }))
             }
             Err(error) => {
-                interruption.yield_to();
-                record.as_ref().map_or(Ok(()), Record::end)?;
+                interruption.block_if_interrupted();
+                if let Some(record) = &record {
+                    record.end()?;
+                }
                 let log = fs::read_to_string(locked.dir.log()).unwrap_or_default();
                 locked.remove()?;
                 Err(if log.trim().is_empty() { error } else { error.context(log.trim().to_owned()) })
@@ -86,16 +88,16 @@ impl Rising {
     ///
     /// # Errors
     /// If a step fails; the routers' logs have been shown.
-    pub(crate) fn weave(&self, launch: &[String]) -> Result<(Vec<Attached>, Matrix)> {
+    pub(crate) fn start_network(&self, launch: &[String]) -> Result<(Vec<AttachedContainer>, Matrix)> {
         let result = self.steps(launch);
         if result.is_err() {
-            self.interruption.yield_to();
+            self.interruption.block_if_interrupted();
             say::progress(self.lab.router_logs().trim_end());
         }
         result
     }
 
-    fn steps(&self, launch: &[String]) -> Result<(Vec<Attached>, Matrix)> {
+    fn steps(&self, launch: &[String]) -> Result<(Vec<AttachedContainer>, Matrix)> {
         self.launch(launch)?;
         self.connect()?;
         let attached = self.attach()?;
@@ -106,9 +108,8 @@ impl Rising {
         // The lab must not touch the user's Docker.
         let mut words = vec!["weft", "launch", "--docker-socket="];
         words.extend(arguments.iter().map(String::as_str));
-        let hosts = self.lab.layout().hosts();
-        let started: Result<Vec<_>> = hosts.map(|host| self.lab.start(host, &words)).collect();
-        for launched in started? {
+        let started = self.lab.layout().hosts().map(|host| self.lab.start(host, &words)).collect::<Result<Vec<_>>>()?;
+        for launched in started {
             launched.finish()?;
         }
         Ok(())
@@ -116,12 +117,13 @@ impl Rising {
 
     fn connect(&self) -> Result<()> {
         let layout = self.lab.layout();
-        let first = Place::Host(1);
+        let first = Node::Host(1);
         for host in layout.hosts().skip(1) {
             self.lab.run(host, &["weft", "connect", &first.to_string()])?;
         }
         say::progress(&format!("routers: launched on {} hosts, connected to {first} by name", layout.hosts));
-        let deadline = Instant::now() + settle_within(layout);
+
+        let deadline = Instant::now() + settle_timeout(layout);
         for host in layout.hosts() {
             while reachable(&report(&self.lab, host)?) < usize::from(layout.hosts) {
                 if Instant::now() > deadline {
@@ -134,17 +136,17 @@ impl Rising {
         Ok(())
     }
 
-    fn attach(&self) -> Result<Vec<Attached>> {
+    fn attach(&self) -> Result<Vec<AttachedContainer>> {
         let layout = self.lab.layout();
         let mut attached = Vec::new();
         for host in 1..=layout.hosts {
             for container in layout.containers_of(host) {
                 let name = format!("{container}.{DOMAIN}");
                 let target = format!("netns:{container}");
-                let host = Place::Host(host);
-                let printed = self.lab.run(host, &["weft", "attach", "--name", &name, &target])?;
-                let addresses = printed.split_whitespace().map(str::to_owned).collect();
-                attached.push(Attached { name: container, host, addresses });
+                let host = Node::Host(host);
+                let stdout = self.lab.run(host, &["weft", "attach", "--name", &name, &target])?;
+                let addresses = stdout.split_whitespace().map(str::to_owned).collect();
+                attached.push(AttachedContainer { name: container, host, addresses });
             }
         }
         if !attached.is_empty() {
@@ -153,8 +155,9 @@ impl Rising {
         Ok(attached)
     }
 
+    /// Pings until every container reaches every other or the time is up, and returns the last result.
     fn settle(&self) -> Result<Matrix> {
-        let deadline = Instant::now() + settle_within(self.lab.layout());
+        let deadline = Instant::now() + settle_timeout(self.lab.layout());
         loop {
             let matrix = Matrix::measure(&self.lab)?;
             if matrix.is_full() || Instant::now() > deadline {
@@ -168,7 +171,7 @@ impl Rising {
     ///
     /// # Errors
     /// If it is gone.
-    pub(crate) fn let_go(mut self) -> Result<()> {
+    pub(crate) fn detach(mut self) -> Result<()> {
         writeln!(self.parent_pipe, "{STAY}").context("the lab has ended")
     }
 
@@ -177,34 +180,34 @@ impl Rising {
     /// # Errors
     /// If its processes do not end.
     pub(crate) fn take_down(self) -> Result<()> {
-        self.interruption.yield_to();
+        self.interruption.block_if_interrupted();
         self.lab.record.end()?;
         self.locked.remove()
     }
 }
 
-fn settle_within(layout: Layout) -> Duration {
-    SETTLE_WITHIN + SETTLE_EACH * layout.hosts.into()
+fn settle_timeout(layout: Layout) -> Duration {
+    SETTLE_TIMEOUT + SETTLE_TIMEOUT_PER_HOST * layout.hosts.into()
 }
 
-/// Spawns the lab; `known` records which process to kill if that fails.
+/// Spawns the LAN, and waits until all nodes are ready. After a failure, `started_record` names the process to kill.
 fn spawn(
     locked: &LockedDir,
     layout: Layout,
     interruption: &Interruption,
-    known: &mut Option<Record>,
+    started_record: &mut Option<Record>,
 ) -> Result<(Record, ChildStdin)> {
-    let mut spawned = Spawned::spawn(Place::Lan, layout, Stdio::from(locked.new_log()?))?;
-    let record = Record::of(spawned.pid, layout).context("the lab ended as soon as it began")?;
-    *known = Some(record.clone());
-    interruption.take_down(&locked.dir, &record);
+    let mut spawned = SpawnedNode::spawn(Node::Lan, layout, Stdio::from(locked.new_log()?))?;
+    let record = Record::of(spawned.pid, layout).context("the lab exited right after it started")?;
+    *started_record = Some(record.clone());
+    interruption.register_lab(&locked.dir, &record);
     locked.save(&record)?;
     spawned.go()?;
     Ok((record, spawned.ready()?))
 }
 
-/// The status report of a host's router.
-pub(crate) fn report(lab: &Lab, host: Place) -> Result<Report> {
+/// Fetches the status report of a host's router.
+pub(crate) fn report(lab: &Lab, host: Node) -> Result<Report> {
     let text = lab.run(host, &["weft", "report"])?;
     serde_json::from_str(&text).with_context(|| format!("cannot read the report of {host}"))
 }

@@ -15,10 +15,10 @@ use weft_desired::nft::{Chain, Family, Field, Hook, Rule, Set, Table, TableId, T
 use weft_linux::firewall::nftables::{self, TableWriter};
 use weft_linux::system::files::try_lock;
 
-use super::layout::Place;
+use super::layout::Node;
 use super::running::Lab;
 use super::say;
-use super::spawn_place::OURSELVES;
+use super::spawn_node::OWN_EXECUTABLE;
 
 /// Cut two hosts off from each other on the virtual LAN, or mend that
 #[derive(Debug, clap::Args)]
@@ -26,20 +26,20 @@ pub(crate) struct WireArgs {
     #[command(flatten)]
     pub(crate) lab: super::NameArgs,
     /// One host
-    one: Place,
+    one: Node,
     /// The other host
-    other: Place,
+    other: Node,
 }
 
-/// Runs on the LAN: changes its cuts, and prints them
+/// Change the cuts of the virtual LAN and print them (run on the LAN by `cut` and `mend`)
 #[derive(Debug, clap::Args)]
 pub(crate) struct RewireArgs {
     /// The hosts to cut off from each other
     #[arg(long, num_args = 2)]
-    cut: Vec<Place>,
+    cut: Vec<Node>,
     /// The hosts to connect again
     #[arg(long, num_args = 2)]
-    mend: Vec<Place>,
+    mend: Vec<Node>,
 }
 
 const TABLE: TableId = TableId::new(Family::Bridge, "lab");
@@ -54,30 +54,32 @@ pub(crate) fn cut(args: &WireArgs) -> Result<()> {
 pub(crate) fn mend(args: &WireArgs) -> Result<()> {
     let lab = Lab::find(&args.lab.name)?;
     check(&lab, args)?;
-    let (one, other) = (args.one, args.other);
-    if !cuts(&lab)?.contains(&ordered(one, other)) {
-        bail!("the wire between {one} and {other} is not cut");
+    if !cuts(&lab)?.contains(&ordered(args.one, args.other)) {
+        bail!("the wire between {} and {} is not cut", args.one, args.other);
     }
     change(&lab, "--mend", args)
 }
 
-/// The pairs of hosts whose wire is cut, in order.
-pub(crate) fn cuts(lab: &Lab) -> Result<Vec<(Place, Place)>> {
-    let printed = lab.run(Place::Lan, &[OURSELVES, "lab", "rewire"])?;
-    let pairs = printed.lines().filter_map(|line| line.split_once(' '));
-    Ok(pairs.filter_map(|(one, other)| parse(one, other)).collect())
+/// Returns the pairs of hosts whose wire is cut, in order.
+pub(crate) fn cuts(lab: &Lab) -> Result<Vec<(Node, Node)>> {
+    let stdout = lab.run(Node::Lan, &[OWN_EXECUTABLE, "lab", "rewire"])?;
+    Ok(stdout
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .filter_map(|(first, second)| parse(first, second))
+        .collect())
 }
 
 fn change(lab: &Lab, flag: &str, args: &WireArgs) -> Result<()> {
     check(lab, args)?;
-    let (one, other) = (args.one.to_string(), args.other.to_string());
-    lab.run(Place::Lan, &[OURSELVES, "lab", "rewire", flag, &one, &other]).map(drop)
+    lab.run(Node::Lan, &[OWN_EXECUTABLE, "lab", "rewire", flag, &args.one.to_string(), &args.other.to_string()])?;
+    Ok(())
 }
 
 fn check(lab: &Lab, args: &WireArgs) -> Result<()> {
-    for place in [args.one, args.other] {
-        if !matches!(place, Place::Host(_)) || !lab.layout().has(place) {
-            bail!("{place} has no wire on the virtual LAN: give two of host1 to host{}", lab.layout().hosts);
+    for node in [args.one, args.other] {
+        if !matches!(node, Node::Host(_)) || !lab.layout().has(node) {
+            bail!("{node} has no wire on the virtual LAN: give two of host1 to host{}", lab.layout().hosts);
         }
     }
     if args.one == args.other {
@@ -88,34 +90,40 @@ fn check(lab: &Lab, args: &WireArgs) -> Result<()> {
 
 /// Changes the cuts of this network namespace, and prints them.
 pub(crate) fn rewire(args: &RewireArgs) -> Result<()> {
-    // Of two commands at once, neither may undo the other's change.
+    // The lock keeps two concurrent commands from undoing each other's change.
     let namespace = File::open("/proc/self/ns/net")?;
     while !try_lock(&namespace)? {
         sleep(Duration::from_millis(10));
     }
-    let elements = nftables::elements(TABLE, CUTS)?;
-    let pairs = elements.iter().filter_map(|element| {
-        let [Value::Ifname(one), Value::Ifname(other)] = &element.key[..] else {
-            return None;
-        };
-        parse(one, other)
-    });
-    let mut cuts: BTreeSet<_> = pairs.collect();
-    let is_cut = matches!(args.cut[..], [one, other] if cuts.insert(ordered(one, other)));
-    let is_mended = matches!(args.mend[..], [one, other] if cuts.remove(&ordered(one, other)));
-    if is_cut || is_mended {
+
+    let mut cuts = BTreeSet::new();
+    for element in nftables::elements(TABLE, CUTS)? {
+        if let [Value::Ifname(first), Value::Ifname(second)] = &element.key[..] {
+            cuts.extend(parse(first, second));
+        }
+    }
+
+    let mut has_changed = false;
+    if let [first, second] = args.cut[..] {
+        has_changed |= cuts.insert(ordered(first, second));
+    }
+    if let [first, second] = args.mend[..] {
+        has_changed |= cuts.remove(&ordered(first, second));
+    }
+    if has_changed {
         TableWriter::new(TABLE).sync(Some(&Arc::new(table(&cuts))))?;
     }
-    let lines: Vec<_> = cuts.iter().map(|(one, other)| format!("{one} {other}")).collect();
+
+    let lines: Vec<_> = cuts.iter().map(|(first, second)| format!("{first} {second}")).collect();
     Ok(say::line(&lines.join("\n"))?)
 }
 
-/// Drops frames where the bridge passes them on, whatever they carry.
-fn table(cuts: &BTreeSet<(Place, Place)>) -> Table {
+/// Builds the nftables table that drops all frames that the bridge would forward between the cut pairs.
+fn table(cuts: &BTreeSet<(Node, Node)>) -> Table {
     let mut set = Set::new([Type::Ifname; 2]);
-    for (one, other) in cuts {
-        set.insert([one, other].map(|place| place.to_string().into()));
-        set.insert([other, one].map(|place| place.to_string().into()));
+    for (first, second) in cuts {
+        set.insert([first, second].map(|node| node.to_string().into()));
+        set.insert([second, first].map(|node| node.to_string().into()));
     }
     let rule = Rule::new().in_set([Field::Iifname, Field::Oifname], CUTS).drop();
     let mut table = Table::new(TABLE);
@@ -124,10 +132,10 @@ fn table(cuts: &BTreeSet<(Place, Place)>) -> Table {
     table
 }
 
-fn parse(one: &str, other: &str) -> Option<(Place, Place)> {
-    Some(ordered(one.parse().ok()?, other.parse().ok()?))
+fn parse(first: &str, second: &str) -> Option<(Node, Node)> {
+    Some(ordered(first.parse().ok()?, second.parse().ok()?))
 }
 
-fn ordered(one: Place, other: Place) -> (Place, Place) {
-    (one.min(other), one.max(other))
+fn ordered(first: Node, second: Node) -> (Node, Node) {
+    (first.min(second), first.max(second))
 }

@@ -22,11 +22,11 @@ use weft_settings::{Password, Settings};
 use crate::exit;
 use crate::service::LAST_WORDS;
 
-/// How long the router may take to answer after it was started.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(20);
+/// The time that the router may take to answer after it was started.
+const ROUTER_START_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The report of the router on this socket, if one answers.
+/// Returns the report of the router on this socket, if one answers.
 pub(super) fn running(socket: &Path) -> Option<Report> {
     block_on(Client::new(socket).status()).ok()?.ok()
 }
@@ -36,54 +36,64 @@ pub(super) fn start(socket: &Path, settings: &Settings, password: Option<&Passwo
     let (path, mut log) = log_file::open(&settings.state_dir, socket)?;
     let from = log.seek(SeekFrom::End(0))?;
     let mut command = same_again(password);
-    // A group of its own: a Ctrl-C meant for the caller does not end the router.
+    // With its own process group, the router does not receive a Ctrl-C that is meant for the caller.
     command.env(DETACHED, "true").stdin(Stdio::null()).process_group(0);
     // A service that is reloaded goes on logging to the journal.
-    let router = match is_service() {
-        true => Spawned::orphan(&command),
-        false => command.stdout(log.try_clone()?).stderr(log).spawn().map(Spawned::Child),
+    let spawned = if is_service() {
+        Spawned::orphan(&command)
+    } else {
+        command.stdout(log.try_clone()?).stderr(log).spawn().map(Spawned::Child)
     };
-    let mut router = router.context("cannot start the router process")?;
+    let mut router = spawned.context("cannot start the router process")?;
+
     let started = Instant::now();
-    while started.elapsed() < START_TIMEOUT {
+    while started.elapsed() < ROUTER_START_TIMEOUT {
         if is_router(router.id(), socket) {
             if let Some(report) = running(socket) {
                 if crash::is_wanted(settings) {
-                    let arranged = crash::arrange(router.id(), password);
-                    arranged.context("the router runs, but will not be started again after a crash")?;
+                    crash::arrange(router.id(), password)
+                        .context("the router runs, but will not be started again after a crash")?;
                 }
                 return Ok(report);
             }
         }
         if let Some(code) = router.ended()? {
-            return Err(not_up(code, &path, from));
+            return Err(startup_error(code, &path, from));
         }
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     }
+
     // Routers with sockets in the same directory share a PID file.
-    let other = (!settings.takeover).then(|| running(socket)).flatten();
-    other.map_or_else(|| give_up(&router, &path), Ok)
+    if !settings.takeover {
+        if let Some(report) = running(socket) {
+            return Ok(report);
+        }
+    }
+    give_up(&router, &path)
 }
 
-/// Whether the router at this socket is this process: another that was launched at the same time may be there first.
+/// Returns whether the router at this socket is this process. Another that was launched at the same time may have won.
 fn is_router(process: u32, socket: &Path) -> bool {
-    let noted = fs::read_to_string(socket.with_file_name("weft.pid"));
-    noted.is_ok_and(|noted| noted.trim() == process.to_string())
+    fs::read_to_string(socket.with_file_name("weft.pid")).is_ok_and(|pid| pid.trim() == process.to_string())
 }
 
 fn give_up(router: &Spawned, log: &Path) -> anyhow::Result<Report> {
     weft_linux::system::process::kill(router.id())?;
-    bail!("the router did not answer within {} s and was ended; its log is {}", START_TIMEOUT.as_secs(), log.display())
+    bail!(
+        "the router did not answer within {} s and was killed; its log is {}",
+        ROUTER_START_TIMEOUT.as_secs(),
+        log.display()
+    )
 }
 
-/// The error that the child logged before exiting.
-fn not_up(code: Option<i32>, log: &Path, from: u64) -> anyhow::Error {
-    let said = last_error(log, from)
+/// Returns the error that the router process logged, after offset `from`, before it exited.
+fn startup_error(code: Option<i32>, log: &Path, from: u64) -> anyhow::Error {
+    let message = last_error(log, from)
         .unwrap_or_else(|| format!("the router exited without a message; its log is {}", log.display()));
     if code == Some(exit::ALREADY_RUNNING.into()) {
         return AlreadyRunning("or `weft debug state edit` is open: another process holds its state".to_owned()).into();
     }
-    anyhow::anyhow!(said)
+    anyhow::anyhow!(message)
 }
 
 fn last_error(log: &Path, from: u64) -> Option<String> {
@@ -95,15 +105,15 @@ fn last_error(log: &Path, from: u64) -> Option<String> {
     Some(text.get(at + LAST_WORDS.len()..)?.trim_end().to_owned())
 }
 
-/// A process that was started.
+/// The router's process: a child of this process, or of systemd.
 enum Spawned {
     Child(Child),
     Orphan(u32),
 }
 
 impl Spawned {
-    /// Starts this program as a command says, but as systemd's child. systemd waits for no other main process to end: it
-    /// would kill the router at the next stop or restart.
+    /// Starts this program as a command says, but as systemd's child. systemd waits for no other main process to end:
+    /// it would kill the router at the next stop or restart.
     fn orphan(command: &Command) -> io::Result<Self> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", r#""$0" "$@" >&2 & echo $!"#]).arg(env::current_exe()?).args(command.get_args());
@@ -113,8 +123,8 @@ impl Spawned {
                 None => shell.env_remove(name),
             };
         }
-        let said = shell.stderr(Stdio::inherit()).output()?.stdout;
-        String::from_utf8_lossy(&said).trim().parse().map(Self::Orphan).map_err(io::Error::other)
+        let stdout = shell.stderr(Stdio::inherit()).output()?.stdout;
+        String::from_utf8_lossy(&stdout).trim().parse().map(Self::Orphan).map_err(io::Error::other)
     }
 
     fn id(&self) -> u32 {
@@ -124,11 +134,12 @@ impl Spawned {
         }
     }
 
-    /// Whether it has ended, with its exit code if that is known.
+    /// Returns `Some` once the process has exited, with its exit code if that is known.
     fn ended(&mut self) -> io::Result<Option<Option<i32>>> {
         Ok(match self {
             Self::Child(child) => child.try_wait()?.map(|status| status.code()),
-            Self::Orphan(pid) => (!Path::new(&format!("/proc/{pid}")).exists()).then_some(None),
+            Self::Orphan(pid) if Path::new(&format!("/proc/{pid}")).exists() => None,
+            Self::Orphan(_) => Some(None),
         })
     }
 }
@@ -138,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_router_that_another_launched_is_told_from_ours() {
+    fn the_pid_file_distinguishes_our_router_from_another() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("weft.sock");
         assert!(!is_router(12, &socket));
@@ -147,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_childs_last_words_are_found() {
+    fn the_last_error_of_this_run_is_found_in_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("weft.log");
         fs::write(&path, "old\nweft: error: old\n").unwrap();
@@ -156,7 +167,7 @@ mod tests {
         let mut text = fs::read_to_string(&path).unwrap();
         text.push_str("INFO starting\nweft: error: cannot listen on TCP port 6783\n  because of this\n");
         fs::write(&path, text).unwrap();
-        let said = last_error(&path, from).unwrap();
-        assert_eq!(said, "cannot listen on TCP port 6783\n  because of this");
+        let message = last_error(&path, from).unwrap();
+        assert_eq!(message, "cannot listen on TCP port 6783\n  because of this");
     }
 }

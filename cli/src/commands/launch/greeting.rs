@@ -1,9 +1,9 @@
-//! What `launch` and `connect` print before they exit: which peers were reached, and what to do next.
+//! The closing messages of `launch` and `connect`: which peers were reached, and what to do next.
 
 use std::time::{Duration, Instant};
 
 use weft_api::codes::{Code, WithCodes};
-use weft_api::report::{Encryption, Peer, Reach, Router, TargetStatus};
+use weft_api::report::{Encryption, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
 use weft_linux::system::executor::block_on;
 
@@ -13,7 +13,7 @@ use crate::{GlobalArgs, Output};
 pub fn greet(global: &GlobalArgs) {
     let client = Client::new(&global.socket);
     // If the router exits meanwhile, the reason is in its log.
-    if let Ok(Ok(report)) = block_on(until(&client, ANSWER_TIMEOUT, is_answered)) {
+    if let Ok(Ok(report)) = block_on(wait_for_report(&client, FIRST_CONNECTION_TIMEOUT, is_answered)) {
         let mut output = Output::new(global.json);
         for warning in warnings(&report) {
             output.note(warning);
@@ -26,22 +26,21 @@ pub fn greet(global: &GlobalArgs) {
 
 /// Waits briefly for the named peers, and returns the outcome for each.
 pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<String>> {
-    let report = until(client, ANSWER_TIMEOUT, |router| {
-        router.target_status.iter().filter(|t| is_named(t, named)).all(is_settled)
-    });
-    let report = report.await?;
-    let asked = report.router.target_status.iter().filter(|target| is_named(target, named));
-    Ok(asked.map(outcome).collect())
+    let report = wait_for_report(client, FIRST_CONNECTION_TIMEOUT, |router| {
+        router.target_status.iter().filter(|target| is_named(target, named)).all(is_settled)
+    })
+    .await?;
+    Ok(report.router.target_status.iter().filter(|target| is_named(target, named)).map(outcome).collect())
 }
 
-/// Whether a target is one of those typed; case, brackets and a last dot make no difference.
+/// Returns whether a target is among `named`, ignoring case, brackets and a trailing dot.
 pub(crate) fn is_named(target: &TargetStatus, named: &[String]) -> bool {
-    let plain = |text: &str| {
-        let text = text.trim_matches(['[', ']']).replace(".:", ":");
-        text.trim_end_matches('.').to_lowercase()
-    };
-    let target = plain(&target.target);
-    named.iter().any(|named| plain(named) == target)
+    let target = normalized(&target.target);
+    named.iter().any(|named| normalized(named) == target)
+}
+
+fn normalized(target: &str) -> String {
+    target.trim_matches(['[', ']']).replace(".:", ":").trim_end_matches('.').to_lowercase()
 }
 
 fn outcome(target: &TargetStatus) -> String {
@@ -54,14 +53,16 @@ fn outcome(target: &TargetStatus) -> String {
     }
 }
 
-/// The warnings, except those that `launch` has put in its own words.
+/// Returns the router's warnings, except those that `launch` has already printed in its own words.
 fn warnings(report: &WithCodes<Report>) -> Vec<&str> {
-    let all = report.diagnosed_warnings();
-    let untold = all.filter(|(_, diagnosis)| !matches!(diagnosis.code, Code::NoPassword | Code::StateCopied));
-    untold.map(|(text, _)| text).collect()
+    report
+        .diagnosed_warnings()
+        .filter(|(_, diagnosis)| !matches!(diagnosis.code, Code::NoPassword | Code::StateCopied))
+        .map(|(text, _)| text)
+        .collect()
 }
 
-/// The line that says that weft is up, unless it has targets and reaches none.
+/// Returns the line that says that weft is up, or `None` if the router has targets and reaches none.
 fn announcement(report: &Report) -> Option<String> {
     let router = &report.router;
     let connected: Vec<&str> = router
@@ -70,22 +71,22 @@ fn announcement(report: &Report) -> Option<String> {
         .filter(|target| is_reached(router, target))
         .map(|target| target.target.as_str())
         .collect();
-    let us = &router.nickname;
+    let nickname = &router.nickname;
     if !connected.is_empty() {
-        Some(format!("weft is up on {us}, connected to {}", connected.join(", ")))
+        Some(format!("weft is up on {nickname}, connected to {}", connected.join(", ")))
     } else if router.target_status.iter().all(|target| target.ourselves) {
         // Nodes of a cluster find each other.
         let next = match report.kubernetes {
             Some(_) => "it connects to the other nodes of the cluster".to_owned(),
             None => invitation(router),
         };
-        Some(format!("weft is up on {us}; {next}"))
+        Some(format!("weft is up on {nickname}; {next}"))
     } else {
         None
     }
 }
 
-/// The command with which another host joins.
+/// Returns advice on the command with which another host joins.
 fn invitation(router: &Router) -> String {
     if router.certificates || router.encryption == Encryption::Open {
         return "`weft invite` prints the line that adds a host".to_owned();
@@ -99,17 +100,17 @@ fn invitation(router: &Router) -> String {
     format!("on other hosts, with the same password: weft launch {host}{port}")
 }
 
-/// Returns the report once a condition holds, or on timeout.
-pub(crate) async fn until(
+/// Polls the router, and returns its report once the condition holds or the timeout has passed.
+pub(crate) async fn wait_for_report(
     client: &Client,
     timeout: Duration,
-    holds: impl Fn(&Router) -> bool,
+    condition: impl Fn(&Router) -> bool,
 ) -> Called<WithCodes<Report>> {
-    let begin = Instant::now();
+    let started = Instant::now();
     loop {
         match client.status_with_codes().await {
-            Ok(report) if holds(&report.router) => return Ok(report),
-            last if begin.elapsed() >= timeout => return last,
+            Ok(report) if condition(&report.router) => return Ok(report),
+            last if started.elapsed() >= timeout => return last,
             // A router that has adopted its network's settings starts again.
             Ok(_) | Err(_) => {}
         }
@@ -117,7 +118,7 @@ pub(crate) async fn until(
     }
 }
 
-/// Whether some peer is connected and has announced itself, or no connection is expected for now.
+/// Returns whether some peer is connected and has announced itself, or no connection is expected for now.
 fn is_answered(router: &Router) -> bool {
     let targets = &router.target_status;
     if !targets.iter().any(|target| target.connected) {
@@ -126,21 +127,22 @@ fn is_answered(router: &Router) -> bool {
     if targets.iter().any(|target| target.connected && !is_reached(router, target)) {
         return false;
     }
-    // Its version comes by gossip, together with the settings that there may be warnings about.
+    // A peer's version comes by gossip, together with the settings that there may be warnings about.
     router.peers.iter().filter(|peer| peer.name != router.name).any(|peer| peer.version.is_some())
 }
 
-/// Whether frames flow to a target. Its connection comes first.
+/// Returns whether frames flow to a target, which is a little later than its connection is made.
 fn is_reached(router: &Router, target: &TargetStatus) -> bool {
-    let is_it = |peer: &&Peer| Some(peer.name) == target.peer;
-    target.connected && router.peers.iter().find(is_it).is_some_and(|peer| peer.reachable != Reach::Unreachable)
+    let peer = router.peers.iter().find(|peer| Some(peer.name) == target.peer);
+    target.connected && peer.is_some_and(|peer| peer.reachable != Reach::Unreachable)
 }
 
 fn is_settled(target: &TargetStatus) -> bool {
     target.connected || (!target.dialling && !target.info.is_empty())
 }
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that `launch` and `connect` wait for peers to answer, before they report the outcome so far.
+const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
@@ -159,7 +161,7 @@ mod tests {
         }
     }
 
-    /// A router whose one target, h2, is connected and reached.
+    /// Returns a router whose one target, h2, is connected and reachable.
     fn joined() -> Router {
         let mut router = crate::testing::busy().router;
         let other = router.peers.iter().find(|peer| peer.reachable == Reach::Direct);
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn each_peer_is_told_of_in_words() {
+    fn the_outcome_of_each_target_is_described() {
         let h1 = target("h1");
         let gone = "cannot resolve h1".to_owned();
         for (target, message) in [

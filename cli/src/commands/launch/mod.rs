@@ -1,6 +1,7 @@
 //! `weft launch`: runs the router in this process or in the background, after the checks that its caller should see.
 //!
-//! A password given as an argument is first moved to the environment by re-executing, to keep it out of the process list.
+//! A password given as an argument is first moved to the environment by re-executing, to keep it out of the process
+//! list.
 
 mod background;
 mod frontend;
@@ -45,7 +46,7 @@ Examples:
 #[command(args = flags::of_launch())]
 pub struct LaunchArgs;
 
-/// The settings on the whole command line of a `weft launch`.
+/// Parses the settings from the whole command line of a `weft launch`.
 pub(crate) fn flags_of_command_line(words: &[OsString]) -> anyhow::Result<Flags> {
     let launch = LaunchArgs::augment_args(Command::new(LAUNCH)).alias("up");
     let definition = lenient(GlobalArgs::augment_args(Command::new("weft")).subcommand(launch));
@@ -53,25 +54,26 @@ pub(crate) fn flags_of_command_line(words: &[OsString]) -> anyhow::Result<Flags>
     Ok(matches.subcommand_matches(LAUNCH).map(flags::typed).unwrap_or_default())
 }
 
-/// The settings among the arguments that another command has for `weft launch`.
+/// Parses the settings from the arguments that another command passes on to `weft launch`.
 pub(crate) fn flags_of_arguments(arguments: &[OsString]) -> anyhow::Result<Flags> {
     flags_of_command_line(&[&["weft".into(), LAUNCH.into()], arguments].concat())
 }
 
-/// Runs `weft launch`. `definition` is that of the whole command line.
+/// Runs `weft launch`. `definition` is clap's definition of the whole command line.
 ///
 /// # Errors
 /// The settings conflict, a router is [`AlreadyRunning`], or the router did not come up.
 pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Command) -> anyhow::Result<()> {
     if settings.peers.iter().any(|peer| Token::is_begun_by(peer)) {
-        bail!("this is the token of an invitation, and no host: give it to `weft join`");
+        bail!("this is the token of an invitation, not a host: give it to `weft join`");
     }
     for note in warnings::about_unused(&settings, &definition) {
-        tell(&note);
+        print_note(&note);
     }
-    // It is large, and the router may run in this process for months.
+    // The definition is large, and the router may run in this process for months.
     drop(definition);
-    kubernetes::range::adopt(&settings, tell)?;
+
+    kubernetes::range::adopt(&settings, print_note)?;
     hide_password(&settings)?;
     let password = settings.read_password()?;
     let password = password.as_ref();
@@ -84,15 +86,17 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
             "{PASSWORD} is empty, so anybody could join the pods' network: put a password into the Secret `weft` (`weft password` makes one), or leave the variable out for an open network"
         );
     }
+
     let is_certified = adoption::inherit(&mut settings);
     let settings = &settings;
     config::check(settings)?;
     if settings.standing_by {
-        tell("another router has taken over; this one stands by until it is stopped, or that one ends");
+        print_note("another router has taken over; this one stands by until it is stopped, or that one ends");
         let is_needed = block_on(standby::until_needed(&settings.state_dir))??;
         return if is_needed { Err(start_over(password)) } else { Ok(()) };
     }
-    check_vacancy(global, settings)?;
+
+    check_not_running(global, settings)?;
     let last = Launched::last(&settings.state_dir);
     let sources = Sources::inherited();
     check_password(settings, password, is_certified, last.as_ref(), &sources)?;
@@ -108,8 +112,9 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
             frontend: &Commands,
         });
     }
+
     for warning in &warnings {
-        tell(warning);
+        print_note(warning);
     }
     let report = background::start(&global.socket, settings, password)?;
     let _ = block_on(DockerSockets::expected(settings, &global.socket).network());
@@ -119,7 +124,7 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
 }
 
 /// Fails if a router runs that is not to be replaced, or if the proxy could not listen.
-fn check_vacancy(global: &GlobalArgs, settings: &Settings) -> anyhow::Result<()> {
+fn check_not_running(global: &GlobalArgs, settings: &Settings) -> anyhow::Result<()> {
     if settings.takeover {
         return Ok(());
     }
@@ -150,7 +155,7 @@ fn check_password(
     })?;
     if is_open && !settings.no_resume && last.is_some_and(|last| last.password) {
         bail!(
-            "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file), or if it had a certificate, join again by a new invitation; or begin a network without one by `weft launch --no-resume`"
+            "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file). If the host had a certificate, join again with a new invitation. To start a network without a password, run `weft launch --no-resume`"
         );
     }
     Ok(())
@@ -159,14 +164,14 @@ fn check_password(
 /// Prints the id of a router that has started in the background, and what it took from the last run.
 fn print_started(global: &GlobalArgs, settings: &Settings, is_certified: bool, report: Report) -> anyhow::Result<()> {
     if let Some(kept) = &report.copied_state {
-        tell(&format!(
+        print_note(&format!(
             "the state found here is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {kept}."
         ));
     }
     let resumed = resumed(&settings.peers, report.router.targets);
-    // Nodes of a cluster are those that there are now, and an invited host is never given its peers.
+    // Kubernetes supplies the current nodes as peers, and an invited host is never given its peers.
     if !resumed.is_empty() && !is_certified && !settings.kubernetes && !settings.takeover {
-        tell(&format!(
+        print_note(&format!(
             "connecting again to the peers of the last run: {}. `weft host forget` drops them, and so does `weft launch --no-resume`.",
             resumed.join(", ")
         ));
@@ -176,16 +181,16 @@ fn print_started(global: &GlobalArgs, settings: &Settings, is_certified: bool, r
     Ok(Output::new(global.json).text(&format!("{line}\n"))?)
 }
 
-/// The targets that were not given but are those of the last run.
+/// Returns the targets that were not given this time, but were resumed from the last run.
 fn resumed(given: &[String], mut targets: Vec<String>) -> Vec<String> {
-    let given = given.iter().filter_map(|text| text.parse::<Target>().ok());
-    let given: Vec<_> = given.map(|target| target.to_string()).collect();
+    let given: Vec<_> =
+        given.iter().filter_map(|text| text.parse::<Target>().ok()).map(|target| target.to_string()).collect();
     targets.retain(|target| !given.contains(target));
     targets
 }
 
-fn tell(what: &str) {
-    Output::new(false).note(what);
+fn print_note(text: &str) {
+    Output::new(false).note(text);
 }
 
 #[cfg(test)]

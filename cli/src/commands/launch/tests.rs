@@ -1,4 +1,4 @@
-//! How the arguments of `weft launch` may be spelled, and what is said about mistakes.
+//! Tests of the accepted spellings of `weft launch` arguments, and of the errors for invalid ones.
 
 use std::fs;
 use std::time::Duration;
@@ -10,19 +10,19 @@ use weft_settings::{Layers, Syntax, table};
 
 use super::*;
 
-/// The settings of these arguments, without variables and a file.
+/// Parses these arguments into settings, without variables or a configuration file.
 fn settings(arguments: &[&str]) -> anyhow::Result<Settings> {
     let flags = flags_of_arguments(&Vec::from_iter(arguments.iter().map(OsString::from)))?;
     Ok(Settings::merge(Layers { flags, ..Layers::default() })?)
 }
 
-/// The typed values of these arguments, for comparison.
+/// Returns the settings of these arguments as text, for comparison.
 fn launch(arguments: &[&str]) -> String {
     format!("{:?}", settings(arguments).unwrap())
 }
 
 #[test]
-fn nothing_need_be_given() {
+fn launch_without_arguments_uses_the_defaults() {
     let args = settings(&[]).unwrap();
     assert_eq!(args.port, 6783);
     assert_eq!(args.ipalloc_range, ["10.32.0.0/12".parse::<Cidr>().unwrap()]);
@@ -33,7 +33,7 @@ fn nothing_need_be_given() {
 }
 
 #[test]
-fn what_is_typed_arrives() {
+fn launch_flags_are_parsed_into_settings() {
     let args = settings(&[
         "host1",
         "host2:6800",
@@ -52,8 +52,8 @@ fn what_is_typed_arrives() {
         "--dns-ttl=30",
         "--dns-fallback-timeout",
         "2s",
-    ]);
-    let args = args.unwrap();
+    ])
+    .unwrap();
     assert_eq!(args.peers, ["host1", "host2:6800"]);
     assert_eq!(args.name, Some("::1".parse().unwrap()));
     assert_eq!((args.ipalloc_range, args.status_addr), (Vec::new(), None));
@@ -80,7 +80,7 @@ fn ranges_are_given_one_by_one_or_in_one_word() {
 }
 
 #[test]
-fn mistakes_name_their_flag() {
+fn an_invalid_value_is_reported_with_its_flag() {
     for (args, flag) in [
         (&["--port", "0"][..], "--port"),
         (&["--mtu", "100"], "--mtu"),
@@ -117,7 +117,7 @@ fn a_password_does_not_show_and_can_come_from_a_file() {
 }
 
 #[test]
-fn names_and_paths_may_have_anything_in_them() {
+fn a_hash_sign_in_a_nickname_or_path_is_not_a_comment() {
     let given = launch(&["--nickname=web #prod", "--state-dir=/srv/weft #a"]);
     assert!(given.contains("web #prod") && given.contains("/srv/weft #a"));
 }
@@ -137,7 +137,7 @@ fn an_empty_value_of_any_flag_means_the_default() {
 }
 
 #[test]
-fn what_surrounds_a_value_of_any_flag_makes_no_difference() {
+fn whitespace_quotes_and_a_byte_order_mark_around_a_value_are_ignored() {
     for definition in table::definitions() {
         let (Some(flag), Some(value)) = (definition.flag(), definition.default) else { continue };
         for written in [format!(" {value}\r\n"), format!("\u{feff}{value}"), format!("\"{value}\"")] {
@@ -147,7 +147,7 @@ fn what_surrounds_a_value_of_any_flag_makes_no_difference() {
 }
 
 #[test]
-fn lists_keywords_and_units_are_written_in_many_ways() {
+fn lists_keywords_and_units_accept_alternative_spellings() {
     for (clean, others) in [
         (
             &["--trusted-subnets=10.0.0.0/8,fd00::/8"][..],
@@ -184,7 +184,7 @@ fn lists_keywords_and_units_are_written_in_many_ways() {
 }
 
 #[test]
-fn a_mistake_is_told_in_words() {
+fn an_invalid_value_is_explained() {
     for (word, message) in [
         ("--mtu=abc", "abc is not a number of bytes"),
         ("--mtu=70000", "from 576 to 65000"),
@@ -210,7 +210,7 @@ fn global_flags_may_stand_anywhere_on_the_command_line_of_a_router() {
 }
 
 #[test]
-fn what_was_not_given_is_of_the_last_run() {
+fn targets_that_were_not_given_are_reported_as_resumed() {
     let text = |list: &[&str]| list.iter().map(ToString::to_string).collect::<Vec<_>>();
     let targets = text(&["host1", "host2:6783"]);
     assert_eq!(resumed(&text(&["host1"]), targets.clone()), ["host2:6783"]);

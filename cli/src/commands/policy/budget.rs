@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use saphyr_parser::{Event, Parser};
 use thiserror::Error;
 
-/// The values that a file has had so far.
+/// The number of values that have been counted in a file so far.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     values: usize,
 }
 
-/// What a file has too much of.
+/// The limit that a file exceeds.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(super) enum Excess {
-    #[error("this is nested more than {MAX_DEPTH} levels deep, which no policy is")]
+    #[error("this is nested more than {MAX_DEPTH} levels deep, which is too deep for a policy")]
     Depth,
     #[error("there are too many values, counting each alias as its contents: split the file")]
     Values,
@@ -31,8 +31,8 @@ struct Size {
 }
 
 impl Budget {
-    /// The budget of a file. The parser keeps all tokens of a JSON document before it has the first event, so the
-    /// punctuation between them is counted first.
+    /// Creates the budget of a file. The parser keeps all tokens of a JSON document before it yields the first event,
+    /// so the punctuation between them is counted first.
     pub(super) fn of(text: &str) -> Result<Self, Excess> {
         let marks = text.bytes().filter(|byte| b",[]{}:?&*!#-\"'".contains(byte));
         if marks.count() > MAX_PUNCTUATION {
@@ -94,14 +94,15 @@ impl Budget {
     }
 }
 
-/// A list of policies with the fields that Kubernetes adds is less than 20 levels deep.
+/// The deepest nesting in a policy file. A list of policies with the fields that Kubernetes adds has fewer than 20
+/// levels.
 const MAX_DEPTH: usize = 64;
-/// Keys count too. A usual policy has 60 values, and a network at most 4,096 policies.
+/// The most keys and values in a policy file. A usual policy has 60, and a network has at most 4,096 policies.
 pub(super) const MAX_VALUES: usize = 500_000;
 const MAX_PUNCTUATION: usize = 1_000_000;
-/// A long text counts as several values.
+/// The number of bytes of a long string that count as one more value.
 const BYTES_PER_VALUE: usize = 64;
-/// The parser numbers anchors from 1.
+/// The anchor id of a value without an anchor; the parser numbers anchors from 1.
 const NO_ANCHOR: usize = 0;
 
 #[cfg(test)]
@@ -115,7 +116,7 @@ mod tests {
         }
     }
 
-    /// Anchors of which each has the one before it this many times.
+    /// Builds YAML with a chain of anchors, each of which refers `times` times to the previous one.
     fn aliases(anchors: usize, times: usize) -> String {
         let mut text = "a0: &a0 x\n".to_owned();
         for n in 1..anchors {

@@ -28,8 +28,8 @@ struct Lines {
 }
 
 impl Document {
-    /// `FILE:LINE` of a field, or of what surrounds it if it is not written there.
-    pub(super) fn place(&self, path: &[Step]) -> String {
+    /// Returns `FILE:LINE` of a field, or of the nearest enclosing value if the field is missing.
+    pub(super) fn location(&self, path: &[Step]) -> String {
         let mut lines = &self.lines;
         for step in path {
             match lines.parts.iter().find(|(part, _)| part == step) {
@@ -40,19 +40,22 @@ impl Document {
         format!("{}:{}", self.file, lines.first)
     }
 
-    /// Adds it to `all`, or its items if it is a list, such as `kubectl get -o yaml` prints.
+    /// Adds the document to `all`, or its items if it is a list such as `kubectl get -o yaml` prints.
     fn unpack(mut self, all: &mut Vec<Self>) -> anyhow::Result<()> {
         let kind = self.value.get("kind").and_then(Value::as_str);
         let has_items = self.value.get("items").is_some_and(Value::is_array);
         if !has_items || kind.is_some_and(|kind| !kind.ends_with("List")) {
-            all.extend(Some(self).filter(|document| !document.value.is_null()));
+            if !self.value.is_null() {
+                all.push(self);
+            }
             return Ok(());
         }
         let mut keys = self.value.as_object().into_iter().flat_map(Map::keys);
         if let Some(key) = keys.find(|key| !LIST_FIELDS.contains(&key.as_str())) {
-            let place = self.place(&[Step::Key(key.clone())]);
-            bail!("{place}: a list has no field `{key}`: check its indentation");
+            let location = self.location(&[Step::Key(key.clone())]);
+            bail!("{location}: a list has no field `{key}`: check its indentation");
         }
+
         let step = Step::Key("items".to_owned());
         let mut lines =
             self.lines.parts.into_iter().find(|(part, _)| *part == step).into_iter().flat_map(|(_, items)| items.parts);
@@ -68,27 +71,31 @@ impl Document {
 
 impl Lines {
     const fn at(first: usize) -> Self {
-        let parts = Vec::new();
-        Self { first, parts }
+        Self { first, parts: Vec::new() }
     }
 }
 
-/// The documents in a file; `-` is standard input.
+/// Reads the documents in a file; `-` is standard input.
 pub(super) fn read(file: &Path) -> anyhow::Result<Vec<Document>> {
     let (name, input): (_, io::Result<Box<dyn Read>>) = match file.to_str() {
         Some("-") => ("<stdin>".to_owned(), Ok(Box::new(io::stdin()))),
         _ => (file.display().to_string(), std::fs::File::open(file).map(|file| Box::new(file) as Box<dyn Read>)),
     };
     let mut bytes = Vec::new();
-    let read = input.and_then(|input| input.take(MAX_FILE + 1).read_to_end(&mut bytes));
-    let length = read.with_context(|| format!("cannot read {name}"))?;
-    ensure!(length as u64 <= MAX_FILE, "{name} is longer than {} MiB: split it into several files", MAX_FILE >> 20);
+    let length = input
+        .and_then(|input| input.take(MAX_POLICY_FILE_SIZE + 1).read_to_end(&mut bytes))
+        .with_context(|| format!("cannot read {name}"))?;
+    ensure!(
+        length as u64 <= MAX_POLICY_FILE_SIZE,
+        "{name} is longer than {} MiB: split it into several files",
+        MAX_POLICY_FILE_SIZE >> 20
+    );
     parse(&name, &decoded(&bytes))
 }
 
 /// Parses the documents in `text`, which was read from `file`.
 pub(crate) fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Document>> {
-    // The parser would take it for the end of the file.
+    // The parser would take a zero byte for the end of the file.
     if let Some(index) = text.lines().position(|line| line.contains('\0')) {
         bail!("{file}:{}: there is a zero byte: remove it", index + 1);
     }
@@ -112,17 +119,18 @@ pub(crate) fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Document>> {
     Ok(all)
 }
 
-/// JSON documents may follow each other directly, whereas YAML needs a separator line.
+/// Splits concatenated JSON documents, which the YAML parser does not accept. Any other text is returned whole.
 fn pieces(text: &str) -> Vec<&str> {
     let mut documents = Deserializer::from_str(text).into_iter::<IgnoredAny>();
-    let (mut pieces, mut begin) = (Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut start = 0;
     while let Some(document) = documents.next() {
         let end = documents.byte_offset();
-        match text.get(begin..end) {
+        match text.get(start..end) {
             Some(piece) if document.is_ok() && pieces.len() < MAX_VALUES => pieces.push(piece),
             Some(_) | None => return vec![text],
         }
-        begin = end;
+        start = end;
     }
     pieces
 }
@@ -130,11 +138,12 @@ fn pieces(text: &str) -> Vec<&str> {
 /// A piece of a file.
 struct Source<'a> {
     file: &'a str,
-    /// How many lines come before it.
+    /// The number of lines in the file before this piece.
     offset: usize,
 }
 
 impl Source<'_> {
+    /// Converts a YAML value to JSON, and records the lines of its parts.
     fn convert(&self, yaml: MarkedYaml<'_>) -> anyhow::Result<(Value, Lines)> {
         let mut lines = Lines::at(self.offset + yaml.span.start.line());
         let refusal = |line: usize, cause: &str| anyhow!("{}:{line}: {cause}", self.file);
@@ -173,7 +182,7 @@ impl Source<'_> {
 fn scalar(scalar: Scalar<'_>) -> Value {
     match scalar {
         Scalar::Null => Value::Null,
-        Scalar::Boolean(is) => is.into(),
+        Scalar::Boolean(flag) => flag.into(),
         Scalar::Integer(number) => number.into(),
         // JSON has null for infinity, which as a port would allow all ports.
         Scalar::FloatingPoint(number) => {
@@ -202,7 +211,7 @@ fn merge(mut pairs: Map<String, Value>) -> Result<Map<String, Value>, &'static s
 }
 
 /// The file size limit in bytes; larger than any real policy file.
-const MAX_FILE: u64 = 16 << 20;
+const MAX_POLICY_FILE_SIZE: u64 = 16 << 20;
 /// The fields of a Kubernetes list.
 const LIST_FIELDS: [&str; 4] = ["apiVersion", "kind", "metadata", "items"];
 
@@ -238,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_merge_key_brings_yields_to_what_is_there() {
+    fn explicit_keys_override_those_of_a_merge_key() {
         let text = "all: &all {a: 1, b: 2}\none:\n  b: 3\n  <<: *all\nmore:\n  <<: [{c: 4}, *all]\n";
         let expected =
             json!({ "all": { "a": 1, "b": 2 }, "one": { "a": 1, "b": 3 }, "more": { "a": 1, "b": 2, "c": 4 } });
@@ -247,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_manifest_is_said_with_its_file() {
+    fn a_malformed_file_is_reported_with_its_name_and_line() {
         for (text, message) in [
             ("", "there is no policy in p.yaml"),
             ("a: 1\nb: ]", "p.yaml:2: not valid YAML"),

@@ -6,35 +6,37 @@ use weft_desired::policy::{KIND, Policy, Rejected, Step, admit};
 
 use super::documents::Document;
 
-/// The policies in these documents, and notes on the parts that have no effect.
+/// Returns the policies in these documents, and notes on the parts that have no effect.
 pub(super) fn policies(documents: &[Document]) -> anyhow::Result<(Vec<Policy>, Vec<String>)> {
     // One file may describe a whole application.
     let (mut skipped, mut manifests): (Vec<&Document>, Vec<&Document>) =
-        documents.iter().partition(|one| is_unrelated(&one.value));
+        documents.iter().partition(|document| is_unrelated(&document.value));
     if manifests.is_empty() {
-        // They are rejected for their kind.
+        // Let `admit` reject the unrelated documents for their kind.
         manifests.append(&mut skipped);
     }
     let policies =
         admit(manifests.iter().map(|manifest| &manifest.value)).map_err(|rejected| refusal(&manifests, &rejected))?;
-    let has_kind = |document: &Document| kind(&document.value).is_some();
-    if let Some(odd) = manifests.iter().find(|manifest| !has_kind(manifest)) {
-        if documents.iter().any(has_kind) {
-            let place = odd.place(&[]);
-            bail!("{place}: this document has no kind, unlike the others: add `kind: {KIND}`");
+    if let Some(kindless) = manifests.iter().find(|manifest| kind(&manifest.value).is_none()) {
+        if documents.iter().any(|document| kind(&document.value).is_some()) {
+            let location = kindless.location(&[]);
+            bail!("{location}: this document has no kind, unlike the others: add `kind: {KIND}`");
         }
     }
+
     let mut notes = Vec::new();
     for document in skipped {
-        let (place, kind) = (document.place(&[]), kind(&document.value).unwrap_or_default());
-        notes.push(format!("{place}: an object of kind {kind} was skipped: weft applies {KIND} only"));
+        let location = document.location(&[]);
+        let kind = kind(&document.value).unwrap_or_default();
+        notes.push(format!("{location}: an object of kind {kind} was skipped: weft applies {KIND} only"));
     }
     for (policy, manifest) in policies.iter().zip(manifests) {
         for direction in policy.ignored_rules() {
-            let (id, field) = (&policy.id, direction.label());
-            let place = manifest.place(&["spec", field].map(|key| Step::Key(key.to_owned())));
+            let id = &policy.id;
+            let field = direction.label();
+            let location = manifest.location(&["spec", field].map(|key| Step::Key(key.to_owned())));
             notes.push(format!(
-                "{place}: `{field}` has no effect, so {id} does not restrict {field}: add {direction:?} to policyTypes"
+                "{location}: `{field}` has no effect, so {id} does not restrict {field}: add {direction:?} to policyTypes"
             ));
         }
     }
@@ -45,19 +47,19 @@ fn kind(object: &Value) -> Option<&str> {
     object.get("kind")?.as_str()
 }
 
-/// Whether an object is of another kind, and not meant to restrict traffic as a misspelt or foreign policy is.
+/// Returns whether an object is of another kind, and is not a misspelt or foreign policy that should be rejected.
 fn is_unrelated(object: &Value) -> bool {
-    let has = |field| object.pointer(field).is_some();
-    let is_like_policy = has("/spec/podSelector") || has("/spec/policyTypes");
-    let is_other = |kind: &str| !kind.is_empty() && kind != "List" && !kind.to_lowercase().contains("networkpolic");
-    kind(object).is_some_and(is_other) && !is_like_policy
+    let is_like_policy = object.pointer("/spec/podSelector").is_some() || object.pointer("/spec/policyTypes").is_some();
+    let is_other_kind = kind(object)
+        .is_some_and(|kind| !kind.is_empty() && kind != "List" && !kind.to_lowercase().contains("networkpolic"));
+    is_other_kind && !is_like_policy
 }
 
 fn refusal(manifests: &[&Document], rejected: &Rejected) -> anyhow::Error {
     let error = &rejected.error;
-    let place = |index: usize| manifests.get(index).map(|one| one.place(&error.path));
-    let here = place(rejected.index).unwrap_or_default();
-    match rejected.namesake.and_then(place) {
+    let location = |index: usize| manifests.get(index).map(|manifest| manifest.location(&error.path));
+    let here = location(rejected.index).unwrap_or_default();
+    match rejected.namesake.and_then(location) {
         Some(other) => anyhow!("{here}: {error}; the other one is at {other}"),
         None => anyhow!("{here}: {error}"),
     }
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
     use crate::commands::policy::documents::parse;
 
-    /// Three lines.
+    /// The first three lines of a valid manifest.
     const HEAD: &str = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: a}\n";
 
     fn read(text: &str) -> anyhow::Result<(Vec<Policy>, Vec<String>)> {
@@ -76,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_is_refused_with_its_line_and_cause() {
+    fn a_mistake_in_a_manifest_is_refused_with_its_line_and_cause() {
         let port = |port| format!("spec:\n  ingress:\n  - ports:\n    - port: {port}");
         let second = |text| format!("spec: {{}}\n---\n{text}");
         for (rest, expected) in [
@@ -128,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubectl_prints_is_taken() {
+    fn the_output_of_kubectl_get_is_accepted() {
         let text = r#"apiVersion: v1
 items:
 - apiVersion: networking.k8s.io/v1

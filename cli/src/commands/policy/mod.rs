@@ -44,7 +44,8 @@ pub enum PolicyCommand {
     },
     /// Add or replace policies from files
     ///
-    /// The files hold Kubernetes NetworkPolicy manifests in YAML or JSON. Prints the addresses that each policy selects.
+    /// The files hold Kubernetes NetworkPolicy manifests in YAML or JSON. Prints the addresses that each policy
+    /// selects.
     #[command(alias = "add")]
     Apply(ApplyPolicyArgs),
     /// Remove policies
@@ -71,7 +72,7 @@ pub struct ApplyPolicyArgs {
     /// Files with one policy or several; `-` is standard input
     #[arg(value_name = "FILE", required_unless_present = "filename")]
     pub files: Vec<PathBuf>,
-    /// The same, as `kubectl apply` takes it
+    /// A file with policies, as for `kubectl apply -f`
     #[arg(short = 'f', long, value_name = "FILE", hide = true)]
     pub filename: Vec<PathBuf>,
 }
@@ -96,21 +97,24 @@ pub struct Destination {
     pub port: Option<(String, u16)>,
 }
 
-/// `web:80`, `10.32.0.5:53/udp`, `[fd00::1]:80`, or no port.
+/// Parses a destination such as `web:80`, `10.32.0.5:53/udp` or `[fd00::1]:80`; the port is optional.
 pub(crate) fn destination(text: &str) -> Result<Destination, String> {
-    let to = |target: &str, port| Destination { target: target.trim_matches(['[', ']']).to_owned(), port };
     let is_address = text.parse::<std::net::Ipv6Addr>().is_ok();
-    let Some((target, port)) = text.rsplit_once(':').filter(|_| !is_address) else {
-        return Ok(to(text, None));
+    let (target, port) = match text.rsplit_once(':') {
+        Some((target, port)) if !is_address => {
+            let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
+            let Ok(number @ 1..) = number.parse::<u16>() else {
+                return Err(format!("{text:?} does not end in a port, such as :80 or :53/udp"));
+            };
+            (target, Some((protocol.to_lowercase(), number)))
+        }
+        Some(_) | None => (text, None),
     };
-    let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
-    let port = port.parse().ok().filter(|port| *port > 0);
-    let port = port.ok_or_else(|| format!("{text:?} does not end in a port, such as :80 or :53/udp"))?;
-    Ok(to(target, Some((protocol.to_lowercase(), port))))
+    Ok(Destination { target: target.trim_matches(['[', ']']).to_owned(), port })
 }
 
-pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
-    match what {
+pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> Done {
+    match command {
         PolicyCommand::Apply(args) => apply_policies(caller, args).await,
         PolicyCommand::List => list(caller).await,
         PolicyCommand::Show { name } => {
@@ -143,8 +147,8 @@ pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
 
 pub(super) async fn list(caller: &mut Caller) -> Done {
     let found = caller.client.policies().await?;
-    if let Some(trouble) = &found.trouble {
-        caller.output.note(trouble);
+    if let Some(error) = &found.trouble {
+        caller.output.note(error);
     }
     caller.list(&found.policies, &table(&found.policies))
 }
@@ -156,17 +160,17 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
     }
     let (policies, notes) = manifests::policies(&all)?;
     caller.explain(&notes);
+
     let request = ApplyPolicies { manifests: policies.iter().map(Policy::to_json).collect(), dry_run: args.dry_run };
     let applied = caller.client.apply_policies(&request).await?;
-    let idle = applied.policies.iter().filter(|p| p.containers.is_empty());
-    for policy in idle {
-        let note = format!("{} selects no container at present", policy.name);
-        caller.output.note(&note);
+    for policy in applied.policies.iter().filter(|policy| policy.containers.is_empty()) {
+        caller.output.note(&format!("{} selects no container at present", policy.name));
     }
-    // The policies are applied, whatever becomes of these calls.
+
+    // The policies are applied, so a failure of the following calls is not an error.
     let in_force = caller.client.policies().await;
-    if let Some(trouble) = in_force.ok().and_then(|all| all.trouble) {
-        caller.output.note(&trouble);
+    if let Some(error) = in_force.ok().and_then(|all| all.trouble) {
+        caller.output.note(&error);
     }
     let bypasses = caller.client.bypasses().await.unwrap_or_default();
     caller.explain(&bypass_notes(&bypasses, &policies, &applied.policies));
@@ -189,13 +193,13 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
         Found::Addresses(addresses) => (addresses, args.to.port.clone()),
         // Policies see the backend and its port.
         Found::Service(service) => {
-            let backends = names.backends(service, args.to.port.as_ref());
-            let (backends, port) = backends.map_err(|why| anyhow!(why))?;
+            let (backends, port) = names.backends(service, args.to.port.as_ref()).map_err(|why| anyhow!(why))?;
             (backends.to_vec(), Some((port.protocol.to_string(), port.target)))
         }
         Found::Host(..) => bail!(is_a_host(&args.to.target)),
     };
     ensure!(!from.is_empty(), "the service {} has no backend", args.from);
+
     let all = caller.client.bypasses().await?;
     let mut tested = Vec::new();
     for from in from {
@@ -207,34 +211,44 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
             tested.push(Tested { from, to, denied, bypasses });
         }
     }
-    let is_denied = tested.iter().any(|one| !one.denied.is_empty());
+
+    let is_denied = tested.iter().any(|pair| !pair.denied.is_empty());
     caller.show(&tested, |tested| {
-        let line = |one: &Tested| {
-            let Tested { from, to, denied, bypasses } = one;
-            let buts = lines(bypasses.iter().map(|bypass| format!("  but {bypass}")));
-            format!("{from} to {to}: {}\n{buts}", verdict(denied))
-        };
-        tested.iter().map(line).collect()
+        let mut text = String::new();
+        for Tested { from, to, denied, bypasses } in tested {
+            text += &format!("{from} to {to}: {}\n", verdict(denied));
+            text += &lines(bypasses.iter().map(|bypass| format!("  but {bypass}")));
+        }
+        text
     })?;
     ensure!(!is_denied, "denied by policy");
     Ok(())
 }
 
-/// How many containers with a way round their policies are named.
+/// The most containers that `policy apply` names as able to bypass their policies.
 const MAX_BYPASSES: usize = 8;
-/// How many of a policy's selected addresses are shown.
-const SHOWN: usize = 4;
+/// The most selected addresses that are shown for one policy.
+const MAX_SHOWN_ADDRESSES: usize = 4;
 
-/// Notes on the containers that these policies select, and that have a way round them.
+/// Returns notes on the containers that these policies select, but that can bypass them.
 fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> Vec<String> {
-    let restricts_egress: BTreeSet<String> =
-        policies.iter().filter(|p| p.restricts(Direction::Egress)).map(|p| p.id.to_string()).collect();
-    let note = |bypass: &Bypass| {
-        let selects = |policy: &&PolicyInfo| bypass.addresses.iter().any(|a| policy.containers.contains(a));
-        let egress = applied.iter().filter(selects).map(|policy| restricts_egress.contains(&policy.name));
-        Some(bypass.round(egress.max()?)?.to_string())
-    };
-    let mut notes: Vec<String> = all.containers.iter().filter_map(note).collect();
+    let restricts_egress: BTreeSet<String> = policies
+        .iter()
+        .filter(|policy| policy.restricts(Direction::Egress))
+        .map(|policy| policy.id.to_string())
+        .collect();
+    let mut notes = Vec::new();
+    for bypass in &all.containers {
+        // `None` if no policy selects the container.
+        let is_egress_restricted = applied
+            .iter()
+            .filter(|policy| bypass.addresses.iter().any(|address| policy.containers.contains(address)))
+            .map(|policy| restricts_egress.contains(&policy.name))
+            .max();
+        if let Some(bypass) = is_egress_restricted.and_then(|egress| bypass.round(egress)) {
+            notes.push(bypass.to_string());
+        }
+    }
     if notes.len() > MAX_BYPASSES {
         let more = notes.split_off(MAX_BYPASSES).len();
         notes.push(format!("so do {more} more: `weft check` names those of each host"));
@@ -242,38 +256,38 @@ fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> 
     notes
 }
 
-/// The way round the policies of the end that denies a connection, if it has one.
+/// Returns the path by which the container whose policies deny a connection can bypass them, if it has one.
 pub(crate) fn bypass(all: &Bypasses, by: &DeniedBy, tested: &TestPolicies) -> Option<Bypass> {
     let egress = by.direction == Direction::Egress.label();
     let end = if egress { tested.from } else { tested.to };
-    all.containers.iter().find(|one| one.addresses.contains(&end))?.round(egress)
+    all.containers.iter().find(|container| container.addresses.contains(&end))?.round(egress)
 }
 
 fn table(policies: &[PolicyInfo]) -> Table {
-    let row = |policy: &PolicyInfo| {
-        let containers = policy.containers.len();
-        let noun = if containers == 1 { "address" } else { "addresses" };
-        let shown = joined(policy.containers.iter().take(SHOWN), ", ");
-        let more = if containers > SHOWN { ", …" } else { "" };
-        let shown = format!("selects {containers} {noun}: {shown}{more}");
-        let source = match policy.source {
-            Source::Weft => "",
-            Source::Kubernetes => "of Kubernetes",
-        };
-        let shown = shown.trim_end_matches(": ").to_owned();
-        vec![policy.name.clone(), shown, source.to_owned()]
-    };
-    Table::new(&["NAME", "CONTAINERS"], policies.iter().map(row))
+    Table::new(&["NAME", "CONTAINERS"], policies.iter().map(policy_row))
 }
 
-/// The denied flows, each with the names of its ends. `ingress` has the host of each ingress address.
+fn policy_row(policy: &PolicyInfo) -> Vec<String> {
+    let count = policy.containers.len();
+    let noun = if count == 1 { "address" } else { "addresses" };
+    let shown = joined(policy.containers.iter().take(MAX_SHOWN_ADDRESSES), ", ");
+    let more = if count > MAX_SHOWN_ADDRESSES { ", …" } else { "" };
+    let selection = format!("selects {count} {noun}: {shown}{more}");
+    let source = match policy.source {
+        Source::Weft => "",
+        Source::Kubernetes => "of Kubernetes",
+    };
+    vec![policy.name.clone(), selection.trim_end_matches(": ").to_owned(), source.to_owned()]
+}
+
+/// Builds the table of denied flows, with the names of their ends. `ingress` has the host of each ingress address.
 fn denied_flows(flows: &[DeniedFlow], ingress: &BTreeMap<IpAddr, String>, names: &Names) -> Table {
-    let row = |flow: &DeniedFlow| {
+    let rows = flows.iter().map(|flow| {
         let frames = match flow.frames {
             1 => "1 frame".to_owned(),
             frames => format!("{frames} frames"),
         };
-        let [how, whom, why] = match flow.protocol.as_str() {
+        let [preposition, peer, why] = match flow.protocol.as_str() {
             SPOOFED => spoofing(flow.to),
             _ => connection(flow),
         };
@@ -284,9 +298,9 @@ fn denied_flows(flows: &[DeniedFlow], ingress: &BTreeMap<IpAddr, String>, names:
         if flow.protocol == SPOOFED || ends == format!("({} to {})", flow.from, flow.to) {
             ends.clear();
         }
-        vec![flow.from.to_string(), how, whom, frames, why, ends]
-    };
-    Table::new(&["FROM", "", "TO", "COUNT", "VERDICT"], flows.iter().map(row))
+        vec![flow.from.to_string(), preposition, peer, frames, why, ends]
+    });
+    Table::new(&["FROM", "", "TO", "COUNT", "VERDICT"], rows)
 }
 
 fn connection(flow: &DeniedFlow) -> [String; 3] {
@@ -299,15 +313,15 @@ fn connection(flow: &DeniedFlow) -> [String; 3] {
 }
 
 fn spoofing(claimed: IpAddr) -> [String; 3] {
-    let (whom, why) = if claimed.is_unspecified() {
+    let (identity, why) = if claimed.is_unspecified() {
         ("another".to_owned(), "by MAC, neighbour advertisement or VLAN 0")
     } else {
         (claimed.to_string(), "the address of another container")
     };
-    ["as".to_owned(), whom, format!("spoofed: {why}")]
+    ["as".to_owned(), identity, format!("spoofed: {why}")]
 }
 
-/// `denied by ingress of default/db`
+/// Describes the result of a policy test: `allowed`, or for example `denied by ingress of default/db`.
 pub(crate) fn verdict(denied: &[DeniedBy]) -> String {
     if denied.is_empty() {
         return "allowed".to_owned();
@@ -327,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_other_end_is_read_with_its_port() {
+    fn a_destination_is_parsed_with_its_port_and_protocol() {
         let with = |target: &str, port: Option<(&str, u16)>| {
             let port = port.map(|(protocol, port)| (protocol.to_owned(), port));
             let target = target.to_owned();

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use weft_api::Client;
-use weft_api::codes::SurveyWithCodes;
 
 use crate::caller::{Caller, Done};
 use crate::commands::check::Outcome;
@@ -23,7 +22,7 @@ use crate::output::Paint;
 
 /// Writes the diagnostic bundle to a file that only its owner can read.
 pub(super) async fn run(caller: &mut Caller, path: &Path) -> Done {
-    let text = everything(&caller.client).await;
+    let text = build_bundle(&caller.client).await;
     if path == Path::new("-") {
         return Ok(caller.output.text(&text)?);
     }
@@ -62,13 +61,13 @@ const COMMANDS: &[&str] = &[
     "tail -n 2000 /var/lib/weft/weft.log",
     "dmesg --level err,warn",
 ];
-/// How long one of them may take.
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// How many bytes of a command's output are kept, counted from the end.
-const MAX_PRINTED: usize = 1 << 20;
+/// The time that each command of the bundle may take.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of bytes of a command's output that are kept, counted from the end.
+const MAX_OUTPUT_LEN: usize = 1 << 20;
 
-/// The whole bundle. A section that is unavailable shows the reason instead.
-async fn everything(client: &Client) -> String {
+/// Builds the text of the bundle. A section that is unavailable shows the reason instead.
+async fn build_bundle(client: &Client) -> String {
     let mut text = String::new();
     let mut add = |title: &str, body: &str| {
         // Writing to a string cannot fail.
@@ -76,8 +75,8 @@ async fn everything(client: &Client) -> String {
     };
     add("weft", env!("CARGO_PKG_VERSION"));
     let survey = client.survey_with_codes().await;
-    let check = |survey: &SurveyWithCodes| Outcome::new(survey.clone()).text(Paint::Plain);
-    add("weft check", &text_or_error(survey.as_ref().map(check)));
+    let check = survey.as_ref().map(|survey| Outcome::new(survey.clone()).text(Paint::Plain));
+    add("weft check", &text_or_error(check));
     add("weft report", &text_or_error(client.status_with_codes().await.map(json)));
     add("what each host says", &text_or_error(survey.map(json)));
     add("metrics", &text_or_error(client.metrics().await));
@@ -95,7 +94,7 @@ fn text_or_error<E: std::fmt::Display>(result: Result<String, E>) -> String {
     result.unwrap_or_else(|error| format!("unavailable: {error}"))
 }
 
-/// A command's standard output and error. Blocks the whole program while it runs.
+/// Runs a command, and returns its standard output and error. Blocks the whole program meanwhile.
 fn output(command: &str) -> String {
     let started = Command::new("sh")
         .args(["-c", &format!("PATH=$PATH:/usr/sbin:/sbin; exec {command} 2>&1")])
@@ -106,24 +105,26 @@ fn output(command: &str) -> String {
         Ok(child) => child,
         Err(error) => return format!("unavailable: {error}"),
     };
-    let (send, printed) = mpsc::channel();
+
+    let (send, captured) = mpsc::channel();
     let stdout = child.stdout.take();
     thread::spawn(move || {
         let mut text = Vec::new();
-        let read = stdout.map(|mut stdout| stdout.read_to_end(&mut text));
-        // What was read before an error is worth having.
-        drop(read);
+        if let Some(mut stdout) = stdout {
+            // The output up to an error is still useful.
+            let _ = stdout.read_to_end(&mut text);
+        }
         send.send(text)
     });
-    let printed = printed.recv_timeout(TIMEOUT);
+    let captured = captured.recv_timeout(COMMAND_TIMEOUT);
     // This fails if the process has already exited.
     let _ = child.kill();
     let _ = child.wait();
-    let Ok(printed) = printed else {
-        return format!("no answer within {} s", TIMEOUT.as_secs());
+    let Ok(captured) = captured else {
+        return format!("no answer within {} s", COMMAND_TIMEOUT.as_secs());
     };
-    let begin = printed.len().saturating_sub(MAX_PRINTED);
-    String::from_utf8_lossy(printed.get(begin..).unwrap_or_default()).into_owned()
+    let start = captured.len().saturating_sub(MAX_OUTPUT_LEN);
+    String::from_utf8_lossy(captured.get(start..).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]
@@ -131,11 +132,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_router_there_is_still_what_the_host_says() {
+    fn a_bundle_without_a_router_still_has_the_host_sections() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let folder = tempfile::tempdir().unwrap();
         let client = Client::new(folder.path().join("weft.sock"));
-        let text = runtime.block_on(everything(&client));
+        let text = runtime.block_on(build_bundle(&client));
         assert!(text.contains("==== weft report\nunavailable: "), "{text}");
         assert!(text.contains("==== uname -a\nLinux "), "{text}");
     }

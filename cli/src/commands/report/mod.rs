@@ -28,7 +28,7 @@ pub struct ReportArgs {
     pub format: Option<String>,
     /// Write a file for a bug report: state, metrics, interfaces, routes, firewall, logs
     ///
-    /// It has names and addresses, but no passwords or keys. `-` is standard output.
+    /// The file has names and addresses, but no passwords or keys. `-` is standard output.
     #[arg(long, value_name = "FILE", conflicts_with = "format")]
     pub bundle: Option<PathBuf>,
 }
@@ -44,16 +44,17 @@ async fn show(caller: &mut Caller, format: Option<String>) -> Done {
     // Without a template the report is JSON, which has escapes of its own.
     let client = caller.client.escaping(format.is_some());
     let report = client.status_with_codes().await?;
-    let theirs = weave::is_called().then(|| weave::report::report(&report));
+    let weave_report = weave::is_called().then(|| weave::report::report(&report));
     let Some(template) = format else {
-        let done = match theirs {
-            Some(theirs) => caller.output.json(&theirs),
+        let done = match weave_report {
+            Some(weave_report) => caller.output.json(&weave_report),
             None => caller.output.json(&report),
         };
         return Ok(done?);
     };
-    let report =
-        theirs.map_or_else(|| serde_json::to_value(&report), Ok).context("the report cannot be turned into JSON")?;
+    let report = weave_report
+        .map_or_else(|| serde_json::to_value(&report), Ok)
+        .context("the report cannot be turned into JSON")?;
     let mut text = fill(&template, &report)?;
     if !text.ends_with('\n') {
         text.push('\n');

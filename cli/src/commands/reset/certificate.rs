@@ -1,4 +1,5 @@
-//! What a reset owes a network with certificates: it loses no network key, and leaves no service that would start open.
+//! The part of a reset for networks with certificates: it never loses a network key, and leaves no service enabled that
+//! would start an open router.
 
 use std::fs;
 use std::path::Path;
@@ -15,16 +16,16 @@ use weft_trust::{Certificate, Role};
 use super::{STATE_FILE, delete};
 use crate::service;
 
-/// The place in its network of a host that is about to be reset.
-pub(super) struct Standing {
+/// The certificate of a host that is about to be reset, and what the rest of its network depends on it for.
+pub(super) struct Membership {
     certificate: Certificate,
     has_key: bool,
     /// The roster; empty if the router does not run, or is too old to have one.
     roster: Vec<ListedHost>,
 }
 
-impl Standing {
-    /// None if the host has no certificate.
+impl Membership {
+    /// Reads the host's membership from its state and its router. Returns `None` if the host has no certificate.
     pub(super) async fn find(client: &Client, state_dir: &Path) -> Option<Self> {
         let trust = read_trust(&state_dir.join(STATE_FILE))?;
         Some(Self {
@@ -34,36 +35,39 @@ impl Standing {
         })
     }
 
-    /// What the other hosts lose with this one, if anything.
+    /// Returns a warning if this host is the only holder of the network key, or the last admin.
     pub(super) fn warning(&self) -> Option<&'static str> {
         let admins: Vec<_> = self.roster.iter().filter(|host| host.role == HostRole::Admin).collect();
         if self.has_only_key() {
             Some(
-                "no other host holds the network key. It is kept in a file here; better move it first: `weft admin export >FILE`, and `weft admin unlock --keep FILE` on a host that stays",
+                "no other host holds the network key. The reset keeps it in a file here, but it is better to move it first: run `weft admin export >FILE` here, and `weft admin unlock --keep FILE` on a host that stays",
             )
         } else if !self.is_last() && matches!(admins[..], [admin] if admin.name == self.certificate.subject.name) {
-            Some("this is the last admin host: `weft admin unlock --keep FILE` with the network key makes another one")
+            Some(
+                "this is the last admin host: to make another host an admin, run `weft admin unlock --keep FILE` there with the network key",
+            )
         } else {
             None
         }
     }
 
-    /// The note for a certificate that no admin has ended.
+    /// Returns a note if the host's certificate stays valid after the reset, because no admin has revoked it.
     pub(super) fn remaining_certificate(&self) -> Option<String> {
         let name = self.certificate.subject.name;
         let is_listed = self.roster.is_empty() || self.roster.iter().any(|host| host.name == name);
-        (is_listed && !self.is_last() && self.certificate.role != Role::Ephemeral).then(|| {
-            format!(
-                "no admin has ended this host's certificate, so a backup of its state could still connect: run `weft host revoke {name}` on an admin host"
-            )
-        })
+        if !is_listed || self.is_last() || self.certificate.role == Role::Ephemeral {
+            return None;
+        }
+        Some(format!(
+            "no admin has revoked this host's certificate, so a backup of its state could still connect: run `weft host revoke {name}` on an admin host"
+        ))
     }
 
     fn has_only_key(&self) -> bool {
         self.has_key && !self.is_last() && !self.others().any(|host| host.holds_key)
     }
 
-    /// Whether it is known that no other host may connect.
+    /// Returns whether the roster is known and lists no other host.
     fn is_last(&self) -> bool {
         !self.roster.is_empty() && self.others().next().is_none()
     }
@@ -73,17 +77,13 @@ impl Standing {
     }
 }
 
-/// Writes the network keys that may be the only ones into files of their own, and deletes the states that were set aside
-/// as another host's. Returns notes that say where the keys are.
-pub(super) fn keep_keys(state_dir: &Path, standing: Option<&Standing>) -> anyhow::Result<Vec<String>> {
+/// Writes the network keys that may be the only ones into files of their own, and deletes the states that were set
+/// aside as another host's. Returns notes that say where the keys are.
+pub(super) fn keep_keys(state_dir: &Path, membership: Option<&Membership>) -> anyhow::Result<Vec<String>> {
     let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
-    let copies = entries.filter(|entry| {
-        let name = entry.file_name();
-        let seconds = name.to_str().and_then(|name| name.strip_prefix("cloned-")?.strip_suffix(".json"));
-        seconds.is_some_and(|seconds| seconds.parse::<i64>().is_ok())
-    });
-    let copies: Vec<_> = copies.map(|entry| entry.path()).collect();
-    let own = standing.is_none_or(Standing::has_only_key).then(|| state_dir.join(STATE_FILE));
+    let copies: Vec<_> = entries.filter(is_cloned_state).map(|entry| entry.path()).collect();
+    let own = membership.is_none_or(Membership::has_only_key).then(|| state_dir.join(STATE_FILE));
+
     let mut notes = Vec::new();
     for state in own.iter().chain(&copies) {
         if let Some(key) = read_trust(state).as_ref().and_then(network_key) {
@@ -91,11 +91,20 @@ pub(super) fn keep_keys(state_dir: &Path, standing: Option<&Standing>) -> anyhow
         }
     }
     notes.dedup();
-    copies.iter().try_for_each(|copy| delete(copy))?;
+    for copy in &copies {
+        delete(copy)?;
+    }
     Ok(notes)
 }
 
-/// Writes a key into the first file that is free or has it already.
+/// Returns whether a file is named `cloned-SECONDS.json`, like a state that was set aside as another host's.
+fn is_cloned_state(entry: &fs::DirEntry) -> bool {
+    let name = entry.file_name();
+    let seconds = name.to_str().and_then(|name| name.strip_prefix("cloned-")?.strip_suffix(".json"));
+    seconds.is_some_and(|seconds| seconds.parse::<i64>().is_ok())
+}
+
+/// Writes a network key into the first file that is free or has it already, and returns a note that names the file.
 fn keep_key(state_dir: &Path, key: &str) -> anyhow::Result<String> {
     let mut path = state_dir.join("network.key");
     for number in 2.. {
@@ -107,7 +116,7 @@ fn keep_key(state_dir: &Path, key: &str) -> anyhow::Result<String> {
     let shown = path.display();
     files::write(&path, 0o600, key.as_bytes()).with_context(|| format!("cannot keep the network key as {shown}"))?;
     Ok(format!(
-        "the network key is kept as {shown}: give it to a host that stays, `weft admin unlock --keep FILE`, and delete it here"
+        "the network key is kept as {shown}: give it to a host that stays with `weft admin unlock --keep FILE`, and delete it here"
     ))
 }
 
@@ -121,13 +130,13 @@ pub(super) fn disable_service(socket: &Path, state_dir: &Path) -> anyhow::Result
     Ok(Some("weft no longer starts at boot; `weft join` enables it again".to_owned()))
 }
 
-/// The section `trust` of a state, read so that a mistake elsewhere in the file does not hide it.
+/// Reads the section `trust` of a state file, so that an invalid value in another section does not hide it.
 fn read_trust(state: &Path) -> Option<Value> {
     let text = decoded(&files::read(state, files::MAX_RECORDS).ok()?);
     serde_json::from_str::<Value>(&text).ok()?.get_mut("trust").map(Value::take)
 }
 
-/// The key in that section, as `weft admin export` prints it.
+/// Returns the network key in a state's `trust` section, as `weft admin export` prints it.
 fn network_key(trust: &Value) -> Option<String> {
     Some(format!("{}{}\n", NetworkKey::PREFIX, trust.get("network_key")?.as_str()?))
 }

@@ -12,7 +12,7 @@ use weft_engines::docker_client::{Docker, DockerError};
 
 /// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
 /// is Docker's own socket.
-pub(super) async fn end_plugin(
+pub(super) async fn remove_plugin(
     socket: &Path,
     bridge: &str,
     docker: Result<PathBuf, DockerError>,
@@ -26,6 +26,7 @@ pub(super) async fn end_plugin(
         let socket = socket.display();
         return Ok(vec![format!("{socket} stays: it is not the socket of weft's plugin")]);
     }
+
     let weave = weft_settings::weave::uses_weave_names(bridge);
     let network = plugin::docker_network(weave);
     let mut notes = Vec::new();
@@ -37,6 +38,7 @@ pub(super) async fn end_plugin(
         }
         Err(error) => notes.push(not_removed(network, &error.to_string())),
     }
+
     for driver in plugin::drivers(weave) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
@@ -53,22 +55,23 @@ fn not_removed(network: &str, why: &str) -> String {
     )
 }
 
-/// Advice on containers that are still on Docker networks of weft's driver. If Docker does not answer, the reason why
-/// the network remains is reported.
+/// Returns advice on the containers that are still on Docker networks of weft's driver. Returns `None` if Docker does
+/// not answer, since the removal of the network then reports that.
 async fn containers_left(docker: &Path) -> Option<String> {
-    let look = async {
+    let listing = async {
         let docker = Docker::open_at(docker).await?;
         docker.containers_on(is_our_driver).await
     };
-    let found = timeout(LIST_TIMEOUT, look).await.ok()?.ok()?;
+    let found = timeout(LIST_TIMEOUT, listing).await.ok()?.ok()?;
     let listed: Vec<_> = found.iter().map(|(network, names)| format!("{} ({network})", names.join(", "))).collect();
-    (!listed.is_empty()).then(|| {
-        format!(
-            "these containers are on Docker networks of weft's: they have lost that interface, and start again only after the next `weft launch`: {}. To have one start without weft: `docker stop CONTAINER`, then `docker network disconnect NETWORK CONTAINER`",
-            listed.join("; ")
-        )
-    })
+    if listed.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "these containers are on Docker networks of weft's: they have lost that interface, and start again only after the next `weft launch`: {}. To start one without weft, run `docker stop CONTAINER`, then `docker network disconnect NETWORK CONTAINER`",
+        listed.join("; ")
+    ))
 }
 
-/// How long Docker may take to list its networks and containers.
+/// The time that Docker may take to list its networks and containers.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,8 +7,8 @@ use serde_json::Value;
 use weft_api::values::decoded;
 use weft_linux::system::files;
 
-/// Whether this file exists and is not a weft state file. A damaged file counts as weft's if it contains the word that
-/// every state file starts with, and so does an empty file.
+/// Returns whether this file exists and is not a weft state file. A damaged file is taken for weft's if it contains the
+/// word that every state file starts with, and so is an empty file.
 pub(super) fn is_foreign(path: &Path) -> bool {
     let bytes = match files::read(path, files::MAX_RECORDS) {
         Ok(bytes) => bytes,
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_is_told_from_another_programs_even_if_it_is_damaged() {
+    fn a_state_file_is_distinguished_from_a_foreign_file_even_if_damaged() {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("state.json");
         assert!(!is_foreign(&path));

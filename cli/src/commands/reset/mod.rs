@@ -38,13 +38,14 @@ use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::flags::socket;
 use crate::output::joined;
-use certificate::Standing;
-use docker::end_plugin;
+use certificate::Membership;
+use docker::remove_plugin;
 
 /// Leave the network and delete this host's state
 ///
 /// Hands this host's addresses to another host, stops the router, and deletes its state, key and bridge.
-/// Containers lose the network. Its certificate ends; a network key that no other host holds is kept in a file.
+/// Containers lose the network. The host's certificate is revoked; a network key that no other host holds is kept in a
+/// file.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
@@ -60,19 +61,19 @@ pub struct ResetArgs {
     /// Nothing is handed over. The old state is kept as cloned-SECONDS.json.
     #[arg(long)]
     pub identity: bool,
-    /// As given to `weft launch`
+    /// The state directory, as given to `weft launch`
     #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
     pub state_dir: PathBuf,
-    /// As given to `weft launch`
+    /// The bridge, as given to `weft launch`
     #[arg(long, env = "WEFT_BRIDGE", value_name = "NAME", default_value = "weft")]
     pub bridge: Ifname,
-    /// As given to `weft launch`
+    /// The TAP device, as given to `weft launch`
     #[arg(long, env = "WEFT_TAP", value_name = "NAME", default_value = "weft-tap")]
     pub tap: Ifname,
-    /// As given to `weft launch`
+    /// The VXLAN device, as given to `weft launch`
     #[arg(long, env = "WEFT_VXLAN", value_name = "NAME", default_value = "weft-vx")]
     pub vxlan: Ifname,
-    /// As given to `weft launch`
+    /// The Docker plugin's socket, as given to `weft launch`
     #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = socket())]
     pub plugin_socket: PathBuf,
 }
@@ -90,23 +91,25 @@ pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
     Ok(())
 }
 
-/// On a terminal, asks before a host goes that the others depend on for the network key or as their last admin.
+/// On a terminal, asks for confirmation if this host is the only holder of the network key, or the last admin.
 pub(super) async fn confirm_departure(caller: &mut Caller, args: &ResetArgs) -> Done {
     if args.force || args.identity || !is_interactive() {
         return Ok(());
     }
-    let Some(warning) = Standing::find(&caller.client, &args.state_dir).await.and_then(|it| it.warning()) else {
+    let Some(warning) =
+        Membership::find(&caller.client, &args.state_dir).await.and_then(|membership| membership.warning())
+    else {
         return Ok(());
     };
     caller.output.note(warning);
     caller.confirm()
 }
 
-/// The containers that have an interface on the network, if there are any.
+/// Returns the names of the containers that have an interface on the network as one text, if there are any.
 async fn attached(client: &Client) -> Option<String> {
-    let listed = list(client, &[]).await.ok()?.into_iter().map(|one| one.container);
+    let listed = list(client, &[]).await.ok()?.into_iter().map(|attached| attached.container);
     let containers: BTreeSet<String> = listed.filter(|name| name != ContainerId::EXPOSE).collect();
-    (!containers.is_empty()).then(|| joined(containers, ", "))
+    if containers.is_empty() { None } else { Some(joined(containers, ", ")) }
 }
 
 /// Refuses to go on without the router, if that would lose addresses.
@@ -123,9 +126,9 @@ pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> Done {
 
 /// Resets the host; returns notes for the user.
 pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
-    let standing = Standing::find(client, &args.state_dir).await;
+    let membership = Membership::find(client, &args.state_dir).await;
     let mut notes = end_router(client, args).await?;
-    if standing.is_some() {
+    if membership.is_some() {
         notes.extend(certificate::disable_service(client.socket(), &args.state_dir)?);
         files::remove_if_present(&token_beside(client.socket()))?;
     }
@@ -133,14 +136,16 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     notes.extend(forget_joined(client.socket()).await?);
     // Remove the socket that a killed router left behind. This fails if the file is not ours.
     let _ = own_socket::remove(client.socket());
+
     let lock = lock(&args.state_dir).await?;
     let proxy = socket_beside(client.socket());
     let docker = docker_socket(&proxy);
-    notes.extend(end_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
+    notes.extend(remove_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
     // The proxy outlives the router. Our own Docker calls may have used it up to this point.
     place::clear(&proxy);
     notes.extend(restore_advice(client.socket()));
     notes.extend(remove_links(args).await?);
+
     if foreign_state::is_foreign(&args.state_dir.join(STATE_FILE)) {
         let dir = args.state_dir.display();
         notes.push(format!("{dir} stays as it is: the {STATE_FILE} in it is another program's"));
@@ -148,13 +153,14 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
         if args.identity {
             notes.extend(set_aside(&args.state_dir)?);
         } else {
-            notes.extend(certificate::keep_keys(&args.state_dir, standing.as_ref())?);
+            notes.extend(certificate::keep_keys(&args.state_dir, membership.as_ref())?);
         }
         remove_state(&args.state_dir)?;
     }
-    // It tells of containers that are off the network now, and nothing reads it without them.
+    // The runtime's copy lists containers that are off the network now, and nothing reads it without them.
     let _ = fs::remove_file(runtime_copy_beside(client.socket()));
     drop(lock);
+
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
     let users = users_of_runtime(Path::new(DAEMON_JSON), &daemon).await;
     notes.extend(still_used(&users));
@@ -170,10 +176,11 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
             Err(error) => Err(error.into()),
         };
     }
+
     let links = client.status().await.map(|report| report.router.connections);
     let is_alone = !links.is_ok_and(|links| links.iter().any(|link| link.peer.is_some()));
-    let standing = Standing::find(client, &args.state_dir).await;
-    let still_counts = standing.as_ref().and_then(Standing::remaining_certificate);
+    let membership = Membership::find(client, &args.state_dir).await;
+    let certificate_note = membership.as_ref().and_then(Membership::remaining_certificate);
     let note = match client.reset_prepare().await {
         Ok(handed) => match handed.heir {
             Some(owner) => format!("this peer's addresses belong to {owner} from here on"),
@@ -182,18 +189,19 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
         },
         Err(CallError::NotRunning { .. }) => {
             super::stop::forget_crash(client);
-            return ensure_nothing_to_hand_over(args).map(|()| Vec::from_iter(still_counts));
+            return ensure_nothing_to_hand_over(args).map(|()| Vec::from_iter(certificate_note));
         }
         Err(error @ CallError::Refused { .. }) if args.force => {
             format!("this peer's addresses were not handed over: {error}")
         }
         Err(error) => return Err(error.into()),
     };
-    let is_revoked = standing.is_some() && client.depart().await?.is_revoked;
+
+    let is_revoked = membership.is_some() && client.depart().await?.is_revoked;
     client.stop().await?;
     wait_until_stopped(client).await?;
     let mut notes = vec![note];
-    notes.extend(if is_revoked { Some("this host's certificate has ended".to_owned()) } else { still_counts });
+    notes.extend(if is_revoked { Some("this host's certificate has ended".to_owned()) } else { certificate_note });
     Ok(notes)
 }
 
@@ -205,17 +213,19 @@ async fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened.with_context(|| format!("cannot open {}", path.display()))?,
     };
-    let is_held = |error: &io::Error| error.kind() == ErrorKind::WouldBlock;
-    let take = || {
-        if try_lock(&lock)? { Ok(()) } else { Err(ErrorKind::WouldBlock.into()) }
-    };
-    match retry_while_busy(is_held, take).await {
+    let locked =
+        retry_while_busy(is_held, || if try_lock(&lock)? { Ok(()) } else { Err(ErrorKind::WouldBlock.into()) });
+    match locked.await {
         Ok(()) => Ok(Some(lock)),
         Err(error) if is_held(&error) => {
             bail!("a router still uses {}, on another socket: stop it first", state_dir.display())
         }
         Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
     }
+}
+
+fn is_held(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::WouldBlock
 }
 
 /// Keeps the next router from rejoining the bridges that were joined to ours. Other programs may use the list's file
@@ -231,8 +241,8 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
     };
     let folder = list.parent().and_then(Path::file_name).unwrap_or_default();
     let links = Netlink::new()?.list_links("").await?;
-    let is_link = |line: &str| links.iter().any(|link| link == line);
-    if !folder.to_string_lossy().starts_with("weft") && !text.lines().all(is_link) {
+    if !folder.to_string_lossy().starts_with("weft") && !text.lines().all(|line| links.iter().any(|link| link == line))
+    {
         let list = list.display();
         return Ok(Some(format!("{list} stays: it lists no bridges")));
     }
@@ -256,13 +266,15 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     for link in &links.list_noted(&note_of(bridge)).await? {
         links.del_link(link).await?;
     }
-    let mut stay = Vec::new();
+
+    let mut notes = Vec::new();
     // Close the VXLAN's port before removing its guard. The first release's bridge is recognized by its TAP.
     for link in [args.vxlan.as_str(), bridge, args.tap.as_str()] {
         if !ownership::remove(&links, link).await? {
-            stay.push(format!("the link {link} stays: weft did not make it; `ip link delete {link}` removes it"));
+            notes.push(format!("the link {link} stays: weft did not make it; `ip link delete {link}` removes it"));
         }
     }
+
     forward::ip_forwarding::disable().context(
         "cannot disable the IP forwarding that weft has enabled: set this setting to 0 on the host, and reset again",
     )?;
@@ -278,13 +290,13 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
             forward::remove(&other);
         }
     }
-    Ok(stay)
+    Ok(notes)
 }
 
 /// Moves aside a state file that is a copy of another host's; reports where it is kept.
 fn set_aside(state_dir: &Path) -> anyhow::Result<Option<String>> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH);
-    let name = format!("cloned-{}.json", seconds.map_or(0, |s| s.as_secs()));
+    let name = format!("cloned-{}.json", seconds.map_or(0, |elapsed| elapsed.as_secs()));
     let to = state_dir.join(name);
     let kept = to.display();
     match fs::rename(state_dir.join(STATE_FILE), &to) {
@@ -305,8 +317,8 @@ fn remove_state(state_dir: &Path) -> anyhow::Result<()> {
         let entry = entry.with_context(not_listed)?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let ours = FILES.contains(&&*name);
-        if ours || PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        let ours = STATE_FILES.contains(&&*name);
+        if ours || STATE_FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             delete(&entry.path())?;
         }
     }
@@ -322,18 +334,18 @@ fn delete(file: &Path) -> anyhow::Result<()> {
     fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))
 }
 
-/// The router's one file of state. These names are given by the root package, in `state/store.rs`, `kubernetes/cache.rs`,
-/// `src/state/neighbours.rs` and `src/startup/log_file.rs`.
+/// The router's state file. This name and the following ones are defined by the daemon, in `state/store.rs`,
+/// `kubernetes/cache.rs`, `state/neighbours.rs` and `startup/log_file.rs`.
 const STATE_FILE: &str = "state.json";
-/// What a router holds locked while it runs.
+/// The file that a router keeps locked while it runs.
 const LOCK_FILE: &str = "lock";
 /// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, how it
 /// was launched, and its history.
-const FILES: [&str; 7] =
+const STATE_FILES: [&str; 7] =
     [STATE_FILE, LOCK_FILE, "kubernetes.json", "neighbours.json", bridge_link::LIST, "launched.json", "history.json"];
 /// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, and the
 /// current and previous log of a background router.
-const PREFIXES: [&str; 3] = [".state", "before-edit-", "weft.log"];
+const STATE_FILE_PREFIXES: [&str; 3] = [".state", "before-edit-", "weft.log"];
 
 #[cfg(test)]
 mod tests {
@@ -353,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn our_files_go_and_others_stay() {
+    fn reset_deletes_weft_files_and_keeps_foreign_ones() {
         let dir = tempfile::TempDir::new().unwrap();
         let ours = dir.path().join("ours");
         fs::create_dir(&ours).unwrap();
@@ -403,7 +415,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn every_link_of_ours_goes_and_others_stay() {
+    fn reset_deletes_weft_links_and_keeps_foreign_ones() {
         let args = ResetArgs {
             force: false,
             identity: false,
@@ -429,7 +441,7 @@ mod tests {
             assert!(remove_links(&args).await.unwrap().is_empty());
             assert_eq!(links.list_links("").await.unwrap(), ["docker0", "lo"]);
             assert!(remove_links(&args).await.unwrap().is_empty());
-            // Somebody's own bridge, called as ours would be.
+            // The user's own bridge, with the name that weft's would have.
             links.rename("docker0", "weft").await.unwrap();
             let notes = remove_links(&args).await.unwrap();
             assert!(notes[0].contains("weft stays"), "{notes:?}");
@@ -443,9 +455,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_list_of_bridges_goes() {
+    async fn the_joined_file_is_deleted_only_if_it_lists_bridges() {
         let dir = tempfile::TempDir::new().unwrap();
-        let (socket, list) = (dir.path().join("weft.sock"), dir.path().join("joined"));
+        let socket = dir.path().join("weft.sock");
+        let list = dir.path().join("joined");
         assert_eq!(forget_joined(&socket).await.unwrap(), None);
         fs::write(&list, "alice 2024\nbob 2025\n").unwrap();
         let note = forget_joined(&socket).await.unwrap().unwrap();
@@ -460,12 +473,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_that_nobody_serves_goes() {
+    async fn a_stale_plugin_socket_is_removed_but_a_regular_file_is_kept() {
         let dir = tempfile::TempDir::new().unwrap();
         let socket = dir.path().join("weft.sock");
         let end = async || {
             let docker = dir.path().join("docker.sock");
-            end_plugin(&socket, "weft", Ok(docker)).await.unwrap()
+            remove_plugin(&socket, "weft", Ok(docker)).await.unwrap()
         };
         assert!(end().await.is_empty());
         drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
@@ -497,8 +510,9 @@ mod tests {
         args.force = true;
         assert!(end_router(&client, &args).await.unwrap().is_empty());
     }
+
     #[tokio::test]
-    async fn for_an_identity_of_its_own_a_host_hands_nothing_over_and_keeps_the_others_state() {
+    async fn resetting_the_identity_hands_nothing_over_and_keeps_the_cloned_state() {
         let dir = tempfile::TempDir::new().unwrap();
         let client = Client::new(dir.path().join("weft.sock"));
         let args = ResetArgs {

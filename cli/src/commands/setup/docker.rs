@@ -1,10 +1,9 @@
-//! `weft setup docker` and `weft setup docker-plugin`: how dockerd learns of weft.
+//! `weft setup docker` and `weft setup docker-plugin`: registers weft's runtime or its managed plugin with dockerd.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::commands::env::{DOCKER_SOCKET, POLL_INTERVAL};
 use anyhow::{Context, bail};
 use clap::Args;
 use tokio::time::Instant;
@@ -15,6 +14,8 @@ use weft_engines::docker::setup;
 use weft_engines::docker::setup::dockerd::{self, Dockerd};
 use weft_engines::docker::setup::{DaemonSettings, Resolver, Setup, Undo, stand_in};
 use weft_engines::docker_client;
+
+use crate::commands::env::{DOCKER_SOCKET, POLL_INTERVAL};
 
 /// Arguments of `setup docker`.
 #[derive(Debug, Clone, Args)]
@@ -59,7 +60,7 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
             config.display()
         );
     }
-    let program = std::env::current_exe().context("cannot tell where this program is")?;
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
     if args.uninstall {
         return uninstall(config, router, dockerd, &program).await;
     }
@@ -68,48 +69,52 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
         undone.notes.extend(still_used(&undone.users));
         return Ok(undone.notes);
     }
+
     let resolver = if args.dns { Some(resolver(router).await?) } else { None };
     let wanted =
         DaemonSettings { runtime: &setup::link(&program)?, default: args.default_runtime, resolver: resolver.as_ref() };
     let flags = dockerd.map(Dockerd::flags).unwrap_or_default();
     let installed = setup::install(config, wanted, &flags)?;
-    let taken = match taken(dockerd, config).await {
-        Ok(taken) => taken,
+    let reloaded = match reload_with_runtime(dockerd, config).await {
+        Ok(note) => note,
         Err(error) => {
             installed.give_up()?;
             return Err(error);
         }
     };
-    let mut notes = vec![written(config, &installed.done), taken.to_owned()];
+    let mut notes = vec![describe_change(config, &installed.done), reloaded.to_owned()];
     if args.dns {
         notes.push(READ_AT_START.to_owned());
     }
     Ok(notes)
 }
 
-/// What remains after the setup is undone.
+/// The result of undoing the Docker setup.
 struct Undone {
     notes: Vec<String>,
     /// The containers that still use the runtime.
     users: Vec<String>,
-    /// Whether dockerd has stopped giving the runtime to new containers.
-    forgotten: bool,
+    /// True if dockerd has stopped giving the runtime to new containers.
+    is_applied: bool,
 }
 
 /// Undoes the setup, except for what containers need in order to start.
 async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyhow::Result<Undone> {
     // Without a router, assume the default resolver.
     let resolver = resolver(router).await.unwrap_or_else(|_| Resolver {
-        address: USUAL_RESOLVER,
-        domain: USUAL_DOMAIN.to_owned(),
+        address: DEFAULT_RESOLVER,
+        domain: DEFAULT_DOMAIN.to_owned(),
         others: setup::servers_of_host(),
         searched: Vec::new(),
     });
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
     let users = setup::users_of_runtime(config, &daemon).await;
     let undo = Undo::plan(config, &resolver, !users.is_empty())?;
-    let reloaded =
-        if undo.write_for_reload()? { forgotten(dockerd, &daemon, !users.is_empty()).await } else { Ok(None) };
+    let reloaded = if undo.write_for_reload()? {
+        reload_without_runtime(dockerd, &daemon, !users.is_empty()).await
+    } else {
+        Ok(None)
+    };
     let reloaded = match reloaded {
         Ok(reloaded) => reloaded,
         Err(error) => {
@@ -117,8 +122,9 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
             return Err(error);
         }
     };
+
     let other_servers = undo.other_servers();
-    let mut notes = vec![written(config, &undo.finish()?)];
+    let mut notes = vec![describe_change(config, &undo.finish()?)];
     notes.extend(reloaded.map(str::to_owned));
     if let Some(others) = other_servers {
         if dockerd.is_some() {
@@ -132,8 +138,7 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
             ));
         }
     }
-    let forgotten = reloaded != Some(FORGOTTEN_LATER);
-    Ok(Undone { notes, users, forgotten })
+    Ok(Undone { notes, users, is_applied: reloaded != Some(RUNTIME_REMOVED_LATER) })
 }
 
 /// Undoes the setup for a program that is about to be deleted: containers that use the runtime fall back to runc.
@@ -145,8 +150,7 @@ async fn uninstall(
 ) -> anyhow::Result<Vec<String>> {
     let place = stand_in::place(config, program);
     let undone = undo(config, router, dockerd).await;
-    let is_done = |undone: &Undone| undone.users.is_empty() && undone.forgotten;
-    if undone.as_ref().is_ok_and(is_done) {
+    if undone.as_ref().is_ok_and(|undone| undone.users.is_empty() && undone.is_applied) {
         stand_in::unlink(&place, program)?;
         return undone.map(|undone| undone.notes);
     }
@@ -155,7 +159,7 @@ async fn uninstall(
     let Undone { mut notes, users, .. } = undone?;
     if !users.is_empty() {
         notes.push(format!(
-            "these containers were made with weft's runtime, and start with runc alone from here on: {}. {} sees to that: delete it when they are gone",
+            "these containers were made with weft's runtime, and start with runc alone from here on: {}. They need the script {}: delete it when they are gone",
             users.join(", "),
             place.display()
         ));
@@ -163,26 +167,27 @@ async fn uninstall(
     Ok(notes)
 }
 
-/// What to do about containers that have weft's runtime.
+/// Returns advice on the containers that still use weft's runtime, unless a stand-in script has replaced it.
 pub(crate) fn still_used(users: &[String]) -> Option<String> {
     let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("weft"));
     let runtime = stand_in::place(Path::new(setup::DAEMON_JSON), &program);
-    (!users.is_empty() && !stand_in::is_script(&runtime)).then(|| {
-        format!(
-            "these containers were made with weft's runtime and cannot start without it, so dockerd must know it and {} must stay: {}. They start without a router too. When you have removed them (`docker rm`), or recreated them without weft: `weft setup docker --undo`. If weft is to go before them: `weft setup docker --uninstall`",
-            program.display(),
-            users.join(", ")
-        )
-    })
+    if users.is_empty() || stand_in::is_script(&runtime) {
+        return None;
+    }
+    Some(format!(
+        "these containers were made with weft's runtime and cannot start without it, so dockerd must know it and {} must stay: {}. They start without a router too. When you have removed them (`docker rm`) or recreated them without weft, run `weft setup docker --undo`. To remove weft before them, run `weft setup docker --uninstall`",
+        program.display(),
+        users.join(", ")
+    ))
 }
 
-fn written(config: &Path, done: &Setup) -> String {
+fn describe_change(config: &Path, done: &Setup) -> String {
     let config = config.display();
     match done {
         Setup::Unchanged => format!("{config} is as it should be"),
         Setup::Written(None) => format!("wrote {config}"),
         Setup::Written(Some(copy)) => {
-            format!("wrote {config}; as it was it is in {}", copy.display())
+            format!("wrote {config}; the previous version is in {}", copy.display())
         }
         Setup::Removed => format!("removed {config}: nothing else was in it"),
     }
@@ -208,11 +213,11 @@ pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) ->
     let name = &args.name;
     let done = if args.undo { managed::undo(name).await? } else { managed::install(name, router).await? };
     let driver = docker_client::with_tag(name);
-    let use_it =
+    let next_step =
         format!("on a manager, `docker network create -d {driver} --ipam-driver {driver} --attachable NETWORK`");
     Ok(match done {
         Managed::Made => {
-            format!("Docker runs the plugin {name}; when it does on all nodes: {use_it}")
+            format!("Docker runs the plugin {name}; when it does on all nodes: {next_step}")
         }
         Managed::Enabled => format!("Docker runs the plugin {name} again"),
         Managed::Unchanged => {
@@ -224,52 +229,56 @@ pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) ->
 }
 
 /// Reloads a running dockerd, and waits until it knows the runtime.
-async fn taken(dockerd: Option<Dockerd>, config: &Path) -> anyhow::Result<&'static str> {
+async fn reload_with_runtime(dockerd: Option<Dockerd>, config: &Path) -> anyhow::Result<&'static str> {
     let Some(dockerd) = dockerd else {
         return Ok("dockerd is not running; it reads this when it starts");
     };
     dockerd.reload().context(NOT_RELOADED)?;
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
-    let begin = Instant::now();
-    while begin.elapsed() < RELOAD_TIMEOUT {
+    let started = Instant::now();
+    while started.elapsed() < RELOAD_TIMEOUT {
         if daemon.knows_runtime().await? {
-            return Ok(KNOWN);
+            return Ok(RUNTIME_ADDED);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!(
-        "dockerd did not take the runtime from {}, which is as it was again: its log says why; it may have been started with --add-runtime or another --config-file",
+        "dockerd did not take the runtime from {}, so that file has been restored. The log of dockerd says why; it may have been started with --add-runtime or another --config-file",
         config.display()
     )
 }
 
 /// Reloads a running dockerd, and waits until our runtime is no longer the default and, unless `kept`, is unregistered.
-async fn forgotten(dockerd: Option<Dockerd>, daemon: &Daemon, kept: bool) -> anyhow::Result<Option<&'static str>> {
+async fn reload_without_runtime(
+    dockerd: Option<Dockerd>,
+    daemon: &Daemon,
+    kept: bool,
+) -> anyhow::Result<Option<&'static str>> {
     let Some(dockerd) = dockerd else {
         return Ok(None);
     };
     dockerd.reload().context(NOT_RELOADED)?;
-    let begin = Instant::now();
-    while begin.elapsed() < RELOAD_TIMEOUT {
+    let started = Instant::now();
+    while started.elapsed() < RELOAD_TIMEOUT {
         let known = daemon.knows_runtime().await?;
         if !daemon.has_runtime_as_default().await? && known == kept {
-            return Ok((!kept).then_some(FORGOTTEN));
+            return Ok(if kept { None } else { Some(RUNTIME_REMOVED) });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(Some(FORGOTTEN_LATER))
+    Ok(Some(RUNTIME_REMOVED_LATER))
 }
 
 const NOT_RELOADED: &str = "cannot make dockerd reload its configuration";
-const KNOWN: &str = "dockerd knows the runtime: `docker run --runtime=weft` puts a container on the network";
-const FORGOTTEN: &str = "dockerd no longer has the runtime";
-const FORGOTTEN_LATER: &str =
+const RUNTIME_ADDED: &str = "dockerd knows the runtime: `docker run --runtime=weft` puts a container on the network";
+const RUNTIME_REMOVED: &str = "dockerd no longer has the runtime";
+const RUNTIME_REMOVED_LATER: &str =
     "dockerd has not applied this yet, and will at its next start; until then containers may get weft's runtime";
 const READ_AT_START: &str =
     "dockerd reads the resolver when it starts: restart it, and new containers find names of other hosts";
 const ASKED_UNTIL_RESTART: &str = "dockerd reads the resolver when it starts: restart it, or containers keep asking weft's, which takes seconds for each name where no router runs";
-const USUAL_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
-const USUAL_DOMAIN: &str = "weft.local";
+const DEFAULT_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
+const DEFAULT_DOMAIN: &str = "weft.local";
 const PID_FILE: &str = "/var/run/docker.pid";
-/// How long dockerd may take to read its configuration: milliseconds, and many seconds on a busy host.
+/// The time that dockerd may take to reload its configuration: usually milliseconds, but many seconds on a busy host.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);

@@ -70,15 +70,15 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
         caller.explain(&setup::notes(&args.conf_dir));
         return Ok(());
     }
-    let mut end = signal(SignalKind::terminate()).context("cannot start")?;
+
+    let mut terminate = signal(SignalKind::terminate()).context("cannot start")?;
     tokio::select! {
-        done = keep_node(caller, args) => return done,
-        _ = end.recv() => {}
+        done = maintain_node(caller, args) => return done,
+        _ = terminate.recv() => {}
     }
     if args.stay && is_removed(&args.kubernetes_account, &caller.client).await {
         setup::leave_node(&args.conf_dir).context(NOT_SET_UP)?;
-        let note = "weft was removed from the cluster: this node waits for another network";
-        caller.output.note(note);
+        caller.output.note("weft was removed from the cluster: this node waits for another network");
         if args.reset {
             setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
             // All nodes leave at once, so none is left to take this one's addresses.
@@ -90,22 +90,22 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
     Ok(())
 }
 
-/// Sets the node up and, with `--stay`, does so again whenever one of its files is removed. Meanwhile it follows the
-/// password and the chained plugins.
-async fn keep_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
-    make_node(caller, args).await?;
+/// Sets the node up and, with `--stay`, does so again whenever one of its files is removed. Meanwhile it applies
+/// changes to the password and to the chained plugins.
+async fn maintain_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+    set_up_node(caller, args).await?;
     if !args.stay {
         return Ok(());
     }
     let mut rotation = args.follow_password.clone().map(Rotation::new);
     let mut chain = Chain::default();
     loop {
-        sleep(RETRY).await;
+        sleep(POLL_INTERVAL).await;
         if let Some(rotation) = &mut rotation {
             rotation.advance(caller).await;
         }
         if !setup::is_on_node(&args.bin_dir, &args.conf_dir) {
-            make_node(caller, args).await?;
+            set_up_node(caller, args).await?;
         }
         match chain.reconcile(&args.bin_dir, &args.conf_dir).await {
             Ok(None) => {}
@@ -117,13 +117,15 @@ async fn keep_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
     }
 }
 
-async fn make_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+async fn set_up_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
     expose_gateway(caller).await?;
-    let (bin, conf) = (&args.bin_dir, &args.conf_dir);
-    let [program, network] = setup::install_on_node(bin, conf).context(NOT_SET_UP)?;
-    let (program, network) = (program.display(), network.display());
-    caller.output.note(&format!("{program} and {network} are in place: pods of this node are on weft's network"));
-    caller.explain(&setup::notes(conf));
+    let [program, network] = setup::install_on_node(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
+    caller.output.note(&format!(
+        "{} and {} are in place: pods of this node are on weft's network",
+        program.display(),
+        network.display()
+    ));
+    caller.explain(&setup::notes(&args.conf_dir));
     Ok(())
 }
 
@@ -137,9 +139,10 @@ async fn expose_gateway(caller: &mut Caller) -> Done {
         let Err(error) = exposed else {
             return Ok(());
         };
-        let is_full = |error: &CallError| matches!(error, CallError::Refused { status: 503, .. });
-        let may_pass = call(&error).is_some_and(|error| error.is_absence() || is_full(error));
-        if !may_pass {
+        // The status 503 means that no address is free.
+        let is_temporary = call(&error)
+            .is_some_and(|error| error.is_absence() || matches!(error, CallError::Refused { status: 503, .. }));
+        if !is_temporary {
             return Err(error);
         }
         let why = error.to_string();
@@ -147,26 +150,25 @@ async fn expose_gateway(caller: &mut Caller) -> Done {
             caller.output.note(&format!("waiting for the router: {why}"));
             reported = why;
         }
-        sleep(RETRY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether weft has been removed from the cluster: unlike an upgrade, that leaves no router, and revokes the service
-/// account's rights. Helm revokes them a moment after it has stopped the pods.
+/// Returns whether weft has been removed from the cluster: unlike an upgrade, that leaves no router, and revokes the
+/// service account's rights. Helm revokes them a moment after it has stopped the pods.
 async fn is_removed(account: &Path, router: &weft_api::Client) -> bool {
-    let variable = |name: &str| env::var(name).ok();
-    let Ok(client) = Account::new(account, variable).map(Client::new) else {
+    let Ok(client) = Account::new(account, |name: &str| env::var(name).ok()).map(Client::new) else {
         return false;
     };
     let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
     loop {
         // This pod's own router has stopped by then.
-        sleep(STOP_TIME).await;
+        sleep(ROUTER_STOP_TIME).await;
         let has_router = router.network().await.is_ok();
         let is_late = Instant::now() >= deadline;
         match client.get::<serde_json::Value>("/api/v1/nodes?limit=1").await {
             Err(ApiError::Refused { status: 403, .. }) if !has_router => return true,
-            // The token also ends with a pod that is deleted by force, which has a successor.
+            // The token also expires when a pod is deleted by force, and such a pod has a successor.
             Err(ApiError::Refused { status: 401, .. }) if is_late => return !has_router,
             Ok(_) if has_router => return false,
             Ok(_) | Err(_) if is_late => return false,
@@ -175,11 +177,12 @@ async fn is_removed(account: &Path, router: &weft_api::Client) -> bool {
     }
 }
 
-/// How long the next pod may take to start its router: less than Kubernetes gives this one to end.
+/// The time that the next pod may take to start its router: less than Kubernetes gives this pod to exit.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(15);
-const STOP_TIME: Duration = Duration::from_secs(2);
-/// How often the router is tried while it is not running, and the files are looked for.
-const RETRY: Duration = Duration::from_millis(500);
+/// The time that this pod's router takes to stop, and the interval of the checks in [`is_removed`].
+const ROUTER_STOP_TIME: Duration = Duration::from_secs(2);
+/// The interval at which a router that is not running is retried, and the node's files are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests;

@@ -27,12 +27,12 @@ Examples:
   weft setup cni          for containerd and podman 4
   weft setup kubernetes   on a node where weft runs as a service")]
 pub struct SetupArgs {
-    /// To what.
+    /// The program to integrate weft with.
     #[command(subcommand)]
     pub what: Option<SetupCommand>,
 }
 
-/// What `setup` makes weft known to.
+/// The programs that `weft setup` integrates weft with.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SetupCommand {
     /// Add the runtime `weft` to Docker
@@ -51,7 +51,8 @@ pub enum SetupCommand {
     Kubernetes(SetupKubernetesArgs),
     /// Install the network driver for podman 5
     ///
-    /// Then: `podman network create -d weft NAME`, and `podman run --network NAME`. Quadlets start after weft's service.
+    /// Then: `podman network create -d weft NAME`, and `podman run --network NAME`. Quadlets start after weft's
+    /// service.
     Podman(SetupPodmanArgs),
     /// Install the CNI plugin and a network `weft` for Nomad
     ///
@@ -154,8 +155,7 @@ fn set_up_plugin(caller: &mut Caller, undo: bool, bin: &Path, conf: &Path, next:
         setup::remove(bin, conf).context(NOT_SET_UP)?;
     } else {
         let [program, network] = setup::install(bin, conf).context(NOT_SET_UP)?;
-        let (program, network) = (program.display(), network.display());
-        caller.output.note(&format!("{program} and {network} are in place: {next}"));
+        caller.output.note(&format!("{} and {} are in place: {next}", program.display(), network.display()));
     }
     caller.explain(&setup::notes(conf));
     Ok(())
@@ -176,7 +176,7 @@ fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
     };
     if let Err(error) = ordered {
         caller.output.note(&format!(
-            "cannot change {}, so see to `After=weft.service` in Quadlets yourself: {error}",
+            "cannot change {}, so add `After=weft.service` to your Quadlets yourself: {error}",
             quadlets.display()
         ));
     }
@@ -185,15 +185,14 @@ fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
 
 async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) -> Done {
     if !args.undo {
-        let note = "setting up the plugin; Docker may take some seconds to copy the program";
-        caller.output.note(note);
+        caller.output.note("setting up the plugin; Docker may take some seconds to copy the program");
     }
     let note = docker::setup_plugin(args, caller.client.socket()).await?;
     caller.output.note(&note);
     Ok(())
 }
 
-/// `setup-cni`, which under the name `weave` also installs that one's plugins.
+/// Runs `setup-cni`, which also installs Weave Net's CNI plugins if the program was called as `weave`.
 pub(super) async fn setup_cni_as_called(caller: &mut Caller, args: &SetupCniArgs) -> Done {
     if weave::is_called() {
         weave::setup::install_plugins(&args.bin_dir, args.undo).await?;

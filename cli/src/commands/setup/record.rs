@@ -1,4 +1,4 @@
-//! Remembers what was set up elsewhere than in the usual places, so that `weft uninstall` finds it.
+//! Records setups with non-default paths or names, so that `weft uninstall` can undo them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,58 +24,69 @@ pub(in crate::commands) struct Entry {
 
 #[derive(Parser)]
 #[command(no_binary_name = true)]
-struct Line {
+struct CommandLine {
     #[command(subcommand)]
-    what: SetupCommand,
+    command: SetupCommand,
 }
 
 impl Entry {
-    pub(in crate::commands) fn of(what: &SetupCommand) -> Self {
-        let path = |flag: &str, path: &Path| {
-            let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-            format!("--{flag}={}", path.display())
+    pub(in crate::commands) fn of(command: &SetupCommand) -> Self {
+        let (kind, is_undone, flags) = match command {
+            SetupCommand::Docker(args) => {
+                (DOCKER, args.undo || args.uninstall, vec![path_flag("config", &args.config)])
+            }
+            SetupCommand::DockerPlugin(args) => (DOCKER_PLUGIN, args.undo, vec![format!("--name={}", args.name)]),
+            SetupCommand::Cni(args) => (CNI, args.undo, cni_flags(&args.bin_dir, &args.conf_dir)),
+            SetupCommand::Kubernetes(args) => (CNI, args.undo, cni_flags(&args.bin_dir, &args.conf_dir)),
+            SetupCommand::Nomad(args) => (NOMAD, args.undo, cni_flags(&args.bin_dir, &args.conf_dir)),
+            SetupCommand::Podman(args) => (PODMAN, args.undo, vec![path_flag("driver-dir", &args.driver_dir)]),
+            SetupCommand::Weave(args) => (WEAVE, args.undo, vec![path_flag("bin-dir", &args.bin_dir)]),
         };
-        let dirs = |bin, conf| vec![path("bin-dir", bin), path("conf-dir", conf)];
-        let (kind, is_undone, places) = match what {
-            SetupCommand::Docker(it) => (DOCKER, it.undo || it.uninstall, vec![path("config", &it.config)]),
-            SetupCommand::DockerPlugin(it) => (DOCKER_PLUGIN, it.undo, vec![format!("--name={}", it.name)]),
-            SetupCommand::Cni(it) => (CNI, it.undo, dirs(&it.bin_dir, &it.conf_dir)),
-            SetupCommand::Kubernetes(it) => (CNI, it.undo, dirs(&it.bin_dir, &it.conf_dir)),
-            SetupCommand::Nomad(it) => (NOMAD, it.undo, dirs(&it.bin_dir, &it.conf_dir)),
-            SetupCommand::Podman(it) => (PODMAN, it.undo, vec![path("driver-dir", &it.driver_dir)]),
-            SetupCommand::Weave(it) => (WEAVE, it.undo, vec![path("bin-dir", &it.bin_dir)]),
-        };
-        Self { words: kind.map(str::to_owned).into_iter().chain(places).collect(), is_undone }
+        Self { words: kind.map(str::to_owned).into_iter().chain(flags).collect(), is_undone }
     }
 
-    /// Adds it to the record, or takes it out.
+    /// Adds the setup to the record, or removes it if it was undone. A setup with the default paths is not recorded.
     pub(in crate::commands) fn update(self) -> io::Result<()> {
         let mut all = read();
         let has_changed = if self.is_undone {
             all.remove(&self.words)
         } else {
-            !usual().any(|what| Self::of(&what).words == self.words) && all.insert(self.words)
+            !usual().any(|command| Self::of(&command).words == self.words) && all.insert(self.words)
         };
-        match (has_changed, file()) {
-            (false, _) => Ok(()),
-            (true, file) if all.is_empty() => remove_if_present(&file),
-            (true, file) => {
-                file.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o700).create(dir))?;
-                files::write(&file, 0o600, serde_json::to_vec(&all)?.as_slice())
-            }
+        if !has_changed {
+            return Ok(());
         }
+
+        let file = file();
+        if all.is_empty() {
+            return remove_if_present(&file);
+        }
+        if let Some(dir) = file.parent() {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        }
+        files::write(&file, 0o600, serde_json::to_vec(&all)?.as_slice())
     }
 }
 
-/// What undoes each kind of setup in its usual places.
-pub(in crate::commands) fn usual() -> impl Iterator<Item = SetupCommand> {
-    let kinds = [DOCKER, DOCKER_PLUGIN, CNI, NOMAD, PODMAN, WEAVE];
-    kinds.into_iter().filter_map(|words| Some(Line::try_parse_from(words).ok()?.what))
+/// Formats `--FLAG=PATH` with an absolute path.
+fn path_flag(flag: &str, path: &Path) -> String {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    format!("--{flag}={}", path.display())
 }
 
-/// What undoes the other setups.
+fn cni_flags(bin_dir: &Path, conf_dir: &Path) -> Vec<String> {
+    vec![path_flag("bin-dir", bin_dir), path_flag("conf-dir", conf_dir)]
+}
+
+/// Returns the commands that undo each kind of setup with its default paths.
+pub(in crate::commands) fn usual() -> impl Iterator<Item = SetupCommand> {
+    let kinds = [DOCKER, DOCKER_PLUGIN, CNI, NOMAD, PODMAN, WEAVE];
+    kinds.into_iter().filter_map(|words| Some(CommandLine::try_parse_from(words).ok()?.command))
+}
+
+/// Returns the commands that undo the recorded setups.
 pub(in crate::commands) fn recorded() -> impl Iterator<Item = SetupCommand> {
-    read().into_iter().filter_map(|words| Some(Line::try_parse_from(words).ok()?.what))
+    read().into_iter().filter_map(|words| Some(CommandLine::try_parse_from(words).ok()?.command))
 }
 
 fn read() -> BTreeSet<Words> {
@@ -102,11 +113,11 @@ mod tests {
 
     #[test]
     fn every_kind_of_setup_is_undone_by_the_words_that_are_recorded() {
-        let undoing: Vec<Words> = usual().map(|what| Entry::of(&what).words).collect();
-        for kind in Line::command().get_subcommands() {
-            let made = Entry::of(&Line::parse_from([kind.get_name()]).what);
+        let undoing: Vec<Words> = usual().map(|command| Entry::of(&command).words).collect();
+        for kind in CommandLine::command().get_subcommands() {
+            let made = Entry::of(&CommandLine::parse_from([kind.get_name()]).command);
             assert!(!made.is_undone && undoing.contains(&made.words), "{made:?}");
-            let undone = Entry::of(&Line::parse_from(&made.words).what);
+            let undone = Entry::of(&CommandLine::parse_from(&made.words).command);
             assert!(undone.is_undone && undone.words == made.words, "{undone:?}");
         }
     }

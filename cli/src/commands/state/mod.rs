@@ -12,7 +12,7 @@ use crate::{GlobalArgs, Output};
 
 /// Show or edit this host's state file
 ///
-/// It has the address ranges with their owners, and the addresses of this host's containers.
+/// The file holds the address ranges with their owners, and the addresses of this host's containers.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -28,15 +28,15 @@ pub(crate) struct StateArgs {
 
 #[derive(Debug, Subcommand)]
 enum StateCommand {
-    /// Print it as JSON
+    /// Print the state as JSON
     Show {
         /// Print the host's key and the network's passwords, too
         #[arg(long)]
         secrets: bool,
     },
-    /// Change it in your editor ($VISUAL, $EDITOR) while the router is stopped
+    /// Change the state in your editor ($VISUAL, $EDITOR) while the router is stopped
     ///
-    /// What you save is checked before it is written. The file as it was is kept beside it, as before-edit-SECONDS.json.
+    /// What you save is checked before it is written. The previous file is kept beside it, as before-edit-SECONDS.json.
     Edit,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &StateArgs) -> anyhow::Result<()> {
         StateCommand::Show { secrets } => output.text(&edit::readable(&args.state_dir, &global.socket, secrets)?)?,
         StateCommand::Edit => match edit::edit(&args.state_dir, &global.socket, &mut Terminal(&mut output))? {
             Some(kept) => output.note(&format!(
-                "the state is written, and `weft launch` starts with it; the file as it was is {}",
+                "the state is written, and `weft launch` starts with it; the previous file is kept as {}",
                 kept.display()
             )),
             None => output.note("nothing was changed"),
@@ -67,13 +67,13 @@ impl Operator for Terminal<'_> {
         for problem in problems {
             self.0.error(problem, None);
         }
-        editor::agrees("Edit it again?", true)
+        editor::confirm("Edit it again?", true)
     }
 
     fn accepts(&mut self, dangers: &[String]) -> bool {
         for danger in dangers {
             self.0.note(danger);
         }
-        editor::agrees("Write it all the same?", false)
+        editor::confirm("Write it all the same?", false)
     }
 }

@@ -1,4 +1,4 @@
-//! Why a port is not reached, judging by what the hosts of both ends have seen.
+//! Finds out why a port is unreachable, from the packets that the hosts of both ends have seen.
 //!
 //! ```text
 //!   client ─▶ its host ─▶ the other host ─▶ server's socket ─▶ and all the way back
@@ -14,8 +14,8 @@ use crate::output::joined;
 
 /// Docker's embedded resolver, which listens in the container but is not its own.
 pub(super) const DOCKER_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
-/// How many other ports are named.
-const MAX_PORTS: usize = 8;
+/// The most listening ports that a message names.
+const MAX_LISTED_PORTS: usize = 8;
 
 /// One end of a connection.
 #[derive(Debug, Clone, Copy)]
@@ -25,12 +25,12 @@ pub(super) struct End<'a> {
     pub(super) seen: &'a Inspection,
 }
 
-/// Where a TCP connection fails.
+/// The cause of a failed TCP connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Cause<'a> {
-    /// On a host, or in one of its containers.
+    /// The connection fails on this host or in one of its containers, for this reason.
     At(&'a str, String),
-    /// No socket of the server is at that address and port.
+    /// The server has no socket at that address and port.
     NoListener(String),
 }
 
@@ -42,42 +42,25 @@ pub(super) fn of_connection<'a>(
     (to, is_refused): (SocketAddr, bool),
     udp_port: u16,
 ) -> Cause<'a> {
-    let (port, near, far) = (to.port(), client.seen, server.seen);
-    let dropped = |end: End<'a>, what: &str| {
-        let why = if end.seen.denied {
-            format!("a policy on {} drops {what}: `weft policy denied` there names it", end.host)
-        } else {
-            format!(
-                "the firewall of the host {} drops {what} on weft's bridge: see `nft list ruleset` and `iptables -S FORWARD` there",
-                end.host
-            )
-        };
-        Cause::At(end.host, why)
-    };
-    let lost = |from: End<'a>, to: End<'a>, what: &str| {
-        let (from, to) = (from.host, to.host);
-        let why = format!(
-            "{what} leave {from}, but do not arrive on {to}: check that UDP port {udp_port} is open between them"
-        );
-        Cause::At(to, why)
-    };
-    let inside = |end: End<'a>, what: String| {
-        Cause::At(end.host, format!("{what}: check the firewall and the routes in the container"))
-    };
-    let (request, reply) = (format!("packets to TCP port {port}"), format!("replies from TCP port {port}"));
-    let deaf = far.listeners.as_ref().and_then(|all| no_listener(server.name, all, "TCP", to));
+    let port = to.port();
+    let near = client.seen;
+    let far = server.seen;
+    let request = format!("packets to TCP port {port}");
+    let reply = format!("replies from TCP port {port}");
+    let missing_listener = far.listeners.as_ref().and_then(|all| no_listener(server.name, all, "TCP", to));
+
     if !near.request.entered {
-        inside(client, format!("{request} do not leave {}", client.name))
+        in_container(client, &format!("{request} do not leave {}", client.name))
     } else if !near.request.left {
-        dropped(client, &request)
+        dropped_on_host(client, &request)
     } else if !far.request.entered {
-        lost(client, server, &request)
+        lost_between(client, server, &request, udp_port)
     } else if !far.request.left {
-        dropped(server, &request)
-    } else if let Some(why) = deaf {
+        dropped_on_host(server, &request)
+    } else if let Some(why) = missing_listener {
         Cause::NoListener(why)
     } else if !far.reply.entered {
-        inside(server, format!("{} receives {request}, but does not accept the connection", server.name))
+        in_container(server, &format!("{} receives {request}, but does not accept the connection", server.name))
     } else if is_refused {
         let why = format!(
             "{} refuses connections to TCP port {port}: check its firewall, and that its socket is not for IPv6 only",
@@ -85,31 +68,59 @@ pub(super) fn of_connection<'a>(
         );
         Cause::At(server.host, why)
     } else if !far.reply.left {
-        dropped(server, &reply)
+        dropped_on_host(server, &reply)
     } else if !near.reply.entered {
-        lost(server, client, &reply)
+        lost_between(server, client, &reply, udp_port)
     } else if !near.reply.left {
-        dropped(client, &reply)
+        dropped_on_host(client, &reply)
     } else {
-        inside(client, format!("{} receives {reply}, but does not take them", client.name))
+        in_container(client, &format!("{} receives {reply}, but does not take them", client.name))
     }
 }
 
-/// Why none of a container's sockets gets what is sent to an address; none if one does.
+/// Returns the cause for packets that enter a host's bridge but do not leave it: a policy, or else the host's firewall.
+fn dropped_on_host<'a>(end: End<'a>, packets: &str) -> Cause<'a> {
+    let host = end.host;
+    let why = if end.seen.denied {
+        format!("a policy on {host} drops {packets}: `weft policy denied` there names it")
+    } else {
+        format!(
+            "the firewall of the host {host} drops {packets} on weft's bridge: see `nft list ruleset` and `iptables -S FORWARD` there"
+        )
+    };
+    Cause::At(host, why)
+}
+
+/// Returns the cause for packets that leave one host but do not arrive on the other.
+fn lost_between<'a>(from: End<'a>, to: End<'a>, packets: &str, udp_port: u16) -> Cause<'a> {
+    let why = format!(
+        "{packets} leave {}, but do not arrive on {}: check that UDP port {udp_port} is open between them",
+        from.host, to.host
+    );
+    Cause::At(to.host, why)
+}
+
+/// Returns the cause for a problem inside a container.
+fn in_container<'a>(end: End<'a>, problem: &str) -> Cause<'a> {
+    Cause::At(end.host, format!("{problem}: check the firewall and the routes in the container"))
+}
+
+/// Explains why none of a container's sockets receives traffic for `to`. Returns `None` if one does.
 pub(super) fn no_listener(name: &str, all: &[SocketAddr], protocol: &str, to: SocketAddr) -> Option<String> {
     let own = all.iter().filter(|socket| socket.ip() != DOCKER_RESOLVER);
     let (at_port, others): (Vec<&SocketAddr>, Vec<_>) = own.partition(|socket| socket.port() == to.port());
-    // `[::]` takes IPv4 too, unless its program has said otherwise.
-    let takes = |socket: &&SocketAddr| {
-        socket.ip() == to.ip() || socket.ip().is_unspecified() && (socket.is_ipv6() || to.is_ipv4())
-    };
-    if at_port.iter().any(takes) {
+    // `[::]` accepts IPv4 too, unless its program has set `IPV6_V6ONLY`.
+    let has_listener = at_port
+        .iter()
+        .any(|socket| socket.ip() == to.ip() || socket.ip().is_unspecified() && (socket.is_ipv6() || to.is_ipv4()));
+    if has_listener {
         return None;
     }
+
     let port = to.port();
     if !at_port.is_empty() {
         let any = if to.is_ipv4() { "0.0.0.0" } else { "[::]" };
-        let at = joined(at_port.iter().take(MAX_PORTS), ", ");
+        let at = joined(at_port.iter().take(MAX_LISTED_PORTS), ", ");
         return Some(format!("{name} listens on {protocol} port {port} only at {at}: have it listen at {any}"));
     }
     let mut ports: Vec<u16> = others.iter().map(|socket| socket.port()).collect();
@@ -117,7 +128,7 @@ pub(super) fn no_listener(name: &str, all: &[SocketAddr], protocol: &str, to: So
     ports.dedup();
     let instead = match ports.as_slice() {
         [] => String::new(),
-        ports => format!("; it listens on {}", joined(ports.iter().take(MAX_PORTS), ", ")),
+        ports => format!("; it listens on {}", joined(ports.iter().take(MAX_LISTED_PORTS), ", ")),
     };
     Some(format!("nothing listens on {protocol} port {port} in {name}{instead}"))
 }
@@ -140,8 +151,8 @@ mod tests {
             (7, "h1", "firewall of the host h1 drops replies"),
             (8, "h1", "web receives replies"),
         ] {
-            let (mut near, mut far) = (Inspection::default(), Inspection::default());
-            far.listeners = Some(vec![to]);
+            let mut near = Inspection::default();
+            let mut far = Inspection { listeners: Some(vec![to]), ..Inspection::default() };
             let places = [
                 &mut near.request.entered,
                 &mut near.request.left,
@@ -152,15 +163,18 @@ mod tests {
                 &mut near.reply.entered,
                 &mut near.reply.left,
             ];
-            places.into_iter().take(passed).for_each(|seen| *seen = true);
-            let end = |name, host, seen| End { name, host, seen };
-            let cause = of_connection(end("web", "h1", &near), end("db", "h2", &far), (to, false), 6783);
+            for seen in places.into_iter().take(passed) {
+                *seen = true;
+            }
+            let client = End { name: "web", host: "h1", seen: &near };
+            let server = End { name: "db", host: "h2", seen: &far };
+            let cause = of_connection(client, server, (to, false), 6783);
             assert!(matches!(&cause, Cause::At(at, why) if *at == host && why.contains(words)), "{cause:?}");
         }
     }
 
     #[test]
-    fn a_socket_counts_at_the_address_or_at_any() {
+    fn a_listener_matches_at_the_exact_or_the_wildcard_address() {
         let why = |listeners: &[&str], to: &str| {
             let all: Vec<_> = listeners.iter().map(|at| at.parse().unwrap()).collect();
             no_listener("db", &all, "TCP", to.parse().unwrap()).unwrap_or_default()

@@ -4,7 +4,8 @@
 //!   resolver ─▶ service ─▶ network ─▶ route ─▶ egress policies ─▶ path ─▶ ingress policies ─▶ container ─▶ port
 //! ```
 //!
-//! Invariant: a step names only a cause that was seen. Where a connection fails, the hosts of both ends watch its packets.
+//! Invariant: a step names only a cause that was seen. Where a connection fails, the hosts of both ends watch its
+//! packets.
 
 mod cause;
 mod paused;
@@ -44,12 +45,12 @@ use crate::lookup::{Found, Names, is_a_host, unattached};
 use crate::output::{count, joined, lines, ms};
 use crate::with_causes;
 
-/// How long a connection may take.
+/// The time that a test connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a failed connection is tried again while hosts watch for it.
+/// The interval at which a failed connection is retried while the hosts watch for its packets.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How many of the containers behind one name are tried.
-const MAX_TRIED: usize = 16;
+/// The most containers behind one name or service that are tried.
+const MAX_TRIED_CONTAINERS: usize = 16;
 
 /// Find out why a container cannot reach a name or a port
 ///
@@ -68,7 +69,7 @@ Examples:
   weft trace db            whether this host reaches db, and by which path
   weft trace 203.0.113.9 host2:8000   why that client does not reach a published port")]
 pub struct TraceArgs {
-    /// The container, or else the destination.
+    /// The container to trace from, or the destination if it is the only argument.
     #[arg(value_name = "TO", hide = true)]
     pub first: String,
     /// The destination.
@@ -82,16 +83,17 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
     };
     let names = Names::read(&caller.client).await?;
     let paused = &Paused::find(&caller.client).await;
-    let is_outside = |from: &IpAddr| {
+    let outside_client = args.first.parse().ok().filter(|from: &IpAddr| {
         names.container_at(*from).is_none() && !names.report.all_pools().any(|pool| pool.range.contains(*from))
-    };
-    let (outcome, mut steps) = if let Some(from) = args.first.parse().ok().filter(is_outside) {
+    });
+
+    let (outcome, mut steps) = if let Some(from) = outside_client {
         let mut trace = OutsideTrace { client: &caller.client, names: &names, paused, from, steps: Steps::default() };
-        (trace.follow(to).await, trace.steps)
+        (trace.run(to).await, trace.steps)
     } else {
         let mut trace = Trace {
             client: &caller.client,
-            us: &names.report.router.nickname,
+            this_host: &names.report.router.nickname,
             sender: &Sender::find(&names, &args.first).await?,
             names: &names,
             paused,
@@ -100,7 +102,7 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
             service: None,
             steps: Steps::default(),
         };
-        (trace.follow(&to.target).await, trace.steps)
+        (trace.run(&to.target).await, trace.steps)
     };
     if let Err(error) = outcome {
         steps.stop(error.downcast()?);
@@ -124,10 +126,10 @@ async fn from_host(caller: &mut Caller, to: &str) -> Done {
     }
 }
 
-/// The container that would have this name if it were inside its host's scope.
+/// Returns the container that would have this name if it were inside its host's scope.
 fn outside_by_name<'a>(outside: &'a [OutsideScope], names: &Names, target: &str) -> Option<&'a OutsideScope> {
     let full = format!("{}.{}.", names.short(target), names.domain());
-    outside.iter().find(|one| one.names.iter().any(|name| name.eq_ignore_ascii_case(&full)))
+    outside.iter().find(|container| container.names.iter().any(|name| name.eq_ignore_ascii_case(&full)))
 }
 
 /// A trace in progress.
@@ -138,66 +140,74 @@ struct Trace<'a> {
     /// The containers that are outside their hosts' scopes.
     outside: &'a [OutsideScope],
     /// This host's nickname.
-    us: &'a str,
+    this_host: &'a str,
     sender: &'a Sender,
-    /// The protocol and the port at the container that is to be reached.
+    /// The protocol and the port to reach at the destination container.
     port: Option<(String, u16)>,
-    /// The service that has chosen that port, if any.
+    /// The service whose target port is `port`, if any.
     service: Option<&'a str>,
     steps: Steps,
 }
 
 impl<'a> Trace<'a> {
-    async fn follow(&mut self, target: &str) -> Done {
+    async fn run(&mut self, target: &str) -> Done {
         let Sender { name, addresses: own, .. } = self.sender;
         if own.is_empty() {
-            return blocked(self.us, unattached(name));
+            return blocked(self.this_host, unattached(name));
         }
-        self.steps.pass(self.us, format!("{name} has {}", joined(own, ", ")));
-        self.note_scope(own);
+        self.steps.pass(self.this_host, format!("{name} has {}", joined(own, ", ")));
+        self.report_scope(own);
+
         let mut addresses = self.resolve(target).await?;
-        let is_usable = |to: &&IpAddr| own.iter().any(|own| own.is_ipv4() == to.is_ipv4());
-        let Some(&first) = addresses.iter().filter(is_usable).min() else {
-            return blocked(self.us, format!("{name} and {target} have no address family in common"));
+        let Some(&first) = addresses.iter().filter(|to| own.iter().any(|own| own.is_ipv4() == to.is_ipv4())).min()
+        else {
+            return blocked(self.this_host, format!("{name} and {target} have no address family in common"));
         };
         addresses.retain(|to| to.is_ipv4() == first.is_ipv4());
         match self.names.service_at(first) {
-            Some(service) => self.balance(service, first).await,
+            Some(service) => self.trace_service(service, first).await,
             None => self.reach_all(addresses).await,
         }
     }
 
-    /// Says so if a container with one of these addresses is outside its host's scope. Only policies stop its traffic.
-    fn note_scope(&mut self, addresses: &[IpAddr]) {
-        if let Some(found) = self.outside.iter().find(|one| one.addresses.iter().any(|addr| addresses.contains(addr))) {
+    /// Adds a step if a container with one of these addresses is outside its host's scope. The step passes, since only
+    /// policies stop such a container's traffic.
+    fn report_scope(&mut self, addresses: &[IpAddr]) {
+        if let Some(found) =
+            self.outside.iter().find(|container| container.addresses.iter().any(|addr| addresses.contains(addr)))
+        {
             self.steps.pass(&found.host, &found.problem);
         }
     }
 
-    /// The addresses that the sender gets for a name.
+    /// Resolves a name as the sender would, and ends the trace if that fails.
     async fn resolve(&mut self, target: &str) -> anyhow::Result<Vec<IpAddr>> {
         if let Ok(address) = target.parse() {
             return Ok(vec![address]);
         }
-        let (sender, name) = (self.sender, &self.sender.name);
+        let sender = self.sender;
+        let name = &sender.name;
         let on_weft = match self.names.find(&sender.addresses, target).await {
             Ok(Found::Addresses(addresses)) => Ok(addresses),
-            Ok(Found::Service(it)) => Ok(it.info.service.addresses.iter().map(|cidr| cidr.addr()).collect()),
+            Ok(Found::Service(service)) => Ok(service.info.service.addresses.iter().map(|cidr| cidr.addr()).collect()),
             Ok(Found::Host(..)) => Err(anyhow::anyhow!(is_a_host(target))),
             Err(error) => Err(error),
         };
-        if let Some(found) = outside_by_name(self.outside, self.names, target).filter(|_| on_weft.is_err()) {
-            return blocked(&found.host, &found.problem);
+        if on_weft.is_err() {
+            if let Some(found) = outside_by_name(self.outside, self.names, target) {
+                return blocked(&found.host, &found.problem);
+            }
         }
-        // `netns:` and `pid:` are no names that a container would use.
+        // A container would not look up `netns:` and `pid:` names.
         if target.contains(':') {
             return on_weft;
         }
+
         let Some(resolver) = Resolver::of(sender) else {
             let addresses = on_weft?;
             let found = joined(&addresses, ", ");
             self.steps.pass(
-                self.us,
+                self.this_host,
                 format!("{target} is {found}; the resolver of {name} is not tried, since its files are not visible"),
             );
             return Ok(addresses);
@@ -205,24 +215,26 @@ impl<'a> Trace<'a> {
         match resolver.resolve(sender, target) {
             Resolution::Found(addresses, source) => {
                 let mut found = format!("{target} resolves to {} (from {source})", joined(&addresses, ", "));
-                if let Some(ours) = on_weft.ok().filter(|ours| !ours.iter().any(|one| addresses.contains(one))) {
+                if let Some(ours) = on_weft.ok().filter(|ours| !ours.iter().any(|address| addresses.contains(address)))
+                {
                     found += &format!(", not to its address on weft, {}", joined(ours, ", "));
                 }
-                self.steps.pass(self.us, found);
+                self.steps.pass(self.this_host, found);
                 Ok(addresses)
             }
             Resolution::Silent if on_weft.is_err() && target.contains('.') => {
-                blocked(self.us, self.silent_server(target, &resolver))
+                blocked(self.this_host, self.why_no_answer(target, &resolver))
             }
             failure @ (Resolution::Unknown | Resolution::Silent) => {
-                blocked(self.us, self.why_unresolved(target, &on_weft?, &resolver, &failure))
+                blocked(self.this_host, self.why_unresolved(target, &on_weft?, &resolver, &failure))
             }
         }
     }
 
-    /// Which server does not answer for a name outside weft's domain.
-    fn silent_server(&self, target: &str, resolver: &Resolver) -> String {
-        let (name, report) = (&self.sender.name, &self.names.report);
+    /// Explains which name server fails to answer for a name outside weft's domain.
+    fn why_no_answer(&self, target: &str, resolver: &Resolver) -> String {
+        let name = &self.sender.name;
+        let report = &self.names.report;
         let ours = report.network.dns.map(IpAddr::from).filter(|ours| resolver.servers.contains(ours));
         let own_name = format!("{}.", self.names.domain());
         if ours.is_some_and(|ours| resolver::ask(self.sender, ours, &own_name) != Resolution::Silent) {
@@ -242,23 +254,25 @@ impl<'a> Trace<'a> {
         )
     }
 
-    /// Why the sender does not resolve a name that weft knows with these addresses.
+    /// Explains why the sender cannot resolve a name that has these addresses in weft.
     fn why_unresolved(&self, target: &str, addresses: &[IpAddr], resolver: &Resolver, failure: &Resolution) -> String {
-        let (sender, names) = (self.sender, self.names);
+        let Self { sender, names, .. } = *self;
         let holders: Vec<_> = addresses.iter().filter_map(|addr| names.container_at(*addr)).collect();
         if let Some((first, address)) = holders.first().zip(addresses.first()) {
-            if holders.iter().all(|one| one.down) {
+            if holders.iter().all(|container| container.down) {
                 return names.nobody(*address);
             }
-            if !holders.iter().any(|one| sender.is_on(&one.network)) {
-                return self.apart(target, &first.network);
+            if !holders.iter().any(|container| sender.is_on(&container.network)) {
+                return self.different_networks(target, &first.network);
             }
         }
+
         let cannot = format!("{} cannot resolve {target}", sender.name);
         let Some(ours) = names.report.network.dns.map(IpAddr::from) else {
             return format!("{cannot}: weft's resolver is switched off on this host (--no-dns)");
         };
-        let (domain, servers) = (names.domain(), joined(&resolver.servers, ", "));
+        let domain = names.domain();
+        let servers = joined(&resolver.servers, ", ");
         let full = format!("{}.{domain}.", names.short(target));
         match resolver::ask(sender, ours, &full) {
             Resolution::Unknown => {
@@ -284,8 +298,9 @@ impl<'a> Trace<'a> {
         }
     }
 
-    fn apart(&self, other: &str, network: &NetworkKey) -> String {
-        let (name, network) = (&self.sender.name, network::name(network));
+    fn different_networks(&self, other: &str, network: &NetworkKey) -> String {
+        let name = &self.sender.name;
+        let network = network::name(network);
         let own = joined(self.sender.networks.iter().map(network::name), ", ");
         format!(
             "{other} is in the network {network}, and {name} in {own}: attach both to one network with `weft attach --network NAME`"
@@ -293,97 +308,111 @@ impl<'a> Trace<'a> {
     }
 
     /// Tries each backend of a service, and then its address.
-    async fn balance(&mut self, service: &'a ServiceStatus, address: IpAddr) -> Done {
+    async fn trace_service(&mut self, service: &'a ServiceStatus, address: IpAddr) -> Done {
         let name = service.info.service.name.as_str();
         let (backends, port) = match self.names.backends(service, self.port.as_ref()) {
             Ok(found) => found,
-            Err(why) => return blocked(self.us, why),
+            Err(why) => return blocked(self.this_host, why),
         };
-        let backends = backends.iter().filter(|one| one.is_ipv4() == address.is_ipv4());
-        let backends: Vec<IpAddr> = backends.copied().collect();
+        let backends: Vec<IpAddr> =
+            backends.iter().copied().filter(|backend| backend.is_ipv4() == address.is_ipv4()).collect();
         let found = format!(
             "the service {name} sends port {} to port {} of {}",
             port.port,
             port.target,
             count(backends.len(), "backend")
         );
-        self.steps.pass(self.us, found);
-        (self.port, self.service) = (Some((port.protocol.to_string(), port.target)), Some(name));
+        self.steps.pass(self.this_host, found);
+
+        self.port = Some((port.protocol.to_string(), port.target));
+        self.service = Some(name);
         self.reach_all(backends).await?;
         if port.protocol == Protocol::Tcp {
             let from = self.route(address)?;
             let connected = self.sender.connect((from, 0).into(), (address, port.port).into(), CONNECT_TIMEOUT).await;
             if let Err(error) = connected {
-                let trouble = joined(service.info.trouble.iter().map(|why| format!("; {why}")), "");
+                let faults = joined(service.info.trouble.iter().map(|why| format!("; {why}")), "");
                 return blocked(
-                    self.us,
-                    format!("the address of the service, {address}, does not accept the connection ({error}){trouble}"),
+                    self.this_host,
+                    format!("the address of the service, {address}, does not accept the connection ({error}){faults}"),
                 );
             }
-            self.steps.pass(self.us, format!("{name} accepts connections at {address}, TCP port {}", port.port));
+            self.steps.pass(self.this_host, format!("{name} accepts connections at {address}, TCP port {}", port.port));
         }
         Ok(())
     }
 
     /// Tries the containers behind one name. Of all but the first, only the outcome is kept unless they fail.
     async fn reach_all(&mut self, mut addresses: Vec<IpAddr>) -> Done {
-        // A client is given those of its own networks, if there are any.
-        let is_near = |addr: &IpAddr| self.names.container_at(*addr).is_none_or(|one| self.sender.is_on(&one.network));
-        if addresses.iter().any(is_near) {
-            addresses.retain(is_near);
+        // The resolver gives a client the addresses in its own networks, if there are any.
+        if addresses.iter().any(|address| self.shares_network(*address)) {
+            addresses.retain(|address| self.shares_network(*address));
         }
         addresses.sort_unstable();
-        for (index, address) in addresses.iter().take(MAX_TRIED).enumerate() {
+        for (index, address) in addresses.iter().take(MAX_TRIED_CONTAINERS).enumerate() {
             let before = self.steps.0.len();
             self.reach(*address).await?;
             if index > 0 {
                 self.steps.0.truncate(before);
-                let host = self.names.container_at(*address).map_or(self.us, |one| &one.host);
+                let host = self.names.container_at(*address).map_or(self.this_host, |container| &container.host);
                 self.steps.pass(host, format!("{} at {address} is reached as well", self.names.name_of(*address)));
             }
         }
-        if addresses.len() > MAX_TRIED {
-            self.steps.pass(self.us, format!("{} more are not tried", addresses.len() - MAX_TRIED));
+        if addresses.len() > MAX_TRIED_CONTAINERS {
+            self.steps.pass(self.this_host, format!("{} more are not tried", addresses.len() - MAX_TRIED_CONTAINERS));
         }
         Ok(())
+    }
+
+    /// Returns false if an address belongs to a container in a network that the sender is not on.
+    fn shares_network(&self, address: IpAddr) -> bool {
+        self.names.container_at(address).is_none_or(|container| self.sender.is_on(&container.network))
     }
 
     async fn reach(&mut self, address: IpAddr) -> Done {
         let places = self.client.locate(address).await?.places;
         match (places.iter().find(|place| self.sender.is_on(&place.network)), places.first()) {
             (Some(place), _) => self.reach_container(place).await,
-            (None, Some(place)) => blocked(self.us, self.apart(&self.names.name_of(address), &place.network)),
+            (None, Some(place)) => {
+                blocked(self.this_host, self.different_networks(&self.names.name_of(address), &place.network))
+            }
             (None, None) => self.reach_outside(address).await,
         }
     }
 
     async fn reach_container(&mut self, place: &Place) -> Done {
-        let (host, to) = (place.nickname.as_str(), place.address);
-        self.note_scope(&[to]);
+        let host = place.nickname.as_str();
+        let to = place.address;
+        self.report_scope(&[to]);
         let from = self.route(to)?;
         if !self.sender.addresses.contains(&from) {
             let why = format!(
                 "traffic to {to} leaves by another interface, from {from}: `ip route get {to}` in the container shows which"
             );
-            return blocked(self.us, why);
+            return blocked(self.this_host, why);
         }
-        self.policies(self.us, "egress", from, to).await?;
+        self.policies(self.this_host, "egress", from, to).await?;
+
         let pong = match ping::container(self.client, &self.names.report, place).await {
             Ok(pong) => pong,
             Err(error) => {
-                // A connection shows where on the way.
-                if let Some(port) = self.port_of(Protocol::Tcp).filter(|_| error.is::<LostOnTheWay>()) {
-                    return self.connect(from, (to, port).into(), host).await;
+                // A TCP connection shows where the packets are lost.
+                if error.is::<LostOnTheWay>() {
+                    if let Some(port) = self.port_of(Protocol::Tcp) {
+                        return self.connect(from, (to, port).into(), host).await;
+                    }
                 }
                 let is_path = place.reachable == Reach::Unreachable;
-                return blocked(if is_path { self.us } else { host }, with_causes(&error));
+                return blocked(if is_path { self.this_host } else { host }, with_causes(&error));
             }
         };
-        self.steps.pass(self.us, format!("path to {host}: {}", pong.path.text));
+        self.steps.pass(self.this_host, format!("path to {host}: {}", pong.path.text));
         self.policies(host, "ingress", from, to).await?;
-        let (name, answer) = (self.names.name_of(to), ms(pong.answer_us.unwrap_or_default()));
+        let name = self.names.name_of(to);
+        let answer = ms(pong.answer_us.unwrap_or_default());
         self.steps.pass(host, format!("{name} has {to} and answers in {answer}"));
         self.paused.ensure_running(place)?;
+
         if let Some(port) = self.port_of(Protocol::Tcp) {
             self.connect(from, (to, port).into(), host).await?;
         }
@@ -397,26 +426,31 @@ impl<'a> Trace<'a> {
     async fn reach_outside(&mut self, to: IpAddr) -> Done {
         let is_ours = self.names.report.all_pools().any(|pool| pool.range.contains(to));
         let port = self.port_of(Protocol::Tcp);
-        if self.names.container_at(to).is_some_and(|one| one.down) || is_ours && port.is_none() {
+        if self.names.container_at(to).is_some_and(|container| container.down) || is_ours && port.is_none() {
             return self.nobody(to).await;
         }
         let from = self.route(to)?;
         if self.sender.addresses.contains(&from) {
-            self.policies(self.us, "egress", from, to).await?;
+            self.policies(self.this_host, "egress", from, to).await?;
         } else {
-            self.steps
-                .pass(self.us, format!("traffic to {to} leaves from {from}, outside weft's network and its policies"));
+            self.steps.pass(
+                self.this_host,
+                format!("traffic to {to} leaves from {from}, outside weft's network and its policies"),
+            );
         }
         let Some(port) = port else {
-            return blocked(self.us, format!("{to} is not on weft's network: give a TCP port, and it is tried"));
+            return blocked(self.this_host, format!("{to} is not on weft's network: give a TCP port, and it is tried"));
         };
         match self.sender.connect((from, 0).into(), (to, port).into(), CONNECT_TIMEOUT).await {
-            Ok(()) => self.steps.pass(self.us, format!("{to} accepts connections at TCP port {port}")),
+            Ok(()) => self.steps.pass(self.this_host, format!("{to} accepts connections at TCP port {port}")),
             Err(error) if is_ours && error.kind() != ErrorKind::ConnectionRefused => {
                 return self.nobody(to).await;
             }
             Err(error) => {
-                return blocked(self.us, format!("{to} does not accept connections at TCP port {port}: {error}"));
+                return blocked(
+                    self.this_host,
+                    format!("{to} does not accept connections at TCP port {port}: {error}"),
+                );
             }
         }
         Ok(())
@@ -431,23 +465,23 @@ impl<'a> Trace<'a> {
                 "; this host's route {route} leads there, but overlaps weft's range, so containers do not take it"
             );
         }
-        blocked(self.us, why)
+        blocked(self.this_host, why)
     }
 
     fn port_of(&self, wanted: Protocol) -> Option<u16> {
         let (protocol, port) = self.port.as_ref()?;
-        (protocol == wanted.label()).then_some(*port)
+        if protocol == wanted.label() { Some(*port) } else { None }
     }
 
-    /// The address from which the sender sends to another.
+    /// Returns the sender's source address for a destination, or ends the trace if it has no route.
     fn route(&self, to: IpAddr) -> anyhow::Result<IpAddr> {
         self.sender.source_for(to).or_else(|error| {
             let name = &self.sender.name;
-            blocked(self.us, format!("{name} has no route to {to} ({error}): `ip address` in the container shows whether its interface is up and in that subnet"))
+            blocked(self.this_host, format!("{name} has no route to {to} ({error}): `ip address` in the container shows whether its interface is up and in that subnet"))
         })
     }
 
-    /// Asks the policies of one end.
+    /// Tests the egress or ingress policies, and ends the trace if they deny the connection.
     async fn policies(&mut self, host: &str, direction: &str, from: IpAddr, to: IpAddr) -> Done {
         let request = TestPolicies { from, to, port: self.port.clone() };
         let denied = self.client.test_policies(&request).await?.denied;
@@ -464,12 +498,14 @@ impl<'a> Trace<'a> {
 
     /// Connects to a container. If that fails, keeps trying while the hosts of both ends watch.
     async fn connect(&mut self, from: IpAddr, to: SocketAddr, host: &str) -> Done {
-        let (sender, port) = (self.sender, to.port());
+        let sender = self.sender;
+        let port = to.port();
         let Err(error) = sender.connect((from, 0).into(), to, CONNECT_TIMEOUT).await else {
             self.steps.pass(host, format!("TCP port {port} accepts connections"));
             return Ok(());
         };
-        // A fixed port tells these packets from those of the container's own programs.
+
+        // A fixed source port distinguishes these packets from those of the container's own programs.
         let from = sender.tcp((from, 0).into())?.local_addr()?;
         let retry = async {
             let mut ticks = tokio::time::interval(RETRY_INTERVAL);
@@ -486,9 +522,10 @@ impl<'a> Trace<'a> {
             () = retry => return blocked(host, format!("{failed}, but a later one succeeds: trace again")),
             seen = async { tokio::try_join!(watch(from), watch(to)) } => seen,
         };
+
         let (near, far) =
             seen.or_else(|why| blocked(host, format!("{failed}; the cause is not known, since {why}")))?;
-        let client = End { name: &sender.name, host: self.us, seen: &near };
+        let client = End { name: &sender.name, host: self.this_host, seen: &near };
         let server = End { name: &self.names.name_of(to.ip()), host, seen: &far };
         let is_refused = error.kind() == ErrorKind::ConnectionRefused;
         match cause::of_connection(client, server, (to, is_refused), self.names.report.router.port) {

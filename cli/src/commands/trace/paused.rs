@@ -13,16 +13,22 @@ use crate::caller::Done;
 pub(super) struct Paused(Vec<Container>);
 
 impl Paused {
-    /// Asks all hosts, since only its own has all labels of a container. An older router knows of none.
+    /// Asks all hosts for their paused containers, since only a container's own host has all its labels. An older
+    /// router reports none.
     pub(super) async fn find(client: &Client) -> Self {
         let mut containers = client.survey_containers().await.map(|all| all.containers).unwrap_or_default();
-        containers.retain(|one| one.labels.as_ref().is_some_and(|labels| labels.contains_key(PAUSED_LABEL)));
+        containers
+            .retain(|container| container.labels.as_ref().is_some_and(|labels| labels.contains_key(PAUSED_LABEL)));
         Self(containers)
     }
 
     /// Ends the trace if the container at this place is paused.
     pub(super) fn ensure_running(&self, place: &Place) -> Done {
-        match self.0.iter().find(|one| one.peer == place.peer && one.addresses.contains(&place.address)) {
+        match self
+            .0
+            .iter()
+            .find(|container| container.peer == place.peer && container.addresses.contains(&place.address))
+        {
             Some(Container { name, .. }) => blocked(
                 &place.nickname,
                 format!("{name} is paused, so it answers no request: `docker unpause` resumes it"),

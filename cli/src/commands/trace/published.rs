@@ -4,7 +4,7 @@
 //!   the host ─▶ its published port ─▶ admitted clients ─▶ backends ─▶ ingress policies ─▶ path ─▶ port
 //! ```
 //!
-//! Nothing can be sent from the client's address, so the way from there to the host is not tried.
+//! Nothing can be sent from the client's address, so the path from there to the host is not tried.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -12,20 +12,17 @@ use anyhow::{Context, bail};
 use weft_api::Client;
 use weft_api::inspection::Inspect;
 use weft_api::policy::TestPolicies;
-use weft_api::service::{Options, Port, Publication, ServiceStatus, ServicesWithOptions};
+use weft_api::service::{Options, Port, ServiceStatus, ServicesWithOptions};
 
-use super::cause;
 use super::paused::Paused;
 use super::steps::{Steps, blocked};
+use super::{MAX_TRIED_CONTAINERS, cause};
 use crate::caller::Done;
 use crate::commands::ping;
 use crate::commands::policy::{Destination, verdict};
 use crate::lookup::{Found, Names};
 use crate::output::{count, joined};
 use crate::with_causes;
-
-/// How many backends are tried.
-const MAX_TRIED: usize = 16;
 
 /// A trace from outside, in progress.
 pub(super) struct OutsideTrace<'a> {
@@ -42,12 +39,12 @@ struct Entrance<'a> {
     host: String,
     service: &'a ServiceStatus,
     options: &'a Options,
-    /// Its target is a port of the service.
+    /// The published port, whose target is a port of the service.
     port: Port,
 }
 
 impl OutsideTrace<'_> {
-    pub(super) async fn follow(&mut self, to: &Destination) -> Done {
+    pub(super) async fn run(&mut self, to: &Destination) -> Done {
         let Some((protocol, number)) = &to.port else {
             bail!(
                 "{} is outside the network: give a host and its published port, as in `weft trace {0} HOST:8080`",
@@ -63,11 +60,12 @@ impl OutsideTrace<'_> {
             let admitted = joined(&options.publish_from, ", ");
             return blocked(host, format!("{} is not admitted: --publish-from has only {admitted}", self.from));
         }
+
         let source = self.source(&all, &entrance)?;
         let (backends, inner) =
             self.names.backends(service, Some(&(protocol.clone(), port.target))).or_else(|why| blocked(host, why))?;
         let mut backends: Vec<IpAddr> =
-            backends.iter().copied().filter(|one| one.is_ipv4() == source.is_ipv4()).collect();
+            backends.iter().copied().filter(|backend| backend.is_ipv4() == source.is_ipv4()).collect();
         if options.publish_local {
             backends = self.on_host(backends, host).await?;
         }
@@ -79,13 +77,14 @@ impl OutsideTrace<'_> {
         }
         let backend_count = count(backends.len(), "backend");
         self.steps.pass(host, format!("connections go to port {} of {backend_count}, from {source}", inner.target));
-        for backend in backends.into_iter().take(MAX_TRIED) {
+        for backend in backends.into_iter().take(MAX_TRIED_CONTAINERS) {
             self.reach(host, source, backend, inner).await?;
         }
         Ok(())
     }
 
-    /// Finds the service that publishes a port at a floating address, or at a host that is given by its name or address.
+    /// Finds the service that publishes a port at a floating address, or at a host that is given by its name or
+    /// address.
     async fn entrance<'s>(
         &self,
         all: &'s ServicesWithOptions,
@@ -93,54 +92,64 @@ impl OutsideTrace<'_> {
         protocol: &str,
         number: u16,
     ) -> anyhow::Result<Entrance<'s>> {
-        let us = &self.names.report.router.nickname;
+        let this_host = &self.names.report.router.nickname;
         let address: Option<IpAddr> = target.parse().ok();
         let is_floating = address.is_some()
-            && all.services.iter().filter_map(|one| one.service.publish.as_ref()).any(|it| it.address == address);
+            && all
+                .services
+                .iter()
+                .filter_map(|entry| entry.service.publish.as_ref())
+                .any(|publication| publication.address == address);
         let host = if is_floating { None } else { Some(self.host(target).await?) };
-        let is_there = |publication: &Publication| match &host {
-            None => publication.address == address,
-            Some([nickname, name]) => {
-                publication.address.is_none()
-                    && (publication.hosts.is_empty()
-                        || publication.hosts.iter().any(|one| one == nickname || one == name))
+
+        for entry in &all.services {
+            let Some(publication) = &entry.service.publish else {
+                continue;
+            };
+            let is_published_there = match &host {
+                None => publication.address == address,
+                Some(host_names) => {
+                    publication.address.is_none()
+                        && (publication.hosts.is_empty()
+                            || publication.hosts.iter().any(|listed| host_names.contains(listed)))
+                }
+            };
+            if !is_published_there {
+                continue;
             }
-        };
-        for one in &all.services {
-            let ports = one.service.publish.iter().filter(|publication| is_there(publication)).flat_map(|it| &it.ports);
-            let Some(port) = ports.copied().find(|port| port.protocol.label() == protocol && port.port == number)
+            let Some(&port) =
+                publication.ports.iter().find(|port| port.protocol.label() == protocol && port.port == number)
             else {
                 continue;
             };
-            let carrier = one.service.carrier.as_ref().map(|carrier| &carrier.nickname);
-            let Some(host) = host.as_ref().map(|[nickname, _]| nickname).or(carrier) else {
+            let active_host = entry.service.carrier.as_ref().map(|active| &active.nickname);
+            let Some(host) = host.as_ref().map(|[nickname, _]| nickname).or(active_host) else {
                 return blocked(
-                    us,
-                    format!("no host has the address {target}: {}", one.service.info.trouble.join("; ")),
+                    this_host,
+                    format!("no host has the address {target}: {}", entry.service.info.trouble.join("; ")),
                 );
             };
-            return Ok(Entrance { host: host.clone(), service: &one.service, options: &one.options, port });
+            return Ok(Entrance { host: host.clone(), service: &entry.service, options: &entry.options, port });
         }
         blocked(
-            host.as_ref().map_or(us, |[nickname, _]| nickname),
+            host.as_ref().map_or(this_host, |[nickname, _]| nickname),
             format!(
                 "no service publishes port {number}/{protocol} at {target}: `weft service list` shows those that do, and `docker ps` Docker's own ports"
             ),
         )
     }
 
-    /// The nickname and the name of the host with this name or address.
+    /// Returns the nickname and the peer name of the host with this name or address.
     async fn host(&self, target: &str) -> anyhow::Result<[String; 2]> {
         let router = &self.names.report.router;
         let peer = match target.parse::<IpAddr>() {
             // Only an address of this host can be bound.
             Ok(address) if UdpSocket::bind((address, 0)).is_ok() => Some(router.name),
-            Ok(address) => {
-                let mut connections = router.connections.iter();
-                connections
-                    .find(|one| one.address.parse().is_ok_and(|at: SocketAddr| at.ip() == address))
-                    .and_then(|one| one.peer)
-            }
+            Ok(address) => router
+                .connections
+                .iter()
+                .find(|connection| connection.address.parse().is_ok_and(|remote: SocketAddr| remote.ip() == address))
+                .and_then(|connection| connection.peer),
             Err(_) => match self.names.find(&[], target).await? {
                 Found::Host(peer, _) => Some(peer),
                 Found::Addresses(_) | Found::Service(_) => None,
@@ -153,24 +162,25 @@ impl OutsideTrace<'_> {
         Ok([nickname.to_owned(), name.to_string()])
     }
 
-    /// Those of these addresses that containers of one host have.
+    /// Returns the addresses among `addresses` that belong to containers of this host.
     async fn on_host(&self, addresses: Vec<IpAddr>, host: &str) -> anyhow::Result<Vec<IpAddr>> {
-        let mut there = Vec::new();
+        let mut local = Vec::new();
         for address in addresses {
             if self.client.locate(address).await?.places.iter().any(|place| place.nickname == host) {
-                there.push(address);
+                local.push(address);
             }
         }
-        Ok(there)
+        Ok(local)
     }
 
-    /// The address from which backends see the client.
+    /// Returns the source address with which the client's traffic arrives at backends.
     fn source(&self, all: &ServicesWithOptions, entrance: &Entrance<'_>) -> anyhow::Result<IpAddr> {
         let info = &entrance.service.info;
-        let is_usable = |address: IpAddr| {
-            address.is_ipv4() == self.from.is_ipv4() && info.service.addresses.iter().any(|own| own.contains(address))
-        };
-        let ingress = all.ingress.iter().find(|(address, host)| **host == entrance.host && is_usable(**address));
+        let ingress = all.ingress.iter().find(|(address, host)| {
+            **host == entrance.host
+                && address.is_ipv4() == self.from.is_ipv4()
+                && info.service.addresses.iter().any(|own| own.contains(**address))
+        });
         let Some((ingress, _)) = ingress else {
             return blocked(
                 &entrance.host,
@@ -180,13 +190,14 @@ impl OutsideTrace<'_> {
         Ok(if entrance.options.publish_local { self.from } else { *ingress })
     }
 
-    /// Asks a backend's policies, and its host whether it listens.
+    /// Checks that a backend's policies admit the client, and that the backend is reachable and listens.
     async fn reach(&mut self, entrance: &str, from: IpAddr, to: IpAddr, port: Port) -> Done {
         let places = self.client.locate(to).await?.places;
         let Some(place) = places.first() else {
             return blocked(entrance, self.names.nobody(to));
         };
-        let (host, name) = (&place.nickname, self.names.name_of(to));
+        let host = &place.nickname;
+        let name = self.names.name_of(to);
         let request = TestPolicies { from, to, port: Some((port.protocol.to_string(), port.target)) };
         let denied = self.client.test_policies(&request).await?.denied;
         if !denied.is_empty() {
@@ -195,10 +206,12 @@ impl OutsideTrace<'_> {
                 format!("{} at {name}: a rule admits clients from outside by the label weft.outside", verdict(&denied)),
             );
         }
+
         ping::container(self.client, &self.names.report, place)
             .await
             .or_else(|error| blocked(host, with_causes(&error)))?;
         self.paused.ensure_running(place)?;
+
         let request = Inspect { container: to, protocol: port.protocol, connection: None };
         let protocol = port.protocol.label().to_uppercase();
         let Some(listeners) = self.client.inspect(&request).await.ok().and_then(|seen| seen.listeners) else {

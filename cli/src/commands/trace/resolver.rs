@@ -14,37 +14,38 @@ const A: u16 = 1;
 const AAAA: u16 = 28;
 const NO_ERROR: u8 = 0;
 const NO_SUCH_NAME: u8 = 3;
-/// As in the C libraries.
+/// The most name servers that are used, as in the C libraries (`MAXNS`).
 const MAX_SERVERS: usize = 3;
 /// A query is repeated at this interval, for a little longer than a forwarder waits for its own servers.
-const RETRY: Duration = Duration::from_secs(1);
-const ATTEMPTS: usize = 6;
-/// No further query is begun after this time.
-const PATIENCE: Duration = Duration::from_secs(12);
+const QUERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const QUERY_ATTEMPTS: usize = 6;
+/// The time after which a resolution starts no further query.
+const RESOLUTION_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How a container resolves names.
+/// A container's resolver configuration.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Resolver {
     hosts: String,
     pub(super) servers: Vec<IpAddr>,
     search: Vec<String>,
-    /// A name with so many dots is first tried as it is.
+    /// The number of dots from which a name is first tried without the search domains.
     ndots: usize,
 }
 
-/// What came of a query.
+/// The result of resolving a name.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Resolution {
-    /// These addresses, and who says so.
+    /// The name's addresses, and the file or server that gave them.
     Found(Vec<IpAddr>, String),
-    /// A server says that there are none.
+    /// A server replied that the name has no addresses.
     Unknown,
     /// No server has given an answer.
     Silent,
 }
 
 impl Resolver {
-    /// Reads a container's files; none if no process of it is visible, or they cannot be read.
+    /// Reads a container's resolver configuration. Returns `None` if none of its processes is visible, or reading
+    /// fails.
     pub(super) fn of(sender: &Sender) -> Option<Self> {
         let root = Root::of(&sender.ns)?;
         let resolv_conf = match root.read("/etc/resolv.conf") {
@@ -55,7 +56,9 @@ impl Resolver {
     }
 
     fn new(hosts: String, resolv_conf: &str) -> Self {
-        let (mut servers, mut search, mut ndots) = (Vec::new(), Vec::new(), 1);
+        let mut servers = Vec::new();
+        let mut search = Vec::new();
+        let mut ndots = 1;
         for mut words in resolv_conf.lines().map(str::split_ascii_whitespace) {
             match words.next() {
                 Some("nameserver") => servers.extend(words.next().and_then(|word| word.parse::<IpAddr>().ok())),
@@ -74,17 +77,18 @@ impl Resolver {
         Self { hosts, servers, search, ndots }
     }
 
-    /// Resolves a name.
+    /// Resolves a name by the container's `/etc/hosts`, and then by its name servers.
     pub(super) fn resolve(&self, sender: &Sender, name: &str) -> Resolution {
         let listed = self.in_hosts(name);
         if !listed.is_empty() {
             return Resolution::Found(listed, "/etc/hosts".to_owned());
         }
-        let begun = Instant::now();
+
+        let started = Instant::now();
         let mut outcome = Resolution::Silent;
         let mut is_unanswered = false;
         for candidate in self.candidates(name) {
-            let servers = self.servers.iter().take_while(|_| begun.elapsed() < PATIENCE);
+            let servers = self.servers.iter().take_while(|_| started.elapsed() < RESOLUTION_TIMEOUT);
             let mut answers = servers.map(|server| ask(sender, *server, &candidate));
             match answers.find(|answer| *answer != Resolution::Silent) {
                 Some(found @ Resolution::Found(..)) => return found,
@@ -92,26 +96,30 @@ impl Resolver {
                 None => is_unanswered |= candidate == name && name.contains('.'),
             }
         }
-        // That a search domain lacks a qualified name says nothing about the name itself.
+        // A qualified name that is missing under a search domain may still exist by itself.
         if is_unanswered { Resolution::Silent } else { outcome }
     }
 
     fn in_hosts(&self, name: &str) -> Vec<IpAddr> {
-        let address = |line: &str| {
-            let mut words = line.split('#').next()?.split_ascii_whitespace();
-            let address = words.next()?.parse().ok()?;
-            words.any(|word| word.eq_ignore_ascii_case(name)).then_some(address)
-        };
-        self.hosts.lines().filter_map(address).collect()
+        let mut addresses = Vec::new();
+        for line in self.hosts.lines() {
+            let mut words = line.split('#').next().unwrap_or_default().split_ascii_whitespace();
+            let Some(address) = words.next().and_then(|word| word.parse().ok()) else {
+                continue;
+            };
+            if words.any(|word| word.eq_ignore_ascii_case(name)) {
+                addresses.push(address);
+            }
+        }
+        addresses
     }
 
-    /// The names to ask for, in order.
+    /// Returns the names to query for a name, with and without the search domains, in order.
     fn candidates(&self, name: &str) -> Vec<String> {
         if name.ends_with('.') {
             return vec![name.to_owned()];
         }
-        let searched = self.search.iter().map(|domain| format!("{name}.{domain}"));
-        let mut names: Vec<String> = searched.collect();
+        let mut names: Vec<String> = self.search.iter().map(|domain| format!("{name}.{domain}")).collect();
         let is_first = name.matches('.').count() >= self.ndots;
         names.insert(if is_first { 0 } else { names.len() }, name.to_owned());
         names
@@ -138,9 +146,9 @@ pub(super) fn ask(sender: &Sender, server: IpAddr, name: &str) -> Resolution {
 
 fn exchange(sender: &Sender, server: IpAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = sender.udp((server, DNS_PORT).into())?;
-    socket.set_read_timeout(Some(RETRY))?;
+    socket.set_read_timeout(Some(QUERY_RETRY_INTERVAL))?;
     let mut reply = vec![0; 4096];
-    for _ in 0..ATTEMPTS {
+    for _ in 0..QUERY_ATTEMPTS {
         socket.send(query)?;
         match socket.recv(&mut reply) {
             Ok(len) => {
@@ -154,7 +162,7 @@ fn exchange(sender: &Sender, server: IpAddr, query: &[u8]) -> io::Result<Vec<u8>
     Err(ErrorKind::TimedOut.into())
 }
 
-/// A recursive query (RFC 1035, section 4.1); none for what is no name.
+/// Builds a recursive DNS query (RFC 1035, section 4.1). Returns `None` if a label is empty or too long.
 fn query(name: &str, kind: u16) -> Option<Vec<u8>> {
     // Each query has a socket of its own, so any id does.
     let mut bytes = vec![0x77, 0x66, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
@@ -167,12 +175,13 @@ fn query(name: &str, kind: u16) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The code and the addresses of a reply, whose answers begin where the query ended.
+/// Returns the response code and the addresses of a DNS reply, whose answers begin where the query ended.
 fn answer(reply: &[u8], query_len: usize) -> Option<(u8, Vec<IpAddr>)> {
     let &[_, _, _, flags, _, _, high, low] = reply.first_chunk()?;
-    let (mut rest, mut addresses) = (reply.get(query_len..).unwrap_or_default(), Vec::new());
+    let mut rest = reply.get(query_len..).unwrap_or_default();
+    let mut addresses = Vec::new();
     for _ in 0..u16::from_be_bytes([high, low]) {
-        let Some((kind, data, behind)) = record(rest) else {
+        let Some((kind, data, remainder)) = record(rest) else {
             break;
         };
         match kind {
@@ -180,14 +189,14 @@ fn answer(reply: &[u8], query_len: usize) -> Option<(u8, Vec<IpAddr>)> {
             AAAA => addresses.extend(<[u8; 16]>::try_from(data).map(IpAddr::from)),
             _ => {}
         }
-        rest = behind;
+        rest = remainder;
     }
     Some((flags & 0xf, addresses))
 }
 
-/// The type and the data of a record, and what follows it.
+/// Parses a DNS record, and returns its type, its data and the remaining bytes.
 fn record(mut bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
-    // Its name is labels up to an empty one, or up to a pointer of two bytes.
+    // The record's name is a series of labels that ends with an empty one, or with a pointer of two bytes.
     let bytes = loop {
         match *bytes.first()? {
             0 => break bytes.get(1..)?,
@@ -196,8 +205,8 @@ fn record(mut bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
         }
     };
     let (&[kind_high, kind_low, .., len_high, len_low], bytes) = bytes.split_first_chunk::<10>()?;
-    let (data, behind) = bytes.split_at_checked(u16::from_be_bytes([len_high, len_low]).into())?;
-    Some((u16::from_be_bytes([kind_high, kind_low]), data, behind))
+    let (data, remainder) = bytes.split_at_checked(u16::from_be_bytes([len_high, len_low]).into())?;
+    Some((u16::from_be_bytes([kind_high, kind_low]), data, remainder))
 }
 
 #[cfg(test)]
@@ -214,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hosts_file_counts_and_no_server_means_the_local_one() {
+    fn the_hosts_file_is_read_and_the_default_server_is_localhost() {
         let resolver = Resolver::new("10.0.0.1 a DB # c\n#10.0.0.2 db".to_owned(), "");
         assert_eq!(resolver.in_hosts("db"), [IpAddr::from([10, 0, 0, 1])]);
         assert!(resolver.in_hosts("c").is_empty());
@@ -222,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_found_behind_an_alias_and_in_no_truncated_record() {
+    fn addresses_are_found_after_a_cname_but_not_in_a_truncated_record() {
         let query = query("db.x", A).unwrap();
         let mut reply = query.clone();
         reply[7] = 2;

@@ -15,17 +15,17 @@ use weft_wire::NetworkKey;
 use crate::lookup::{Names, engine_namespace};
 
 /// A port that nothing needs to listen on.
-const DISCARD: u16 = 9;
+const DISCARD_PORT: u16 = 9;
 
 /// A container of this host.
 #[derive(Debug)]
 pub(super) struct Sender {
-    /// As it was typed.
+    /// The container's name as the user typed it.
     pub(super) name: String,
     pub(super) ns: NetNs,
-    /// Its addresses on weft's networks.
+    /// The container's addresses on weft's networks.
     pub(super) addresses: Vec<IpAddr>,
-    /// Those networks; none if the router does not say.
+    /// The networks that the container is on; empty if the router does not report them.
     pub(super) networks: Vec<NetworkKey>,
 }
 
@@ -33,10 +33,9 @@ impl Sender {
     /// Finds a local container by any of its names, whatever its engine.
     pub(super) async fn find(names: &Names, name: &str) -> anyhow::Result<Self> {
         let addresses = names.addresses(name).await;
-        let known = addresses.iter().flatten();
-        let known: Vec<_> = known.filter_map(|addr| names.container_at(*addr)).collect();
+        let known: Vec<_> = addresses.iter().flatten().filter_map(|addr| names.container_at(*addr)).collect();
         let mut ns = None;
-        if let Some(port) = known.iter().find_map(|one| one.port.as_ref()) {
+        if let Some(port) = known.iter().find_map(|container| container.port.as_ref()) {
             ns = namespace_behind(port).await;
         }
         if ns.is_none() {
@@ -44,30 +43,31 @@ impl Sender {
         }
         let Some(ns) = ns else {
             addresses?;
-            match known.iter().min_by_key(|one| one.port.is_none()) {
-                Some(one) if one.port.is_some() => bail!(
+            match known.iter().min_by_key(|container| container.port.is_none()) {
+                Some(container) if container.port.is_some() => bail!(
                     "cannot enter the network namespace of {name}: run this as root, where the host's processes are visible"
                 ),
-                Some(one) => bail!("{name} runs on {}: run `weft trace` there", one.host),
+                Some(container) => bail!("{name} runs on {}: run `weft trace` there", container.host),
                 None if names.containers.is_empty() => bail!(
                     "the router lists no containers: if it is older than this program, `weft restart` replaces it"
                 ),
                 None => bail!("{name} is no container of this host: `weft ps --all` says where each runs"),
             }
         };
+
         let addresses = names.addresses_in(&ns).await?;
         let interfaces = addresses.iter().filter_map(|addr| names.container_at(*addr));
-        let mut networks: Vec<_> = interfaces.map(|one| one.network.clone()).collect();
+        let mut networks: Vec<_> = interfaces.map(|container| container.network.clone()).collect();
         networks.dedup();
         Ok(Self { name: name.to_owned(), ns, addresses, networks })
     }
 
-    /// Whether it is on a network.
+    /// Returns whether the container is on a network, or may be because its networks are unknown.
     pub(super) fn is_on(&self, network: &NetworkKey) -> bool {
         self.networks.is_empty() || self.networks.contains(network)
     }
 
-    /// A UDP socket that sends to one address.
+    /// Opens a UDP socket in the container, connected to `to`.
     pub(super) fn udp(&self, to: SocketAddr) -> io::Result<UdpSocket> {
         let any: IpAddr = match to {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -77,12 +77,13 @@ impl Sender {
         socket.connect(to).map(|()| socket)
     }
 
-    /// The address from which it sends to another. Nothing is sent: connecting a UDP socket only looks up the route.
+    /// Returns the container's source address for `to`. Nothing is sent: connecting a UDP socket only looks up the
+    /// route.
     pub(super) fn source_for(&self, to: IpAddr) -> io::Result<IpAddr> {
-        Ok(self.udp((to, DISCARD).into())?.local_addr()?.ip())
+        Ok(self.udp((to, DISCARD_PORT).into())?.local_addr()?.ip())
     }
 
-    /// A TCP socket at this address; with port 0, at a free one.
+    /// Opens a TCP socket in the container, bound to `from`; port 0 picks a free port.
     pub(super) fn tcp(&self, from: SocketAddr) -> io::Result<TcpSocket> {
         let new = match from {
             SocketAddr::V4(_) => TcpSocket::new_v4,
@@ -94,8 +95,8 @@ impl Sender {
     }
 
     /// Opens a connection, and closes it again.
-    pub(super) async fn connect(&self, from: SocketAddr, to: SocketAddr, within: Duration) -> io::Result<()> {
-        let connected = timeout(within, self.tcp(from)?.connect(to)).await;
+    pub(super) async fn connect(&self, from: SocketAddr, to: SocketAddr, limit: Duration) -> io::Result<()> {
+        let connected = timeout(limit, self.tcp(from)?.connect(to)).await;
         connected.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map(drop)
     }
 }

@@ -3,14 +3,14 @@
 use serde::Serialize;
 use thiserror::Error;
 
-/// What was found out on one host.
+/// The result of one step of a trace, on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Step {
     /// The host's nickname.
     host: String,
     /// The result, or the problem.
     found: String,
-    /// Whether traffic passes this step.
+    /// True if traffic passes this step.
     passes: bool,
 }
 
@@ -19,7 +19,7 @@ pub(super) struct Step {
 #[serde(transparent)]
 pub(super) struct Steps(pub(super) Vec<Step>);
 
-/// The step at which traffic stops. It ends the trace, but is no failure of the command's own.
+/// The step at which traffic stops. This error ends the trace, but is not a failure of the command itself.
 #[derive(Debug, Error)]
 #[error("{why}")]
 pub(super) struct Blocked {
@@ -29,8 +29,7 @@ pub(super) struct Blocked {
 
 /// Ends a trace with a step that does not pass.
 pub(super) fn blocked<T>(host: &str, why: impl ToString) -> anyhow::Result<T> {
-    let (host, why) = (host.to_owned(), why.to_string());
-    Err(Blocked { host, why }.into())
+    Err(Blocked { host: host.to_owned(), why: why.to_string() }.into())
 }
 
 impl Steps {
@@ -39,30 +38,30 @@ impl Steps {
         self.0.push(Step { host: host.to_owned(), found: found.to_string(), passes: true });
     }
 
-    /// Adds the step that does not.
+    /// Adds the step at which traffic stops.
     pub(super) fn stop(&mut self, Blocked { host, why }: Blocked) {
         self.0.push(Step { host, found: why, passes: false });
     }
 
-    /// Whether the last step was reached.
+    /// Returns whether traffic passes all steps.
     pub(super) fn passes(&self) -> bool {
         self.0.iter().all(|step| step.passes)
     }
 
-    /// A tree of hosts with their steps.
+    /// Formats the steps as a tree, grouped by host.
     pub(super) fn text(&self) -> String {
-        let by_host = self.0.chunk_by(|one, next| one.host == next.host);
-        let branch = |steps: &[Step]| {
-            let last = steps.len().saturating_sub(1);
-            let lines = steps.iter().enumerate().map(|(at, step)| {
-                let twig = if at == last { "└" } else { "├" };
+        let mut text = String::new();
+        for steps in self.0.chunk_by(|step, next| step.host == next.host) {
+            for (index, step) in steps.iter().enumerate() {
+                if index == 0 {
+                    text += &format!("{}\n", step.host);
+                }
+                let branch = if index + 1 == steps.len() { "└" } else { "├" };
                 let mark = if step.passes { "" } else { "✗ " };
-                format!("{twig} {mark}{}\n", step.found)
-            });
-            let host = steps.first().map_or("", |step| &step.host);
-            format!("{host}\n{}", lines.collect::<String>())
-        };
-        by_host.map(branch).collect()
+                text += &format!("{branch} {mark}{}\n", step.found);
+            }
+        }
+        text
     }
 }
 

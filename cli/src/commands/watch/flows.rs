@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use etherparse::{ArpOperation, ArpPacketSlice, LaxNetSlice, LaxSlicedPacket, TransportSlice};
 use serde::Serialize;
 
-/// What a flow carries.
+/// The protocol of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum FlowKind {
@@ -23,7 +23,7 @@ pub(crate) enum FlowKind {
     Arp,
 }
 
-/// One direction between two programs.
+/// The protocol, source and destination of traffic in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Flow {
     pub(crate) protocol: FlowKind,
@@ -32,7 +32,7 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    const fn back(self) -> Self {
+    const fn reversed(self) -> Self {
         Self { protocol: self.protocol, from: self.to, to: self.from }
     }
 }
@@ -40,7 +40,7 @@ impl Flow {
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// After this long.
+    /// The reply came after this time.
     Answered(Duration),
     /// Nothing listens there, or a firewall rejects it.
     Refused,
@@ -49,67 +49,71 @@ pub(crate) enum Verdict {
 
 /// A frame's role in a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sign {
-    Question,
+enum Role {
+    Request,
     /// A request, unless it answers another flow.
-    Either,
-    Answer,
+    RequestOrReply,
+    Reply,
     Refusal,
 }
 
 /// All recent flows.
 #[derive(Debug, Default)]
 pub(crate) struct Flows {
-    /// When each flow started, and whether it has been reported.
-    asked: HashMap<Flow, (Instant, bool)>,
+    /// The start time of each flow, and whether the flow has been reported.
+    recent: HashMap<Flow, (Instant, bool)>,
 }
 
 impl Flows {
     /// Handles a frame. Returns a flow's outcome, if the frame decides it.
     pub(crate) fn handle(&mut self, frame: &[u8], now: Instant) -> Option<(Flow, Verdict)> {
-        let (flow, sign) = read(frame)?;
-        let answered = self.asked.get_mut(&flow.back());
-        match (sign, answered) {
-            (Sign::Answer | Sign::Refusal | Sign::Either, Some((since, reported))) => {
-                let verdict = match sign {
-                    Sign::Refusal => Verdict::Refused,
-                    Sign::Question | Sign::Either | Sign::Answer => {
+        let (flow, role) = classify(frame)?;
+        let answered = self.recent.get_mut(&flow.reversed());
+        match (role, answered) {
+            (Role::Reply | Role::Refusal | Role::RequestOrReply, Some((since, reported))) => {
+                let verdict = match role {
+                    Role::Refusal => Verdict::Refused,
+                    Role::Request | Role::RequestOrReply | Role::Reply => {
                         Verdict::Answered(now.saturating_duration_since(*since))
                     }
                 };
-                let first = !std::mem::replace(reported, true);
-                (first && flow.protocol != FlowKind::Arp).then_some((flow.back(), verdict))
+                let was_reported = std::mem::replace(reported, true);
+                if was_reported || flow.protocol == FlowKind::Arp {
+                    return None;
+                }
+                Some((flow.reversed(), verdict))
             }
-            (Sign::Question | Sign::Either, _) => {
-                if self.asked.len() < MOST_FLOWS {
-                    self.asked.entry(flow).or_insert((now, false));
+            (Role::Request | Role::RequestOrReply, _) => {
+                if self.recent.len() < MAX_FLOWS {
+                    self.recent.entry(flow).or_insert((now, false));
                 }
                 None
             }
-            (Sign::Answer | Sign::Refusal, None) => None,
+            (Role::Reply | Role::Refusal, None) => None,
         }
     }
 
-    /// Whether no flow is remembered, so that none can time out.
+    /// Returns whether no flow is remembered, so that none can time out.
     pub(crate) fn is_empty(&self) -> bool {
-        self.asked.is_empty()
+        self.recent.is_empty()
     }
 
     /// Returns the flows that timed out. Call it a few times per second.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Flow> {
-        let mut silent = Vec::new();
-        self.asked.retain(|flow, (since, reported)| {
+        let mut unanswered = Vec::new();
+        self.recent.retain(|flow, (since, reported)| {
             let age = now.saturating_duration_since(*since);
             if age >= ANSWER_TIMEOUT && !std::mem::replace(reported, true) {
-                silent.push(*flow);
+                unanswered.push(*flow);
             }
-            age < FORGOTTEN
+            age < FLOW_LIFETIME
         });
-        silent
+        unanswered
     }
 }
 
-fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
+/// Returns the flow that a frame belongs to and its role in it, or `None` if the frame neither starts nor decides one.
+fn classify(frame: &[u8]) -> Option<(Flow, Role)> {
     let packet = LaxSlicedPacket::from_ethernet(frame).ok()?;
     let (from, to): (IpAddr, IpAddr) = match packet.net? {
         LaxNetSlice::Ipv4(ip) => {
@@ -120,41 +124,42 @@ fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
             let header = ip.header();
             (header.source_addr().into(), header.destination_addr().into())
         }
-        LaxNetSlice::Arp(arp) => return read_arp(&arp),
+        LaxNetSlice::Arp(arp) => return classify_arp(&arp),
     };
-    let is_for_many = match to {
+    let is_group = match to {
         IpAddr::V4(to) => to.is_multicast() || to.is_broadcast() || frame.first()? & 1 == 1,
         IpAddr::V6(to) => to.is_multicast(),
     };
     // Broadcast and multicast frames need no reply.
-    if is_for_many {
+    if is_group {
         return None;
     }
+
     let flow = |protocol, (from_port, to_port)| Flow { protocol, from: (from, from_port), to: (to, to_port) };
     match packet.transport? {
         TransportSlice::Tcp(tcp) => {
-            let sign = match (tcp.syn(), tcp.ack(), tcp.rst()) {
-                (_, _, true) => Sign::Refusal,
-                (true, false, _) => Sign::Question,
-                (true, true, _) => Sign::Answer,
+            let role = match (tcp.syn(), tcp.ack(), tcp.rst()) {
+                (_, _, true) => Role::Refusal,
+                (true, false, _) => Role::Request,
+                (true, true, _) => Role::Reply,
                 (false, _, _) => return None,
             };
             let ports = (tcp.source_port(), tcp.destination_port());
-            Some((flow(FlowKind::Tcp, ports), sign))
+            Some((flow(FlowKind::Tcp, ports), role))
         }
         TransportSlice::Udp(udp) => {
             let ports = (udp.source_port(), udp.destination_port());
-            Some((flow(FlowKind::Udp, ports), Sign::Either))
+            Some((flow(FlowKind::Udp, ports), Role::RequestOrReply))
         }
         TransportSlice::Icmpv4(icmp) => match icmp.type_u8() {
-            8 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Question)),
-            0 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Answer)),
+            8 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Role::Request)),
+            0 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Role::Reply)),
             3 => refused(icmp.payload()),
             _ => None,
         },
         TransportSlice::Icmpv6(icmp) => match icmp.type_u8() {
-            128 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Question)),
-            129 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Answer)),
+            128 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Role::Request)),
+            129 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Role::Reply)),
             1 => refused(icmp.payload()),
             _ => None,
         },
@@ -162,43 +167,44 @@ fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
     }
 }
 
-/// The ping's identifier, used as both ports.
+/// Returns the ping's identifier, which serves as both ports.
 fn echo([high, low, ..]: [u8; 4]) -> (u16, u16) {
     let number = u16::from_be_bytes([high, low]);
     (number, number)
 }
 
-fn read_arp(arp: &ArpPacketSlice<'_>) -> Option<(Flow, Sign)> {
-    let addr = |bytes: &[u8]| <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from);
-    let from = addr(arp.sender_protocol_addr())?;
-    let to = addr(arp.target_protocol_addr())?;
-    let sign = match arp.operation() {
-        ArpOperation::REQUEST => Sign::Question,
-        ArpOperation::REPLY => Sign::Answer,
+fn classify_arp(arp: &ArpPacketSlice<'_>) -> Option<(Flow, Role)> {
+    let from = IpAddr::from(<[u8; 4]>::try_from(arp.sender_protocol_addr()).ok()?);
+    let to = IpAddr::from(<[u8; 4]>::try_from(arp.target_protocol_addr()).ok()?);
+    let role = match arp.operation() {
+        ArpOperation::REQUEST => Role::Request,
+        ArpOperation::REPLY => Role::Reply,
         _ => return None,
     };
-    let flow = Flow { protocol: FlowKind::Arp, from: (from, 0), to: (to, 0) };
-    // Announcing one's own address is not a request.
-    (from != to && !from.is_unspecified()).then_some((flow, sign))
+    // Announcing or probing one's own address is not a request.
+    if from == to || from.is_unspecified() {
+        return None;
+    }
+    Some((Flow { protocol: FlowKind::Arp, from: (from, 0), to: (to, 0) }, role))
 }
 
-/// The flow of a rejected packet, given the start of that packet.
-fn refused(packet: &[u8]) -> Option<(Flow, Sign)> {
+/// Returns the refusal that an ICMP "destination unreachable" stands for, given the start of the packet that it quotes.
+fn refused(packet: &[u8]) -> Option<(Flow, Role)> {
     let ethertype: [u8; 2] = match packet.first()? >> 4 {
         4 => [0x08, 0x00],
         _ => [0x86, 0xdd],
     };
     let frame = [&[0; 12][..], &ethertype, packet].concat();
-    let (flow, _) = read(&frame)?;
-    Some((flow.back(), Sign::Refusal))
+    let (flow, _) = classify(&frame)?;
+    Some((flow.reversed(), Role::Refusal))
 }
 
-/// After this long without a reply a flow counts as unanswered.
+/// The time without a reply after which a flow is reported as unanswered.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// After this long a flow that is still in use is reported again.
-const FORGOTTEN: Duration = Duration::from_secs(60);
+/// The time after which a flow is forgotten, so that it is reported again if it is still in use.
+const FLOW_LIFETIME: Duration = Duration::from_secs(60);
 /// More flows than a host sees in a minute; any beyond this are ignored.
-const MOST_FLOWS: usize = 65_536;
+const MAX_FLOWS: usize = 65_536;
 
 #[cfg(test)]
 mod tests {
@@ -232,26 +238,28 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_told_of_once_when_it_is_answered_or_refused() {
-        let (mut flows, now) = (Flows::default(), Instant::now());
+    fn a_tcp_connection_is_reported_once_as_answered_or_refused() {
+        let mut flows = Flows::default();
+        let now = Instant::now();
         let later = now + Duration::from_millis(3);
-        let question = |port| tcp((CLIENT, port), (SERVER, 80), SYN);
+        let request = |port| tcp((CLIENT, port), (SERVER, 80), SYN);
         let answer = tcp((SERVER, 80), (CLIENT, 1000), SYN | ACK);
         assert_eq!(flows.handle(&answer, now), None, "nobody asked");
-        assert_eq!(flows.handle(&question(1000), now), None);
+        assert_eq!(flows.handle(&request(1000), now), None);
         let verdict = Verdict::Answered(Duration::from_millis(3));
         let reported = Some((flow(FlowKind::Tcp, (1000, 80)), verdict));
         assert_eq!(flows.handle(&answer, later), reported);
         assert_eq!(flows.handle(&answer, later), None);
-        assert_eq!(flows.handle(&question(1001), now), None);
+        assert_eq!(flows.handle(&request(1001), now), None);
         let refusal = tcp((SERVER, 80), (CLIENT, 1001), RST | ACK);
         let reported = Some((flow(FlowKind::Tcp, (1001, 80)), Verdict::Refused));
         assert_eq!(flows.handle(&refusal, later), reported);
     }
 
     #[test]
-    fn what_nobody_answers_is_told_of_once_after_three_seconds() {
-        let (mut flows, now) = (Flows::default(), Instant::now());
+    fn an_unanswered_ping_is_reported_once_after_three_seconds() {
+        let mut flows = Flows::default();
+        let now = Instant::now();
         let ping = ip(CLIENT, SERVER, 1, &[8, 0, 0, 0, 0, 7, 0, 1]);
         assert_eq!(flows.handle(&ping, now), None);
         assert_eq!(flows.handle_timeout(now + Duration::from_secs(2)), []);
@@ -261,12 +269,13 @@ mod tests {
         assert_eq!(flows.handle(&ping, after(4)), None);
         assert_eq!(flows.handle_timeout(after(8)), []);
         assert_eq!(flows.handle_timeout(after(61)), []);
-        assert!(flows.asked.is_empty());
+        assert!(flows.recent.is_empty());
     }
 
     #[test]
     fn a_datagram_for_a_port_where_nobody_listens_is_refused() {
-        let (mut flows, now) = (Flows::default(), Instant::now());
+        let mut flows = Flows::default();
+        let now = Instant::now();
         let datagram = udp((500, 53));
         assert_eq!(flows.handle(&datagram, now), None);
         let unreachable = [&[3, 3, 0, 0, 0, 0, 0, 0], &datagram[14..42]].concat();

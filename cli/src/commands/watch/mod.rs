@@ -59,19 +59,19 @@ pub struct FlowRecord {
     time_ms: u64,
     from: String,
     to: String,
-    /// None for a ping, or if nothing has the address.
+    /// The destination port; `None` for a ping and for address resolution.
     port: Option<u16>,
     protocol: FlowKind,
     /// `answered`, `refused` or `unanswered`.
     verdict: &'static str,
     /// Time until the reply, in microseconds.
     answer_us: Option<u64>,
-    /// Why there was no reply.
+    /// The reason why there was no reply.
     why: Option<String>,
 }
 
 impl FlowRecord {
-    /// Whether it is a query that weft's resolver has answered.
+    /// Returns whether the flow is a query that weft's resolver has answered.
     pub fn is_answered_query(&self) -> bool {
         self.to == RESOLVER && self.verdict == ANSWERED
     }
@@ -80,7 +80,8 @@ impl FlowRecord {
 impl std::fmt::Display for FlowRecord {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let seconds = self.time_ms / 1000 % 86_400;
-        let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+        let hours = seconds / 3600;
+        let minutes = seconds / 60 % 60;
         let what = match (self.protocol, self.port) {
             (FlowKind::Tcp, Some(port)) => format!("{}:{port}/tcp", self.to),
             (FlowKind::Udp, Some(port)) => format!("{}:{port}/udp", self.to),
@@ -105,16 +106,18 @@ impl std::fmt::Display for FlowRecord {
 /// The router does not answer, a name in `args` is unknown, or the bridges' ports cannot be captured.
 pub async fn watch(client: &Client, args: &WatchArgs, mut show: impl FnMut(&FlowRecord) -> bool) -> anyhow::Result<()> {
     let mut known = Arc::new(Names::read(client).await?);
-    let mut names = Captions::of(&known);
+    let mut names = DisplayNames::of(&known);
     let mut who = addresses_of(&known, &args.who).await?;
-    let mut frames = Frames::open(Detail::WhoTalks, &known.report).await?;
+    let mut frames = Frames::open(Detail::FlowHeaders, &known.report).await?;
     let mut flows = Flows::default();
-    let mut reasons = JoinSet::new();
-    let mut looks = interval(POLL_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut refresh = interval(NAMES_INTERVAL);
+    let mut diagnoses = JoinSet::new();
+
+    let mut timeouts = interval(POLL_INTERVAL);
+    timeouts.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut refresh = interval(NAMES_REFRESH_INTERVAL);
     refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
     refresh.reset();
+
     loop {
         let mut seen: Vec<FlowRecord> = Vec::new();
         tokio::select! {
@@ -122,35 +125,34 @@ pub async fn watch(client: &Client, args: &WatchArgs, mut show: impl FnMut(&Flow
                 let found = flows
                     .handle(&frame.bytes, Instant::now())
                     .filter(|(flow, _)| is_wanted(flow, &who, args.port));
-                seen.extend(found.map(|(flow, verdict)| names.seen(&flow, verdict)));
+                seen.extend(found.map(|(flow, verdict)| names.record(&flow, verdict)));
             }
-            Some(explained) = reasons.join_next() => seen.extend(explained),
+            Some(explained) = diagnoses.join_next() => seen.extend(explained),
             _ = refresh.tick() => {
                 // A restarting router is back soon; keep using its last report until then.
                 if let Ok(newer) = Names::read(client).await {
                     known = Arc::new(newer);
-                    names = Captions::of(&known);
+                    names = DisplayNames::of(&known);
                     // Containers get new addresses when they restart.
                     who = addresses_of(&known, &args.who).await.unwrap_or(who);
-                    frames.follow(&known.report).await?;
+                    frames.update_ports(&known.report).await?;
                 }
             }
             // On a busy host each wake-up takes a processor from the router.
-            _ = looks.tick(), if !flows.is_empty() => {
-                let silent = flows.handle_timeout(Instant::now());
-                for flow in silent.iter().filter(|flow| is_wanted(flow, &who, args.port)) {
-                    let unanswered = names.seen(flow, Verdict::Unanswered);
+            _ = timeouts.tick(), if !flows.is_empty() => {
+                let timed_out = flows.handle_timeout(Instant::now());
+                for flow in timed_out.iter().filter(|flow| is_wanted(flow, &who, args.port)) {
+                    let unanswered = names.record(flow, Verdict::Unanswered);
                     // Cap the diagnoses, so that an address scan does not make the router explain every address.
-                    if reasons.len() < MOST_REASONS {
-                        reasons.spawn(explain(client.clone(), known.clone(), *flow, unanswered));
+                    if diagnoses.len() < MAX_CONCURRENT_DIAGNOSES {
+                        diagnoses.spawn(explain(client.clone(), known.clone(), *flow, unanswered));
                     } else {
                         seen.push(unanswered);
                     }
                 }
             }
         }
-        let wanted = |seen: &&FlowRecord| !args.dropped || seen.verdict != ANSWERED;
-        if !seen.iter().filter(wanted).all(&mut show) {
+        if !seen.iter().filter(|record| !args.dropped || record.verdict != ANSWERED).all(&mut show) {
             return Ok(());
         }
     }
@@ -158,7 +160,8 @@ pub async fn watch(client: &Client, args: &WatchArgs, mut show: impl FnMut(&Flow
 
 /// Finds out why there is no answer, as far as that can be done without sending anything as the container.
 async fn explain(client: Client, names: Arc<Names>, flow: Flow, mut seen: FlowRecord) -> FlowRecord {
-    let (from, to) = (flow.from.0, flow.to.0);
+    let (from, _) = flow.from;
+    let (to, _) = flow.to;
     let port = match flow.protocol {
         FlowKind::Tcp => Some(("tcp".to_owned(), flow.to.1)),
         FlowKind::Udp => Some(("udp".to_owned(), flow.to.1)),
@@ -180,13 +183,15 @@ async fn explain(client: Client, names: Arc<Names>, flow: Flow, mut seen: FlowRe
     seen
 }
 
-/// The addresses of all that were named. Traffic for a service goes to its backends.
+/// Returns the addresses of the named containers and services, including the backends of each service.
 async fn addresses_of(names: &Names, who: &[String]) -> anyhow::Result<Vec<IpAddr>> {
     let mut all = Vec::new();
     for who in who {
-        if let Some(resolver) = names.report.network.dns.filter(|_| who == RESOLVER) {
-            all.push(resolver.into());
-            continue;
+        if who == RESOLVER {
+            if let Some(resolver) = names.report.network.dns {
+                all.push(resolver.into());
+                continue;
+            }
         }
         match names.find(&[], who).await? {
             Found::Addresses(addresses) => all.extend(addresses),
@@ -200,33 +205,33 @@ async fn addresses_of(names: &Names, who: &[String]) -> anyhow::Result<Vec<IpAdd
     Ok(all)
 }
 
-/// Whether a flow involves one of these addresses (any, if there are none) and this port.
+/// Returns whether a flow involves one of these addresses (any, if there are none) and this port.
 fn is_wanted(flow: &Flow, who: &[IpAddr], port: Option<u16>) -> bool {
-    let is_one = who.is_empty() || who.contains(&flow.from.0) || who.contains(&flow.to.0);
-    is_one && port.is_none_or(|port| port == flow.to.1)
+    let has_address = who.is_empty() || who.contains(&flow.from.0) || who.contains(&flow.to.0);
+    has_address && port.is_none_or(|port| port == flow.to.1)
 }
 
 /// The name by which each address is shown.
 #[derive(Debug, Default)]
-struct Captions(HashMap<IpAddr, String>);
+struct DisplayNames(HashMap<IpAddr, String>);
 
-impl Captions {
+impl DisplayNames {
     fn of(names: &Names) -> Self {
-        // Later ones take the place of earlier ones.
+        // Later insertions win: the first DNS name of an address, then its container's name.
         let entries = names.report.dns.iter().flat_map(|dns| dns.entries.iter().rev());
-        let mut captions: HashMap<_, _> = entries.map(|it| (it.address, names.short(&it.name))).collect();
-        for container in names.containers.iter().filter(|one| !one.down && !one.names.is_empty()) {
-            captions.extend(container.addresses.iter().map(|addr| (*addr, container.name.clone())));
+        let mut display_names: HashMap<_, _> = entries.map(|entry| (entry.address, names.short(&entry.name))).collect();
+        for container in names.containers.iter().filter(|container| !container.down && !container.names.is_empty()) {
+            display_names.extend(container.addresses.iter().map(|addr| (*addr, container.name.clone())));
         }
-        captions.extend(names.report.network.dns.map(|dns| (dns.into(), RESOLVER.to_owned())));
-        Self(captions)
+        display_names.extend(names.report.network.dns.map(|dns| (dns.into(), RESOLVER.to_owned())));
+        Self(display_names)
     }
 
-    fn caption(&self, addr: IpAddr) -> String {
+    fn name_of(&self, addr: IpAddr) -> String {
         self.0.get(&addr).cloned().unwrap_or_else(|| addr.to_string())
     }
 
-    fn seen(&self, flow: &Flow, verdict: Verdict) -> FlowRecord {
+    fn record(&self, flow: &Flow, verdict: Verdict) -> FlowRecord {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let (verdict, answer_us) = match verdict {
             Verdict::Answered(after) => (ANSWERED, Some(micros(after))),
@@ -235,8 +240,8 @@ impl Captions {
         };
         FlowRecord {
             time_ms: micros(now.unwrap_or_default()) / 1000,
-            from: self.caption(flow.from.0),
-            to: self.caption(flow.to.0),
+            from: self.name_of(flow.from.0),
+            to: self.name_of(flow.to.0),
             port: matches!(flow.protocol, FlowKind::Tcp | FlowKind::Udp).then_some(flow.to.1),
             protocol: flow.protocol,
             verdict,
@@ -249,12 +254,12 @@ impl Captions {
 const ANSWERED: &str = "answered";
 /// The display name of the resolver's address.
 const RESOLVER: &str = "resolver";
-/// How often to check for unanswered flows.
+/// The interval at which flows are checked for a missing reply.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How often names and ports are read again.
-const NAMES_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which names and bridge ports are read again.
+const NAMES_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent diagnoses.
-const MOST_REASONS: usize = 8;
+const MAX_CONCURRENT_DIAGNOSES: usize = 8;
 
 #[cfg(test)]
 mod tests {
@@ -262,15 +267,14 @@ mod tests {
     use crate::testing::busy;
 
     #[tokio::test]
-    async fn whom_to_watch_is_found_by_any_name_and_refused_if_there_is_none() {
+    async fn a_container_to_watch_is_found_by_any_name_and_an_unknown_name_is_refused() {
         let mut report = busy();
         let dns = report.dns.as_mut().unwrap();
         let mut second = dns.entries[0].clone();
         second.name = format!("second.{}", dns.domain);
         let address = second.address;
         dns.entries.push(second);
-        let (containers, services) = Default::default();
-        let names = Names { report, containers, nodes: Default::default(), services };
+        let names = Names { report, containers: Vec::new(), nodes: Default::default(), services: Vec::new() };
         for typed in ["second", "SECOND", "second.weft.local", &address.to_string()] {
             let found = addresses_of(&names, &[typed.to_owned()]).await.unwrap();
             assert!(found.contains(&address), "{typed}");

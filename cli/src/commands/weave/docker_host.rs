@@ -1,7 +1,7 @@
 //! Finds out which machine's Docker a `weave` command is meant for.
 //!
-//! Weave Net runs `docker $DOCKER_CLIENT_ARGS`, so it acts on the machine that those options or Docker's variables name.
-//! weft acts only on this one, so it refuses any other.
+//! Weave Net runs `docker $DOCKER_CLIENT_ARGS`, so it acts on the machine that those options or Docker's variables
+//! name. weft acts only on this one, so it refuses any other.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -16,7 +16,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The options of the `docker` command that choose its daemon.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ClientOptions {
-    /// The daemon's address, after the words that tell the user where it was given.
+    /// A prefix for messages that says where the daemon's address was given, and that address.
     pub(crate) host: Option<(&'static str, String)>,
     /// The Docker context, unless it is the default one or an address overrides it.
     pub(crate) context: Option<String>,
@@ -57,14 +57,14 @@ fn option_value(words: &[&str], short: &str, long: &str) -> Option<String> {
     None
 }
 
-/// Where a value of `DOCKER_HOST` leads.
+/// The location of the Docker daemon that a value of `DOCKER_HOST` names.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DockerHost {
-    /// To this machine, without TCP.
+    /// This machine, without TCP.
     Local,
-    /// To a TCP port of this machine.
+    /// A TCP port of this machine, at these addresses.
     LocalPort(Vec<SocketAddr>),
-    /// To another machine, or to one that is not found.
+    /// Another machine, or a name that does not resolve.
     Remote,
 }
 
@@ -87,10 +87,12 @@ impl DockerHost {
     }
 }
 
-/// The first of these addresses that is a loopback address at which something listens.
+/// Returns the first of these addresses that is a loopback address and accepts connections.
 pub(crate) fn listening_on_loopback(addresses: &[SocketAddr]) -> Option<IpAddr> {
-    let mut loopback = addresses.iter().filter(|at| at.ip().is_loopback());
-    loopback.find(|at| TcpStream::connect_timeout(at, CONNECT_TIMEOUT).is_ok()).map(SocketAddr::ip)
+    addresses
+        .iter()
+        .find(|address| address.ip().is_loopback() && TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok())
+        .map(SocketAddr::ip)
 }
 
 /// Splits `[USER@]HOST[:PORT][/PATH]`.
@@ -105,19 +107,21 @@ fn host_and_port(text: &str) -> (&str, u16) {
     }
 }
 
-/// Whether the kernel would send to an address from that same address. Connecting a UDP socket sends nothing; binding
-/// one would prove nothing on a host with `ip_nonlocal_bind`.
+/// Returns whether an address is this machine's: the kernel would send to it from that same address. Binding a socket
+/// would prove nothing on a host with `ip_nonlocal_bind`.
 fn is_own(to: SocketAddr) -> bool {
+    to.ip().is_loopback() || source_for(to).is_ok_and(|source| source.ip() == to.ip())
+}
+
+/// Returns the address from which the kernel would send to `to`. Connecting a UDP socket sends nothing.
+fn source_for(to: SocketAddr) -> std::io::Result<SocketAddr> {
     let any = match to {
         SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::from([0; 16]),
     };
-    let source = || {
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect(to)?;
-        socket.local_addr()
-    };
-    to.ip().is_loopback() || source().is_ok_and(|source| source.ip() == to.ip())
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(to)?;
+    socket.local_addr()
 }
 
 #[cfg(test)]

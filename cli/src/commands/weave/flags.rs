@@ -21,22 +21,23 @@ const UNUSED: [(&[&str], &str); 6] = [
         "--token and --peer-discovery-url are not used: peers are found from any one that is named",
     ),
     (&["awsvpc"], "--awsvpc is not used: frames go from host to host, for which no routes are needed"),
-    (&["db-prefix"], "--db-prefix is not used: what survives a restart is in --state-dir"),
+    (&["db-prefix"], "--db-prefix is not used: weft keeps its state in --state-dir"),
     (
         &["no-masq-local"],
         "--no-masq-local is not used: `weft attach --host --without-masquerade` keeps the addresses of containers",
     ),
     (
         &["plugin-v2", "plugin-v2-multicast"],
-        "--plugin-v2 is not used: `weft setup docker-plugin` makes the plugin that a swarm takes",
+        "--plugin-v2 is not used: `weft setup docker-plugin` installs the plugin for a swarm",
     ),
 ];
-const OPEN_PROXY: &str = "whoever reaches the proxy's port controls this host: --tlsverify, with --tlscacert, --tlscert and --tlskey, lets in only those who have a certificate";
+const OPEN_PROXY: &str = "whoever reaches the proxy's port controls this host: to require a client certificate, add --tlsverify with --tlscacert, --tlscert and --tlskey";
 
-/// Notes on what happens instead of what Weave Net's flags of `launch` ask for.
+/// Returns notes on the Weave Net flags of `launch` that are unsafe or have no effect.
 pub(crate) fn launch_notes(settings: &Settings) -> Vec<String> {
     let mut notes = Vec::new();
-    let has_port = settings.proxy.docker_host.iter().any(|at| !at.starts_with("unix://") && !at.starts_with('/'));
+    let has_port =
+        settings.proxy.docker_host.iter().any(|address| !address.starts_with("unix://") && !address.starts_with('/'));
     if has_port && !settings.proxy.tlsverify {
         notes.push(OPEN_PROXY.to_owned());
     }
@@ -48,10 +49,10 @@ pub(crate) fn launch_notes(settings: &Settings) -> Vec<String> {
     notes
 }
 
-/// The addresses of `-H` of the proxy that runs on this socket, as `DOCKER_HOST` takes them; none if no proxy runs.
+/// Returns the `-H` addresses of the proxy on this socket in the format of `DOCKER_HOST`, or `None` if no proxy runs.
 pub(crate) fn proxy_listeners(socket: &Path) -> Option<Vec<String>> {
     let settings = proxy_settings(place::arguments(socket)?)?;
-    let addresses = settings.docker_host.iter().filter_map(|at| match at.parse().ok()? {
+    let addresses = settings.docker_host.iter().filter_map(|address| match address.parse().ok()? {
         Endpoint::Tcp(address) => Some(format!("tcp://{address}")),
         Endpoint::Unix(path) => Some(format!("unix://{}", path.display())),
     });
@@ -67,17 +68,16 @@ fn proxy_settings(arguments: impl IntoIterator<Item: Into<OsString> + Clone>) ->
 /// The flags of `attach`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AttachFlags {
-    /// Have the container's own name lead to its address on the network, in its `/etc/hosts`
+    /// Map the container's own name to its address on the network, in its `/etc/hosts`
     #[arg(long)]
     pub rewrite_hosts: bool,
-    /// A further line there, as NAME:IP; may be repeated
+    /// Add another entry to its `/etc/hosts`; may be repeated
     #[arg(long, value_name = "NAME:IP", value_parser = host)]
     pub add_host: Vec<(String, IpAddr)>,
 }
 
 fn host(text: &str) -> Result<(String, IpAddr), String> {
-    let parts = text.split_once(':');
-    parts
+    text.split_once(':')
         .and_then(|(name, addr)| Some((name.to_owned(), addr.parse().ok()?)))
         .ok_or_else(|| format!("{text} is not NAME:IP"))
 }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_router_was_told_the_proxy_is_told() {
+    fn proxy_settings_round_trip_through_their_arguments() {
         let words = [
             "-H",
             "tcp://0.0.0.0:12375",

@@ -16,11 +16,11 @@ use super::docker_host::{ClientOptions, DockerHost, listening_on_loopback};
 
 /// The Weave Net release whose commands and output are emulated.
 pub(crate) const VERSION: &str = "2.8.1";
-/// Where Weave Net's proxy listens unless it is told otherwise.
+/// The default socket of Weave Net's proxy.
 pub(crate) const PROXY_SOCKET: &str = "/var/run/weave/weave.sock";
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
-/// Weave Net's variables and weft's.
+/// Weave Net's environment variables, each with weft's equivalent.
 const VARIABLES: [(&str, &str); 9] = [
     ("WEAVE_HTTP_ADDR", "WEFT_HTTP_ADDR"),
     ("WEAVE_PASSWORD", "WEFT_PASSWORD"),
@@ -38,7 +38,7 @@ const DEFAULTS: [(&str, &str); 3] =
 /// The proxy's port when Docker is reached over TCP.
 const PROXY_PORT: u16 = 12375;
 /// First words that act on no host, or on this one whatever `DOCKER_HOST` says.
-const LOCAL: [&str; 6] = ["--local", "help", "--help", "-h", "version", "--version"];
+const LOCAL_COMMANDS: [&str; 6] = ["--local", "help", "--help", "-h", "version", "--version"];
 /// Commands that Weave Net has removed; the error names their replacements.
 const REMOVED: [&str; 9] = [
     "run",
@@ -52,82 +52,87 @@ const REMOVED: [&str; 9] = [
     "stop-plugin",
 ];
 
-/// The error for `weave WORDS`, if that command has been removed.
+/// Returns the error message for `weave WORDS`, if that command has been removed.
 pub(crate) fn removed(words: &[OsString]) -> Option<String> {
     let command = first_command(words)?;
-    REMOVED.contains(&command).then(|| {
-        format!(
-            "there is no `weave {command}` any more: `weave launch` starts all parts, `weave stop` ends them, and `eval $(weave env)` has `docker run` put containers on the network"
-        )
-    })
+    if !REMOVED.contains(&command) {
+        return None;
+    }
+    Some(format!(
+        "there is no `weave {command}` any more: `weave launch` starts all parts, and `weave stop` stops them. After `eval $(weave env)`, `docker run` puts containers on the network"
+    ))
 }
 
-/// What `weave WORDS` needs besides its words and variables.
+/// The settings for a `weave` command that depend on this host and its Docker.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Surroundings {
     /// The proxy's address, for a launch that names none.
     listener: Option<String>,
-    /// Why the proxy has no TCP port, though Weave Net would open one.
+    /// A note that explains why the proxy has no TCP port, though Weave Net would open one.
     pub(crate) note: Option<&'static str>,
     /// Docker's socket, if it is not the usual one.
     docker_socket: Option<String>,
-    /// Whether `DOCKER_HOST` must be left out, so that this host's Docker is reached at its socket.
+    /// True if `DOCKER_HOST` must be unset, so that this host's Docker is reached at its socket.
     drops_docker_host: bool,
-    /// The address of Docker's bridge, where containers may have been told to ask for names.
+    /// The address of Docker's bridge, which containers may have as their name server.
     resolver: Option<IpAddr>,
 }
 
 impl Surroundings {
-    /// Looks at `DOCKER_HOST` and at this host.
+    /// Derives the settings from `DOCKER_HOST` and from this host's interfaces.
     ///
     /// # Errors
     /// The variable names a Docker that weft cannot use; the text says what to do.
     pub(crate) fn of(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
-        let mut found = Self::follow_docker_host(words, &variable)?;
+        let mut surroundings = Self::from_docker_host(words, &variable)?;
         if first_command(words) != Some("launch") {
-            return Ok(found);
+            return Ok(surroundings);
         }
         let names_socket = has_flag(words, "--docker-") || variable("WEFT_DOCKER_SOCKET").is_some();
-        if found.drops_docker_host && !names_socket && !Path::new(DOCKER_SOCKET).exists() {
+        if surroundings.drops_docker_host && !names_socket && !Path::new(DOCKER_SOCKET).exists() {
             return Err(format!(
                 "weft reaches this host's Docker at its socket, not over TCP, and {DOCKER_SOCKET} is not there: start dockerd with `-H unix://{DOCKER_SOCKET}` as well"
             ));
         }
         if !has_flag(words, "-H") {
-            found.listener.get_or_insert_with(|| format!("unix://{PROXY_SOCKET}"));
+            surroundings.listener.get_or_insert_with(|| format!("unix://{PROXY_SOCKET}"));
         }
         if !has_flag(words, "--dns-listen-address") {
-            found.resolver = block_on(docker_bridge_address()).ok().flatten();
+            surroundings.resolver = block_on(docker_bridge_address()).ok().flatten();
         }
-        Ok(found)
+        Ok(surroundings)
     }
 
-    /// Unasked, the proxy gets a port only at a loopback address at which Docker is served without TLS already, where it
-    /// gives nobody anything new.
-    fn follow_docker_host(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
-        let given = |name: &str| variable(name).filter(|value| !value.is_empty());
+    /// Derives the settings that depend on `DOCKER_HOST`. Without `-H`, the proxy gets a TCP port only on a loopback
+    /// address at which Docker already listens without TLS, so that the port grants no new access.
+    fn from_docker_host(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
         let Some(first) = words.first() else {
             return Ok(Self::default());
         };
-        let is_local = LOCAL.iter().any(|word| first == word);
-        let options = ClientOptions::of(|name| Some(given(name)?.to_string_lossy().into_owned()));
-        if let (Some(context), false) = (&options.context, is_local) {
-            return Err(format!(
-                "the Docker context {context} may be another machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
-            ));
+        let is_local = LOCAL_COMMANDS.iter().any(|word| first == word);
+        let options = ClientOptions::of(|name| Some(non_empty(variable(name))?.to_string_lossy().into_owned()));
+        if !is_local {
+            if let Some(context) = &options.context {
+                return Err(format!(
+                    "the Docker context {context} may be another machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
+                ));
+            }
         }
         let Some((source, value)) = options.host else {
             return Ok(Self::default());
         };
+
         let command = first_command(words);
-        let mut found = Self::default();
+        let mut surroundings = Self::default();
         if let Some(path) = value.strip_prefix("unix://") {
             let is_proxy = [PROXY_SOCKET, "/weft/docker.sock"].iter().any(|proxy| path.ends_with(proxy));
-            found.docker_socket = (!is_proxy).then(|| path.to_owned());
-            return Ok(found);
+            if !is_proxy {
+                surroundings.docker_socket = Some(path.to_owned());
+            }
+            return Ok(surroundings);
         }
-        // These two print what becomes of the variable.
-        found.drops_docker_host = !matches!(command, Some("env" | "config"));
+        // `env` and `config` derive their output from the variable.
+        surroundings.drops_docker_host = !matches!(command, Some("env" | "config"));
         match DockerHost::resolve(&value) {
             DockerHost::Remote if !is_local => {
                 return Err(format!(
@@ -136,22 +141,24 @@ impl Surroundings {
             }
             DockerHost::LocalPort(addresses) if command == Some("launch") && !has_flag(words, "-H") => {
                 let open = if options.has_tls { None } else { listening_on_loopback(&addresses) };
-                found.listener = open.map(|ip| format!("tcp://{}", SocketAddr::new(ip, PROXY_PORT)));
-                found.note = open.is_none().then_some(
-                    "the proxy has no TCP port: for one, give -H tcp://IP:12375, with --tlsverify, --tlscacert, --tlscert and --tlskey",
-                );
+                surroundings.listener = open.map(|ip| format!("tcp://{}", SocketAddr::new(ip, PROXY_PORT)));
+                if open.is_none() {
+                    surroundings.note = Some(
+                        "the proxy has no TCP port: for one, give -H tcp://IP:12375, with --tlsverify, --tlscacert, --tlscert and --tlskey",
+                    );
+                }
             }
             DockerHost::Local | DockerHost::LocalPort(_) | DockerHost::Remote => {}
         }
-        Ok(found)
+        Ok(surroundings)
     }
 
-    /// The invocation of `program` that is equivalent to `weave WORDS` here.
+    /// Builds the invocation of `program` that is equivalent to `weave WORDS` on this host.
     pub(crate) fn command(&self, program: &OsStr, words: &[OsString]) -> Command {
         // Only peers follow `--`.
         let end = words.iter().position(|word| word == "--");
         let (flags, peers) = words.split_at(end.unwrap_or(words.len()));
-        let listener = Vec::from_iter(self.listener.iter().map(|at| format!("-H={at}").into()));
+        let listener = Vec::from_iter(self.listener.iter().map(|address| format!("-H={address}").into()));
         let words = [flags, &listener, peers].concat();
         let mut command = command(program, &words, |name| std::env::var_os(name));
         if self.drops_docker_host {
@@ -159,7 +166,7 @@ impl Surroundings {
         }
         let resolver = self.resolver.map(|ip| ip.to_string());
         for (name, value) in [("WEFT_DOCKER_SOCKET", &self.docker_socket), ("WEFT_DNS_ALSO_LISTEN", &resolver)] {
-            if let Some(value) = value.as_ref().filter(|_| variable(name).is_none()) {
+            if let (Some(value), None) = (value, variable(name)) {
                 command.env(name, value);
             }
         }
@@ -167,7 +174,7 @@ impl Surroundings {
     }
 }
 
-/// The IPv4 address of Docker's bridge.
+/// Returns the IPv4 address of Docker's bridge.
 pub(crate) async fn docker_bridge_address() -> Option<IpAddr> {
     let bridge = variable("DOCKER_BRIDGE").unwrap_or_else(|| "docker0".to_owned());
     let addresses = Netlink::new().ok()?.list_addresses(&bridge).await.ok()?;
@@ -176,7 +183,6 @@ pub(crate) async fn docker_bridge_address() -> Option<IpAddr> {
 
 /// Translates the words and variables of `weave WORDS`.
 fn command(program: &OsStr, words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Command {
-    let given = |name: &str| variable(name).filter(|value| !value.is_empty());
     // In Weave Net, `--local` runs the command without starting a container, as weft always does.
     let words = match words.split_first() {
         Some((first, rest)) if first == "--local" => rest,
@@ -192,31 +198,36 @@ fn command(program: &OsStr, words: &[OsString], variable: impl Fn(&str) -> Optio
     });
     let mut command = Command::new(program);
     command.args(ours).env(CALLED, "1");
+
     let defaults = DEFAULTS.into_iter().map(|(name, value)| (name, OsString::from(value)));
-    let named = VARIABLES.into_iter().filter_map(|(theirs, ours)| Some((ours, given(theirs)?)));
+    let named = VARIABLES.into_iter().filter_map(|(theirs, ours)| Some((ours, non_empty(variable(theirs))?)));
     // Weave Net's variables come after the defaults, and so override them.
     for (name, value) in defaults.chain(named) {
-        if given(name).is_none() {
+        if non_empty(variable(name)).is_none() {
             command.env(name, value);
         }
     }
     command
 }
 
+fn non_empty(value: Option<OsString>) -> Option<OsString> {
+    value.filter(|value| !value.is_empty())
+}
+
 fn first_command(words: &[OsString]) -> Option<&str> {
     words.iter().find(|word| *word != "--local")?.to_str()
 }
 
-fn has_flag(words: &[OsString], beginning: &str) -> bool {
-    words.iter().any(|word| word.as_encoded_bytes().starts_with(beginning.as_bytes()))
+fn has_flag(words: &[OsString], prefix: &str) -> bool {
+    words.iter().any(|word| word.as_encoded_bytes().starts_with(prefix.as_bytes()))
 }
 
-/// A variable of this process, unless it is empty.
+/// Returns an environment variable of this process, unless it is empty.
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The name of the container with Weave Net's router.
+/// Returns the name of the container with Weave Net's router.
 pub(crate) fn container_name() -> String {
     variable("WEAVE_CONTAINER_NAME").unwrap_or_else(|| NAME.to_owned())
 }
@@ -226,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_and_variables_are_translated_and_weft_s_own_win() {
+    fn arguments_and_variables_are_translated_and_weft_variables_win() {
         let environment = |name: &str| match name {
             "WEAVE_PASSWORD" => Some("theirs".into()),
             "WEAVE_PORT" => Some("7000".into()),
@@ -263,7 +274,7 @@ mod tests {
         let open = format!("tcp://{}", docker.local_addr().unwrap());
         let follow = |line: &str, host: &str, tls: &str| {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            Surroundings::follow_docker_host(&words, |name| match name {
+            Surroundings::from_docker_host(&words, |name| match name {
                 "DOCKER_HOST" => Some(host.into()),
                 "DOCKER_TLS_VERIFY" => Some(tls.into()),
                 _ => None,

@@ -19,7 +19,7 @@ use weft_settings::weave::{self, NAME};
 /// Go's zero time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// Where the proxy listens, the socket that `weft env` selects last; none if it does not run.
+/// Returns the proxy's addresses, with the socket that `weft env` selects last, or `None` if the proxy does not run.
 pub(crate) fn proxy_addresses() -> Option<Vec<String>> {
     let socket = socket_beside(Path::new(routes::DEFAULT_SOCKET));
     let mut addresses = proxy_listeners(&socket)?;
@@ -27,12 +27,12 @@ pub(crate) fn proxy_addresses() -> Option<Vec<String>> {
     Some(addresses)
 }
 
-/// The text about a connection, with Weave Net's name for the path through the router.
+/// Rewrites the description of a connection to use `sleeve`, Weave Net's name for the path through the router.
 pub(super) fn as_sleeve(text: &str) -> String {
     text.replacen("encrypted   udp    ", "encrypted   sleeve ", 1)
 }
 
-/// Who holds which addresses on this host, as `GET /ip` has it.
+/// Returns each holder on this host with its addresses, as Weave Net's `GET /ip` does.
 pub(crate) fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
     let mut owned = BTreeMap::<_, Vec<_>>::new();
     for held in report.holders() {
@@ -41,14 +41,14 @@ pub(crate) fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
     owned.into_iter().map(|(id, cidrs)| (id.to_owned(), cidrs)).collect()
 }
 
-/// The id by which Weave Net knew a holder.
+/// Returns the id that Weave Net would use for a holder of addresses.
 fn holder(id: &str) -> &str {
-    let of_cni = || id.strip_prefix("cni:")?.rsplit(':').nth(1);
-    let plain = id.strip_prefix(cni::HOLDER_PREFIX).or_else(of_cni);
-    plain.unwrap_or_else(|| weave::their_holder(id))
+    id.strip_prefix(cni::HOLDER_PREFIX)
+        .or_else(|| id.strip_prefix("cni:")?.rsplit(':').nth(1))
+        .unwrap_or_else(|| weave::their_holder(id))
 }
 
-/// The whole report.
+/// Converts weft's status report to the JSON of `weave report`.
 pub(crate) fn report(report: &Report) -> Value {
     let mut whole = json!({
         "Ready": true,
@@ -61,11 +61,11 @@ pub(crate) fn report(report: &Report) -> Value {
     if let Some(addresses) = proxy_addresses() {
         whole["Proxy"] = json!({ "Addresses": addresses });
     }
-    if let Some(found) = &report.ipam {
-        whole["IPAM"] = ipam(found, &report.router.peers);
+    if let Some(section) = &report.ipam {
+        whole["IPAM"] = ipam(section, &report.router.peers);
     }
-    if let Some(found) = &report.dns {
-        whole["DNS"] = dns(found);
+    if let Some(section) = &report.dns {
+        whole["DNS"] = dns(section);
     }
     whole
 }
@@ -73,7 +73,8 @@ pub(crate) fn report(report: &Report) -> Value {
 fn router(router: &Router, bridge: &str) -> Value {
     let unicast = router.unicast_routes.iter().map(|route| json!({ "Dest": route.destination, "Via": route.via }));
     let broadcast = router.flood_routes.iter().map(|route| json!({ "Source": route.origin, "Via": route.via }));
-    let macs = router.macs.iter().map(|at| json!({ "Mac": at.mac, "Name": at.peer, "NickName": at.nickname }));
+    let macs =
+        router.macs.iter().map(|entry| json!({ "Mac": entry.mac, "Name": entry.peer, "NickName": entry.nickname }));
     json!({
         "Protocol": "weave",
         "ProtocolMinVersion": 1,

@@ -27,7 +27,7 @@ pub struct SetupWeaveArgs {
 pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
     let link = args.bin_dir.join(NAME);
     if link.symlink_metadata().is_ok() && !programs::is_ours(&link) && !programs::is_script(&link) {
-        bail!("{} is another program: move it out of the way, or choose another --bin-dir", link.display());
+        bail!("{} is another program: move it away, or choose another --bin-dir", link.display());
     }
     let folder = programs::plugin_folder();
     let plugins = programs::plugins(&folder).filter(|plugin| plugin.symlink_metadata().is_ok());
@@ -35,6 +35,7 @@ pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
     if args.undo {
         return all.iter().try_for_each(|path| programs::restore(path));
     }
+
     if all.iter().any(|path| path.exists() && !programs::is_ours(path)) {
         refuse_beside_weave_net().await?;
     }
@@ -45,17 +46,16 @@ pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
         caller.explain(&notes);
     } else {
         caller.output.note(
-            "Docker is not running: run this again once it is, or containers start before their interface is there",
+            "Docker is not running: run this again once it is. Until then, containers start before they have their interface",
         );
     }
     Ok(())
 }
 
-/// Whether there are links to weft that `--undo` would remove.
+/// Returns whether there are links to weft that `--undo` would remove.
 pub(crate) fn is_set_up(args: &SetupWeaveArgs) -> bool {
     let folder = programs::plugin_folder();
-    let mut links = programs::plugins(&folder).chain([args.bin_dir.join(NAME)]);
-    links.any(|link| programs::is_ours(&link))
+    programs::plugins(&folder).chain([args.bin_dir.join(NAME)]).any(|link| programs::is_ours(&link))
 }
 
 /// Installs Weave Net's CNI plugins, as `weave setup` does.
@@ -70,7 +70,7 @@ pub(crate) async fn install_plugins(folder: &Path, undo: bool) -> anyhow::Result
     plugins.try_for_each(|path| programs::replace(&path))
 }
 
-/// A Weave Net that runs needs its programs.
+/// Fails if Weave Net is running, since it still needs its programs.
 async fn refuse_beside_weave_net() -> anyhow::Result<()> {
     let Ok(docker) = Docker::open_at(DOCKER_SOCKET.as_ref()).await else {
         return Ok(());

@@ -11,7 +11,7 @@ use crate::commands::weave::{NAME, VERSION};
 use crate::output::{Paint, lines};
 use crate::status::{self, Lines, enabled, mesh_lines, pool_lines, resolver_lines};
 
-/// The overview.
+/// Formats the output of plain `weave status`.
 pub(crate) fn overview(report: &Report) -> String {
     let router = &report.router;
     let mut text = Lines::default();
@@ -31,7 +31,7 @@ pub(crate) fn overview(report: &Report) -> String {
         text.line("Domain", &dns.domain);
         resolver_lines(&mut text, dns);
     }
-    // These are separate processes, which the router knows nothing about.
+    // The proxy and the plugin are separate processes, which the router knows nothing about.
     if let Some(addresses) = proxy_addresses() {
         text.service("proxy");
         text.line("Address", addresses.join(", "));
@@ -44,12 +44,12 @@ pub(crate) fn overview(report: &Report) -> String {
     text.0
 }
 
-/// One connection a line.
+/// Formats the output of `weave status connections`, with one connection on each line.
 pub(crate) fn connections(connections: &[Connection]) -> String {
     lines(status::connections(connections, Paint::Plain).lines().map(as_sleeve))
 }
 
-/// Each owner's share of the default range, and nothing else: scripts add these lines up.
+/// Formats each owner's share of the default range, and nothing else: scripts add these lines up.
 pub(crate) fn ipam(report: &Report) -> String {
     lines(report.ipam.iter().flat_map(|ipam| status::owners(ipam, Paint::Plain)))
 }

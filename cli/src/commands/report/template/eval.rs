@@ -6,12 +6,12 @@ use std::iter::from_fn;
 use serde_json::Value;
 
 use super::TemplateError;
-use super::parse::{Block, Kind, Node, Pipeline, Start, Term};
+use super::parse::{Block, BlockKind, Node, PathStart, Pipeline, Term};
 use crate::output::joined;
 
 /// Fills in the values of a report.
 pub(super) fn fill(nodes: &[Node], report: &Value) -> Result<String, TemplateError> {
-    let mut scope = Scope { report, here: vec![report.clone()], variables: Vec::new(), out: String::new() };
+    let mut scope = Scope { report, current: vec![report.clone()], variables: Vec::new(), out: String::new() };
     scope.nodes(nodes)?;
     Ok(scope.out)
 }
@@ -19,7 +19,7 @@ pub(super) fn fill(nodes: &[Node], report: &Value) -> Result<String, TemplateErr
 struct Scope<'a> {
     report: &'a Value,
     /// The current item of each enclosing `range` and `with`, innermost last.
-    here: Vec<Value>,
+    current: Vec<Value>,
     variables: Vec<(String, Value)>,
     out: String,
 }
@@ -31,16 +31,16 @@ impl Scope<'_> {
                 Node::Text(text) => self.out.push_str(text),
                 Node::Print(pipeline) => {
                     let value = self.pipeline(pipeline)?;
-                    self.out.push_str(&shown(&value));
+                    self.out.push_str(&to_text(&value));
                 }
                 Node::Set(name, pipeline) => {
                     let value = self.pipeline(pipeline)?;
                     self.variables.push((name.clone(), value));
                 }
                 Node::Block(block) => {
-                    let known = self.variables.len();
+                    let outer_variables = self.variables.len();
                     self.block(block)?;
-                    self.variables.truncate(known);
+                    self.variables.truncate(outer_variables);
                 }
             }
         }
@@ -48,79 +48,80 @@ impl Scope<'_> {
     }
 
     fn block(&mut self, block: &Block) -> Result<(), TemplateError> {
-        let value = self.pipeline(&block.over)?;
+        let value = self.pipeline(&block.subject)?;
         if !is_true(&value) {
             return self.nodes(&block.otherwise);
         }
         let items = match (block.kind, value) {
-            (Kind::Range, Value::Array(items)) => {
-                items.into_iter().enumerate().map(|(at, item)| (at.into(), item)).collect()
+            (BlockKind::Range, Value::Array(items)) => {
+                items.into_iter().enumerate().map(|(index, item)| (index.into(), item)).collect()
             }
-            (Kind::Range, Value::Object(fields)) => {
+            (BlockKind::Range, Value::Object(fields)) => {
                 fields.into_iter().map(|(name, item)| (name.into(), item)).collect()
             }
-            (Kind::Range, _) => return Err(wrong(&block.over, "this is not a list")),
-            (Kind::If | Kind::With, value) => vec![(Value::Null, value)],
+            (BlockKind::Range, _) => return Err(action_error(&block.subject, "this is not a list")),
+            (BlockKind::If | BlockKind::With, value) => vec![(Value::Null, value)],
         };
-        for (at, item) in items {
+        for (key, item) in items {
             match block.names.as_slice() {
                 [] => {}
                 [name] => self.variables.push((name.clone(), item.clone())),
                 [position, name, ..] => {
-                    self.variables.push((position.clone(), at));
+                    self.variables.push((position.clone(), key));
                     self.variables.push((name.clone(), item.clone()));
                 }
             }
-            if block.kind == Kind::If {
+            if block.kind == BlockKind::If {
                 self.nodes(&block.body)?;
             } else {
-                self.here.push(item);
+                self.current.push(item);
                 self.nodes(&block.body)?;
-                self.here.pop();
+                self.current.pop();
             }
         }
         Ok(())
     }
 
     fn pipeline(&self, pipeline: &Pipeline) -> Result<Value, TemplateError> {
-        let mut before = None;
+        let mut previous = None;
         for command in &pipeline.commands {
-            let (first, arguments) = command.split_first().ok_or_else(|| wrong(pipeline, "nothing is said"))?;
+            let (first, arguments) =
+                command.split_first().ok_or_else(|| action_error(pipeline, "a command is empty"))?;
             let mut arguments =
                 arguments.iter().map(|term| self.term(term, pipeline)).collect::<Result<Vec<_>, _>>()?;
-            arguments.extend(before.take());
-            before = Some(match first {
-                Term::Function(name) => call(name, &arguments).map_err(|why| wrong(pipeline, why))?,
+            arguments.extend(previous.take());
+            previous = Some(match first {
+                Term::Function(name) => call(name, &arguments).map_err(|why| action_error(pipeline, why))?,
                 Term::Literal(_) | Term::Path(..) if arguments.is_empty() => self.term(first, pipeline)?,
                 Term::Literal(_) | Term::Path(..) => {
-                    return Err(wrong(pipeline, "only a function has arguments"));
+                    return Err(action_error(pipeline, "only a function has arguments"));
                 }
             });
         }
-        before.ok_or_else(|| wrong(pipeline, "nothing is said"))
+        previous.ok_or_else(|| action_error(pipeline, "a command is empty"))
     }
 
     fn term(&self, term: &Term, whole: &Pipeline) -> Result<Value, TemplateError> {
         let (start, steps) = match term {
             Term::Literal(value) => return Ok(value.clone()),
-            Term::Function(name) => return call(name, &[]).map_err(|why| wrong(whole, why)),
+            Term::Function(name) => return call(name, &[]).map_err(|why| action_error(whole, why)),
             Term::Path(start, steps) => (start, steps),
         };
         let from = match start {
-            Start::Report => self.report.clone(),
-            Start::Here => self.here.last().cloned().unwrap_or_default(),
-            Start::Variable(name) => {
-                let mut known = self.variables.iter().rev();
-                known
-                    .find(|(known, _)| known == name)
-                    .map(|(_, value)| value.clone())
-                    .ok_or_else(|| wrong(whole, "there is no such variable"))?
-            }
-            Start::Pipeline(inner) => self.pipeline(inner)?,
+            PathStart::Report => self.report.clone(),
+            PathStart::Current => self.current.last().cloned().unwrap_or_default(),
+            PathStart::Variable(name) => self
+                .variables
+                .iter()
+                .rev()
+                .find(|(known, _)| known == name)
+                .map(|(_, value)| value.clone())
+                .ok_or_else(|| action_error(whole, "there is no such variable"))?,
+            PathStart::Pipeline(inner) => self.pipeline(inner)?,
         };
         let mut value = &from;
         for (at, step) in steps.iter().enumerate() {
-            value = child(value, step).ok_or_else(|| TemplateError::Nowhere {
+            value = child(value, step).ok_or_else(|| TemplateError::NoSuchPath {
                 path: whole.text.clone(),
                 parent: steps.get(..at).unwrap_or_default().join("."),
                 known: describe(value),
@@ -130,27 +131,26 @@ impl Scope<'_> {
     }
 }
 
-fn wrong(pipeline: &Pipeline, why: &'static str) -> TemplateError {
+fn action_error(pipeline: &Pipeline, why: &'static str) -> TemplateError {
     TemplateError::Action(pipeline.text.clone(), why)
 }
 
 fn child<'a>(value: &'a Value, step: &str) -> Option<&'a Value> {
     match value {
         Value::Object(fields) => {
-            let wanted = folded(step);
-            let mut found = fields.iter().filter(|(name, _)| folded(name) == wanted);
-            found.next().map(|(_, value)| value)
+            let wanted = normalized(step);
+            fields.iter().find(|(name, _)| normalized(name) == wanted).map(|(_, value)| value)
         }
         Value::Array(items) => items.get(step.parse::<usize>().ok()?),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => None,
     }
 }
 
-fn folded(name: &str) -> String {
+fn normalized(name: &str) -> String {
     name.replace('_', "").to_ascii_lowercase()
 }
 
-/// What could have been written instead.
+/// Describes the fields or items of a value, for the error about a path that does not exist.
 fn describe(value: &Value) -> String {
     match value {
         Value::Object(fields) => joined(fields.keys(), ", "),
@@ -163,7 +163,7 @@ fn describe(value: &Value) -> String {
 }
 
 /// Formats a value: strings verbatim, null as nothing, lists as JSON.
-fn shown(value: &Value) -> String {
+fn to_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
@@ -171,11 +171,11 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// Whether a value counts as true: null, zero and empty values do not.
+/// Returns whether a value is true in a condition: null, zero and empty values are not.
 fn is_true(value: &Value) -> bool {
     match value {
         Value::Null => false,
-        Value::Bool(is) => *is,
+        Value::Bool(flag) => *flag,
         Value::Number(number) => number.as_f64() != Some(0.0),
         Value::String(text) => !text.is_empty(),
         Value::Array(items) => !items.is_empty(),
@@ -193,32 +193,29 @@ fn call(name: &str, arguments: &[Value]) -> Result<Value, &'static str> {
         ("json", [value]) => value.to_string().into(),
         ("json", _) => return Err("json takes one value"),
         ("index", [value, steps @ ..]) => {
-            let mut at = value;
+            let mut item = value;
             for step in steps {
-                at = child(at, &shown(step)).ok_or("there is no such item")?;
+                item = child(item, &to_text(step)).ok_or("there is no such item")?;
             }
-            at.clone()
+            item.clone()
         }
         ("index", []) => return Err("index takes a list and a position"),
         ("not", [value]) => (!is_true(value)).into(),
         ("not", _) => return Err("not takes one value"),
-        ("and" | "or", [.., last]) => {
-            let ends = |value: &&Value| is_true(value) == (name == "or");
-            arguments.iter().find(ends).unwrap_or(last).clone()
-        }
+        ("and", [.., last]) => arguments.iter().find(|value| !is_true(value)).unwrap_or(last).clone(),
+        ("or", [.., last]) => arguments.iter().find(|value| is_true(value)).unwrap_or(last).clone(),
         ("and" | "or", []) => return Err("there is nothing to compare"),
         ("eq", [first, others @ ..]) if !others.is_empty() => {
-            let is_it = |other: &Value| compare(first, other) == Some(Ordering::Equal);
-            others.iter().any(is_it).into()
+            others.iter().any(|other| compare(first, other) == Some(Ordering::Equal)).into()
         }
         ("ne", [a, b]) => (compare(a, b) != Some(Ordering::Equal)).into(),
         ("lt", [a, b]) => compare(a, b).is_some_and(Ordering::is_lt).into(),
         ("le", [a, b]) => compare(a, b).is_some_and(Ordering::is_le).into(),
         ("gt", [a, b]) => compare(a, b).is_some_and(Ordering::is_gt).into(),
         ("ge", [a, b]) => compare(a, b).is_some_and(Ordering::is_ge).into(),
-        ("eq" | "ne" | "lt" | "le" | "gt" | "ge", _) => return Err("two values are compared"),
-        ("print", all) => joined(all.iter().map(shown), " ").into(),
-        ("println", all) => (joined(all.iter().map(shown), " ") + "\n").into(),
+        ("eq" | "ne" | "lt" | "le" | "gt" | "ge", _) => return Err("a comparison takes two values"),
+        ("print", all) => joined(all.iter().map(to_text), " ").into(),
+        ("println", all) => (joined(all.iter().map(to_text), " ") + "\n").into(),
         ("printf", [Value::String(format), values @ ..]) => formatted(format, values).into(),
         ("printf", _) => return Err("printf takes a format and values"),
         _ => return Err("there is no such function"),
@@ -233,11 +230,12 @@ fn compare(a: &Value, b: &Value) -> Option<Ordering> {
     }
 }
 
-/// Go's `printf` with flags `-` and `0`, a width, and any verb; `%q` puts quotes around.
+/// Formats like Go's `printf`, with the flags `-` and `0`, a width, and any verb; `%q` adds quotation marks.
 fn formatted(format: &str, values: &[Value]) -> String {
-    /// Wider than any terminal.
+    /// The limit for a field's width; wider than any terminal.
     const MAX_WIDTH: usize = 1000;
-    let (mut out, mut values) = (String::new(), values.iter());
+    let mut out = String::new();
+    let mut values = values.iter();
     let mut chars = format.chars().peekable();
     while let Some(c) = chars.next() {
         if c != '%' {
@@ -252,8 +250,8 @@ fn formatted(format: &str, values: &[Value]) -> String {
                 out.push('%');
                 continue;
             }
-            Some('q') => values.next().map(|value| format!("{:?}", shown(value))),
-            Some(_) | None => values.next().map(shown),
+            Some('q') => values.next().map(|value| format!("{:?}", to_text(value))),
+            Some(_) | None => values.next().map(to_text),
         };
         let text = text.unwrap_or_default();
         let padded = if flags.contains('-') {

@@ -17,7 +17,7 @@ mod parse;
 use serde_json::Value;
 use thiserror::Error;
 
-/// Why a template cannot be filled in.
+/// The reason why a template cannot be filled in.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum TemplateError {
     /// Two braces open and never close.
@@ -25,12 +25,12 @@ pub(super) enum TemplateError {
     Unclosed(String),
     /// A path does not exist.
     #[error("in the format, {{{{{path}}}}} leads nowhere: {whole} has {known}", whole = if parent.is_empty() { "the report" } else { parent })]
-    Nowhere {
+    NoSuchPath {
         /// The path as written.
         path: String,
         /// The part of the path that exists.
         parent: String,
-        /// What that part contains instead.
+        /// The fields or items that the existing part has.
         known: String,
     },
     /// An action that is not understood.
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_replaced_by_what_is_there() {
+    fn template_paths_are_replaced_by_their_values() {
         assert_eq!(filled("{{router.name}}").unwrap(), "02:00:00:00:00:01");
         assert_eq!(filled("a {{ router.port }} b").unwrap(), "a 6783 b");
         assert_eq!(filled("{{ipam.owners.0.addresses}}").unwrap(), "7");
@@ -73,13 +73,13 @@ mod tests {
     }
 
     #[test]
-    fn names_as_weave_net_wrote_them_are_met() {
+    fn field_names_in_weave_net_spelling_are_matched() {
         assert_eq!(filled("{{.Router.NickName}}").unwrap(), "host1");
         assert_eq!(filled("{{.IPAM.DefaultSubnet}}").unwrap(), "10.32.0.0/12");
     }
 
     #[test]
-    fn formats_of_weave_nets_and_dockers_kind_are_understood() {
+    fn go_template_constructs_are_evaluated() {
         for (template, expected) in [
             ("{{len .ipam.owners}} {{len .Router.NickName}}", "1 5"),
             ("{{json .ipam.owners}}", r#"[{"addresses":7}]"#),
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn actions_that_make_no_sense_are_named() {
+    fn invalid_template_actions_are_rejected() {
         for template in [
             "{{range .ipam.owners}}",
             "{{end}}",
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_explained() {
+    fn a_wrong_template_path_lists_the_fields_that_exist() {
         assert_eq!(
             filled("{{router.nam}}").unwrap_err(),
             "in the format, {{router.nam}} leads nowhere: router has name, nickname, port"

@@ -1,14 +1,14 @@
 //! Reads a template: text, and actions between braces.
 //!
-//! Invariant: what is nested deeper than [`MAX_DEPTH`] is refused, so that evaluation ends.
+//! Invariant: nesting deeper than [`MAX_DEPTH`] is refused, so that recursion is bounded.
 
 use serde_json::Value;
 
 use super::TemplateError;
 
-/// How deep blocks and parentheses may be nested.
+/// The deepest nesting of blocks and parentheses in a template.
 const MAX_DEPTH: usize = 50;
-/// What can be called; see `eval.rs`.
+/// The functions that a template can call; see `eval.rs`.
 const FUNCTIONS: &[&str] =
     &["and", "eq", "ge", "gt", "index", "json", "le", "len", "lt", "ne", "not", "or", "print", "printf", "println"];
 
@@ -17,7 +17,7 @@ const FUNCTIONS: &[&str] =
 pub(super) enum Node {
     Text(String),
     Print(Pipeline),
-    /// `$name := pipeline`.
+    /// An assignment to a variable: `$name := pipeline`.
     Set(String, Pipeline),
     Block(Block),
 }
@@ -25,16 +25,16 @@ pub(super) enum Node {
 /// An `if`, `with` or `range`, up to its `end`.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Block {
-    pub(super) kind: Kind,
+    pub(super) kind: BlockKind,
     /// The variables of a `range`: position and item, or the item alone.
     pub(super) names: Vec<String>,
-    pub(super) over: Pipeline,
+    pub(super) subject: Pipeline,
     pub(super) body: Vec<Node>,
     pub(super) otherwise: Vec<Node>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum BlockKind {
     If,
     With,
     Range,
@@ -51,16 +51,16 @@ pub(super) struct Pipeline {
 pub(super) enum Term {
     Function(String),
     Literal(Value),
-    /// `steps` from there on.
-    Path(Start, Vec<String>),
+    /// A path: its starting point, and the field names or list positions that follow.
+    Path(PathStart, Vec<String>),
 }
 
-/// Where a path begins.
+/// The value at which a path starts.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Start {
+pub(super) enum PathStart {
     Report,
     /// The item of the innermost `range` or `with`.
-    Here,
+    Current,
     Variable(String),
     Pipeline(Pipeline),
 }
@@ -87,16 +87,18 @@ enum Part {
 fn split(template: &str) -> Result<Vec<Part>, TemplateError> {
     let mut parts = Vec::new();
     let mut rest = template;
-    while let Some((text, behind)) = rest.split_once("{{") {
-        let (text, behind) = match behind.strip_prefix('-') {
+    while let Some((text, after)) = rest.split_once("{{") {
+        let (text, after) = match after.strip_prefix('-') {
             Some(next) if next.starts_with(char::is_whitespace) => (text.trim_end(), next),
-            Some(_) | None => (text, behind),
+            Some(_) | None => (text, after),
         };
         if !text.is_empty() {
             parts.push(Part::Text(text.to_owned()));
         }
-        let unclosed = || TemplateError::Unclosed(behind.chars().take(20).collect());
-        let (action, next) = behind.split_at(end_of_action(behind).ok_or_else(unclosed)?);
+        let Some(end) = end_of_action(after) else {
+            return Err(TemplateError::Unclosed(after.chars().take(20).collect()));
+        };
+        let (action, next) = after.split_at(end);
         let next = next.get(2..).unwrap_or_default();
         let (action, next) = match action.strip_suffix('-') {
             Some(before) if before.ends_with(char::is_whitespace) => (before, next.trim_start()),
@@ -114,7 +116,7 @@ fn split(template: &str) -> Result<Vec<Part>, TemplateError> {
     Ok(parts)
 }
 
-/// The position of the closing braces, ignoring those in quotes.
+/// Returns the position of an action's closing braces, ignoring those in quotes.
 fn end_of_action(text: &str) -> Option<usize> {
     let mut quote = None;
     let mut escaped = false;
@@ -130,7 +132,7 @@ fn end_of_action(text: &str) -> Option<usize> {
         }
     }
     // An unclosed quote is not a string.
-    text.find("}}").filter(|_| quote.is_some())
+    if quote.is_some() { text.find("}}") } else { None }
 }
 
 struct Parser {
@@ -158,14 +160,14 @@ impl Parser {
         }
         let (word, rest) = first_word(action);
         let kind = match word {
-            "if" => Kind::If,
-            "with" => Kind::With,
-            "range" => Kind::Range,
+            "if" => BlockKind::If,
+            "with" => BlockKind::With,
+            "range" => BlockKind::Range,
             _ => {
-                let (names, over) = self.declaration(action)?;
+                let (names, subject) = self.declaration(action)?;
                 return match names.as_slice() {
-                    [] => Ok(Node::Print(over)),
-                    [name] => Ok(Node::Set(name.clone(), over)),
+                    [] => Ok(Node::Print(subject)),
+                    [name] => Ok(Node::Set(name.clone(), subject)),
                     _ => Err(error(action, "only a range has two variables")),
                 };
             }
@@ -173,18 +175,17 @@ impl Parser {
         self.block(kind, action, rest)
     }
 
-    /// A block whose opening action is `action`, with `rest` behind the keyword.
-    fn block(&mut self, kind: Kind, action: &str, rest: &str) -> Result<Node, TemplateError> {
+    /// Parses a block whose opening action is `action`, with `rest` after the keyword.
+    fn block(&mut self, kind: BlockKind, action: &str, rest: &str) -> Result<Node, TemplateError> {
         self.enter(action)?;
-        let (names, over) = self.declaration(rest)?;
+        let (names, subject) = self.declaration(rest)?;
         let body = self.nodes()?;
-        let is_end = |part| matches!(part, Some(Part::Action(end)) if end == "end");
         let (otherwise, is_closed) = match self.parts.next() {
             Some(Part::Action(other)) if other == "else" => (self.nodes()?, is_end(self.parts.next())),
             // The rest is a nested block that shares the same `end`.
             Some(Part::Action(other)) if other.starts_with("else if") => {
                 let condition = other.get("else if".len()..).unwrap_or_default();
-                (vec![self.block(Kind::If, &other, condition)?], true)
+                (vec![self.block(BlockKind::If, &other, condition)?], true)
             }
             other => (Vec::new(), is_end(other)),
         };
@@ -192,15 +193,14 @@ impl Parser {
             return Err(error(action, "its {{end}} is missing"));
         }
         self.depth -= 1;
-        Ok(Node::Block(Block { kind, names, over, body, otherwise }))
+        Ok(Node::Block(Block { kind, names, subject, body, otherwise }))
     }
 
-    /// `$a, $b := pipeline`, or a pipeline alone.
+    /// Parses `$a, $b := pipeline`, or a pipeline alone.
     fn declaration(&mut self, text: &str) -> Result<(Vec<String>, Pipeline), TemplateError> {
         let (names, pipeline) = match text.split_once(":=") {
             Some((names, pipeline)) if names.trim_start().starts_with('$') => {
-                let names = names.split(',').map(|name| name.trim().to_owned());
-                (names.collect::<Vec<_>>(), pipeline)
+                (names.split(',').map(|name| name.trim().to_owned()).collect(), pipeline)
             }
             Some(_) | None => (Vec::new(), text),
         };
@@ -230,12 +230,12 @@ impl Parser {
                         return Err(error(text, "a parenthesis is never closed"));
                     }
                     self.depth -= 1;
-                    let dotted = |token: &Token| matches!(token, Token::Word(word) if word.starts_with('.'));
-                    let steps = match tokens.next_if(dotted) {
-                        Some(Token::Word(word)) => steps(&word),
-                        Some(Token::Quoted(_) | Token::Mark(_)) | None => Vec::new(),
-                    };
-                    Term::Path(Start::Pipeline(inner), steps)
+                    let steps =
+                        match tokens.next_if(|token| matches!(token, Token::Word(word) if word.starts_with('.'))) {
+                            Some(Token::Word(word)) => steps(&word),
+                            Some(Token::Quoted(_) | Token::Mark(_)) | None => Vec::new(),
+                        };
+                    Term::Path(PathStart::Pipeline(inner), steps)
                 }
                 Token::Mark(_) => return Err(error(text, "it is not understood")),
                 Token::Quoted(text) => Term::Literal(Value::String(text)),
@@ -246,7 +246,7 @@ impl Parser {
             }
         }
         if commands.iter().any(Vec::is_empty) {
-            return Err(error(text, "nothing is said"));
+            return Err(error(text, "a command is empty"));
         }
         Ok(Pipeline { commands, text: text.to_owned() })
     }
@@ -259,6 +259,10 @@ impl Parser {
         }
         Ok(())
     }
+}
+
+fn is_end(part: Option<Part>) -> bool {
+    matches!(part, Some(Part::Action(action)) if action == "end")
 }
 
 fn ends_block(part: &Part) -> bool {
@@ -275,8 +279,8 @@ fn error(text: &str, why: &'static str) -> TemplateError {
 }
 
 fn word(word: &str) -> Term {
-    if let Ok(is) = word.parse::<bool>() {
-        Term::Literal(is.into())
+    if let Ok(flag) = word.parse::<bool>() {
+        Term::Literal(flag.into())
     } else if let Ok(number) = word.parse::<i64>() {
         Term::Literal(number.into())
     } else if word == "nil" {
@@ -286,14 +290,14 @@ fn word(word: &str) -> Term {
     } else if let Some(variable) = word.strip_prefix('$') {
         let (name, path) = variable.split_once('.').unwrap_or((variable, ""));
         let start = match name {
-            "" => Start::Report,
-            name => Start::Variable(format!("${name}")),
+            "" => PathStart::Report,
+            name => PathStart::Variable(format!("${name}")),
         };
         Term::Path(start, steps(path))
     } else if word.starts_with('.') {
-        Term::Path(Start::Here, steps(word))
+        Term::Path(PathStart::Current, steps(word))
     } else {
-        Term::Path(Start::Report, steps(word))
+        Term::Path(PathStart::Report, steps(word))
     }
 }
 
@@ -331,8 +335,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, TemplateError> {
             }
             first => {
                 let mut word = String::from(first);
-                let goes_on = |c: &char| !c.is_whitespace() && !"()|\"`".contains(*c);
-                while let Some(next) = chars.next_if(goes_on) {
+                while let Some(next) = chars.next_if(|c| !c.is_whitespace() && !"()|\"`".contains(*c)) {
                     word.push(next);
                 }
                 found.push(Token::Word(word));

@@ -1,5 +1,5 @@
-//! Follows the Secret with the password, by the steps that an operator would take: add the new one, wait until all hosts
-//! accept it, and remove the older ones. Every node does so, and whichever is first decides.
+//! Rotates the network's password when its Secret changes, by the steps that an operator would take: add the new one,
+//! wait until all hosts accept it, and remove the older ones. Every node does so, and whichever is first decides.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use weft_settings::password::read_password;
 use crate::caller::Caller;
 use crate::commands::missed::Missed;
 
-/// How often the file is read, and an unfinished rotation is taken further.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which the password file is read, and an unfinished rotation is continued.
+const PASSWORD_ROTATION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The password in a file, and how far the network has come with it.
+/// The progress of rotating the network's password to the one in a file.
 pub(super) struct Rotation {
     file: PathBuf,
     due: Instant,
-    /// What the file had when it was added last, and its id until no older one is left.
+    /// The password that was last added from the file, with its id until no older password is left.
     added: Option<(AddPassword, Option<String>)>,
     reported: String,
 }
@@ -34,7 +34,7 @@ impl Rotation {
         if Instant::now() < self.due {
             return;
         }
-        self.due = Instant::now() + INTERVAL;
+        self.due = Instant::now() + PASSWORD_ROTATION_INTERVAL;
         let why = self.step(&caller.client).await.err().map(|error| error.to_string()).unwrap_or_default();
         if !why.is_empty() && why != self.reported {
             caller.output.note(&format!("the Secret's password is not the only one yet: {why}"));
@@ -52,9 +52,9 @@ impl Rotation {
             return Ok(());
         };
         let all = client.passwords().await?;
-        // A newer one has replaced it otherwise, which this node's copy of the Secret will show.
-        if let Some(ours) = all.passwords.iter().find(|one| Some(&one.id) == unfinished.as_ref()) {
-            for older in all.passwords.iter().filter(|one| one.since < ours.since) {
+        // If the password is missing, a newer one has replaced it, which this node's copy of the Secret will soon show.
+        if let Some(ours) = all.passwords.iter().find(|entry| Some(&entry.id) == unfinished.as_ref()) {
+            for older in all.passwords.iter().filter(|entry| entry.since < ours.since) {
                 if let Some(missed) = Missed::find(client).await.except_departed().summary() {
                     anyhow::bail!("{missed}");
                 }

@@ -1,9 +1,9 @@
-//! `dist/kubernetes.yaml` fits the program: nobody can try it without a cluster.
+//! Checks that `dist/kubernetes.yaml` matches the program, since the manifest cannot be tried without a cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use clap::{Arg, Args, Command, Parser};
+use clap::{Args, Command, Parser};
 use serde_json::{Value, json};
 use weft_kubernetes::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Object, Pod};
 use weft_settings::{Layers, Settings};
@@ -38,16 +38,18 @@ fn texts(list: &Value) -> Vec<&str> {
     list.as_array().unwrap().iter().map(|text| text.as_str().unwrap()).collect()
 }
 
-/// What `weft launch` is told by its words and its environment; values that only the cluster knows are left out.
+/// Values that only the cluster knows are left out.
 #[test]
-fn the_router_understands_all_it_is_told() {
+fn the_router_accepts_the_arguments_and_variables_of_the_manifest() {
     let router = container("weft");
     let command = LaunchArgs::augment_args(Command::new("launch"));
     let mut words: Vec<String> = texts(&router["args"]).into_iter().map(str::to_owned).collect();
     for variable in router["env"].as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
-        let reads = |arg: &&Arg| arg.get_env().is_some_and(|env| env == name);
-        let arg = command.get_arguments().find(reads).unwrap_or_else(|| panic!("no option reads {name}"));
+        let arg = command
+            .get_arguments()
+            .find(|arg| arg.get_env().is_some_and(|env| env == name))
+            .unwrap_or_else(|| panic!("no option reads {name}"));
         let flag = format!("--{}", arg.get_long().unwrap());
         match variable["value"].as_str() {
             Some(value) if arg.get_action().takes_values() => words.push(format!("{flag}={value}")),
@@ -83,9 +85,10 @@ fn the_installer_writes_to_the_host() {
     assert_mounted(&installer, &[&args.bin_dir, &args.conf_dir, Path::new("/run/weft")]);
 }
 
-/// These folders are the host's own, at the same place.
+/// Asserts that the container mounts each of these directories from the same path on the host.
 fn assert_mounted(container: &Value, folders: &[&Path]) {
-    let (pod, mounts) = (pod(), container["volumeMounts"].as_array().unwrap());
+    let pod = pod();
+    let mounts = container["volumeMounts"].as_array().unwrap();
     for folder in folders {
         let folder = folder.to_str().unwrap();
         let mut mounts = mounts.iter().filter(|mount| mount["mountPath"] == folder);
@@ -107,7 +110,8 @@ fn the_account_has_the_rights_that_are_used_and_no_others() {
     let used = [Node::PATH, Pod::PATH, Namespace::PATH, NetworkPolicy::PATH, ClusterNetworkPolicy::PATH];
     assert_eq!(resources(&watched), used.map(|path| path.rsplit('/').next().unwrap().to_owned()).into());
     assert_eq!(resources(&others), ["configmaps", "nodes/status", "servicecidrs"].map(str::to_owned).into());
-    let (account, binding) = (object("ServiceAccount"), object("ClusterRoleBinding"));
+    let account = object("ServiceAccount");
+    let binding = object("ClusterRoleBinding");
     assert_eq!(binding["roleRef"]["name"], role["metadata"]["name"]);
     for part in ["name", "namespace"] {
         assert_eq!(binding["subjects"][0][part], account["metadata"][part]);
@@ -115,7 +119,7 @@ fn the_account_has_the_rights_that_are_used_and_no_others() {
     assert_eq!(pod()["serviceAccountName"], account["metadata"]["name"]);
 }
 
-/// What is deleted goes in this order, and the pods must see that their rights are gone.
+/// Objects are deleted in the manifest's order, and the pods must see that their rights are gone.
 #[test]
 fn the_pods_are_deleted_last() {
     let objects = objects();

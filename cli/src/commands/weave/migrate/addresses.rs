@@ -1,6 +1,6 @@
 //! Keeps weft and Weave Net from giving out the same address.
 //!
-//! In weft the first host owns the whole range, and with `--ipalloc-shared` parts with nothing unless it is asked for a
+//! In weft the first host owns the whole range, and with `--ipalloc-shared` hands over nothing unless it is asked for a
 //! smaller subnet or an address. A host that moves asks for the parts that it had in Weave Net, which no other host
 //! gives out there, and claims its containers' addresses. Only then does it give out any.
 
@@ -14,30 +14,33 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft_api::{CallError, Cidr, Client, ContainerId};
 
-use super::found::Member;
-use super::weave_net::{Owned, Report};
+use super::installation::Member;
+use super::weave_net::{Allocation, Report};
 use crate::commands::weave::cni;
 
-/// How long the first host may take to part with addresses.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that the first host may take to hand over addresses.
+const ADDRESS_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest prefix of a subnet that weft allocates from.
 const LONGEST_PREFIX: u8 = 30;
-/// How many blocks a host asks for; each takes two entries of the ring.
+/// The maximum number of blocks that a host asks for; each takes two entries of the ring.
 const MAX_BLOCKS: usize = 64;
 
-/// The subnets in which this host's containers have addresses of the range, apart from the default one.
+/// Returns the subnets of the range in which this host's containers have addresses, apart from the default subnet.
 pub(super) fn other_subnets(report: &Report, members: &[Member]) -> BTreeSet<Cidr> {
     let Some(ipam) = &report.ipam else {
         return BTreeSet::new();
     };
-    let addresses = members.iter().flat_map(Member::addresses);
-    let inside = addresses.filter(|cidr| ipam.range.contains(cidr.addr()));
-    let subnets = inside.map(|cidr| cidr.subnet());
-    subnets.filter(|subnet| *subnet != ipam.default_subnet).collect()
+    members
+        .iter()
+        .flat_map(Member::addresses)
+        .filter(|cidr| ipam.range.contains(cidr.addr()))
+        .map(|cidr| cidr.subnet())
+        .filter(|subnet| *subnet != ipam.default_subnet)
+        .collect()
 }
 
-/// This host's parts of the default subnet and of these others, as blocks that the first host parts with; the largest
-/// first.
+/// Returns this host's parts of the default subnet and of `others`, as blocks that the first host can hand over,
+/// largest first.
 pub(super) fn own_blocks(report: &Report, others: &BTreeSet<Cidr>) -> Vec<Cidr> {
     let Some(ipam) = &report.ipam else {
         return Vec::new();
@@ -54,6 +57,7 @@ pub(super) fn own_blocks(report: &Report, others: &BTreeSet<Cidr>) -> Vec<Cidr> 
             blocks.extend(aligned(start.max(subnet.start)..end, shortest).take(MAX_BLOCKS));
         }
     }
+
     let mut blocks = Vec::from_iter(blocks);
     blocks.retain(|block| block.prefix() <= LONGEST_PREFIX);
     blocks.sort_by_key(|block| block.prefix());
@@ -72,43 +76,43 @@ fn span(subnet: &Cidr) -> Option<Range<u64>> {
 /// Covers a span of addresses with subnets whose prefixes are at least this long.
 fn aligned(mut span: Range<u64>, shortest: u8) -> impl Iterator<Item = Cidr> {
     std::iter::from_fn(move || {
-        let room = span.end.checked_sub(span.start)?.checked_ilog2()?;
-        let bits = span.start.trailing_zeros().min(room);
-        let bits = bits.min(32_u32.saturating_sub(shortest.into()));
+        let fitting_bits = span.end.checked_sub(span.start)?.checked_ilog2()?;
+        let bits = span.start.trailing_zeros().min(fitting_bits).min(32_u32.saturating_sub(shortest.into()));
         let first = Ipv4Addr::from_bits(span.start.try_into().ok()?);
         span.start += 1 << bits;
         Some(Cidr::of(first.into(), (32 - bits).try_into().ok()?))
     })
 }
 
-/// Acquires these blocks; returns whether all came. A request for one address brings the whole block.
+/// Acquires blocks from the first host, and returns whether all arrived. A request for one address brings its whole
+/// block.
 pub(super) async fn acquire(client: &Client, blocks: &[Cidr]) -> bool {
-    let asking = blocks.iter().copied().map(|block| {
+    let requests = blocks.iter().copied().map(|block| {
         let client = client.clone();
         async move {
             let holder = ContainerId::new(format!("weft:migrate:{block}")).ok()?;
-            let asked = timeout(TIMEOUT, client.allocate(&holder, Some(block))).await;
+            let allocated = timeout(ADDRESS_TRANSFER_TIMEOUT, client.allocate(&holder, Some(block))).await;
             client.free_all(&holder).await.ok()?;
-            asked.ok()?.ok()
+            allocated.ok()?.ok()
         }
     });
-    let answers = JoinSet::from_iter(asking).join_all().await;
-    answers.iter().all(Option::is_some)
+    let results = JoinSet::from_iter(requests).join_all().await;
+    results.iter().all(Option::is_some)
 }
 
-/// Whether Weave Net gave these addresses to something that Docker does not have, through CNI or its API.
-pub(super) fn is_foreign(owned: &Owned, dockers: &BTreeSet<String>) -> bool {
+/// Returns whether Weave Net gave these addresses, through CNI or its API, to a container that is not Docker's.
+pub(super) fn is_foreign(owned: &Allocation, docker_ids: &BTreeSet<String>) -> bool {
     let id = owned.container.as_str();
-    !dockers.contains(id) && id != "weave:expose" && id.parse::<IpAddr>().is_err()
+    !docker_ids.contains(id) && id != "weave:expose" && id.parse::<IpAddr>().is_err()
 }
 
-/// Claims the addresses of such holders, and returns a sentence for each one that is refused.
-pub(super) async fn claim_foreign(client: &Client, foreign: &[Owned]) -> anyhow::Result<Vec<String>> {
+/// Claims the addresses of containers that are not Docker's, and returns a sentence for each address that is refused.
+pub(super) async fn claim_foreign(client: &Client, foreign: &[Allocation]) -> anyhow::Result<Vec<String>> {
     let mut faults = Vec::new();
-    for Owned { container, addrs } in foreign {
+    for Allocation { container, addrs } in foreign {
         let holder = cni::holder(container)?;
         for cidr in addrs {
-            let claimed = timeout(TIMEOUT, client.claim(&holder, *cidr)).await;
+            let claimed = timeout(ADDRESS_TRANSFER_TIMEOUT, client.claim(&holder, *cidr)).await;
             match claimed.with_context(|| format!("the owner of {cidr} does not answer"))? {
                 Err(error @ CallError::Refused { status: ..500, .. }) => {
                     faults.push(format!("{cidr} of {container} is not reserved: {error}"));
@@ -120,26 +124,28 @@ pub(super) async fn claim_foreign(client: &Client, foreign: &[Owned]) -> anyhow:
     Ok(faults)
 }
 
-/// The other owners in Weave Net's ring that weft does not know, as `NAME(NICKNAME)`. A host keeps its nickname when it
-/// moves; an owner without one stands for any host of weft's that no other accounts for.
+/// Returns the other owners in Weave Net's ring that weft does not know, as `NAME(NICKNAME)`. A host keeps its nickname
+/// when it moves; an owner without one is matched with any weft host that no other owner matches.
 pub(super) fn unmoved_owners(theirs: &Report, ours: &weft_api::Report) -> Vec<String> {
-    let peers = ours.router.peers.iter().map(|it| (it.name, &it.nickname));
+    let peers = ours.router.peers.iter().map(|peer| (peer.name, &peer.nickname));
     let owners = ours.all_pools().flat_map(|pool| &pool.owners);
-    let mut known: BTreeMap<_, _> = peers.chain(owners.map(|it| (it.peer, &it.nickname))).collect();
+    let mut known: BTreeMap<_, _> = peers.chain(owners.map(|owner| (owner.peer, &owner.nickname))).collect();
     known.remove(&ours.router.name);
     unmatched(theirs, known.into_values().map(String::as_str).collect())
 }
 
 fn unmatched(theirs: &Report, mut moved: Vec<&str>) -> Vec<String> {
     let others = theirs.parts().filter(|part| part.peer != theirs.router.name);
-    let mut owners: BTreeMap<_, _> = others.map(|it| (&it.peer, it.nickname.as_str())).collect();
+    let mut owners: BTreeMap<_, _> = others.map(|part| (&part.peer, part.nickname.as_str())).collect();
     owners.retain(|_, nickname| {
-        let found = moved.iter().position(|moved| moved == nickname);
-        found.map(|at| moved.swap_remove(at)).is_none()
+        let Some(index) = moved.iter().position(|moved| moved == nickname) else {
+            return true;
+        };
+        moved.swap_remove(index);
+        false
     });
     owners.retain(|_, nickname| !nickname.is_empty() || moved.pop().is_none());
-    let named = owners.iter().map(|(peer, nickname)| format!("{peer}({nickname})"));
-    named.collect()
+    owners.iter().map(|(peer, nickname)| format!("{peer}({nickname})")).collect()
 }
 
 #[cfg(test)]
@@ -148,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// The report of the peer `a`; each part is its first address, its size, its owner and that one's nickname.
+    /// Builds the report of the peer `a`. Each part has its first address, its size, and its owner's name and nickname.
     fn report(default_subnet: &str, parts: &[(&str, u32, &str, &str)]) -> Report {
         let entries = parts.iter().map(
             |(token, size, peer, nickname)| json!({ "Token": token, "Size": size, "Peer": peer, "Nickname": nickname }),
@@ -173,16 +179,14 @@ mod tests {
             ("10.2.0.129", 127, "b", ""),
             ("10.2.1.0", 256, "a", ""),
         ];
-        let found = blocks(&report("10.2.0.0/16", &parts), &[]);
-        assert_eq!(found, "10.2.1.0/24 10.2.0.96/27 10.2.0.80/28");
+        assert_eq!(blocks(&report("10.2.0.0/16", &parts), &[]), "10.2.1.0/24 10.2.0.96/27 10.2.0.80/28");
     }
 
     #[test]
     fn blocks_are_smaller_than_the_default_subnet_and_in_subnets_that_are_used() {
         let report = report("10.2.1.0/24", &[("10.2.0.0", 1 << 15, "a", "")]);
         assert_eq!(blocks(&report, &[]), "10.2.1.0/25 10.2.1.128/25");
-        let found = blocks(&report, &["10.2.7.0/26", "10.2.200.0/26"]);
-        assert_eq!(found, "10.2.1.0/25 10.2.1.128/25 10.2.7.0/26");
+        assert_eq!(blocks(&report, &["10.2.7.0/26", "10.2.200.0/26"]), "10.2.1.0/25 10.2.1.128/25 10.2.7.0/26");
     }
 
     #[test]

@@ -33,16 +33,17 @@ const ATTACHED_PREFIX: &str = "vethwepl";
 const ATTACHED_SUFFIX_LEN: usize = 7;
 /// The name prefix of Weave Net's ports for containers of its Docker plugin.
 const PLUGIN_PREFIX: &str = "vethwl";
-/// How long Weave Net may take to start.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that Weave Net may take to start.
+const WEAVE_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes the router that runs beside Weave Net.
 pub(super) async fn undo_start(caller: &mut Caller) -> anyhow::Result<()> {
     caller.output.note("removing weft");
-    reset(&caller.client, &reset_args(SECOND_BRIDGE)?).await.map(drop)
+    reset(&caller.client, &reset_args(SECOND_BRIDGE)?).await?;
+    Ok(())
 }
 
-/// Replaces weft with Weave Net, or does the rest of that. Returns a sentence for each thing that has not come back.
+/// Replaces weft with Weave Net, or completes an interrupted attempt. Returns a sentence for each thing not restored.
 pub(super) async fn run(
     caller: &mut Caller,
     docker: &Docker,
@@ -188,10 +189,10 @@ async fn restore_names(output: &mut Output, weave: &WeaveNet, snapshot: &WeftSna
 
 /// Waits until Weave Net has started, and returns its report.
 async fn first_report(weave: &WeaveNet) -> anyhow::Result<Report> {
-    let begin = Instant::now();
+    let started = Instant::now();
     loop {
         match weave.report().await {
-            Err(_) if begin.elapsed() < START_TIMEOUT => sleep(Duration::from_millis(100)).await,
+            Err(_) if started.elapsed() < WEAVE_START_TIMEOUT => sleep(Duration::from_millis(100)).await,
             done => return done,
         }
     }

@@ -1,29 +1,29 @@
-//! Which router starts with the host, as far as systemd decides that.
+//! Switches the router that systemd starts at boot between Weave Net and weft.
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use crate::service;
 
-/// Weave Net's service, as its manual names it, and weft's.
-pub(super) const THEIRS: &str = "weave.service";
-pub(super) const OURS: &str = service::UNIT;
+/// Weave Net's systemd unit, as its manual names it.
+pub(super) const WEAVE_UNIT: &str = "weave.service";
+pub(super) const WEFT_UNIT: &str = service::UNIT;
 
-/// What a move changes about the start at boot.
+/// The changes that a move makes to the services that start at boot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Boot {
-    /// Whether Weave Net's service is disabled.
+    /// True if the move disables Weave Net's service.
     pub(super) disables_theirs: bool,
-    /// Whether weft's service is enabled.
+    /// True if the move enables weft's service.
     pub(super) enables_ours: bool,
 }
 
 impl Boot {
-    /// The changes for a host whose Weave Net has this restart policy, and whether weft starts at boot after them.
+    /// Plans the changes for a Weave Net with this restart policy. Also returns whether weft then starts at boot.
     pub(super) fn plan(restart: &str) -> (Self, bool) {
-        let disables_theirs = service::enablement(THEIRS) == "enabled";
+        let disables_theirs = service::enablement(WEAVE_UNIT) == "enabled";
         let was_started = disables_theirs || ["always", "unless-stopped"].contains(&restart);
-        let ours = service::enablement(OURS);
+        let ours = service::enablement(WEFT_UNIT);
         let enables_ours = was_started && ours == "disabled";
         let boot = Self { disables_theirs, enables_ours };
         (boot, enables_ours || ours == "enabled")
@@ -37,11 +37,17 @@ impl Boot {
         self.switch("enable", "disable")
     }
 
-    fn switch(self, theirs: &str, ours: &str) -> anyhow::Result<()> {
-        let changes = [(self.disables_theirs, theirs, THEIRS), (self.enables_ours, ours, OURS)];
-        for (_, verb, unit) in changes.into_iter().filter(|(is_due, ..)| *is_due) {
-            service::control(verb, unit).with_context(|| format!("`systemctl {verb} {unit}` fails"))?;
+    fn switch(self, weave_verb: &str, weft_verb: &str) -> anyhow::Result<()> {
+        if self.disables_theirs {
+            systemctl(weave_verb, WEAVE_UNIT)?;
+        }
+        if self.enables_ours {
+            systemctl(weft_verb, WEFT_UNIT)?;
         }
         Ok(())
     }
+}
+
+fn systemctl(verb: &str, unit: &str) -> anyhow::Result<()> {
+    service::control(verb, unit).with_context(|| format!("`systemctl {verb} {unit}` fails"))
 }

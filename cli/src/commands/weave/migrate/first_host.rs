@@ -18,28 +18,28 @@ use weft_linux::switch::bridge_link;
 use weft_linux::system::files::try_lock;
 use weft_linux::system::host_lookup::look_up;
 
-use super::found::Found;
+use super::installation::Installation;
 use super::settings::Settings;
 use super::weave_net::Report;
 use super::{BRIDGE, SECOND_BRIDGE, names, oversize, router};
 use crate::caller::Caller;
 
 /// The flags that let weft run beside Weave Net without conflicts.
-const BESIDE: [&str; 6] =
+const COEXISTENCE_FLAGS: [&str; 6] =
     ["--bridge=weft", "--status-addr=", "--no-fastdp", "--no-plugin", "--no-proxy", "--ipalloc-init=consensus=1"];
-/// What Weave Net's router sends first on a connection.
+/// The bytes that Weave Net's router sends first on a connection.
 const GREETING: &[u8; 5] = b"weave";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(50);
-/// How long the mediator may take to start, or to notice that its work is over.
+/// The time that the mediator (see [`mediate`]) may take to start, or to notice that its work is over.
 const MEDIATOR_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The router of weft on the first host, as another host finds it.
 pub(super) struct FirstHost {
     /// The host's name or address.
     pub(super) host: String,
-    /// The same with the port at which weft listens now.
+    /// The host with the port at which weft listens now, as `HOST:PORT`.
     pub(super) target: String,
     /// True if `finish` has been run there, so that weft has Weave Net's port.
     pub(super) has_finished: bool,
@@ -51,9 +51,9 @@ impl FirstHost {
         let final_port = report.router.port;
         let split = typed.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
         let (host, likely_port) = split.unwrap_or((typed, port(report)));
-        let port = match reach(host, likely_port, likely_port == final_port).await {
+        let port = match probe(host, likely_port, likely_port == final_port).await {
             Ok(()) => likely_port,
-            Err(_) if reach(host, final_port, true).await.is_ok() => final_port,
+            Err(_) if probe(host, final_port, true).await.is_ok() => final_port,
             Err(error) => return Err(error.context(format!(
                 "cannot reach weft on {host}:{likely_port}. Has `weft migrate start` been run there, and does its firewall let this host in?"
             ))),
@@ -62,24 +62,24 @@ impl FirstHost {
     }
 }
 
-/// The port of weft's router on the first host.
+/// Returns the port of weft's router on the first host, while it runs beside Weave Net.
 pub(super) fn port(report: &Report) -> u16 {
     report.router.port.saturating_add(weft_wire::weave::FIRST_HOST_PORT_OFFSET)
 }
 
-/// Whether the router with this network runs beside Weave Net.
+/// Returns whether the router with this network runs beside Weave Net.
 pub(super) fn is_beside(network: &Network) -> bool {
     network.bridge == SECOND_BRIDGE
 }
 
-/// Starts weft beside Weave Net and joins the two networks, or does the rest of that.
-pub(super) async fn start(caller: &mut Caller, found: &Found, settings: &Settings) -> anyhow::Result<()> {
+/// Starts weft beside Weave Net and joins the two networks, or completes an interrupted attempt.
+pub(super) async fn start(caller: &mut Caller, installation: &Installation, settings: &Settings) -> anyhow::Result<()> {
     let Caller { client, output } = caller;
     output.note("starting weft beside Weave Net");
-    launch(client, found, settings).await?;
+    launch(client, installation, settings).await?;
 
     output.note("joining the two bridges");
-    // While this host is alone, so that no other gets a share of the range that Weave Net still uses.
+    // Create the ring while this host is alone, so that no other gets a share of the range that Weave Net still uses.
     if client.network().await?.pool.is_some() {
         client.prime().await?;
     }
@@ -93,19 +93,20 @@ pub(super) async fn start(caller: &mut Caller, found: &Found, settings: &Setting
     Ok(())
 }
 
-async fn launch(client: &Client, found: &Found, settings: &Settings) -> anyhow::Result<()> {
+async fn launch(client: &Client, installation: &Installation, settings: &Settings) -> anyhow::Result<()> {
     let mut command = router::launch_command(client);
-    command.args(BESIDE).args(settings.flags_for_first_host());
-    command.arg(format!("--port={}", port(&found.report)));
-    // The port that they will listen on once they have moved.
-    let (others, theirs) = (found.report.neighbours(), found.report.router.port);
-    command.args(others.iter().map(|ip| format!("{ip}:{theirs}")));
+    command.args(COEXISTENCE_FLAGS).args(settings.flags_for_first_host());
+    command.arg(format!("--port={}", port(&installation.report)));
+    // Once the neighbours have moved, weft listens there on Weave Net's port.
+    let weave_port = installation.report.router.port;
+    command.args(installation.report.neighbours().iter().map(|ip| format!("{ip}:{weave_port}")));
     command.envs(settings.password().map(|text| ("WEFT_PASSWORD", text)));
     // The configuration file is for the time after the move.
     router::launch(client, command.env("WEFT_CONFIG", "")).await?.finish()
 }
 
-/// Carries names and large packets between the two networks while both exist, unless another process does.
+/// Runs the mediator, which syncs names and relays oversized packets between both networks. Returns at once if one
+/// runs.
 pub(super) async fn mediate(client: &Client) -> anyhow::Result<()> {
     // `wait_for_mediator` holds the lock for an instant, so one refusal does not show that another mediator runs.
     let mut held = lock(client)?;
@@ -116,7 +117,7 @@ pub(super) async fn mediate(client: &Client) -> anyhow::Result<()> {
     let Some(_lock) = held else {
         return Ok(());
     };
-    let weave = Found::detect().await?.weave;
+    let weave = Installation::detect().await?.weave;
     tokio::select! {
         () = names::sync(client, &weave) => Ok(()),
         never = oversize::relay() => match never {},
@@ -138,6 +139,7 @@ async fn wait_for_mediator(client: &Client, should_run: bool) -> bool {
     timeout(MEDIATOR_TIMEOUT, reached).await.is_ok()
 }
 
+/// Takes the mediator's lock. Returns `None` if another process holds it.
 fn lock(client: &Client) -> io::Result<Option<File>> {
     let lock = File::create(client.socket().with_file_name("migrate.lock"))?;
     Ok(try_lock(&lock)?.then_some(lock))
@@ -160,7 +162,7 @@ pub(super) async fn leave(client: &Client) -> anyhow::Result<()> {
 }
 
 /// Checks that something other than Weave Net listens at an address.
-async fn reach(host: &str, port: u16, may_be_weave: bool) -> anyhow::Result<()> {
+async fn probe(host: &str, port: u16, may_be_weave: bool) -> anyhow::Result<()> {
     let connecting = async {
         let addresses = look_up(host.trim_matches(['[', ']']), port).await?;
         TcpStream::connect(&*addresses).await

@@ -37,7 +37,10 @@ impl NatRules {
 
 fn list_chain(tool: &str) -> Option<String> {
     let output = Command::new(tool).args(["-w", "5", "-t", "nat", "-S", CHAIN]).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    if !output.status.success() {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]

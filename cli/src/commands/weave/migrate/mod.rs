@@ -8,16 +8,16 @@
 //! Containers keep their interfaces, addresses, MACs and names. Only one host may bridge the two networks: two would
 //! create a forwarding loop.
 //!
-//! `found` reads what a host has, `settings` translates it, and `plan` says what becomes of it. `first_host`, `take_over`
-//! and `back` carry out the steps. Each keeps a journal (`record`, `snapshot`) until its check has passed, so the same
-//! command completes a step that was interrupted. `addresses` keeps the two systems from giving out the same address; `names` and `oversize`
-//! run on the first host while both exist.
+//! `installation` reads what a host has, `settings` translates it, and `plan` says what becomes of it. `first_host`,
+//! `take_over` and `back` carry out the steps. Each keeps a journal (`record`, `snapshot`) until its check has passed,
+//! so the same command completes a step that was interrupted. `addresses` keeps the two systems from giving out the
+//! same address; `names` and `oversize` run on the first host while both exist.
 
 mod addresses;
 mod back;
 mod boot;
 mod first_host;
-mod found;
+mod installation;
 mod masquerade;
 mod names;
 mod oversize;
@@ -40,11 +40,11 @@ use crate::caller::{Caller, Done};
 use crate::output::count;
 use crate::with_causes;
 use first_host::FirstHost;
-use found::{Found, open_docker};
+use installation::{Installation, open_docker};
 use plan::{Phase, Plan};
 use record::{Journal, Record};
 use settings::Settings;
-use snapshot::{Residents, WeaveSnapshot, WeftSnapshot};
+use snapshot::{WeaveSnapshot, WeftSnapshot, Workloads};
 use weave_net::ips;
 
 /// The name of Weave Net's bridge while weft's has taken its place.
@@ -69,7 +69,7 @@ pub struct MigrateArgs {
     /// Change nothing: list each setting, container and name of this host, and what becomes of it
     #[arg(long, global = true)]
     pub dry_run: bool,
-    /// Which step.
+    /// The step to run.
     #[command(subcommand)]
     pub step: Step,
 }
@@ -127,19 +127,19 @@ async fn start(caller: &mut Caller, dry_run: bool) -> Done {
     // The router runs already after an interrupted `start`, and after a restart of Weave Net.
     let running = caller.client.network().await.ok();
     ensure!(running.as_ref().is_none_or(first_host::is_beside), ALREADY_RUNNING);
-    let found = Found::detect().await?;
-    let settings = Settings::of(&found.service, &found.report);
-    if !announce(caller, &Plan::of(&found, &settings, Phase::BeforeFinish).await?, dry_run)? {
+    let installation = Installation::detect().await?;
+    let settings = Settings::of(&installation.service, &installation.report);
+    if !announce(caller, &Plan::of(&installation, &settings, Phase::BeforeFinish).await?, dry_run)? {
         return Ok(());
     }
 
     Journal::Start.write()?;
-    first_host::start(caller, &found, &settings).await.map_err(with_advice)?;
+    first_host::start(caller, &installation, &settings).await.map_err(with_advice)?;
     end_step(&caller.client).await?;
     caller.output.note(&format!(
         "this host is in both networks now. On each other host ({}), one after the other: `weft migrate move HOST:{}`, where HOST is this one; then here: `weft migrate finish`",
-        found.report.neighbours().join(", "),
-        first_host::port(&found.report),
+        installation.report.neighbours().join(", "),
+        first_host::port(&installation.report),
     ));
     Ok(())
 }
@@ -149,13 +149,16 @@ async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> Done {
         return Ok(());
     }
     ensure!(caller.client.network().await.is_err(), ALREADY_RUNNING);
-    let found = detect_for_take_over().await?;
-    let settings = Settings::of(&found.service, &found.report);
-    let first = FirstHost::find(first, &found.report).await;
+    let installation = detect_for_take_over().await?;
+    let settings = Settings::of(&installation.service, &installation.report);
+    let first = FirstHost::find(first, &installation.report).await;
     let has_finished = first.as_ref().is_ok_and(|first| first.has_finished);
-    let mut plan = Plan::of(&found, &settings, if has_finished { Phase::Final } else { Phase::BeforeFinish }).await?;
-    if let (Err(error), true) = (&first, dry_run) {
-        plan.add_unreachable_first_host(&with_causes(error));
+    let mut plan =
+        Plan::of(&installation, &settings, if has_finished { Phase::Final } else { Phase::BeforeFinish }).await?;
+    if dry_run {
+        if let Err(error) = &first {
+            plan.add_unreachable_first_host(&with_causes(error));
+        }
     }
     if !announce(caller, &plan, dry_run)? {
         return Ok(());
@@ -163,7 +166,7 @@ async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> Done {
 
     let first = first?;
     let settings = settings.with_peers([first.host]);
-    let (record, snapshot) = take_over::prepare(caller, &found, &settings, Some(first.target)).await?;
+    let (record, snapshot) = take_over::prepare(caller, &installation, &settings, Some(first.target)).await?;
     complete_take_over(caller, &record, snapshot).await
 }
 
@@ -171,35 +174,38 @@ async fn finish(caller: &mut Caller, dry_run: bool) -> Done {
     if resume(caller, None, dry_run).await? {
         return Ok(());
     }
-    let here = caller.client.status().await.ok();
-    let here = here
+    let here = caller
+        .client
+        .status()
+        .await
+        .ok()
         .filter(|report| first_host::is_beside(&report.network))
         .context("`weft migrate start` was not run on this host")?;
-    let found = detect_for_take_over().await?;
-    let settings = Settings::of(&found.service, &found.report);
-    let goes_on = announce(caller, &Plan::of(&found, &settings, Phase::Final).await?, dry_run)?;
-    ensure_all_have_moved(&caller.client, &found, &here).await?;
-    if !goes_on {
+    let installation = detect_for_take_over().await?;
+    let settings = Settings::of(&installation.service, &installation.report);
+    let continues = announce(caller, &Plan::of(&installation, &settings, Phase::Final).await?, dry_run)?;
+    ensure_all_have_moved(&caller.client, &installation, &here).await?;
+    if !continues {
         return Ok(());
     }
 
     let connected = here.router.connections.iter().filter(|connection| connection.peer.is_some());
     let settings = settings.with_peers(ips(connected.map(|connection| &connection.address)));
-    let (record, snapshot) = take_over::prepare(caller, &found, &settings, None).await?;
+    let (record, snapshot) = take_over::prepare(caller, &installation, &settings, None).await?;
     complete_take_over(caller, &record, snapshot).await
 }
 
 /// Finds Weave Net, with the restart policy that it had before an interrupted run switched that off.
-async fn detect_for_take_over() -> anyhow::Result<Found> {
-    let mut found = Found::detect().await?;
+async fn detect_for_take_over() -> anyhow::Result<Installation> {
+    let mut installation = Installation::detect().await?;
     if let (Some(record), Some(_)) = (Record::read()?, Journal::read()?) {
-        found.service.restart = record.restart;
+        installation.service.restart = record.restart;
     }
-    Ok(found)
+    Ok(installation)
 }
 
 /// Fails with the names of the other hosts that `finish` would leave behind.
-async fn ensure_all_have_moved(client: &Client, found: &Found, here: &weft_api::Report) -> Done {
+async fn ensure_all_have_moved(client: &Client, installation: &Installation, here: &weft_api::Report) -> Done {
     let mut half_moved = Vec::new();
     for host in client.survey_with_codes().await?.hosts {
         let has_warning = host.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::HalfMoved);
@@ -213,14 +219,14 @@ async fn ensure_all_have_moved(client: &Client, found: &Found, here: &weft_api::
         half_moved.join(", ")
     );
 
-    let on_weave_net = found.report.neighbours();
+    let on_weave_net = installation.report.neighbours();
     ensure!(
         on_weave_net.is_empty(),
         "these hosts are still on Weave Net: {}. Run `weft migrate move` there first",
         on_weave_net.join(", ")
     );
 
-    let absent = addresses::unmoved_owners(&found.report, here);
+    let absent = addresses::unmoved_owners(&installation.report, here);
     ensure!(
         absent.is_empty(),
         "these hosts own addresses in Weave Net, and are down or half moved: {}. Run `weft migrate move` there. To go on without one, run `weave rmpeer NAME` here: it can still move later, but its addresses may be other containers' by then",
@@ -229,8 +235,8 @@ async fn ensure_all_have_moved(client: &Client, found: &Found, here: &weft_api::
     Ok(())
 }
 
-/// Goes on with a `move` to `first_host`, or a `finish`, that has stopped Weave Net already. Returns false if the step
-/// must begin at its start.
+/// Resumes a `move` to `first_host`, or a `finish`, that has already stopped Weave Net. Returns false if the step must
+/// start from the beginning.
 async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) -> anyhow::Result<bool> {
     let is_finish = first_host.is_none();
     let record = Record::read()?.filter(|record| record.is_first_host == is_finish);
@@ -239,7 +245,7 @@ async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) ->
         (Some(record), Some(Journal::TakeOver(snapshot))) => {
             // While both routers are as the step has found them, a new snapshot is better than the old one.
             let is_weft_untouched = caller.client.network().await.is_ok() == is_finish;
-            if is_weft_untouched && !Netlink::new()?.exists(OLD_BRIDGE).await? && Found::detect().await.is_ok() {
+            if is_weft_untouched && !Netlink::new()?.exists(OLD_BRIDGE).await? && Installation::detect().await.is_ok() {
                 return Ok(false);
             }
             (record, snapshot)
@@ -301,13 +307,13 @@ async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
             );
             let residents = match journal {
                 Some(Journal::TakeOver(interrupted)) => interrupted.residents,
-                _ => Residents::default(),
+                _ => Workloads::default(),
             };
             let report = caller.client.status().await.ok();
             WeftSnapshot::take(&docker, report.as_ref(), &record.exposed, residents).await?
         }
     };
-    if !announce(caller, &Plan::of_way_back(&record, &snapshot.residents).await, dry_run)? {
+    if !announce(caller, &Plan::of_back(&record, &snapshot.residents).await, dry_run)? {
         return Ok(());
     }
 
@@ -339,7 +345,7 @@ async fn undo_start(caller: &mut Caller, journal: Option<Journal>, dry_run: bool
     }
 
     ensure!(
-        network.is_none() && Found::detect().await.is_ok(),
+        network.is_none() && Installation::detect().await.is_ok(),
         "this host was not moved by `weft migrate`: there is no {}",
         Record::path().display()
     );

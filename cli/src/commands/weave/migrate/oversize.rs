@@ -1,7 +1,7 @@
 //! Handles the packets from Weave Net's side that are too long for weft's, as an IPv4 router would.
 //!
-//! Without its fast datapath Weave Net gives containers an MTU of 65535, and relies on path MTU discovery. A bridge drops
-//! what is too long for a port without a word, so open connections to a moved container would stall.
+//! Without its fast datapath Weave Net gives containers an MTU of 65535, and relies on path MTU discovery. A bridge
+//! silently drops frames that are too long for a port, so open connections to a moved container would stall.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,23 +14,23 @@ use weft_wire::frame::ETHERNET_HEADER;
 
 use super::BRIDGE;
 
-/// How long to wait for the link between the bridges, which the router makes again if it is deleted.
-const RETRY: Duration = Duration::from_secs(1);
+/// The pause before looking again for the link between the bridges, which the router recreates if it is deleted.
+const LINK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_FRAME: usize = ETHERNET_HEADER + 65_535;
 const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
 const MIN_HEADER: usize = 20;
 const DONT_FRAGMENT: u16 = 0x4000;
 const MORE_FRAGMENTS: u16 = 0x2000;
-const OFFSET: u16 = 0x1fff;
-/// How much of a packet an ICMP error quotes after the header.
-const QUOTED: usize = 64;
+const OFFSET_MASK: u16 = 0x1fff;
+/// The number of payload bytes that an ICMP error quotes after the header.
+const QUOTED_LEN: usize = 64;
 
-/// What is sent in place of a frame that is too long.
+/// The frames that are sent instead of a frame that is too long.
 #[derive(Debug, PartialEq, Eq)]
-enum Remedy {
+enum Replacement {
     /// An ICMP error "fragmentation needed", back to its sender.
-    Refusal(Vec<u8>),
-    /// Its fragments, onwards.
+    IcmpError(Vec<u8>),
+    /// The packet's fragments, on to its destination.
     Fragments(Vec<Vec<u8>>),
 }
 
@@ -38,37 +38,41 @@ enum Remedy {
 pub(super) async fn relay() -> Infallible {
     loop {
         let _ = relay_until_link_ends().await;
-        sleep(RETRY).await;
+        sleep(LINK_RETRY_INTERVAL).await;
     }
 }
 
 async fn relay_until_link_ends() -> anyhow::Result<()> {
-    let (links, [ours, theirs]) = (Netlink::new()?, bridge_link::ends(BRIDGE));
+    let links = Netlink::new()?;
+    let [ours, theirs] = bridge_link::ends(BRIDGE);
     let mtu = links.mtu(&ours).await?;
     if links.mtu(&theirs).await? <= mtu {
         return Ok(());
     }
-    let (ours, theirs) = (links.link_index(&ours).await?, links.link_index(&theirs).await?);
+
+    let ours = links.link_index(&ours).await?;
+    let theirs = links.link_index(&theirs).await?;
     let receiver = PacketReceiver::long_outgoing(theirs, mtu + ETHERNET_HEADER as u32)?;
-    let (sender, mtu) = (PacketSender::new()?, u16::try_from(mtu)?);
+    let sender = PacketSender::new()?;
+    let mtu = u16::try_from(mtu)?;
     let mut buffer = vec![0; MAX_FRAME];
     loop {
         let len = receiver.next(&mut buffer).await?;
-        // What goes out by one end of the link comes in at the other.
-        let (end, frames) = match buffer.get(..len).and_then(|frame| remedy(frame, mtu)) {
-            Some(Remedy::Refusal(frame)) => (ours, vec![frame]),
-            Some(Remedy::Fragments(frames)) => (theirs, frames),
+        // A frame that is sent on one end of the link arrives at the other.
+        let (end, frames) = match buffer.get(..len).and_then(|frame| replace_oversized(frame, mtu)) {
+            Some(Replacement::IcmpError(frame)) => (ours, vec![frame]),
+            Some(Replacement::Fragments(frames)) => (theirs, frames),
             None => continue,
         };
         for frame in frames {
-            // A full queue drops it, as anywhere else on the way.
+            // A full queue drops the frame, as anywhere else on its path.
             let _ = sender.send(end, &frame);
         }
     }
 }
 
-/// None for a frame that is not IPv4.
-fn remedy(frame: &[u8], mtu: u16) -> Option<Remedy> {
+/// Returns the ICMP error or the fragments for a frame that exceeds `mtu`, or `None` if it is not valid IPv4.
+fn replace_oversized(frame: &[u8], mtu: u16) -> Option<Replacement> {
     let (ethernet, packet) = frame.split_first_chunk::<ETHERNET_HEADER>()?;
     let fixed = packet.first_chunk::<MIN_HEADER>()?;
     let header_len = usize::from(fixed[0] & 0x0f) * 4;
@@ -78,27 +82,29 @@ fn remedy(frame: &[u8], mtu: u16) -> Option<Remedy> {
     let total = u16::from_be_bytes([fixed[2], fixed[3]]);
     let flags = u16::from_be_bytes([fixed[6], fixed[7]]);
     let (header, payload) = packet.get(..total.into())?.split_at_checked(header_len)?;
-    // No error is sent about a packet for many, so that is fragmented whatever it says.
+
+    // ICMP errors are never sent about multicast or broadcast packets, so those are fragmented in spite of their flags.
     let is_unicast = ethernet[0] & 1 == 0;
     if is_unicast && flags & DONT_FRAGMENT != 0 {
-        let quoted = payload.get(..QUOTED).unwrap_or(payload);
+        let quoted = payload.get(..QUOTED_LEN).unwrap_or(payload);
         let mut icmp = [&[3, 4, 0, 0, 0, 0][..], &mtu.to_be_bytes(), header, quoted].concat();
         put_checksum(&mut icmp, 2);
         let ip = [&[0x45, 0, 0, 0, 0, 0, 0, 0, 64, 1, 0, 0][..], &fixed[16..], &fixed[12..16]];
         let back = [&ethernet[6..12], &ethernet[..6], &ETHERTYPE_IPV4].concat();
-        return Some(Remedy::Refusal(build(&back, &ip.concat(), 0, &icmp)?));
+        return Some(Replacement::IcmpError(build(&back, &ip.concat(), 0, &icmp)?));
     }
-    let room = usize::from(mtu).checked_sub(header_len)? / 8 * 8;
-    let fragments = payload.chunks(room.max(8)).enumerate().map(|(n, piece)| {
-        let offset = (flags & OFFSET).checked_add((n * room / 8).try_into().ok()?)?;
-        let is_last = (n + 1) * room >= payload.len();
+
+    let capacity = usize::from(mtu).checked_sub(header_len)? / 8 * 8;
+    let fragments = payload.chunks(capacity.max(8)).enumerate().map(|(index, piece)| {
+        let offset = (flags & OFFSET_MASK).checked_add((index * capacity / 8).try_into().ok()?)?;
+        let is_last = (index + 1) * capacity >= payload.len();
         let more = if is_last { flags & MORE_FRAGMENTS } else { MORE_FRAGMENTS };
-        build(ethernet, header, offset & OFFSET | more, piece)
+        build(ethernet, header, offset & OFFSET_MASK | more, piece)
     });
-    fragments.collect::<Option<_>>().map(Remedy::Fragments)
+    fragments.collect::<Option<_>>().map(Replacement::Fragments)
 }
 
-/// A frame with an IPv4 header whose length, flags and checksum are set for this payload.
+/// Builds a frame with an IPv4 header whose length, flags and checksum are set for this payload.
 fn build(ethernet: &[u8], header: &[u8], flags: u16, payload: &[u8]) -> Option<Vec<u8>> {
     let total = u16::try_from(header.len() + payload.len()).ok()?;
     let mut header = header.to_vec();
@@ -136,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn the_sender_of_a_packet_that_must_stay_whole_is_told_the_mtu() {
+    fn a_packet_with_dont_fragment_gets_an_icmp_error_with_the_mtu() {
         let frame = build(&TO_ONE, &HEADER, DONT_FRAGMENT, &[9; 1394]).unwrap();
-        let Some(Remedy::Refusal(answer)) = remedy(&frame, MTU) else {
+        let Some(Replacement::IcmpError(answer)) = replace_oversized(&frame, MTU) else {
             panic!("no refusal");
         };
         assert_eq!(answer[..6], TO_ONE[6..12]);
@@ -152,32 +158,32 @@ mod tests {
     }
 
     #[test]
-    fn other_packets_and_fragments_are_cut_to_fit() {
-        let payload: Vec<u8> = (0..3000_u32).map(|n| (n % 251) as u8).collect();
+    fn fragmentable_and_multicast_packets_are_fragmented_to_fit() {
+        let payload: Vec<u8> = (0..3000_u32).map(|index| (index % 251) as u8).collect();
         let mut to_many = TO_ONE;
         to_many[0] = 1;
         for (ethernet, flags) in [(TO_ONE, 0), (TO_ONE, MORE_FRAGMENTS | 100), (to_many, DONT_FRAGMENT)] {
             let frame = build(&ethernet, &HEADER, flags, &payload).unwrap();
-            let Some(Remedy::Fragments(frames)) = remedy(&frame, MTU) else {
+            let Some(Replacement::Fragments(frames)) = replace_oversized(&frame, MTU) else {
                 panic!("no fragments");
             };
             let mut whole = Vec::<u8>::new();
             for frame in &frames {
                 assert!(frame.len() <= ETHERNET_HEADER + usize::from(MTU));
                 let packet = packet(frame);
-                let offset = packet.header().fragments_offset().value() - (flags & OFFSET);
+                let offset = packet.header().fragments_offset().value() - (flags & OFFSET_MASK);
                 assert_eq!(usize::from(offset) * 8, whole.len());
                 whole.extend(packet.payload().payload);
-                let goes_on = whole.len() < payload.len() || flags & MORE_FRAGMENTS != 0;
-                assert_eq!(packet.header().more_fragments(), goes_on);
+                let continues = whole.len() < payload.len() || flags & MORE_FRAGMENTS != 0;
+                assert_eq!(packet.header().more_fragments(), continues);
             }
             assert_eq!(whole, payload);
         }
     }
 
     #[test]
-    fn frames_that_are_cut_short_are_ignored() {
+    fn truncated_frames_are_ignored() {
         let frame = build(&TO_ONE, &HEADER, 0, &[0; 1400]).unwrap();
-        assert!((0..frame.len()).all(|len| remedy(&frame[..len], MTU).is_none()));
+        assert!((0..frame.len()).all(|len| replace_oversized(&frame[..len], MTU).is_none()));
     }
 }

@@ -1,5 +1,5 @@
-//! What becomes of each setting, container and name of a host: all of it for a dry run, and what is lost as warnings
-//! before a real one.
+//! The plan of a migration step: the outcome for each setting, container and name of a host. A dry run prints all of
+//! it, and a real run prints the losses as warnings.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,10 +11,10 @@ use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_linux::Netlink;
 
 use super::boot::{self, Boot};
-use super::found::{Found, Member, State, container_ids, members};
+use super::installation::{Installation, Member, State, container_ids, members};
 use super::record::Record;
-use super::settings::{Fate, Settings};
-use super::snapshot::Residents;
+use super::settings::{FlagOutcome, Settings};
+use super::snapshot::Workloads;
 use super::{BRIDGE, addresses, names, take_over};
 use crate::commands::env::DOCKER_SOCKET;
 use crate::commands::weave::programs;
@@ -31,7 +31,7 @@ struct Item {
     kind: &'static str,
     subject: String,
     outcome: String,
-    /// Whether something that works now will not.
+    /// True if something that works now will stop working.
     warning: bool,
 }
 
@@ -46,34 +46,34 @@ pub(super) enum Phase {
 
 impl Plan {
     /// Plans the move of this host.
-    pub(super) async fn of(found: &Found, settings: &Settings, phase: Phase) -> anyhow::Result<Self> {
+    pub(super) async fn of(installation: &Installation, settings: &Settings, phase: Phase) -> anyhow::Result<Self> {
         let mut plan = Self::default();
-        for (flag, fate) in settings.fates() {
-            match fate {
-                Fate::Kept => plan.add("setting", flag, "is kept"),
-                Fate::Needless => plan.add("setting", flag, "is not needed"),
-                Fate::Lost(why) => plan.warn("setting", flag, format!("is not kept: {why}")),
+        for (flag, outcome) in settings.flag_outcomes() {
+            match outcome {
+                FlagOutcome::Kept => plan.add("setting", flag, "is kept"),
+                FlagOutcome::Needless => plan.add("setting", flag, "is not needed"),
+                FlagOutcome::Lost(why) => plan.warn("setting", flag, format!("is not kept: {why}")),
             }
         }
-        let members = members(&found.docker).await?;
-        plan.add_containers(found, &members).await?;
-        plan.add_names(&names::own(&found.report));
+        let members = members(&installation.docker).await?;
+        plan.add_containers(installation, &members).await?;
+        plan.add_names(&names::own(&installation.report));
         if phase == Phase::BeforeFinish {
-            plan.add_range(found, &members);
+            plan.add_range(installation, &members);
         }
-        plan.add_links(found, settings).await?;
+        plan.add_links(installation, settings).await?;
         for program in programs::installed() {
             let kept = programs::aside(&program);
             let outcome = format!("becomes a link to weft, and is kept as {}", kept.display());
             plan.add("file", program.display(), outcome);
         }
         plan.add("file", DAEMON_JSON, "gets the runtime `weft`, as by `weft setup docker`");
-        plan.add_boot(&found.service.restart);
+        plan.add_boot(&installation.service.restart);
         Ok(plan)
     }
 
     /// Plans the rest of a move that was interrupted.
-    pub(super) fn of_resumed(residents: &Residents) -> Self {
+    pub(super) fn of_resumed(residents: &Workloads) -> Self {
         let mut plan = Self::default();
         plan.add("host", "(this one)", "is half moved; the move goes on where it stopped");
         plan.add_names(&residents.names);
@@ -94,7 +94,7 @@ impl Plan {
     }
 
     /// Plans `back` on a host that has moved.
-    pub(super) async fn of_way_back(record: &Record, residents: &Residents) -> Self {
+    pub(super) async fn of_back(record: &Record, residents: &Workloads) -> Self {
         let mut plan = Self::default();
         plan.add("container", &record.container, "is started again");
         let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
@@ -118,7 +118,7 @@ impl Plan {
         }
     }
 
-    async fn add_containers(&mut self, found: &Found, members: &[Member]) -> anyhow::Result<()> {
+    async fn add_containers(&mut self, installation: &Installation, members: &[Member]) -> anyhow::Result<()> {
         for member in members {
             let outcome = match &member.state {
                 State::Running(addresses) => format!("keeps running at {}", joined(addresses, " ")),
@@ -130,24 +130,24 @@ impl Plan {
         }
         let outcome = "gets no address in the few seconds of the move: start it again then";
         self.add("container", "(a new one)", outcome);
-        let dockers = container_ids(&found.docker).await?;
-        let owned = found.weave.owned(&found.report).await?;
-        for owned in owned.iter().filter(|it| addresses::is_foreign(it, &dockers)) {
+        let docker_ids = container_ids(&installation.docker).await?;
+        let owned = installation.weave.owned(&installation.report).await?;
+        for owned in owned.iter().filter(|owned| addresses::is_foreign(owned, &docker_ids)) {
             let outcome = format!("is not Docker's, and keeps {} until CNI frees it", joined(&owned.addrs, " "));
             self.add("container", &owned.container, outcome);
         }
         Ok(())
     }
 
-    fn add_range(&mut self, found: &Found, members: &[Member]) {
-        let Some(ipam) = &found.report.ipam else {
+    fn add_range(&mut self, installation: &Installation, members: &[Member]) {
+        let Some(ipam) = &installation.report.ipam else {
             return;
         };
-        let absent = found.report.parts().filter(|part| part.is_known_peer == Some(false));
-        for host in BTreeSet::from_iter(absent.map(|it| format!("{}({})", it.peer, it.nickname))) {
+        let absent = installation.report.parts().filter(|part| part.is_known_peer == Some(false));
+        for host in BTreeSet::from_iter(absent.map(|part| format!("{}({})", part.peer, part.nickname))) {
             self.add("host", host, "has moved or is down; `finish` waits until it has moved");
         }
-        let blocks = addresses::own_blocks(&found.report, &BTreeSet::new());
+        let blocks = addresses::own_blocks(&installation.report, &BTreeSet::new());
         if blocks.is_empty() {
             let outcome = "has no part on this host: once moved, it gets new addresses only from other moved hosts, until `finish`";
             self.warn("subnet", ipam.default_subnet, outcome);
@@ -155,17 +155,17 @@ impl Plan {
             let outcome = format!("gives this host's new containers {} until `finish`", joined(blocks, " "));
             self.add("subnet", ipam.default_subnet, outcome);
         }
-        let others = addresses::other_subnets(&found.report, members);
-        for subnet in others.iter().filter(|it| it.prefix() > ipam.default_subnet.prefix()) {
+        let others = addresses::other_subnets(&installation.report, members);
+        for subnet in others.iter().filter(|subnet| subnet.prefix() > ipam.default_subnet.prefix()) {
             let outcome = "is not guarded: until `finish`, name the addresses of new containers in it on moved hosts, or one may be given out twice";
             self.warn("subnet", subnet, outcome);
         }
     }
 
-    async fn add_links(&mut self, found: &Found, settings: &Settings) -> anyhow::Result<()> {
+    async fn add_links(&mut self, installation: &Installation, settings: &Settings) -> anyhow::Result<()> {
         let links = Netlink::new()?;
-        for cidr in &found.exposed {
-            match &found.unmasqueraded {
+        for cidr in &installation.exposed {
+            match &installation.unmasqueraded {
                 Some(unmasqueraded) if unmasqueraded.contains(cidr) => {
                     self.add("address", cidr, "stays exposed, without masquerading");
                 }
@@ -176,7 +176,8 @@ impl Plan {
                 }
             }
         }
-        let (theirs, ours) = (links.mtu(BRIDGE).await?, settings.mtu());
+        let theirs = links.mtu(BRIDGE).await?;
+        let ours = settings.mtu();
         if theirs != ours {
             self.add("MTU", theirs, format!("becomes {ours}; open connections adapt"));
         }
@@ -186,11 +187,11 @@ impl Plan {
                 self.warn("bridge", bridge, outcome);
             }
         }
-        let vxlan = take_over::vxlan(found.report.router.port);
+        let vxlan = take_over::vxlan(installation.report.router.port);
         if links.exists(&vxlan).await? {
             self.add("link", vxlan, "is removed, since weft needs its port");
         }
-        if found.report.has_fast_datapath() {
+        if installation.report.has_fast_datapath() {
             let outcome = "is used only on --trusted-subnets; the router encrypts all other traffic, which takes more processor time";
             self.warn("datapath", "fastdp", outcome);
         }
@@ -200,13 +201,13 @@ impl Plan {
     fn add_boot(&mut self, restart: &str) {
         let (changes, starts) = Boot::plan(restart);
         if changes.disables_theirs {
-            self.add("service", boot::THEIRS, "is disabled");
+            self.add("service", boot::WEAVE_UNIT, "is disabled");
         }
         if starts {
-            self.add("service", boot::OURS, "starts weft at boot");
+            self.add("service", boot::WEFT_UNIT, "starts weft at boot");
         } else {
             let outcome = "is not enabled, so weft does not start at boot: docs/install.md says how it does";
-            self.warn("service", boot::OURS, outcome);
+            self.warn("service", boot::WEFT_UNIT, outcome);
         }
     }
 
@@ -218,19 +219,21 @@ impl Plan {
         self.0.push(Item { kind, subject: subject.to_string(), outcome: outcome.to_string(), warning: true });
     }
 
-    /// One item a line; warnings are marked with `!`.
+    /// Formats the plan with one item on each line; warnings are marked with `!`.
     pub(super) fn table(&self) -> String {
-        let row = |item: &Item| {
+        let rows = self.0.iter().map(|item| {
             let mark = if item.warning { "!" } else { " " };
             vec![format!("{mark} {}", item.kind), item.subject.clone(), item.outcome.clone()]
-        };
-        Table::new(&[], self.0.iter().map(row)).text(false)
+        });
+        Table::new(&[], rows).text(false)
     }
 
-    /// The warnings, as sentences.
+    /// Returns the plan's warnings as sentences.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let warnings = self.0.iter().filter(|item| item.warning);
-        let sentence = |item: &Item| format!("the {} {} {}", item.kind, item.subject, item.outcome);
-        warnings.map(sentence).collect()
+        self.0
+            .iter()
+            .filter(|item| item.warning)
+            .map(|item| format!("the {} {} {}", item.kind, item.subject, item.outcome))
+            .collect()
     }
 }

@@ -1,7 +1,7 @@
 //! The two files that a migration keeps beside the router's state.
 //!
-//! The [`Record`] holds what `back` must restore, and stays for as long as the host runs weft. The [`Journal`] holds what
-//! an unfinished step still needs, since the router that it was read from may be gone when the step is run again.
+//! The [`Record`] holds what `back` must restore, and stays for as long as the host runs weft. The [`Journal`] holds
+//! what an unfinished step still needs, since the router that it was read from may be gone when the step is run again.
 //!
 //! Invariant: a step writes the journal before it changes anything, and removes it once its own check has passed.
 
@@ -25,9 +25,9 @@ const RECORD_FILE: &str = "weave-net.json";
 /// Weave Net's setup on this host before the move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The name of its router's container.
+    /// The name of the container with Weave Net's router.
     pub(super) container: String,
-    /// The Docker restart policy of that container.
+    /// The Docker restart policy of Weave Net's container.
     pub(super) restart: String,
     /// The addresses of the host on the bridge.
     pub(super) exposed: Vec<Cidr>,

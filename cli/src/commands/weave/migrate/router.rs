@@ -13,17 +13,17 @@ use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 use crate::commands::reset::ResetArgs;
 use crate::exit;
 
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the router may take to notice that the journal is gone.
+const ROUTER_START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time that the router may take to notice that the journal is gone.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const NOT_STARTED: &str = "weft did not start";
 
 /// A `weft launch` whose router answers, and that may still be waiting for Docker. It holds no process if the router
 /// was running already.
 pub(super) struct Launching(Option<Child>);
 
-/// This program with these first words.
+/// Returns a command that runs this program against the client's socket, with these first arguments.
 pub(super) fn program(client: &Client, words: &[&str]) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command
@@ -31,7 +31,7 @@ pub(super) fn program(client: &Client, words: &[&str]) -> Command {
         .arg("--socket")
         .arg(client.socket())
         .args(words)
-        // It may lead to Weave Net's proxy, which is about to end.
+        // `DOCKER_HOST` may name Weave Net's proxy, which is about to stop.
         .env_remove("DOCKER_HOST")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -39,7 +39,8 @@ pub(super) fn program(client: &Client, words: &[&str]) -> Command {
     command
 }
 
-/// The launch of a router that gives out no address unasked, since it does not know yet which are in use.
+/// Returns the command that launches a router which allocates no addresses yet, since it does not know which are in
+/// use.
 pub(super) fn launch_command(client: &Client) -> Command {
     // The router must outlive this process, regardless of variables and the configuration file.
     program(client, &["launch", "--foreground=false", "--ipalloc-shared"])
@@ -47,7 +48,7 @@ pub(super) fn launch_command(client: &Client) -> Command {
 
 /// Starts the router unless it runs, and returns when it answers.
 pub(super) async fn launch(client: &Client, command: &mut Command) -> anyhow::Result<Launching> {
-    let begin = Instant::now();
+    let started = Instant::now();
     let mut child = None;
     while client.network().await.is_err() {
         let mut launch: Child = match child.take() {
@@ -56,7 +57,7 @@ pub(super) async fn launch(client: &Client, command: &mut Command) -> anyhow::Re
         };
         let status = launch.try_wait().context(NOT_STARTED)?;
         let has_failed = status.is_some_and(|status| !status.success() && !is_already_running(status));
-        if has_failed || begin.elapsed() > START_TIMEOUT {
+        if has_failed || started.elapsed() > ROUTER_START_TIMEOUT {
             let _ = launch.kill();
             bail!("{NOT_STARTED}: {}", stderr(&launch.wait_with_output()?));
         }
@@ -64,7 +65,7 @@ pub(super) async fn launch(client: &Client, command: &mut Command) -> anyhow::Re
         if !status.is_some_and(is_already_running) {
             child = Some(launch);
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(Launching(child))
 }
@@ -73,8 +74,8 @@ impl Launching {
     /// Waits until Docker can use the router.
     pub(super) fn finish(self) -> anyhow::Result<()> {
         if let Some(launch) = self.0 {
-            let ended = launch.wait_with_output()?;
-            ensure!(ended.status.success() || is_already_running(ended.status), "{}", stderr(&ended));
+            let output = launch.wait_with_output()?;
+            ensure!(output.status.success() || is_already_running(output.status), "{}", stderr(&output));
         }
         Ok(())
     }
@@ -86,25 +87,25 @@ pub(super) async fn allocates(client: &Client) -> anyhow::Result<bool> {
     Ok(!settings.iter().any(|setting| setting.name == "ipalloc-shared" && setting.value == "true"))
 }
 
-/// Has the router give out addresses from now on. It is replaced without loss.
+/// Restarts the router, without losing frames, so that it allocates addresses from now on.
 pub(super) async fn begin_to_allocate(client: &Client) -> anyhow::Result<()> {
     if allocates(client).await? {
         return Ok(());
     }
-    let ended = program(client, &["restart", "--ipalloc-shared=false"]).output()?;
-    ensure!(ended.status.success(), "{NOT_STARTED}: {}", stderr(&ended));
+    let output = program(client, &["restart", "--ipalloc-shared=false"]).output()?;
+    ensure!(output.status.success(), "{NOT_STARTED}: {}", stderr(&output));
     Ok(())
 }
 
 /// Waits until the router has stopped warning that this host is half moved.
 pub(super) async fn wait_until_not_half_moved(client: &Client) {
-    let begin = Instant::now();
+    let started = Instant::now();
     while let Ok(report) = client.status_with_codes().await {
         let has_warning = report.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::HalfMoved);
-        if !has_warning || begin.elapsed() > WARNING_TIMEOUT {
+        if !has_warning || started.elapsed() > WARNING_TIMEOUT {
             return;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -112,11 +113,11 @@ fn is_already_running(status: ExitStatus) -> bool {
     status.code() == Some(exit::ALREADY_RUNNING.into())
 }
 
-fn stderr(ended: &Output) -> String {
-    String::from_utf8_lossy(&ended.stderr).trim().replace('\n', "; ")
+fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ")
 }
 
-/// The arguments that remove all of weft from this host, with this bridge.
+/// Returns the arguments of a reset that removes all of weft from this host, including this bridge.
 pub(super) fn reset_args(bridge: &str) -> anyhow::Result<ResetArgs> {
     Ok(ResetArgs {
         force: true,

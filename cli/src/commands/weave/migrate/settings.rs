@@ -1,71 +1,71 @@
 //! Translates Weave Net's settings into weft's configuration file, so that they apply at every later start.
 //!
-//! Invariant: every flag of Weave Net's router has a [`Fate`], so that none is dropped without a word.
+//! Invariant: every flag of Weave Net's router has a [`FlagOutcome`], so that none is dropped silently.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use serde_json::{Value, json};
+use serde_json::json;
 use weft_engines::docker_client::Service;
 use weft_linux::system::files::{self, remove_if_present};
 use weft_settings::weave::is_off;
 use weft_settings::{Flags, Layers, file, table};
 
 use super::BRIDGE;
-use super::weave_net::{Report, USUAL_ADDRESS, flags};
+use super::weave_net::{DEFAULT_API_ADDRESS, Report, flags};
 use crate::commands::weave::invocation::PROXY_SOCKET;
 use crate::output::{joined, lines};
 
 /// The first line of a file that this module wrote.
 const HEADER: &str = "# Written by `weft migrate`, from the settings of Weave Net.";
-/// The file beside it with the password, which only root may read.
-const PASSWORD: &str = "password";
+/// The name of the password file beside the configuration file; only root may read it.
+const PASSWORD_FILE: &str = "password";
 /// weft's MTU unless one is set.
-const USUAL_MTU: u32 = 1376;
+const DEFAULT_MTU: u32 = 1376;
 
 /// Flags with a value that mean the same to weft.
-const VALUES: &str = "host mtu conn-limit log-level dns-ttl dns-fallback-timeout http-addr status-addr metrics-addr \
+const VALUE_FLAGS: &str = "host mtu conn-limit log-level dns-ttl dns-fallback-timeout http-addr status-addr metrics-addr \
     hostname-from-label hostname-match hostname-replacement";
 /// Switches that mean the same to weft.
-const SWITCHES: &str = "no-discovery no-fastdp tls tlsverify without-dns no-multicast-route no-rewrite-hosts \
+const SWITCH_FLAGS: &str = "no-discovery no-fastdp tls tlsverify without-dns no-multicast-route no-rewrite-hosts \
     no-default-ipalloc rewrite-inspect";
 /// Flags that name a file in Weave Net's container.
-const FILES: &str = "tlscacert tlscert tlskey";
+const FILE_FLAGS: &str = "tlscacert tlscert tlskey";
 /// Flags whose effect is read from the report.
-const REPORTED: &str = "port nickname password trusted-subnets ipalloc-range iprange ipalloc-default-subnet no-dns \
+const REPORTED_FLAGS: &str = "port nickname password trusted-subnets ipalloc-range iprange ipalloc-default-subnet no-dns \
     dns-domain dns-listen-address";
 /// Flags about Weave Net's container, its parts, or its first start.
-const NEEDLESS: &str = "host-root proc-path docker-api docker-bridge weave-bridge datapath resolv-conf db-prefix bufsz \
+const NEEDLESS_FLAGS: &str = "host-root proc-path docker-api docker-bridge weave-bridge datapath resolv-conf db-prefix bufsz \
     resume ipalloc-init min-protocol-version pkt-debug profile plugin plugin-socket plugin-mesh-socket";
 /// The settings that the router beside Weave Net has too.
-const OF_FIRST_HOST: &str =
+const FIRST_HOST_SETTINGS: &str =
     "host mtu nickname trusted-subnets no-discovery conn-limit ipalloc-range ipalloc-default-subnet no-dns dns-domain";
 
-/// What becomes of one of Weave Net's flags.
+/// The outcome of the migration for one of Weave Net's flags.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum FlagOutcome {
     Kept,
     Needless,
-    /// With the reason.
+    /// The flag has no equivalent in weft, for this reason.
     Lost(String),
 }
 
 /// weft's settings for a host that had Weave Net.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
-    /// By their keys in the configuration file.
+    /// The values of the settings, by their keys in the configuration file.
     values: BTreeMap<String, String>,
     /// The proxy's further addresses.
     listeners: Vec<String>,
     peers: Vec<String>,
     password: Option<String>,
-    fates: Vec<(String, Fate)>,
+    flag_outcomes: Vec<(String, FlagOutcome)>,
 }
 
 impl Settings {
-    /// Those for the router in this container.
+    /// Translates the settings of the Weave Net router in this container.
     pub(super) fn of(service: &Service, report: &Report) -> Self {
         let mut settings = Self {
             peers: report.router.targets.clone().unwrap_or_default(),
@@ -73,62 +73,64 @@ impl Settings {
             ..Self::default()
         };
         settings.set("bridge", BRIDGE);
-        settings.set("http-addr", USUAL_ADDRESS);
+        settings.set("http-addr", DEFAULT_API_ADDRESS);
         // Weave Net's script has looked for dockerd's certificates already, and passed on what it found.
         settings.set("no-detect-tls", true);
         if ["", "no"].contains(&service.restart.as_str()) {
             settings.set("no-restart", true);
         }
         if settings.password.is_some() {
-            settings.fates.push(("WEAVE_PASSWORD".to_owned(), Fate::Kept));
+            settings.flag_outcomes.push(("WEAVE_PASSWORD".to_owned(), FlagOutcome::Kept));
         }
+
         for (name, value) in flags(&service.arguments) {
-            let fate = settings.take(&name, &value, service);
+            let outcome = settings.translate_flag(&name, &value, service);
             let flag = match (name.as_str(), value.as_str()) {
                 ("H", _) => format!("-H {value}"),
                 ("password" | "token", _) | (_, "true") => format!("--{name}"),
                 _ => format!("--{name}={value}"),
             };
-            settings.fates.push((flag, fate));
+            settings.flag_outcomes.push((flag, outcome));
         }
+
         if settings.listeners.is_empty() {
             settings.listeners.push(format!("unix://{PROXY_SOCKET}"));
         }
-        settings.take_report(report);
+        settings.translate_report(report);
         settings
     }
 
-    fn take(&mut self, name: &str, value: &str, service: &Service) -> Fate {
-        let lost = |why: &str| Fate::Lost(why.to_owned());
+    /// Sets weft's equivalent of one flag, if there is one.
+    fn translate_flag(&mut self, name: &str, value: &str, service: &Service) -> FlagOutcome {
         match name {
             "H" => self.listeners.push(value.to_owned()),
             "password" => self.password = Some(value.to_owned()).filter(|text| !text.is_empty()),
             "proxy" => self.set("no-proxy", is_off(Some(value))),
             "plugin" if is_off(Some(value)) => {
-                return lost("weft's plugin also attaches containers that start again");
+                return FlagOutcome::Lost("weft's plugin also attaches containers that start again".to_owned());
             }
-            "name" => return lost("a peer's name in weft is made from its key"),
-            _ if is_among(SWITCHES, name) => self.set(name, !is_off(Some(value))),
-            _ if is_among(VALUES, name) => match refusal(name, value) {
-                Some(why) => return Fate::Lost(why),
+            "name" => return FlagOutcome::Lost("a peer's name in weft is made from its key".to_owned()),
+            _ if is_among(SWITCH_FLAGS, name) => self.set(name, !is_off(Some(value))),
+            _ if is_among(VALUE_FLAGS, name) => match validation_error(name, value) {
+                Some(why) => return FlagOutcome::Lost(why),
                 None => self.set(name, value),
             },
-            _ if is_among(FILES, name) => {
+            _ if is_among(FILE_FLAGS, name) => {
                 // Without the file the proxy does not start, which is safer than a port without TLS.
                 let on_host = on_host(Path::new(value), service);
                 self.set(name, on_host.as_deref().unwrap_or(value));
             }
-            _ if is_among(REPORTED, name) => {}
-            _ if is_among(NEEDLESS, name) => return Fate::Needless,
-            _ => return lost("weft has nothing like it"),
+            _ if is_among(REPORTED_FLAGS, name) => {}
+            _ if is_among(NEEDLESS_FLAGS, name) => return FlagOutcome::Needless,
+            _ => return FlagOutcome::Lost("weft has nothing like it".to_owned()),
         }
-        Fate::Kept
+        FlagOutcome::Kept
     }
 
-    fn take_report(&mut self, Report { router, ipam, dns }: &Report) {
+    fn translate_report(&mut self, Report { router, ipam, dns }: &Report) {
         self.set("port", router.port);
         self.set("nickname", &router.nick_name);
-        if let Some(trusted) = router.trusted_subnets.as_ref().filter(|it| !it.is_empty()) {
+        if let Some(trusted) = router.trusted_subnets.as_ref().filter(|subnets| !subnets.is_empty()) {
             self.set("trusted-subnets", joined(trusted, ","));
         }
         match ipam {
@@ -154,7 +156,7 @@ impl Settings {
         self.values.insert(key.to_owned(), value.to_string());
     }
 
-    /// The same, connecting to these hosts as well.
+    /// Adds hosts to the peers that the router connects to.
     pub(super) fn with_peers(mut self, more: impl IntoIterator<Item = String>) -> Self {
         self.peers.extend(more);
         self.peers.sort();
@@ -170,31 +172,32 @@ impl Settings {
         self.password.as_deref()
     }
 
-    /// Each flag as it was typed, without secrets, and what becomes of it.
-    pub(super) fn fates(&self) -> &[(String, Fate)] {
-        &self.fates
+    /// Returns each flag as it was typed, without secrets, and its outcome.
+    pub(super) fn flag_outcomes(&self) -> &[(String, FlagOutcome)] {
+        &self.flag_outcomes
     }
 
     pub(super) fn mtu(&self) -> u32 {
-        let given = self.values.get("mtu").and_then(|mtu| mtu.parse().ok());
-        given.unwrap_or(USUAL_MTU)
+        self.values.get("mtu").and_then(|mtu| mtu.parse().ok()).unwrap_or(DEFAULT_MTU)
     }
 
-    /// Whether containers have a route for multicast over the network.
+    /// Returns whether containers have a route for multicast over the network.
     pub(super) fn routes_multicast(&self) -> bool {
         self.values.get("no-multicast-route").is_none_or(|off| off == "false")
     }
 
-    /// The flags for the router beside Weave Net.
+    /// Returns the flags for the router that runs beside Weave Net.
     pub(super) fn flags_for_first_host(&self) -> impl Iterator<Item = String> {
-        let shared = self.values.iter().filter(|(key, _)| is_among(OF_FIRST_HOST, key));
-        shared.map(|(key, value)| format!("--{key}={value}"))
+        self.values
+            .iter()
+            .filter(|(key, _)| is_among(FIRST_HOST_SETTINGS, key))
+            .map(|(key, value)| format!("--{key}={value}"))
     }
 
     /// Writes the settings to the usual file.
     ///
     /// # Errors
-    /// It cannot be written; a file that somebody else wrote stays as it is.
+    /// If the file cannot be written, or exists and was not written by a migration.
     pub(super) fn write(&self) -> anyhow::Result<()> {
         let path = Path::new(file::USUAL);
         if path.exists() && !is_generated(path) {
@@ -204,12 +207,12 @@ impl Settings {
             );
         }
         let folder = path.parent().unwrap_or(Path::new("/"));
-        let password = folder.join(PASSWORD);
+        let password = folder.join(PASSWORD_FILE);
         fs::create_dir_all(folder).with_context(|| not_written(folder))?;
         if let Some(text) = &self.password {
-            put(&password, &format!("{text}\n"), 0o600)?;
+            write_file(&password, &format!("{text}\n"), 0o600)?;
         }
-        put(path, &self.text(&password), 0o644)
+        write_file(path, &self.text(&password), 0o644)
     }
 
     fn text(&self, password: &Path) -> String {
@@ -218,8 +221,7 @@ impl Settings {
         let values = self.values.iter().map(|(key, value)| (key.as_str(), json!(value)));
         let all = lists.into_iter().chain(password).chain(values);
         // The JSON form of these values is also valid TOML.
-        let line = |(key, value): (&str, Value)| format!("{key} = {value}");
-        format!("{HEADER}\n{}", lines(all.map(line)))
+        format!("{HEADER}\n{}", lines(all.map(|(key, value)| format!("{key} = {value}"))))
     }
 }
 
@@ -227,8 +229,8 @@ fn is_among(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
-/// Why `weft launch` does not take this value.
-fn refusal(name: &str, value: &str) -> Option<String> {
+/// Returns the reason why `weft launch` would reject this value, if it would.
+fn validation_error(name: &str, value: &str) -> Option<String> {
     let flags = match table::find(name) {
         Ok(definition) => Flags::from([(definition.name, vec![value.into()])]),
         Err(error) => return Some(error.to_string()),
@@ -236,7 +238,7 @@ fn refusal(name: &str, value: &str) -> Option<String> {
     weft_settings::Settings::merge(Layers { flags, ..Layers::default() }).err().map(|error| error.to_string())
 }
 
-/// Where a file of a container is on the host, if it is mounted from there.
+/// Returns the host's path of a file in a container, if the file is mounted from the host.
 fn on_host(file: &Path, service: &Service) -> Option<String> {
     let mounts = service.mounts.iter().filter(|(inside, _)| file.starts_with(inside));
     let (inside, source) = mounts.max_by_key(|(inside, _)| inside.as_os_str().len())?;
@@ -245,24 +247,24 @@ fn on_host(file: &Path, service: &Service) -> Option<String> {
     path.to_str().map(str::to_owned)
 }
 
-/// Removes the files that were written.
+/// Removes the configuration and password files, if a migration wrote them.
 pub(super) fn remove() -> anyhow::Result<()> {
     let path = Path::new(file::USUAL);
     if !is_generated(path) {
         return Ok(());
     }
-    for path in [path.to_owned(), path.with_file_name(PASSWORD)] {
+    for path in [path.to_owned(), path.with_file_name(PASSWORD_FILE)] {
         remove_if_present(&path).with_context(|| not_written(&path))?;
     }
     Ok(())
 }
 
-/// Whether a migration has written this configuration file.
+/// Returns whether a migration has written this configuration file.
 fn is_generated(path: &Path) -> bool {
     files::read(path, files::MAX_SETTINGS).is_ok_and(|text| text.starts_with(HEADER.as_bytes()))
 }
 
-fn put(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+fn write_file(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     files::write(path, mode, text.as_bytes()).with_context(|| not_written(path))
 }
 
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn weave_nets_settings_are_ones_of_weft() {
+    fn weave_net_flags_become_a_valid_configuration_file() {
         let settings = settings(
             "--port 6783 --mtu 8916 --host 10.77.0.1 --no-discovery --dns-ttl=5 --status-addr 0.0.0.0:6782 \
              -H unix:///var/run/weave/weave.sock -H=tcp://10.77.0.1:12375 --tlskey /home/weave/tls/key.pem --proxy \
@@ -319,9 +321,13 @@ mod tests {
     #[test]
     fn flags_that_are_not_kept_are_named_without_their_secrets() {
         let settings = settings("--mtu 65535 --token secret --datapath dp --brand-new --no-fastdp");
-        let lost = settings.fates().iter().filter(|(_, fate)| matches!(fate, Fate::Lost(_)));
-        let lost: Vec<&str> = lost.map(|(flag, _)| flag.as_str()).collect();
+        let lost: Vec<&str> = settings
+            .flag_outcomes()
+            .iter()
+            .filter(|(_, outcome)| matches!(outcome, FlagOutcome::Lost(_)))
+            .map(|(flag, _)| flag.as_str())
+            .collect();
         assert_eq!(lost, ["--mtu=65535", "--token", "--brand-new"]);
-        assert_eq!(settings.mtu(), USUAL_MTU);
+        assert_eq!(settings.mtu(), DEFAULT_MTU);
     }
 }

@@ -1,4 +1,4 @@
-//! What a host's outgoing router knew when it was stopped, and what the incoming one must learn.
+//! Snapshots of the state of a host's outgoing router, which the incoming router must learn.
 //!
 //! A snapshot is kept in the journal. It may be used hours later, so the names of containers that have ended in the
 //! meantime are dropped first.
@@ -13,9 +13,9 @@ use weft_api::{Cidr, ContainerId};
 use weft_engines::docker_client::Docker;
 use weft_linux::Netlink;
 
-use super::found::{Found, Member, addresses_of, container_ids, members};
+use super::installation::{Installation, Member, addresses_of, container_ids, members};
 use super::settings::Settings;
-use super::weave_net::Owned;
+use super::weave_net::Allocation;
 use super::{OLD_BRIDGE, addresses, names};
 
 /// The state of Weave Net on this host, for `move` and `finish`.
@@ -32,8 +32,8 @@ pub(super) struct WeaveSnapshot {
     /// This host's parts of the range.
     pub(super) blocks: Vec<Cidr>,
     /// The addresses of containers that are not Docker's.
-    pub(super) foreign: Vec<Owned>,
-    pub(super) residents: Residents,
+    pub(super) foreign: Vec<Allocation>,
+    pub(super) residents: Workloads,
 }
 
 /// The state of weft on this host, for `back`.
@@ -45,14 +45,14 @@ pub(super) struct WeftSnapshot {
     pub(super) mtu: Option<u32>,
     /// The address of weft's resolver.
     pub(super) resolver: Option<IpAddr>,
-    pub(super) residents: Residents,
+    pub(super) residents: Workloads,
     /// True once weft is removed and Weave Net's bridge has its name again.
     pub(super) is_weft_removed: bool,
 }
 
 /// The running containers and the names that a step must keep on the network.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Residents {
+pub(super) struct Workloads {
     /// The Docker name of each container, by its id.
     containers: BTreeMap<ContainerId, String>,
     pub(super) names: Vec<AddName>,
@@ -60,13 +60,17 @@ pub(super) struct Residents {
 
 impl WeaveSnapshot {
     /// Reads the state of the running Weave Net.
-    pub(super) async fn take(found: &Found, settings: &Settings, first_host: Option<String>) -> anyhow::Result<Self> {
+    pub(super) async fn take(
+        installation: &Installation,
+        settings: &Settings,
+        first_host: Option<String>,
+    ) -> anyhow::Result<Self> {
         // Weave Net may still list the addresses of a container that is removed while it is asked.
-        let mut docker_ids = container_ids(&found.docker).await?;
-        let members = members(&found.docker).await?;
-        let report = found.weave.report().await?;
-        let mut foreign = found.weave.owned(&report).await?;
-        docker_ids.extend(container_ids(&found.docker).await?);
+        let mut docker_ids = container_ids(&installation.docker).await?;
+        let members = members(&installation.docker).await?;
+        let report = installation.weave.report().await?;
+        let mut foreign = installation.weave.owned(&report).await?;
+        docker_ids.extend(container_ids(&installation.docker).await?);
         foreign.retain(|owned| addresses::is_foreign(owned, &docker_ids));
 
         Ok(Self {
@@ -76,7 +80,7 @@ impl WeaveSnapshot {
             multicast_route: settings.routes_multicast(),
             blocks: addresses::own_blocks(&report, &addresses::other_subnets(&report, &members)),
             foreign,
-            residents: Residents { containers: running(&members), names: names::own(&report) },
+            residents: Workloads { containers: running(&members), names: names::own(&report) },
         })
     }
 }
@@ -88,7 +92,7 @@ impl WeftSnapshot {
         docker: &Docker,
         report: Option<&weft_api::Report>,
         exposed: &[Cidr],
-        mut residents: Residents,
+        mut residents: Workloads,
     ) -> anyhow::Result<Self> {
         let members = members(docker).await?;
         residents.containers.extend(running(&members));
@@ -110,7 +114,7 @@ impl WeftSnapshot {
     }
 }
 
-impl Residents {
+impl Workloads {
     /// Forgets the containers that no longer run, with their names.
     pub(super) async fn forget_ended(&mut self, docker: &Docker) -> anyhow::Result<()> {
         let running = docker.running().await?;

@@ -23,13 +23,13 @@ use weft_linux::switch::ownership;
 use weft_linux::{Netlink, NetlinkError};
 
 use super::boot::Boot;
-use super::found::Found;
+use super::installation::Installation;
 use super::record::{Journal, Record};
 use super::settings::Settings;
 use super::snapshot::WeaveSnapshot;
 use super::{BRIDGE, OLD_BRIDGE, addresses, first_host, names, router};
 use crate::caller::Caller;
-use crate::commands::launch::greeting::until;
+use crate::commands::launch::greeting::wait_for_report;
 use crate::commands::weave::programs;
 use crate::commands::weave::setup::set_up_docker;
 use crate::with_causes;
@@ -39,13 +39,13 @@ const ROUTER_PORTS: [&str; 2] = ["vethwe-", "vethweb"];
 /// The name prefix of all ports that Weave Net has created.
 const WEAVE_PORT_PREFIX: &str = "vethw";
 /// Seconds that Weave Net's router gets to stop gracefully.
-const STOP_TIMEOUT: i32 = 1;
-/// How long weft may take to reach another host.
+const WEAVE_STOP_TIMEOUT_SECS: i32 = 1;
+/// The time that weft may take to connect to another host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of a move.
 #[derive(Debug, Default)]
-pub(super) struct Moved {
+pub(super) struct MoveResult {
     /// The names of the running containers that weft has taken over.
     pub(super) containers: Vec<String>,
     /// A sentence for each thing that worked under Weave Net and does not now.
@@ -55,7 +55,7 @@ pub(super) struct Moved {
 /// Writes weft's settings, the record and the journal while Weave Net still runs.
 pub(super) async fn prepare(
     caller: &mut Caller,
-    found: &Found,
+    installation: &Installation,
     settings: &Settings,
     first_host: Option<String>,
 ) -> anyhow::Result<(Record, WeaveSnapshot)> {
@@ -67,16 +67,16 @@ pub(super) async fn prepare(
         ));
     }
     let record = Record {
-        container: found.container.clone(),
-        restart: found.service.restart.clone(),
-        exposed: found.exposed.clone(),
-        unmasqueraded: found.unmasqueraded.clone().unwrap_or_default(),
-        boot: Boot::plan(&found.service.restart).0,
+        container: installation.container.clone(),
+        restart: installation.service.restart.clone(),
+        exposed: installation.exposed.clone(),
+        unmasqueraded: installation.unmasqueraded.clone().unwrap_or_default(),
+        boot: Boot::plan(&installation.service.restart).0,
         programs: programs::installed(),
         is_first_host: first_host.is_none(),
     };
-    // As late as possible, since containers come and go.
-    let snapshot = WeaveSnapshot::take(found, settings, first_host).await?;
+    // The snapshot is taken as late as possible, since containers come and go.
+    let snapshot = WeaveSnapshot::take(installation, settings, first_host).await?;
     record.write()?;
     Journal::TakeOver(snapshot.clone()).write()?;
     Ok((record, snapshot))
@@ -88,7 +88,7 @@ pub(super) async fn run(
     docker: &Docker,
     record: &Record,
     mut snapshot: WeaveSnapshot,
-) -> anyhow::Result<Moved> {
+) -> anyhow::Result<MoveResult> {
     let Caller { client, output } = caller;
     let links = Netlink::new()?;
     let is_first_host = snapshot.first_host.is_none();
@@ -108,7 +108,7 @@ pub(super) async fn run(
 
     output.note("moving the containers' ports and names");
     connect(client, snapshot.first_host.as_slice(), false).await?;
-    let (plugged, refused) = tokio::join!(plug_in(client, &links), names::bring(client, &snapshot.residents.names));
+    let (plugged, refused) = tokio::join!(plug_in(client, &links), names::register(client, &snapshot.residents.names));
     plugged?;
     faults.extend(refused?);
 
@@ -141,17 +141,18 @@ pub(super) async fn run(
     faults.extend(verify(client, &links, !snapshot.peers.is_empty()).await?);
     faults.extend(snapshot.residents.without_interface(docker).await?);
     if !faults.is_empty() {
-        // The user cannot mend a name or a foreign address that weft has refused, so those fail only this run.
+        // The user cannot fix a name or a foreign address that weft has refused, so those fail only this run.
         snapshot.residents.names.clear();
         snapshot.foreign.clear();
         Journal::TakeOver(snapshot).write()?;
     }
-    Ok(Moved { containers: adopted.containers, faults })
+    Ok(MoveResult { containers: adopted.containers, faults })
 }
 
 async fn stop_routers(client: &Client, docker: &Docker, record: &Record, is_first_host: bool) -> anyhow::Result<()> {
     let stop_weft = async { if is_first_host { first_host::leave(client).await } else { Ok(()) } };
-    let (weave_stopped, weft_stopped) = tokio::join!(docker.stop(&record.container, STOP_TIMEOUT), stop_weft);
+    let (weave_stopped, weft_stopped) =
+        tokio::join!(docker.stop(&record.container, WEAVE_STOP_TIMEOUT_SECS), stop_weft);
     weave_stopped?;
     weft_stopped
 }
@@ -183,7 +184,8 @@ async fn plug_in(client: &Client, links: &Netlink) -> anyhow::Result<()> {
     plug_into(links, BRIDGE, &moved).await?;
     moved.extend(present);
 
-    let report = until(client, CONNECT_TIMEOUT, |router| router.targets.is_empty() || is_connected(router)).await?;
+    let report =
+        wait_for_report(client, CONNECT_TIMEOUT, |router| router.targets.is_empty() || is_connected(router)).await?;
     Ok(ports::refit(links, &moved, report.network.mtu.into()).await?)
 }
 
@@ -231,7 +233,7 @@ async fn connect(client: &Client, targets: &[String], replace: bool) -> anyhow::
 
 /// Returns a sentence for each fault of the router and the bridges after a move.
 async fn verify(client: &Client, links: &Netlink, has_peers: bool) -> anyhow::Result<Vec<String>> {
-    let report = until(client, CONNECT_TIMEOUT, |router| !has_peers || is_connected(router)).await?;
+    let report = wait_for_report(client, CONNECT_TIMEOUT, |router| !has_peers || is_connected(router)).await?;
     let mut faults = Vec::new();
     if has_peers && !is_connected(&report.router) {
         faults.push("no other host is connected: `weft host list` says why".to_owned());

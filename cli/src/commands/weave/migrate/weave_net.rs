@@ -18,12 +18,12 @@ use weft_engines::docker_client::Service;
 use crate::LaunchArgs;
 use crate::commands::weave::variable;
 
-/// Its API address, unless `WEAVE_HTTP_ADDR` overrides it.
-pub(super) const USUAL_ADDRESS: &str = "127.0.0.1:6784";
-/// How long an answer may take.
-const ANSWER: Duration = Duration::from_secs(10);
-/// The longest answer, in bytes.
-const MAX_ANSWER: u64 = 64 << 20;
+/// The address of Weave Net's API, unless `WEAVE_HTTP_ADDR` or `--http-addr` overrides it.
+pub(super) const DEFAULT_API_ADDRESS: &str = "127.0.0.1:6784";
+/// The time that Weave Net may take to respond to a request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest response that is read, in bytes.
+const MAX_RESPONSE_LEN: u64 = 64 << 20;
 
 /// The API of Weave Net's router.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ pub(super) struct WeaveNet {
     address: String,
 }
 
-/// Its status report.
+/// The status report of Weave Net's router.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Report {
@@ -62,16 +62,16 @@ struct Connection {
     attrs: Value,
 }
 
-/// Addresses that it has given to one container of this host.
+/// The addresses that Weave Net has given to one container of this host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Owned {
+pub(super) struct Allocation {
     /// The container's id, or the address itself for a container of the plugin.
     #[serde(rename = "containerid")]
     pub(super) container: String,
     pub(super) addrs: Vec<Cidr>,
 }
 
-/// Its address allocation state.
+/// The state of Weave Net's address allocator.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Ipam {
@@ -84,15 +84,15 @@ pub(super) struct Ipam {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Entry {
-    /// The first address.
+    /// The first address of the part.
     #[serde(default)]
     pub(super) token: String,
     pub(super) size: u32,
     pub(super) peer: String,
-    /// Empty if that peer has not been heard of since the last start.
+    /// The owner's nickname; empty if the owner has not been seen since the router started.
     #[serde(default)]
     pub(super) nickname: String,
-    /// Whether that peer is within reach.
+    /// True if the owner is reachable.
     pub(super) is_known_peer: Option<bool>,
 }
 
@@ -113,56 +113,48 @@ pub(super) struct Name {
     #[serde(rename = "ContainerID")]
     pub(super) container: String,
     pub(super) address: String,
-    /// When it was deleted, in Unix seconds.
+    /// The time at which the record was deleted, in Unix seconds; 0 if it is live.
     #[serde(default)]
     tombstone: i64,
 }
 
 impl Report {
-    /// The IP addresses of the hosts it is connected with.
+    /// Returns the IP addresses of the hosts that Weave Net's router is connected to.
     pub(super) fn neighbours(&self) -> Vec<String> {
         let connections = self.router.connections.iter().flatten();
         let established = connections.filter(|connection| connection.state == "established");
         ips(established.map(|connection| &connection.address))
     }
 
-    /// Whether the kernel carries the frames of any connection.
+    /// Returns whether any connection uses Weave Net's fast datapath.
     pub(super) fn has_fast_datapath(&self) -> bool {
-        let mut connections = self.router.connections.iter().flatten();
-        connections.any(|connection| connection.attrs["name"] == "fastdp")
+        self.router.connections.iter().flatten().any(|connection| connection.attrs["name"] == "fastdp")
     }
 
-    /// All parts of the range.
+    /// Returns all parts of the address range, with their owners.
     pub(super) fn parts(&self) -> impl Iterator<Item = &Entry> {
         self.ipam.iter().flat_map(|ipam| ipam.entries.iter().flatten())
     }
 
-    /// All names that have not been deleted.
+    /// Returns all DNS records that have not been deleted.
     pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
         self.dns.iter().flat_map(|dns| dns.entries.iter().flatten()).filter(|name| name.tombstone == 0)
     }
 }
 
-/// The IP addresses of these `IP:PORT`, sorted and each once.
+/// Returns the IP addresses of `IP:PORT` endpoints, sorted and without duplicates.
 pub(super) fn ips<'a>(endpoints: impl Iterator<Item = &'a String>) -> Vec<String> {
     let ips: BTreeSet<&str> =
         endpoints.filter_map(|endpoint| endpoint.rsplit_once(':')).map(|(ip, _port)| ip).collect();
     ips.into_iter().map(str::to_owned).collect()
 }
 
-/// The flags among the router's arguments, in order, each without its hyphens and with its value. A switch has `true`.
+/// Returns the flags among the router's arguments in order, as names without hyphens and values. A switch has `true`.
 pub(super) fn flags(arguments: &[String]) -> Vec<(String, String)> {
-    // `weft launch` knows all of them.
+    // `weft launch` accepts all of Weave Net's flags, so it knows which take a value.
     let launch = LaunchArgs::augment_args(Command::new("launch"));
-    let is_called = |arg: &Arg, name: &str| {
-        let aliases = arg.get_all_aliases().unwrap_or_default();
-        arg.get_long() == Some(name) || aliases.contains(&name)
-    };
-    let takes_value = |name: &str| {
-        let mut args = launch.get_arguments().filter(|arg| is_called(arg, name));
-        name == "H" || args.any(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
-    };
-    let (mut flags, mut words) = (Vec::new(), arguments.iter());
+    let mut flags = Vec::new();
+    let mut words = arguments.iter();
     while let Some(word) = words.next() {
         let short = word.strip_prefix('-').filter(|rest| rest.starts_with('H'));
         let Some(flag) = word.strip_prefix("--").or(short) else {
@@ -170,7 +162,7 @@ pub(super) fn flags(arguments: &[String]) -> Vec<(String, String)> {
         };
         let (name, value) = match flag.split_once('=') {
             Some(both) => both,
-            None if takes_value(flag) => (flag, words.next().map_or("", String::as_str)),
+            None if takes_value(&launch, flag) => (flag, words.next().map_or("", String::as_str)),
             None => (flag, "true"),
         };
         flags.push((name.to_owned(), value.to_owned()));
@@ -178,26 +170,38 @@ pub(super) fn flags(arguments: &[String]) -> Vec<(String, String)> {
     flags
 }
 
+/// Returns whether the flag with this name takes the next argument as its value.
+fn takes_value(launch: &Command, name: &str) -> bool {
+    name == "H"
+        || launch
+            .get_arguments()
+            .any(|arg| has_name(arg, name) && arg.get_action().takes_values() && !arg.is_require_equals_set())
+}
+
+fn has_name(arg: &Arg, name: &str) -> bool {
+    arg.get_long() == Some(name) || arg.get_all_aliases().unwrap_or_default().contains(&name)
+}
+
 impl WeaveNet {
-    /// The router in this container.
+    /// Creates a client for the Weave Net router in this container.
     pub(super) fn of(service: &Service) -> Self {
-        let mut flags = flags(&service.arguments).into_iter();
-        let given = flags.rfind(|(name, _)| name == "http-addr").map(|(_, at)| at);
+        let given =
+            flags(&service.arguments).into_iter().rfind(|(name, _)| name == "http-addr").map(|(_, address)| address);
         let address = variable("WEAVE_HTTP_ADDR").or(given);
-        Self { address: address.unwrap_or_else(|| USUAL_ADDRESS.to_owned()) }
+        Self { address: address.unwrap_or_else(|| DEFAULT_API_ADDRESS.to_owned()) }
     }
 
-    /// The addresses that it has given out on this host.
-    pub(super) async fn owned(&self, report: &Report) -> anyhow::Result<Vec<Owned>> {
+    /// Fetches the addresses that Weave Net has allocated on this host.
+    pub(super) async fn owned(&self, report: &Report) -> anyhow::Result<Vec<Allocation>> {
         #[derive(Deserialize)]
         struct List {
-            owned: Option<Vec<Owned>>,
+            owned: Option<Vec<Allocation>>,
         }
         if report.ipam.is_none() {
             return Ok(Vec::new());
         }
-        let list = serde_json::from_str::<List>(&self.call("GET", "/ip").await?);
-        let list = list.context("Weave Net's list of addresses cannot be read")?;
+        let list: List = serde_json::from_str(&self.call("GET", "/ip").await?)
+            .context("Weave Net's list of addresses cannot be read")?;
         Ok(list.owned.unwrap_or_default())
     }
 
@@ -226,24 +230,25 @@ impl WeaveNet {
             // With HTTP/1.0 the response ends when the connection closes.
             let request = format!("{method} {path} HTTP/1.0\r\nAccept: application/json\r\n\r\n");
             stream.write_all(request.as_bytes()).await?;
-            let mut answer = Vec::new();
-            stream.take(MAX_ANSWER).read_to_end(&mut answer).await?;
-            Ok::<_, io::Error>(answer)
+            let mut response = Vec::new();
+            stream.take(MAX_RESPONSE_LEN).read_to_end(&mut response).await?;
+            Ok::<_, io::Error>(response)
         };
-        let exchanged = timeout(ANSWER, exchange).await;
-        let answer = exchanged.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).with_context(|| {
+        let exchanged = timeout(RESPONSE_TIMEOUT, exchange).await;
+        let response = exchanged.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).with_context(|| {
             format!(
                 "Weave Net does not answer on {address}. It must run while its host is moved: `weave launch` starts it"
             )
         })?;
-        let answer = String::from_utf8_lossy(&answer);
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-        let first = head.lines().next().unwrap_or_default();
-        let code = first.split(' ').nth(1);
+
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+        let status_line = head.lines().next().unwrap_or_default();
+        let code = status_line.split(' ').nth(1);
         if code.is_some_and(|code| code.starts_with('2')) {
             return Ok(body.to_owned());
         }
-        let answer = format!("{first} {}", body.trim());
-        bail!("Weave Net on {address} answers {path} with {answer:?}")
+        let response = format!("{status_line} {}", body.trim());
+        bail!("Weave Net on {address} answers {path} with {response:?}")
     }
 }

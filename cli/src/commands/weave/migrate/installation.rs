@@ -1,4 +1,4 @@
-//! What Weave Net has on this host: its router, and the containers that use it.
+//! Detects Weave Net on this host: its router, and the containers that use it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,10 +19,10 @@ use crate::commands::env::DOCKER_SOCKET;
 use crate::commands::weave;
 
 /// Weave Net's router on this host.
-pub(super) struct Found {
+pub(super) struct Installation {
     pub(super) weave: WeaveNet,
     pub(super) report: Report,
-    /// The name of its container.
+    /// The name of the router's container.
     pub(super) container: String,
     pub(super) service: Service,
     pub(super) docker: Docker,
@@ -40,21 +40,21 @@ pub(super) struct Member {
     pub(super) state: State,
 }
 
-/// How a [`Member`] is on the network.
+/// The relation of a [`Member`] to the network.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It runs with these addresses.
+    /// The container runs with these addresses.
     Running(Vec<Cidr>),
-    /// It runs in the network namespace of the container with this name, which owns the addresses.
+    /// The container runs in the network namespace of the container with this name, which owns the addresses.
     Sidecar(String),
-    /// It does not run, and was created through the proxy.
+    /// The container is stopped, and was created through the proxy.
     StoppedOfProxy,
-    /// It does not run, and is on a network of the plugin.
+    /// The container is stopped, and is on a network of the plugin.
     StoppedOfPlugin,
 }
 
 impl Member {
-    /// Its addresses on the network.
+    /// Returns the container's own addresses on the network.
     pub(super) fn addresses(&self) -> &[Cidr] {
         match &self.state {
             State::Running(addresses) => addresses,
@@ -63,21 +63,21 @@ impl Member {
     }
 }
 
-impl Found {
+impl Installation {
     pub(super) async fn detect() -> anyhow::Result<Self> {
         let container = weave::invocation::container_name();
         let docker = open_docker().await?;
-        let service = docker.service(&container).await?;
-        let service = service.filter(|service| service.running).with_context(|| {
+        let service = docker.service(&container).await?.filter(|service| service.running).with_context(|| {
             format!(
                 "Docker has no running container {container}: start Weave Net first. Only what `weave launch` has started can be moved, and not Kubernetes' Weave Net"
             )
         })?;
-        let is_bridge = Path::new("/sys/class/net").join(BRIDGE).join("bridge");
+        let bridge_dir = Path::new("/sys/class/net").join(BRIDGE).join("bridge");
         ensure!(
-            is_bridge.is_dir(),
+            bridge_dir.is_dir(),
             "Weave Net's `{BRIDGE}` is not a bridge but an Open vSwitch datapath, whose ports cannot be moved while in use: start Weave Net again without WEAVE_NO_BRIDGED_FASTDP first"
         );
+
         let weave = WeaveNet::of(&service);
         let report = weave.report().await?;
         let exposed = Netlink::new()?.list_addresses(BRIDGE).await?;
@@ -92,16 +92,15 @@ pub(super) async fn open_docker() -> anyhow::Result<Docker> {
     Ok(Docker::open_at(DOCKER_SOCKET.as_ref()).await?)
 }
 
-/// The ids of all containers of this Docker.
+/// Returns the ids of all of Docker's containers.
 pub(super) async fn container_ids(docker: &Docker) -> anyhow::Result<BTreeSet<String>> {
-    let containers = docker.containers().await?.into_iter();
-    Ok(containers.map(|it| it.id.to_string()).collect())
+    Ok(docker.containers().await?.iter().map(|container| container.id.to_string()).collect())
 }
 
-/// The containers of this Docker that use the network, by name.
+/// Returns Docker's containers that use the network, sorted by name.
 pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
-    let is_plugin = |driver: &str| weft_daemon::docker::plugin::drivers(true).contains(&driver);
-    let networks = docker.containers_on(is_plugin).await?;
+    let networks =
+        docker.containers_on(|driver: &str| weft_daemon::docker::plugin::drivers(true).contains(&driver)).await?;
     let of_plugin: Vec<String> = networks.into_iter().flat_map(|(_, names)| names).collect();
     let containers = docker.containers().await?;
     let mut members = Vec::new();
@@ -139,7 +138,7 @@ async fn running_state(docker: &Docker, id: &ContainerId, all: &[ListedContainer
 
 /// Returns a container's addresses on the network; none if it has just ended.
 pub(super) async fn addresses_of(docker: &Docker, id: &ContainerId) -> Vec<Cidr> {
-    let Some(ns) = Container::of_id(id, Some(docker)).await.and_then(|it| it.ns) else {
+    let Some(ns) = Container::of_id(id, Some(docker)).await.and_then(|container| container.ns) else {
         return Vec::new();
     };
     let views = inspect(&ns, IFNAME).await.unwrap_or_default();
