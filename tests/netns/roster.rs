@@ -30,7 +30,7 @@ fn a_removed_host_stays_listed_and_its_revocation_can_be_repeated_and_lifted() {
     launch_and_invite(&lab, 3);
     let id = open_invitation(&lab);
     lab.crash("host3");
-    wait_for_output(&lab, "host1", "weft host remove host3 2>&1 || true", "still counts");
+    wait_for_output(&lab, "host1", "weft host remove host3 2>&1 || true", "is still valid");
     sh(&lab, "host1", "weft stop; weft launch");
     let expected = format!("host1 self admin yes -\nhost2 up member - {id}\nhost3 down member - {id}\n");
     wait_for_output(&lab, "host1", LIST_HOSTS, &expected);

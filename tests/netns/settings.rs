@@ -146,7 +146,7 @@ fn an_environment_file_supplies_the_password_and_its_errors_name_the_line() {
     let report = lab.report("host1");
     assert_eq!(report.router.nickname, "Käse");
     assert_eq!(report.router.targets, ["h2", "h3"]);
-    let warning = "/run/variables:4: WEFT_MTUU has no effect, weft has no such variable: WEFT_MTU is";
+    let warning = "/run/variables:4: WEFT_MTUU has no effect, weft has no such variable: did you mean WEFT_MTU?";
     assert!(report.warnings.iter().any(|text| text == warning), "{:?}", report.warnings);
 }
 
