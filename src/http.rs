@@ -33,7 +33,7 @@ use tokio::time::timeout;
 use weft_api::codes::WithCodes;
 use weft_api::service::ServiceStatuses;
 use weft_api::{Report, restart, routes, types as api};
-use weft_peer::{Failure, FailureKind, Now, Origin, Peer, Pending};
+use weft_peer::{Failure, FailureKind, Now, PasswordOrigin, Peer, Pending};
 use weft_router::Psk;
 
 use self::status_page::Overview;
@@ -183,7 +183,7 @@ async fn health(State(daemon): State<Handle>) -> Reply<&'static str> {
 }
 
 async fn ready(State(daemon): State<Handle>) -> Reply<&'static str> {
-    match daemon.call(|daemon, now| daemon.peer.status().not_ready(now)).await? {
+    match daemon.call(|daemon, now| daemon.peer.status().not_ready_reason(now)).await? {
         Some(why) => Err(Failure::unavailable(why).into()),
         None => Ok("ready\n"),
     }
@@ -218,12 +218,12 @@ struct NewPassword {
 }
 
 async fn add_password(State(daemon): State<Handle>, Body(body): Body<NewPassword>) -> Reply<Json<api::AddedPassword>> {
-    let origin = if weft_settings::password::is_of_revocation(&body.password) {
-        Origin::Revocation
+    let origin = if weft_settings::password::is_revocation_password(&body.password) {
+        PasswordOrigin::Revocation
     } else if body.generated {
-        Origin::Generated
+        PasswordOrigin::Generated
     } else {
-        Origin::Unknown
+        PasswordOrigin::Unknown
     };
     let psk = derive_key(&daemon, body.password).await?;
     Ok(Json(daemon.command(move |peer, now| peer.add_password(psk, origin, now)).await?))

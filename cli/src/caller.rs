@@ -13,7 +13,7 @@ use crate::{Output, exit, with_causes};
 /// The requested item does not exist.
 #[derive(Debug, Error)]
 #[error("{0}")]
-pub(crate) struct Missing(pub(crate) String);
+pub(crate) struct NotFoundError(pub(crate) String);
 
 /// The command has printed the problems that it found; only the exit code is left to say so.
 #[derive(Debug, Error)]
@@ -21,12 +21,12 @@ pub(crate) struct Missing(pub(crate) String);
 struct Reported;
 
 /// Turns the result of a check into the command's result. A failure sets the exit code and prints no further message.
-pub(crate) fn verdict(is_well: bool) -> Done {
+pub(crate) fn fail_silently_unless(is_well: bool) -> CommandResult {
     if is_well { Ok(()) } else { Err(Reported.into()) }
 }
 
 /// The result of a command, which prints its own output.
-pub(crate) type Done = anyhow::Result<()>;
+pub(crate) type CommandResult = anyhow::Result<()>;
 
 /// Returns whether standard input and standard error are terminals, so that a user can answer a question.
 pub(crate) fn is_interactive() -> bool {
@@ -34,7 +34,7 @@ pub(crate) fn is_interactive() -> bool {
 }
 
 /// Returns the failed API call among the causes of an error, if there is one.
-pub(crate) fn call(error: &anyhow::Error) -> Option<&CallError> {
+pub(crate) fn find_call_error(error: &anyhow::Error) -> Option<&CallError> {
     error.chain().find_map(|cause| cause.downcast_ref())
 }
 
@@ -46,16 +46,16 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Prints a command's error, if it has one, and returns its exit code.
-    pub(crate) fn finish(&mut self, done: Done) -> u8 {
+    pub(crate) fn finish(&mut self, done: CommandResult) -> u8 {
         let Err(error) = done else {
             return exit::OK;
         };
         if error.is::<Reported>() {
             return exit::ERROR;
         }
-        let call_error = call(&error);
+        let call_error = find_call_error(&error);
         self.output.error(&with_causes(&error), call_error.and_then(CallError::hint));
-        if error.is::<Missing>() || call_error.is_some_and(CallError::is_not_found) {
+        if error.is::<NotFoundError>() || call_error.is_some_and(CallError::is_not_found) {
             exit::NOT_FOUND
         } else {
             exit::ERROR
@@ -63,14 +63,14 @@ impl Caller {
     }
 
     /// Prints notes alongside the result.
-    pub(crate) fn explain(&mut self, notes: &[String]) {
+    pub(crate) fn print_notes(&mut self, notes: &[String]) {
         for note in notes {
             self.output.note(note);
         }
     }
 
     /// On a terminal, asks whether to go on, and fails unless the answer is yes.
-    pub(crate) fn confirm(&mut self) -> Done {
+    pub(crate) fn confirm(&mut self) -> CommandResult {
         if !is_interactive() {
             return Ok(());
         }
@@ -82,12 +82,12 @@ impl Caller {
     }
 
     /// Prints a value: as JSON with `--json`, and otherwise as `text` formats it.
-    pub(crate) fn show<T: Serialize>(&mut self, value: &T, text: impl FnOnce(&T) -> String) -> Done {
+    pub(crate) fn show<T: Serialize>(&mut self, value: &T, text: impl FnOnce(&T) -> String) -> CommandResult {
         Ok(self.output.show(value, |value, _| text(value))?)
     }
 
     /// Prints a list: as JSON with `--json`, and otherwise as a table, which has headings on a terminal.
-    pub(crate) fn list<T: Serialize>(&mut self, value: &T, table: &Table) -> Done {
+    pub(crate) fn list<T: Serialize>(&mut self, value: &T, table: &Table) -> CommandResult {
         let with_headings = self.output.is_terminal();
         self.show(value, |_| table.text(with_headings))
     }

@@ -14,19 +14,19 @@ use weft_api::types::LogLevel;
 use weft_settings::{Arity, Definition, Flags, Keyword, Syntax, Visibility, parse, table};
 
 /// Returns the clap arguments of `weft launch`, one for each setting.
-pub(crate) fn of_launch() -> impl Iterator<Item = Arg> {
+pub(crate) fn launch_arguments() -> impl Iterator<Item = Arg> {
     table::SECTIONS.iter().flat_map(|&(heading, definitions)| {
         definitions.iter().map(move |definition| argument(definition).help_heading(heading))
     })
 }
 
 /// Returns the clap arguments that `weft launch` passes on to `weft proxy`.
-pub(crate) fn of_proxy() -> impl Iterator<Item = Arg> {
+pub(crate) fn proxy_arguments() -> impl Iterator<Item = Arg> {
     table::PROXY.iter().map(argument)
 }
 
 /// Returns the settings that were given on the command line, ignoring variables and defaults.
-pub(crate) fn typed(matches: &ArgMatches) -> Flags {
+pub(crate) fn from_command_line(matches: &ArgMatches) -> Flags {
     let mut flags = Flags::new();
     for definition in table::definitions() {
         if let Ok(Some(values)) = matches.try_get_raw(definition.name) {

@@ -15,7 +15,7 @@ use weft_linux::container::attach::inspect;
 use weft_linux::net::netns::NetNs;
 use weft_wire::PeerName;
 
-use crate::caller::Missing;
+use crate::caller::NotFoundError;
 use crate::output::joined;
 
 /// The maximum number of unreachable hosts that an error message lists, so that it stays short.
@@ -33,7 +33,7 @@ pub(crate) struct Names {
 
 /// The containers, service or host that a name resolves to.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found<'a> {
+pub(crate) enum Resolved<'a> {
     Addresses(Vec<IpAddr>),
     Service(&'a ServiceStatus),
     Host(PeerName, Reach),
@@ -54,8 +54,8 @@ impl Names {
     /// Resolves a name as a container with the addresses `client` would, and falls back on this host's engines.
     ///
     /// # Errors
-    /// [`Missing`], if the name is unknown or its container is not on the network.
-    pub(crate) async fn find(&self, client: &[IpAddr], text: &str) -> anyhow::Result<Found<'_>> {
+    /// [`NotFoundError`], if the name is unknown or its container is not on the network.
+    pub(crate) async fn find(&self, client: &[IpAddr], text: &str) -> anyhow::Result<Resolved<'_>> {
         if let Some(found) = self.resolve(client, text)? {
             return Ok(found);
         }
@@ -64,9 +64,9 @@ impl Names {
         };
         let addresses = self.addresses_in(&ns).await?;
         if addresses.is_empty() {
-            return Err(Missing(unattached(text)).into());
+            return Err(NotFoundError(unattached_message(text)).into());
         }
-        Ok(Found::Addresses(addresses))
+        Ok(Resolved::Addresses(addresses))
     }
 
     /// Resolves a name to container addresses. A service resolves to the addresses of its backends.
@@ -75,31 +75,31 @@ impl Names {
     /// There is no such name, or it is a host's.
     pub(crate) async fn addresses(&self, text: &str) -> anyhow::Result<Vec<IpAddr>> {
         match self.find(&[], text).await? {
-            Found::Addresses(addresses) => Ok(addresses),
-            Found::Service(service) => Ok(service.info.backends.clone()),
-            Found::Host(..) => bail!(is_a_host(text)),
+            Resolved::Addresses(addresses) => Ok(addresses),
+            Resolved::Service(service) => Ok(service.info.backends.clone()),
+            Resolved::Host(..) => bail!(host_instead_of_container_message(text)),
         }
     }
 
     /// Resolves a text from the snapshot alone. Tries, in order: an address, a pod, a name in the client's Compose
     /// project, a service, a DNS name and a host.
-    fn resolve(&self, client: &[IpAddr], text: &str) -> Result<Option<Found<'_>>, Missing> {
+    fn resolve(&self, client: &[IpAddr], text: &str) -> Result<Option<Resolved<'_>>, NotFoundError> {
         if let Ok(address) = text.parse() {
-            let service = self.service_at(address).map(Found::Service);
-            return Ok(service.or(Some(Found::Addresses(vec![address]))));
+            let service = self.service_at(address).map(Resolved::Service);
+            return Ok(service.or(Some(Resolved::Addresses(vec![address]))));
         }
         if let Some(pod) = self.containers.iter().find(|container| container.pod(&self.nodes).as_deref() == Some(text))
         {
-            return Ok(Some(Found::Addresses(pod.addresses.clone())));
+            return Ok(Some(Resolved::Addresses(pod.addresses.clone())));
         }
 
-        let name = self.short(text);
+        let name = self.short_name(text);
         if let Some(Claim { project, name }) = self.project_claim(client, &name) {
             let stopped = format!("{text} of the project {project} is not running on weft's network: start it");
-            return self.resolve_dns_name(&format!("{name}.{project}")).map(Some).ok_or(Missing(stopped));
+            return self.resolve_dns_name(&format!("{name}.{project}")).map(Some).ok_or(NotFoundError(stopped));
         }
         if let Some(service) = self.services.iter().find(|status| status.info.service.name == name) {
-            return Ok(Some(Found::Service(service)));
+            return Ok(Some(Resolved::Service(service)));
         }
         if let Some(found) = self.resolve_dns_name(&name) {
             return Ok(Some(found));
@@ -112,11 +112,11 @@ impl Names {
             .hosts()
             .filter(|(id, nickname, _)| nickname.to_lowercase() == name || id.to_string() == name)
             .min_by_key(|(.., reach)| *reach == Reach::Unreachable);
-        Ok(host.map(|(id, _, reach)| Found::Host(id, reach)))
+        Ok(host.map(|(id, _, reach)| Resolved::Host(id, reach)))
     }
 
     /// Returns a name in lower case and without the network's domain.
-    pub(crate) fn short(&self, text: &str) -> String {
+    pub(crate) fn short_name(&self, text: &str) -> String {
         let name = text.trim_end_matches('.').to_lowercase();
         let suffix = format!(".{}", self.domain());
         name.strip_suffix(&suffix).unwrap_or(&name).to_owned()
@@ -129,7 +129,7 @@ impl Names {
     }
 
     /// Returns the addresses of a short name. If it has no DNS entry, returns its last addresses on hosts that are down.
-    fn resolve_dns_name(&self, name: &str) -> Option<Found<'_>> {
+    fn resolve_dns_name(&self, name: &str) -> Option<Resolved<'_>> {
         let full_name = format!("{name}.{}.", self.domain());
         let mut addresses: Vec<IpAddr> = self
             .report
@@ -146,7 +146,7 @@ impl Names {
                 }
             }
         }
-        if addresses.is_empty() { None } else { Some(Found::Addresses(addresses)) }
+        if addresses.is_empty() { None } else { Some(Resolved::Addresses(addresses)) }
     }
 
     /// Returns the claim that the client's Compose project has on a name, if any.
@@ -232,7 +232,7 @@ impl Names {
     }
 
     /// Returns the message for an address at which no running container is known.
-    pub(crate) fn nobody(&self, address: IpAddr) -> String {
+    pub(crate) fn no_container_message(&self, address: IpAddr) -> String {
         match self.container_at(address).filter(|container| container.down) {
             Some(container) => format!(
                 "{} ran on {}, which is down or unreachable",
@@ -247,8 +247,8 @@ impl Names {
     }
 
     /// Returns the error for an unknown name.
-    pub(crate) fn unknown(&self, name: &str) -> Missing {
-        Missing(format!(
+    pub(crate) fn unknown(&self, name: &str) -> NotFoundError {
+        NotFoundError(format!(
             "no container, service or host is called {name}: `weft dns list` lists all names{}",
             self.down_hosts_suffix()
         ))
@@ -278,12 +278,12 @@ pub(crate) async fn engine_namespace(text: &str) -> Option<NetNs> {
 }
 
 /// Returns the error message for a container without an address.
-pub(crate) fn unattached(name: &str) -> String {
+pub(crate) fn unattached_message(name: &str) -> String {
     format!("{name} is not on the network: attach it with `weft attach`")
 }
 
 /// Returns the error message for a host where a container is needed.
-pub(crate) fn is_a_host(name: &str) -> String {
+pub(crate) fn host_instead_of_container_message(name: &str) -> String {
     format!("{name} is a host: name a container, or its address")
 }
 
@@ -315,16 +315,16 @@ mod tests {
     fn addresses_names_services_and_hosts_are_told_apart() {
         let names = names();
         let known = |text: &str| names.resolve(&[], text).unwrap();
-        let address = |text: &str| Some(Found::Addresses(vec![text.parse().unwrap()]));
+        let address = |text: &str| Some(Resolved::Addresses(vec![text.parse().unwrap()]));
         assert_eq!(known("10.9.9.9"), address("10.9.9.9"));
         let entry = &names.report.dns.as_ref().unwrap().entries[0];
-        for typed in [entry.name.clone(), entry.name.to_uppercase(), names.short(&entry.name)] {
-            assert!(matches!(known(&typed), Some(Found::Addresses(all)) if all.contains(&entry.address)));
+        for typed in [entry.name.clone(), entry.name.to_uppercase(), names.short_name(&entry.name)] {
+            assert!(matches!(known(&typed), Some(Resolved::Addresses(all)) if all.contains(&entry.address)));
         }
         for typed in ["shop", "SHOP.weft.local.", "10.32.0.9"] {
-            assert_eq!(known(typed), Some(Found::Service(&names.services[0])));
+            assert_eq!(known(typed), Some(Resolved::Service(&names.services[0])));
         }
-        assert!(matches!(known("HOST2"), Some(Found::Host(id, _)) if id == peer(2)));
+        assert!(matches!(known("HOST2"), Some(Resolved::Host(id, _)) if id == peer(2)));
         assert_eq!(known("nothing"), None);
     }
 
@@ -332,8 +332,8 @@ mod tests {
     fn a_container_of_a_dead_host_is_still_known() {
         let names = names();
         let address = "10.32.9.9".parse().unwrap();
-        assert_eq!(names.resolve(&[], "lost").unwrap(), Some(Found::Addresses(vec![address])));
-        assert_eq!(names.nobody(address), "lost ran on host9, which is down or unreachable");
+        assert_eq!(names.resolve(&[], "lost").unwrap(), Some(Resolved::Addresses(vec![address])));
+        assert_eq!(names.no_container_message(address), "lost ran on host9, which is down or unreachable");
     }
 
     #[test]

@@ -12,12 +12,12 @@ use weft_api::routes::DEFAULT_SOCKET;
 use weft_api::values::decoded;
 pub(crate) use weft_daemon::process::program::UNIT;
 use weft_linux::system::files;
-use weft_settings::file::{USUAL, with_values};
+use weft_settings::file::{DEFAULT_CONFIG_PATH, with_values};
 use weft_settings::paths::DEFAULT_STATE_DIR;
 use weft_settings::{Settings, Source, Value};
 
 /// The prefix of the log line that gives the reason for exiting.
-pub const LAST_WORDS: &str = "weft: error: ";
+pub const FATAL_ERROR_PREFIX: &str = "weft: error: ";
 /// The unit file that is installed on a host where weft does not come from a package.
 const UNIT_TEMPLATE: &str = include_str!("../../dist/weft.service");
 const PROGRAM: &str = "/usr/local/bin/weft";
@@ -49,25 +49,26 @@ pub(crate) struct Configuration {
 impl Configuration {
     /// Adds the given settings to the present file. Relative paths are resolved against `directory`.
     pub(crate) fn with(settings: &Settings, directory: &Path) -> anyhow::Result<Self> {
-        let before = match files::read(USUAL, files::MAX_SETTINGS) {
+        let before = match files::read(DEFAULT_CONFIG_PATH, files::MAX_SETTINGS_FILE_SIZE) {
             Ok(bytes) => decoded(&bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => CONFIG_FILE_HEADER.to_owned(),
-            Err(error) => return Err(error).with_context(|| format!("cannot read {USUAL}")),
+            Err(error) => return Err(error).with_context(|| format!("cannot read {DEFAULT_CONFIG_PATH}")),
         };
-        let text = with_values(&before, &given_values(settings), directory)
-            .with_context(|| format!("the settings cannot be added to {USUAL}: put them there yourself"))?;
+        let text = with_values(&before, &given_values(settings), directory).with_context(|| {
+            format!("the settings cannot be added to {DEFAULT_CONFIG_PATH}: put them there yourself")
+        })?;
         Ok(Self { has_changes: !text.lines().eq(before.lines()), text })
     }
 
     /// Writes the file, which only root may read since it can hold a password.
     pub(crate) fn save(&self) -> anyhow::Result<()> {
-        let path = Path::new(USUAL);
+        let path = Path::new(DEFAULT_CONFIG_PATH);
         if path.exists() && !self.has_changes {
             return Ok(());
         }
         let folder = path.parent().map_or(Ok(()), fs::create_dir_all);
         match folder.and_then(|()| files::write(path, 0o600, self.text.as_bytes())) {
-            Err(error) if self.has_changes => Err(error).with_context(|| format!("cannot write {USUAL}")),
+            Err(error) if self.has_changes => Err(error).with_context(|| format!("cannot write {DEFAULT_CONFIG_PATH}")),
             // A file without settings only shows where they belong.
             Ok(()) | Err(_) => Ok(()),
         }
@@ -78,7 +79,7 @@ impl Configuration {
 pub(crate) fn given_values(settings: &Settings) -> Vec<&Value> {
     let given = settings.values().iter().filter(|value| match &value.source {
         Source::Flag | Source::Variable(_) => true,
-        Source::File { path, .. } => path != Path::new(USUAL),
+        Source::File { path, .. } => path != Path::new(DEFAULT_CONFIG_PATH),
         Source::Default | Source::Network | Source::Set => false,
     });
     given.filter(|value| !UNSAVED_SETTINGS.contains(&value.definition.name)).collect()
@@ -133,12 +134,13 @@ pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
         .unwrap_or_default();
     let journal = String::from_utf8_lossy(&journal);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let router_error = journal.lines().find_map(|line| line.strip_prefix(LAST_WORDS).or(line.strip_prefix("error: ")));
+    let router_error =
+        journal.lines().find_map(|line| line.strip_prefix(FATAL_ERROR_PREFIX).or(line.strip_prefix("error: ")));
     Err(anyhow!(router_error.unwrap_or(stderr.trim()).replace('\n', " ")))
 }
 
 /// Returns the output of `systemctl is-enabled` for a unit, which is empty on a host without systemd.
-pub(crate) fn enablement(unit: &str) -> String {
+pub(crate) fn enabled_state(unit: &str) -> String {
     let stdout = systemctl(&["is-enabled", unit]).map(|output| output.stdout);
     String::from_utf8_lossy(&stdout.unwrap_or_default()).trim().to_owned()
 }

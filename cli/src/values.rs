@@ -57,7 +57,7 @@ fn parse_with<P: Parser>(
         Ok(matches) => {
             let mut file = ConfigFile::default();
             match matches.subcommand() {
-                Some((LAUNCH | PROXY, matches)) => flags = flags::typed(matches),
+                Some((LAUNCH | PROXY, matches)) => flags = flags::from_command_line(matches),
                 Some((RESET, _)) => file = read_file().map_err(|error| usage_error(&SettingsError::File(error)))?,
                 Some(_) | None => {}
             }

@@ -78,7 +78,7 @@ fn normalized(name: &str) -> String {
 }
 
 /// Returns warnings about variables that look like weft's but are unknown or have no effect here, since the user relies on them.
-pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<String> {
+pub fn unknown_variable_warnings(definition: &Command, set: impl Iterator<Item = String>) -> Vec<String> {
     let known = KnownVariables::of(definition);
     let set: Vec<String> = set.collect();
     set.iter()
@@ -159,7 +159,7 @@ impl Variables {
 
     /// Replaces the flags in a text with the variables or keys that set them. A text that has none, but quotes a value
     /// of the configuration file, gets that value's place in front.
-    pub fn named(&self, text: &str) -> String {
+    pub fn with_origins(&self, text: &str) -> String {
         let words: Vec<String> = text.split(' ').map(|word| self.renamed(word)).collect();
         let named = words.join(" ");
         let quoted =
@@ -215,7 +215,7 @@ mod tests {
             "WEFT_METRICS_SERVICE_PORT_HTTP",
             "WEFT_TEST_SEED",
         ];
-        let notes = unknown(&definition, set.iter().map(|&name| name.to_owned()));
+        let notes = unknown_variable_warnings(&definition, set.iter().map(|&name| name.to_owned()));
         assert_eq!(notes.len(), 2, "{notes:?}");
         assert!(notes[0].ends_with(": did you mean WEFT_PASSWORD_FILE?"), "{notes:?}");
         assert!(notes[1].starts_with("WEFT_PEERS "), "{notes:?}");
@@ -248,7 +248,7 @@ mod tests {
     fn an_error_names_the_variable_that_was_used() {
         let mut variables = Variables::default();
         variables.add("--port".to_owned(), "WEFT_PORT".to_owned());
-        let message = variables.named("--fastdp-port 1 is the --port of --port: no");
+        let message = variables.with_origins("--fastdp-port 1 is the --port of --port: no");
         assert_eq!(message, "--fastdp-port 1 is the WEFT_PORT of WEFT_PORT: no");
     }
 }

@@ -181,7 +181,7 @@ impl Gossip {
 
     /// Sets the highest generation that a run can have by now. Runs beyond it are rejected, since no later
     /// run of their peer could supersede them.
-    pub fn set_latest(&mut self, generation: u64) {
+    pub fn set_max_generation(&mut self, generation: u64) {
         self.max_generation = generation;
     }
 
@@ -441,7 +441,7 @@ impl Gossip {
         let Some(entry) = state.get(PEER)? else {
             // The newer run has deleted its `peer` entry, so it has left.
             self.duplicate = Some((newest, now));
-            return if reported.is_none() { Some(Change::Outrun { generation }) } else { None };
+            return if reported.is_none() { Some(Change::Superseded { generation }) } else { None };
         };
 
         let is_due = reported.is_none_or(|(_, at)| {

@@ -43,7 +43,7 @@ use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
-    Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
+    Binding, ContainerEntry, GatewayEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
     TrustEntry, WantedLabels, parse_certificate, parse_digest, parse_record,
 };
 
@@ -83,7 +83,7 @@ pub enum Entry {
     /// The labels and addresses of one of the peer's containers, with the container's id.
     Container(String, ContainerEntry),
     /// The peer's status for a gateway for which it may be the active host, with the gateway's name.
-    Carrier(String, CarrierEntry),
+    Gateway(String, GatewayEntry),
     /// The peer's record of a service that container labels declare: the service's name, and the record as JSON.
     Declared(String, String),
     /// An address from which the peer forwards connections to its published ports.
@@ -152,7 +152,7 @@ pub enum Topic {
     /// The peer's container with this id.
     Container(String),
     /// The peer's status for the gateway with this name.
-    Carrier(String),
+    Gateway(String),
     /// The peer's record of the label-declared service with this name.
     Declared(String),
     /// One of the peer's ingress addresses.
@@ -201,7 +201,7 @@ impl Entry {
             Self::Password(id, _) => Topic::Password(id.clone()),
             Self::Shared(kind, id, _) => Topic::Shared(*kind, id.clone()),
             Self::Container(id, _) => Topic::Container(id.clone()),
-            Self::Carrier(gateway, _) => Topic::Carrier(gateway.clone()),
+            Self::Gateway(gateway, _) => Topic::Gateway(gateway.clone()),
             Self::Declared(service, _) => Topic::Declared(service.clone()),
             Self::Ingress(addr) => Topic::Ingress(*addr),
             Self::WantedLabels(_) => Topic::WantedLabels,
@@ -257,7 +257,7 @@ impl Entry {
             Topic::Password(id) => Self::Password(id, PasswordEntry::parse(&fields)?),
             Topic::Shared(kind, id) => Self::Shared(kind, id, Revision::parse(&fields)?),
             Topic::Container(id) => Self::Container(id, ContainerEntry::parse(&fields)?),
-            Topic::Carrier(gateway) => Self::Carrier(gateway, CarrierEntry::parse(&fields)?),
+            Topic::Gateway(gateway) => Self::Gateway(gateway, GatewayEntry::parse(&fields)?),
             Topic::Declared(service) => Self::Declared(service, parse_record(&fields)?),
             Topic::Ingress(addr) => Self::Ingress(addr),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
@@ -287,7 +287,7 @@ impl Entry {
             Self::Password(_, password) => password.to_string(),
             Self::Shared(_, _, revision) => revision.to_string(),
             Self::Container(_, container) => container.to_string(),
-            Self::Carrier(_, status) => status.to_string(),
+            Self::Gateway(_, status) => status.to_string(),
             Self::WantedLabels(wanted) => wanted.to_string(),
             Self::Certificate(certificate) | Self::Grant(certificate) => format!("certificate={certificate}"),
             Self::RelayKeys(keys) => keys.to_string(),
@@ -311,7 +311,7 @@ impl Topic {
             Self::Password(id) => format!("password/{}", escape(id)),
             Self::Shared(kind, id) => format!("{}/{}", kind.label(), escape(id)),
             Self::Container(id) => format!("container/{}", escape(id)),
-            Self::Carrier(gateway) => format!("carrier/{}", escape(gateway)),
+            Self::Gateway(gateway) => format!("carrier/{}", escape(gateway)),
             Self::Declared(service) => format!("declared/{}", escape(service)),
             Self::Ingress(addr) => format!("ingress/{addr}"),
             Self::WantedLabels => "labels".to_owned(),
@@ -344,7 +344,7 @@ impl Topic {
             "relay" => Some(Self::RelayKeys),
             "trust" => Some(Self::Trust),
             "grant" => rest.parse().ok().map(Self::Grant),
-            "carrier" => unescape(rest).map(Self::Carrier),
+            "carrier" => unescape(rest).map(Self::Gateway),
             "declared" => unescape(rest).map(Self::Declared),
             "ingress" => rest.parse().ok().map(Self::Ingress),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {

@@ -48,7 +48,7 @@ pub use handover::HandedGossip;
 pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
 pub use value::{
-    Binding, CarrierEntry, ContainerEntry, DefaultRange, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys,
+    Binding, ContainerEntry, DefaultRange, GatewayEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys,
     Revision, SecretKey, TrustEntry, WantedLabels,
 };
 pub use view::UNREACHABLE_TIMEOUT;
@@ -91,7 +91,7 @@ pub enum Change {
         info: PeerInfo,
     },
     /// Others know a run with our name that is newer than ours and has left, so they ignore our entries.
-    Outrun {
+    Superseded {
         /// The generation of the run that has left.
         generation: u64,
     },

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tracing::debug;
-use weft_trust::{Certificate, Digest, Distrust, Hasher, Member, Purpose, Verify, assume};
+use weft_trust::{Certificate, Digest, Hasher, Member, Purpose, TrustError, Verify, assume_verified};
 use weft_wire::PeerName;
 
 use crate::key::{CERTIFICATE, Entry, SEAL};
@@ -149,7 +149,7 @@ impl Gossip {
         let presented = live.get(CERTIFICATE).and_then(|write| write.value);
         let stored = self.store.get(block.run).and_then(|state| state.get(CERTIFICATE)?);
         // The signatures of a certificate that is already stored need not be verified again.
-        let verify = if presented == stored { assume } else { member.verify };
+        let verify = if presented == stored { assume_verified } else { member.verify };
         let certificate = check_certificate(member, block.run, presented, verify)?;
 
         let seal = live
@@ -174,7 +174,7 @@ fn check_certificate(
     };
     match member.authority.check(&certificate, verify) {
         Ok(()) if certificate.subject.name == run.name => Ok(certificate),
-        Ok(()) | Err(Distrust::Forged) => Err(Rejected::Altered),
+        Ok(()) | Err(TrustError::Forged) => Err(Rejected::Altered),
         Err(reason) => {
             debug!(peer = %run.name, "a peer's certificate is not accepted: {reason}");
             Err(Rejected::NotMember)

@@ -78,7 +78,7 @@ fn entries_that_a_restarted_peer_keeps_are_never_withdrawn() {
             Change::Published { entry, .. } | Change::Withdrawn { entry, .. } => {
                 matches!(entry, Entry::Name { .. })
             }
-            Change::Live { .. } | Change::Dead { .. } | Change::Duplicate { .. } | Change::Outrun { .. } => {
+            Change::Live { .. } | Change::Dead { .. } | Change::Duplicate { .. } | Change::Superseded { .. } => {
                 panic!("{change:?}")
             }
         });

@@ -27,9 +27,9 @@ pub struct PeerInfo {
     pub port: u16,
     /// The underlay addresses at which the peer may be dialled, at most [`PeerInfo::MAX_ADDRESSES`].
     pub addresses: Vec<SocketAddr>,
-    /// The addresses of the peer's network interfaces, at most [`PeerInfo::MAX_CARDS`]. `None` for release 0.2.0, which
+    /// The addresses of the peer's network interfaces, at most [`PeerInfo::MAX_INTERFACE_ADDRESSES`]. `None` for release 0.2.0, which
     /// keeps no list of paths.
-    pub cards: Option<Vec<IpAddr>>,
+    pub interface_addresses: Option<Vec<IpAddr>>,
     /// The MTU of the peer's default network, in bytes.
     pub mtu: u16,
     /// The peer's version of weft, for display; at most [`PeerInfo::MAX_VERSION`] bytes.
@@ -117,7 +117,7 @@ impl Revision {
     }
 
     /// Returns whether this revision was certainly created without knowledge of the revision with the time `since`.
-    pub fn overlooks(&self, since: u64) -> bool {
+    pub fn is_unaware_of(&self, since: u64) -> bool {
         !self.after.contains(&since) && self.after.last().is_some_and(|oldest| *oldest < since)
     }
 }
@@ -158,15 +158,15 @@ pub struct ContainerEntry {
 
 /// The status that a peer publishes for a gateway for which it may be the active host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CarrierEntry {
+pub struct GatewayEntry {
     /// True if the peer could take over the gateway now. A peer that is not ready and has no error will be ready soon.
     pub ready: bool,
     /// True if the peer is the gateway's active host.
-    pub carries: bool,
+    pub is_active: bool,
     /// The time at which the peer last became, or ceased to be, the active host, in Unix seconds.
     pub since: u64,
     /// The error that keeps the peer from being the active host, if any.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
 }
 
 /// A key of 256 bits in hex, which does not show in debug output.
@@ -221,7 +221,7 @@ impl fmt::Display for PeerInfo {
             self.started,
         )?;
         write_list(f, &self.addresses)?;
-        if let Some(interface_addresses) = &self.cards {
+        if let Some(interface_addresses) = &self.interface_addresses {
             f.write_str(" cards=")?;
             write_list(f, interface_addresses)?;
         }
@@ -243,7 +243,7 @@ impl PeerInfo {
     /// The most addresses that a peer publishes for itself.
     pub const MAX_ADDRESSES: usize = 64;
     /// The most network interface addresses that a peer publishes.
-    pub const MAX_CARDS: usize = 8;
+    pub const MAX_INTERFACE_ADDRESSES: usize = 8;
     /// The longest version text, in bytes.
     pub const MAX_VERSION: usize = 64;
     /// The longest name of a node with its cluster, in bytes.
@@ -271,7 +271,9 @@ impl PeerInfo {
             uid: PeerUid(uid.map_err(|_| ParseEntryError::Field("uid"))?),
             port: parsed(fields, "port")?,
             addresses: parse_list(fields, "addresses", Self::MAX_ADDRESSES)?,
-            cards: optional(fields, "cards", |fields, name| parse_list(fields, name, Self::MAX_CARDS))?,
+            interface_addresses: optional(fields, "cards", |fields, name| {
+                parse_list(fields, name, Self::MAX_INTERFACE_ADDRESSES)
+            })?,
             mtu: parsed(fields, "mtu")?,
             version,
             started: parsed(fields, "started")?,
@@ -436,23 +438,23 @@ impl ContainerEntry {
     }
 }
 
-impl fmt::Display for CarrierEntry {
+impl fmt::Display for GatewayEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ready={} carries={} since={}", u8::from(self.ready), u8::from(self.carries), self.since)?;
-        match &self.trouble {
+        write!(f, "ready={} carries={} since={}", u8::from(self.ready), u8::from(self.is_active), self.since)?;
+        match &self.error {
             Some(error) => write!(f, " trouble={}", escape(error)),
             None => Ok(()),
         }
     }
 }
 
-impl CarrierEntry {
+impl GatewayEntry {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         Ok(Self {
             ready: flag(fields, "ready")?,
-            carries: flag(fields, "carries")?,
+            is_active: flag(fields, "carries")?,
             since: parsed(fields, "since")?,
-            trouble: optional(fields, "trouble", text)?,
+            error: optional(fields, "trouble", text)?,
         })
     }
 }

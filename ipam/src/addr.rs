@@ -9,7 +9,7 @@
 use std::fmt;
 use std::ops::Range;
 
-pub use weft_wire::{Addr, Subnet, SubnetError, Unfit};
+pub use weft_wire::{Addr, Subnet, SubnetError, UnfitRange};
 
 /// An address, or the end of a range, as a number.
 pub(crate) type Position = u128;

@@ -37,19 +37,19 @@ use self::replica::Replica;
 use self::reuse_without_lease::ReleasedAddresses;
 use self::takeover::TakeoverConsensus;
 use crate::ContainerId;
-use crate::addr::{Addr, Span, Subnet, Unfit};
+use crate::addr::{Addr, Span, Subnet, UnfitRange};
 use crate::allocations::{HoldStatus, Holding};
 use crate::codec::unknown;
 use crate::digest::Digest;
-use crate::event::{Config, Event, Init};
+use crate::event::{BootstrapMode, Config, Event};
 use crate::lease_rules::{Clock, Rule};
 use crate::message::Message;
-use crate::node_listing::Listing;
+use crate::node_listing::NodeListing;
 use crate::quarantine::Quarantines;
 use crate::requests::{AddressRequest, FreeError, Pending, RequestError, RequestId};
 use crate::ring::{Ring, SavedRing, Takeover};
 use crate::space_requests::SpaceRequests;
-use crate::state::{Allocation, LoadError, Saved, Votes};
+use crate::state::{Allocation, LoadError, SavedPool, Votes};
 
 /// The state machine that allocates the addresses of one pool.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ impl Allocator {
     ///
     /// # Errors
     /// The saved state is damaged or belongs to another pool or peer, or the configuration is invalid.
-    pub fn new(config: Config, saved: Option<Saved>, seed: [u8; 32], now: Instant) -> Result<Self, LoadError> {
+    pub fn new(config: Config, saved: Option<SavedPool>, seed: [u8; 32], now: Instant) -> Result<Self, LoadError> {
         check_config(&config)?;
         let mut allocator = Self {
             pending: Vec::new(),
@@ -173,7 +173,7 @@ impl Allocator {
     }
 
     /// Sets the lease exemptions and restrictions that follow from a Kubernetes cluster's list of nodes.
-    pub fn set_listing(&mut self, listing: Listing, now: Instant) {
+    pub fn set_listing(&mut self, listing: NodeListing, now: Instant) {
         self.replica.listing = listing;
         self.advance(now);
     }
@@ -500,7 +500,7 @@ impl Allocator {
     }
 
     /// Returns a snapshot of the state that must be saved.
-    pub(crate) fn saved(&self) -> Saved {
+    pub(crate) fn saved(&self) -> SavedPool {
         let allocations = self.replica.allocations.iter().map(|(container, addr, holding)| {
             let conflict = match holding.hold {
                 HoldStatus::Settled | HoldStatus::Unsettled => None,
@@ -508,7 +508,7 @@ impl Allocator {
             };
             Allocation { container: container.clone(), addr, prefix: holding.prefix, conflict }
         });
-        Saved {
+        SavedPool {
             us: self.replica.config.us,
             pool: self.replica.config.pool,
             ring: self.replica.ring.as_ref().map(SavedRing::from_ring),
@@ -520,7 +520,7 @@ impl Allocator {
     }
 
     /// Restores a saved state into a new allocator.
-    fn load(&mut self, saved: Saved, now: Instant) -> Result<(), LoadError> {
+    fn load(&mut self, saved: SavedPool, now: Instant) -> Result<(), LoadError> {
         let us = self.replica.config.us;
         let pool = self.replica.config.pool;
         if saved.us != us {
@@ -609,13 +609,13 @@ fn check_config(config: &Config) -> Result<(), LoadError> {
     let subnet = config.default_subnet;
     // A pool in a reserved range is tolerated: an earlier release may have created it, and taking part in it does no
     // harm.
-    if let Some(why) = pool.unfit().filter(|why| *why != Unfit::Reserved) {
+    if let Some(why) = pool.unfit().filter(|why| *why != UnfitRange::Reserved) {
         return Err(LoadError::Unfit { pool, why });
     }
     if subnet.size() < Subnet::MIN_SUBNET || !subnet.overlaps(pool) {
         return Err(LoadError::DefaultSubnet { subnet, pool });
     }
-    if matches!(&config.init, Init::Seed(names) if names.is_empty()) {
+    if matches!(&config.init, BootstrapMode::Seed(names) if names.is_empty()) {
         return Err(LoadError::NoSeeds);
     }
     Ok(())

@@ -7,9 +7,9 @@ use weft_wire::PeerName;
 use crate::ContainerId;
 use crate::addr::{Addr, Subnet};
 use crate::digest::Digest;
-use crate::lease_rules::{Rules, Times};
-use crate::requests::{Answer, RequestError, RequestId};
-use crate::state::Saved;
+use crate::lease_rules::{LeaseTimes, SafetyRules};
+use crate::requests::{RequestError, RequestId, RequestOutcome};
+use crate::state::SavedPool;
 
 /// The settings of an allocator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,16 +21,16 @@ pub struct Config {
     /// The subnet for requests that name none.
     pub default_subnet: Subnet,
     /// The method by which the first ring is created.
-    pub init: Init,
+    pub init: BootstrapMode,
     /// The number of peers that the operator named as targets.
     pub targets: usize,
     /// True if another system gives out addresses of the pool too. Addresses are then given out, here and to other
     /// peers, only if they are claimed individually or requested from a subnet smaller than the default one.
     pub shared: bool,
     /// The durations of leases and takeovers; the same on every peer.
-    pub times: Times,
+    pub times: LeaseTimes,
     /// The safety rules; only tests switch one off.
-    pub rules: Rules,
+    pub rules: SafetyRules,
     /// The host's uptime, sleep included (CLOCK_BOOTTIME).
     pub uptime: Duration,
 }
@@ -40,7 +40,7 @@ pub struct Config {
 #[expect(clippy::large_enum_variant, reason = "few are alive at a time, and the caller takes each apart at once")]
 pub enum Event {
     /// The state to save to disk before any later event is handled.
-    Persist(Saved),
+    Persist(SavedPool),
     /// A message to send to another peer's allocator. Delivery need not be reliable.
     Send {
         /// The peer to send the message to.
@@ -53,7 +53,7 @@ pub enum Event {
         /// The id that the caller gave the request.
         id: RequestId,
         /// The outcome of the request, or the reason why it failed.
-        result: Result<Answer, RequestError>,
+        result: Result<RequestOutcome, RequestError>,
     },
     /// The digest of our ring, to be gossiped so that other peers see whether their ring differs.
     Announce {
@@ -84,7 +84,7 @@ pub enum Event {
 
 /// The method by which the first ring is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Init {
+pub enum BootstrapMode {
     /// The ring is created by consensus in a cluster of the given size. Without a size, the cluster is this host and
     /// its targets, or this host and the reachable voting peers if those are more.
     Consensus(Option<usize>),

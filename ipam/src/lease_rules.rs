@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// The durations of leases and takeovers; see `docs/internals/ipam-protocol.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Times {
+pub struct LeaseTimes {
     /// The interval at which an owner renews its lease.
     pub ack: Duration,
     /// The lifetime of an elector's acknowledgement.
@@ -20,7 +20,7 @@ pub struct Times {
     pub probation: Duration,
 }
 
-impl Times {
+impl LeaseTimes {
     /// The durations that routers use. A takeover waits for two lease lifetimes, so that the rates of clocks may differ
     /// by up to a factor of two; see `docs/internals/ipam-protocol.md`.
     pub const DEFAULT: Self = Self {
@@ -60,13 +60,13 @@ weft_wire::labelled! {
 
 /// The safety rules that are enforced: all of them, or all but one in a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Rules {
+pub struct SafetyRules {
     broken: Option<Rule>,
 }
 
-impl Rules {
+impl SafetyRules {
     /// The set in which every safety rule is enforced.
-    pub const KEPT: Self = Self { broken: None };
+    pub const ALL: Self = Self { broken: None };
 
     /// Returns all safety rules except `rule`, for a simulation that must fail.
     pub const fn breaking(rule: Rule) -> Self {
@@ -118,6 +118,6 @@ mod tests {
 
     #[test]
     fn the_default_takeover_delay_is_at_least_twice_the_lease_lifetime() {
-        assert!(Times::DEFAULT.takeover >= 2 * Times::DEFAULT.lease);
+        assert!(LeaseTimes::DEFAULT.takeover >= 2 * LeaseTimes::DEFAULT.lease);
     }
 }

@@ -54,22 +54,22 @@ mod space_requests;
 mod state;
 mod sync;
 
-pub use addr::{Addr, Subnet, SubnetError, Unfit};
+pub use addr::{Addr, Subnet, SubnetError, UnfitRange};
 pub use allocator::Allocator;
 pub use allocator::lease::HandedLease;
 pub use allocator::status::WaitReason;
 pub use allocator::status::{Conflict, Elector, Owner, PendingRequest, PendingTakeover, State, Status, Unsettled};
 pub use decision::{Decision, Decree};
 pub use digest::{Digest, ParseDigestError};
-pub use event::{Config, Event, Init};
-pub use lease_rules::{Rule, Rules, Times};
-pub use node_listing::Listing;
+pub use event::{BootstrapMode, Config, Event};
+pub use lease_rules::{LeaseTimes, Rule, SafetyRules};
+pub use node_listing::NodeListing;
 pub use paxos::{Acceptor, Ballot};
 pub use pools::{AddPoolError, MAX_CONFLICTING, MAX_POOLS, Pools, PoolsConfig};
 pub use quarantine::Quarantine;
-pub use requests::{AddressRequest, Answer, FreeError, MAX_PENDING, RemovePoolError, RequestError, RequestId};
+pub use requests::{AddressRequest, FreeError, MAX_PENDING, RemovePoolError, RequestError, RequestId, RequestOutcome};
 pub use ring::{Claim, Entry, MAX_CLAIMS, MAX_ENTRIES, MAX_FOUNDERS, RingError, RingId, RingKind, SavedRing};
-pub use state::{Allocation, LoadError, Saved, Votes};
+pub use state::{Allocation, LoadError, SavedPool, Votes};
 pub use weft_wire::ContainerId;
 
 weft_wire::serde_as_text!(Digest, RingId);

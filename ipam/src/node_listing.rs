@@ -9,7 +9,7 @@ use weft_wire::PeerName;
 
 /// The consequences of the list of nodes for this peer. The default is that of a host outside any cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Listing {
+pub struct NodeListing {
     /// The peers that will not take this peer over. Any elector among them is treated as having acknowledged all our
     /// ranges.
     pub guarantors: BTreeSet<PeerName>,

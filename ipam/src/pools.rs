@@ -25,17 +25,17 @@ use thiserror::Error;
 use weft_wire::{Malformed, PeerName};
 
 use crate::ContainerId;
-use crate::addr::{Addr, Subnet, Unfit};
+use crate::addr::{Addr, Subnet, UnfitRange};
 use crate::allocator::Allocator;
 use crate::allocator::lease::HandedLease;
 use crate::digest::Digest;
-use crate::event::{Config, Event, Init};
-use crate::lease_rules::{Clock, Rules, Times};
+use crate::event::{BootstrapMode, Config, Event};
+use crate::lease_rules::{Clock, LeaseTimes, SafetyRules};
 use crate::message::pool_of;
-use crate::node_listing::Listing;
+use crate::node_listing::NodeListing;
 use crate::paxos::Acceptor;
-use crate::requests::{Answer, FreeError, RequestError, RequestId};
-use crate::state::{Allocation, LoadError, Saved, Votes};
+use crate::requests::{FreeError, RequestError, RequestId, RequestOutcome};
+use crate::state::{Allocation, LoadError, SavedPool, Votes};
 
 /// The maximum number of pools of a peer. The ring of each can take up to a megabyte.
 pub const MAX_POOLS: usize = 128;
@@ -55,15 +55,15 @@ pub struct PoolsConfig {
     /// one uses its whole range.
     pub default_subnets: Vec<Subnet>,
     /// The method by which the first ring of each pool is created.
-    pub init: Init,
+    pub init: BootstrapMode,
     /// The number of peers that the operator named as targets.
     pub targets: usize,
     /// True if another system gives out addresses of the configured pools too; see [`crate::Config::shared`].
     pub shared: bool,
     /// The durations of leases and takeovers; the same on every peer.
-    pub times: Times,
+    pub times: LeaseTimes,
     /// The safety rules; only tests switch one off.
-    pub rules: Rules,
+    pub rules: SafetyRules,
     /// The host's uptime, sleep included (CLOCK_BOOTTIME).
     pub uptime: Duration,
 }
@@ -77,7 +77,7 @@ pub enum AddPoolError {
         /// The pool that was to be added.
         pool: Subnet,
         /// The reason why the range is unsuitable.
-        why: Unfit,
+        why: UnfitRange,
     },
     /// The range overlaps an existing pool that cannot be dissolved in it.
     #[error("the range {pool} overlaps the range {with}, which is in use")]
@@ -107,7 +107,7 @@ pub struct Pools {
     removal_requests: BTreeMap<RequestId, Subnet>,
     neighbours: BTreeSet<PeerName>,
     reachable: BTreeSet<PeerName>,
-    listing: Listing,
+    listing: NodeListing,
     /// The pools of other peers that this peer cannot join, each with the reason.
     conflicting: BTreeMap<(Subnet, PeerName), AddPoolError>,
     /// The number of conflicting pools that were not recorded because of [`MAX_CONFLICTING`].
@@ -124,7 +124,7 @@ impl Pools {
     ///
     /// # Errors
     /// A saved state is another peer's or damaged, or the configuration is invalid.
-    pub fn new(config: PoolsConfig, saved: Vec<Saved>, seed: [u8; 32], now: Instant) -> Result<Self, LoadError> {
+    pub fn new(config: PoolsConfig, saved: Vec<SavedPool>, seed: [u8; 32], now: Instant) -> Result<Self, LoadError> {
         let mut pools = Self {
             rng: ChaCha20Rng::from_seed(seed),
             clock: Clock::new(config.uptime, now),
@@ -132,7 +132,7 @@ impl Pools {
             unsynced: BTreeMap::new(),
             priming: BTreeMap::new(),
             removal_requests: BTreeMap::new(),
-            listing: Listing::default(),
+            listing: NodeListing::default(),
             neighbours: BTreeSet::new(),
             reachable: BTreeSet::new(),
             conflicting: BTreeMap::new(),
@@ -142,7 +142,7 @@ impl Pools {
             config,
         };
 
-        let mut saved: BTreeMap<Subnet, Saved> = saved.into_iter().map(|state| (state.pool, state)).collect();
+        let mut saved: BTreeMap<Subnet, SavedPool> = saved.into_iter().map(|state| (state.pool, state)).collect();
         for pool in pools.config.pools.clone() {
             if let Some(other) = pools.overlapping(pool) {
                 return Err(LoadError::Overlap { pool, other });
@@ -153,7 +153,7 @@ impl Pools {
 
         // Larger pools are restored first, so that smaller ones can be dissolved in them. A saved pool that contains
         // a configured one stays on the disk, for a start with other arguments.
-        let mut saved: Vec<Saved> = saved.into_values().collect();
+        let mut saved: Vec<SavedPool> = saved.into_values().collect();
         saved.sort_by_key(|state| state.pool.prefix());
         for state in saved {
             let pool = state.pool;
@@ -200,7 +200,7 @@ impl Pools {
         let pool = self.pool_with(addr).or_else(|| self.default_pool());
         match pool.and_then(|pool| self.allocators.get_mut(&pool)) {
             Some(allocator) => allocator.claim(id, container, addr, prefix, now),
-            None => self.answer(id, Ok(Answer::Claimed)),
+            None => self.answer(id, Ok(RequestOutcome::Claimed)),
         }
     }
 
@@ -271,7 +271,7 @@ impl Pools {
     }
 
     /// Sets the lease exemptions and restrictions that follow from a Kubernetes cluster's list of nodes.
-    pub fn set_listing(&mut self, listing: Listing, now: Instant) {
+    pub fn set_listing(&mut self, listing: NodeListing, now: Instant) {
         if listing != self.listing {
             for allocator in self.allocators.values_mut() {
                 allocator.set_listing(listing.clone(), now);
@@ -439,7 +439,7 @@ impl Pools {
 
     /// Returns the number of conflicting pools that were not recorded because of [`MAX_CONFLICTING`]. No frames flow to
     /// their peers either, but the reason is not shown.
-    pub fn left_out(&self) -> u64 {
+    pub fn unrecorded_conflicts(&self) -> u64 {
         self.unrecorded_conflicts
     }
 
@@ -473,7 +473,7 @@ impl Pools {
         self.out.retain(|event| !matches!(event, Event::Synced { peer } if *peer == neighbour));
     }
 
-    fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
+    fn answer(&mut self, id: RequestId, result: Result<RequestOutcome, RequestError>) {
         self.out.push_back(Event::Answer { id, result });
     }
 
@@ -535,8 +535,8 @@ impl Pools {
     fn combine_answer(
         &mut self,
         id: RequestId,
-        result: Result<Answer, RequestError>,
-    ) -> Option<Result<Answer, RequestError>> {
+        result: Result<RequestOutcome, RequestError>,
+    ) -> Option<Result<RequestOutcome, RequestError>> {
         let Some(priming) = self.priming.get_mut(&id) else {
             return Some(result);
         };
@@ -615,7 +615,7 @@ impl Pools {
 
     /// Adds an allocator for a pool and gives it the current neighbours and reachable peers. Addresses of the pool that
     /// were only recorded so far are claimed.
-    fn insert(&mut self, pool: Subnet, saved: Option<Saved>, now: Instant) -> Result<(), LoadError> {
+    fn insert(&mut self, pool: Subnet, saved: Option<SavedPool>, now: Instant) -> Result<(), LoadError> {
         let mut allocator = self.build(pool, saved, now)?;
         allocator.set_reachable(self.reachable.clone(), now);
         for neighbour in &self.neighbours {
@@ -633,7 +633,7 @@ impl Pools {
         Ok(())
     }
 
-    fn build(&mut self, pool: Subnet, saved: Option<Saved>, now: Instant) -> Result<Allocator, LoadError> {
+    fn build(&mut self, pool: Subnet, saved: Option<SavedPool>, now: Instant) -> Result<Allocator, LoadError> {
         let subnet = if self.is_configured(pool) {
             self.config.default_subnets.iter().copied().find(|subnet| subnet.overlaps(pool))
         } else {
@@ -643,7 +643,7 @@ impl Pools {
             us: self.config.us,
             pool,
             default_subnet: subnet.unwrap_or(pool),
-            init: if self.config.pools.is_empty() { Init::Observer } else { self.config.init.clone() },
+            init: if self.config.pools.is_empty() { BootstrapMode::Observer } else { self.config.init.clone() },
             targets: self.config.targets,
             shared: self.config.shared && self.is_configured(pool),
             times: self.config.times,
@@ -686,8 +686,8 @@ impl Pools {
     }
 }
 
-fn without_ring(saved: Saved) -> Saved {
-    Saved {
+fn without_ring(saved: SavedPool) -> SavedPool {
+    SavedPool {
         ring: None,
         allocations: saved
             .allocations

@@ -224,7 +224,7 @@ impl Pending {
 
 /// The answer to a successful request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum RequestOutcome {
     /// An address was allocated.
     Address {
         /// The allocated address.

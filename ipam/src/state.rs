@@ -13,7 +13,7 @@ use weft_wire::codec::{Reader, Writer};
 use weft_wire::{Malformed, PeerName};
 
 use crate::ContainerId;
-use crate::addr::{Addr, Subnet, Unfit};
+use crate::addr::{Addr, Subnet, UnfitRange};
 use crate::codec::{Field, Input, fields, read_pool, read_with_family, unknown, write_list, write_with_family};
 use crate::decision::{Decision, Decree};
 use crate::digest::Fnv;
@@ -27,7 +27,7 @@ const CHECKSUM_LEN: usize = 16;
 
 /// The state of one pool that is saved on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Saved {
+pub struct SavedPool {
     /// The peer that saved the state.
     pub us: PeerName,
     /// The address range of the pool.
@@ -109,7 +109,7 @@ pub enum LoadError {
         /// The address range of the pool.
         pool: Subnet,
         /// The reason why the pool is unsuitable.
-        why: Unfit,
+        why: UnfitRange,
     },
     /// Two pools have addresses in common.
     #[error("the ranges {pool} and {other} overlap: give the larger one only")]
@@ -132,7 +132,7 @@ pub enum LoadError {
     },
 }
 
-impl Saved {
+impl SavedPool {
     /// Encodes the state in its binary format, with a checksum at the end.
     pub fn emit(&self) -> Vec<u8> {
         let mut w = Writer::new();
@@ -219,11 +219,11 @@ mod tests {
     use crate::digest::Digest;
     use crate::paxos::Ballot;
 
-    fn sample() -> Saved {
+    fn sample() -> SavedPool {
         sample_of("10.32.0.0/12", "10.32.0.1")
     }
 
-    fn sample_of(pool: &str, held: &str) -> Saved {
+    fn sample_of(pool: &str, held: &str) -> SavedPool {
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
         let pool: Subnet = pool.parse().unwrap();
         let ring = Ring::seeded(pool, &BTreeSet::from([us]));
@@ -243,7 +243,7 @@ mod tests {
             electors: BTreeSet::from([us]),
             spans: vec![(pool.first(), pool.first())],
         };
-        Saved {
+        SavedPool {
             us,
             pool,
             ring: Some(SavedRing::from_ring(&ring)),
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn the_saved_state_round_trips() {
-        let empty = Saved {
+        let empty = SavedPool {
             ring: None,
             allocations: Vec::new(),
             acceptor: Acceptor::default(),
@@ -272,7 +272,7 @@ mod tests {
         let ipv6_in_ipv4_pool = sample_of("10.32.0.0/12", "fd57::7");
         let ipv4_in_ipv6_pool = sample_of("fd57:1::/64", "10.1.1.1");
         for saved in [sample(), empty, ipv6, ipv6_in_ipv4_pool, ipv4_in_ipv6_pool] {
-            assert_eq!(Saved::parse(&saved.emit()), Ok(saved));
+            assert_eq!(SavedPool::parse(&saved.emit()), Ok(saved));
         }
     }
 
@@ -291,7 +291,7 @@ mod tests {
     fn a_truncated_state_is_refused() {
         let bytes = sample().emit();
         for len in 0..bytes.len() {
-            assert!(Saved::parse(&bytes[..len]).is_err(), "cut at {len}");
+            assert!(SavedPool::parse(&bytes[..len]).is_err(), "cut at {len}");
         }
     }
 
@@ -301,16 +301,16 @@ mod tests {
             let mut bytes = sample().emit();
             let at = at.index(bytes.len());
             bytes[at] ^= 1_u8 << bit;
-            prop_assert!(Saved::parse(&bytes).is_err());
+            prop_assert!(SavedPool::parse(&bytes).is_err());
         }
 
         #[test]
         fn any_bytes_parse_without_panic(mut bytes: Vec<u8>) {
-            let _ = Saved::parse(&bytes);
+            let _ = SavedPool::parse(&bytes);
             let mut whole = MAGIC.to_vec();
             whole.append(&mut bytes);
             whole.extend(Fnv::new().write(&whole).finish().to_be_bytes());
-            let _ = Saved::parse(&whole);
+            let _ = SavedPool::parse(&whole);
         }
     }
 }

@@ -16,7 +16,9 @@ use divan::{Bencher, black_box};
 use weft_router::frames::fragment::{Reassembly, Split};
 use weft_router::frames::macs::owners::Owners;
 use weft_router::frames::macs::table::{Location, MacTable, MacView};
-use weft_router::frames::offload::{Coalescer, Kind, Partial, Segmenter, Segments, VnetHeader, checksum_place};
+use weft_router::frames::offload::{
+    Coalescer, PartialChecksum, SegmentKind, Segmenter, Segments, VnetHeader, checksum_position,
+};
 use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::frames::switch::{View, decide_captured, decide_unicast};
 use weft_wire::control::Suite;
@@ -158,7 +160,7 @@ fn coalesce(bencher: Bencher<'_, '_>, unfinished: bool) {
     let (header, frame) = super_frame();
     let mut segmenter = Segmenter::new(header, &frame).unwrap();
     let checksum =
-        if unfinished && segmenter.leave_unfinished() { Some(checksum_place(&frame).unwrap()) } else { None };
+        if unfinished && segmenter.leave_unfinished() { Some(checksum_position(&frame).unwrap()) } else { None };
     let mut frames = Vec::new();
     while let Some(len) = segmenter.next_len() {
         frames.push(vec![0; len]);
@@ -205,8 +207,8 @@ fn super_frame() -> (VnetHeader, Vec<u8>) {
     assert_eq!(frame.len(), HEADERS);
     frame.extend((0..SEGMENTS * SEGMENT).map(|n| (n * 7 / 3) as u8));
     let header = VnetHeader {
-        checksum: Some(Partial { start: TRANSPORT as u16, offset: 16 }),
-        segments: Some(Segments { kind: Kind::Tcp4, headers: HEADERS as u16, size: SEGMENT as u16 }),
+        checksum: Some(PartialChecksum { start: TRANSPORT as u16, offset: 16 }),
+        segments: Some(Segments { kind: SegmentKind::Tcp4, headers: HEADERS as u16, size: SEGMENT as u16 }),
     };
     (header, frame)
 }

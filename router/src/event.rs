@@ -66,7 +66,7 @@ pub enum Event {
         /// The maximum datagram size in bytes; longer frames are fragmented.
         limit: u16,
         /// True if the peer reassembles fragmented packets.
-        joins: bool,
+        reassembles: bool,
         /// True if the peer reads [bundles](weft_wire::message::bundle).
         reads_bundles: bool,
         /// True if the key has a session for [each lane](crate::frames::lanes::keys).
@@ -116,7 +116,7 @@ pub enum Event {
         opening: Vec<u8>,
     },
     /// Send this connection's frames over a data stream from now on, or over UDP again.
-    Carrier {
+    Transport {
         /// The ID of the control connection.
         conn: ConnId,
         /// The peer at the other end of the connection.

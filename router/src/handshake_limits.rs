@@ -40,7 +40,7 @@ pub(crate) struct HandshakeLimits {
     /// The number of handshakes in progress, from all addresses.
     unfinished: usize,
     /// The number of connections that were evicted for others, or refused by a limit.
-    pub(crate) turned_away: u64,
+    pub(crate) rejected_handshakes: u64,
     /// The last time that a connection arrived while all handshake slots were taken.
     pub(crate) crowded: Option<Instant>,
 }
@@ -94,7 +94,7 @@ impl HandshakeLimits {
             self.crowded = Some(now);
         }
         if is_busy || busiest.is_some() {
-            self.turned_away += 1;
+            self.rejected_handshakes += 1;
         }
         if is_busy {
             return Err(HandshakeRefusal::Busy);
@@ -258,7 +258,7 @@ mod tests {
             limits.finish(evicted);
             assert_eq!(limits.unfinished, MAX_HANDSHAKES);
         }
-        assert_eq!(limits.turned_away, 10);
+        assert_eq!(limits.rejected_handshakes, 10);
     }
 
     #[test]

@@ -46,13 +46,13 @@ pub enum Reason {
     #[error("another peer is there, {0}")]
     OtherPeer(PeerName),
     /// This host does not dial, because it would refuse the connection itself.
-    #[error("{}", .0.words())]
+    #[error("{}", .0.description())]
     Postponed(RefusalReason),
     /// This host has refused the connection.
-    #[error("{}: {}", .0.reason.words(), .0.text)]
+    #[error("{}: {}", .0.reason.description(), .0.text)]
     RefusedByUs(Refusal),
     /// The other host has refused the connection.
-    #[error("{} (peer says: {})", .0.reason.words(), .0.text)]
+    #[error("{} (peer says: {})", .0.reason.description(), .0.text)]
     RefusedByPeer(Refusal),
 
     /// The handshake is running.
@@ -174,7 +174,7 @@ impl Reason {
         };
         match self.refusal() {
             // The remedy says more than the refusal's own text, which cannot know who reads it.
-            Some(refusal @ RefusalReason::PasswordOnOneSide) => format!("{}: {remedy}", refusal.words()),
+            Some(refusal @ RefusalReason::PasswordOnOneSide) => format!("{}: {remedy}", refusal.description()),
             Some(RefusalReason::WrongPassword) if context.has_certificate => remedy,
             Some(_) | None => format!("{self}: {remedy}"),
         }

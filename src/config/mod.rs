@@ -16,7 +16,7 @@ use weft_desired::LinkNames;
 use weft_dns::Domain;
 use weft_engines::attach::HOST_PREFIX;
 use weft_gossip::PeerInfo;
-use weft_ipam::{Init, MAX_POOLS, Rules, Subnet, Times};
+use weft_ipam::{BootstrapMode, LeaseTimes, MAX_POOLS, SafetyRules, Subnet};
 use weft_kubernetes::{Account, AccountError};
 use weft_linux::reconcile::{HOST_TIMEOUT_FILE, KernelConfig};
 use weft_linux::switch::bridge_link;
@@ -145,9 +145,9 @@ impl Config {
                 }),
                 bridge: settings.bridge.as_str().to_owned(),
                 copied_state: None,
-                untold: settings.left_to_network(),
+                unset_network_settings: settings.left_to_network(),
                 verify: weft_trust::verify,
-                broken: None,
+                disabled_rule: None,
             },
             dns,
             host: HostConfig {
@@ -181,7 +181,7 @@ impl Config {
             vxlan_port: self.peer.mesh.fast_port.unwrap_or_default(),
             port_prefix: HOST_PREFIX,
             has_docker_names: self.host.has_docker_names,
-            bridge_links: self.host.state_dir.join(bridge_link::LIST),
+            bridge_links: self.host.state_dir.join(bridge_link::LIST_FILE),
             host_timeout: self.host.state_dir.join(HOST_TIMEOUT_FILE),
         }
     }
@@ -264,18 +264,18 @@ fn ipam(settings: &Settings) -> Result<IpamConfig, ConfigError> {
     }
     let default_subnets = default_subnets(settings.ipalloc_default_subnet, &pools)?;
     let init = match &settings.ipalloc_init {
-        _ if pools.is_empty() => Init::Observer,
-        IpallocInit::Consensus(count) => Init::Consensus(*count),
-        IpallocInit::Seed(peers) => Init::Seed(peers.clone()),
-        IpallocInit::Observer => Init::Observer,
+        _ if pools.is_empty() => BootstrapMode::Observer,
+        IpallocInit::Consensus(count) => BootstrapMode::Consensus(*count),
+        IpallocInit::Seed(peers) => BootstrapMode::Seed(peers.clone()),
+        IpallocInit::Observer => BootstrapMode::Observer,
     };
     Ok(IpamConfig {
         shared: settings.ipalloc_shared && !pools.is_empty(),
         pools,
         default_subnets,
         init,
-        times: Times::DEFAULT,
-        rules: Rules::KEPT,
+        times: LeaseTimes::DEFAULT,
+        rules: SafetyRules::ALL,
     })
 }
 

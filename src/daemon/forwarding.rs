@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tracing::debug;
 use weft_dataplane::{
-    Activity, ByPeer, Carrier, Counters, DataPlane, DataStream, Destinations, Forwarding, Leftovers, Numbers,
-    PeerRoute, Receiver, Report, Streams, Taps, Traffic,
+    Activity, BigTcpDestinations, ByPeer, Counters, DataPlane, DataStream, Forwarding, Leftovers, PeerRoute, Receiver,
+    Report, SequenceNumbers, Streams, Taps, Traffic, Transport,
 };
 use weft_linux::reconcile::Kernel;
 use weft_linux::sockets::tap::{HEADER_LEN, Tap};
@@ -72,12 +72,12 @@ impl Forwarder {
             }
         }
         self.refresh(peer, kernel);
-        self.data.start(Numbers { flood: sessions.next_flood, split: sessions.next_split });
+        self.data.start(SequenceNumbers { flood: sessions.next_flood, split: sessions.next_split });
     }
 
     fn resume(&mut self, sending: Sending) {
         let Session { conn, peer, receiver, state } = sending.session;
-        let further = Lanes::FURTHER.iter().map(|lane| receiver.on(lane)).zip(&sending.lanes);
+        let further = Lanes::ALL_BUT_MAIN.iter().map(|lane| receiver.on(lane)).zip(&sending.lanes);
         let all = [(receiver, &state)].into_iter().chain(further);
         let sessions = all.map_while(|(receiver, state)| SendSession::resume(receiver, state));
         let outgoing = Outgoing {
@@ -172,10 +172,10 @@ impl Forwarder {
         }
     }
 
-    fn transport(&self, via: Via) -> Option<Carrier> {
+    fn transport(&self, via: Via) -> Option<Transport> {
         match via {
-            Via::Udp(to) => Some(Carrier::Udp(Lane::MAIN, to)),
-            Via::Stream(id) => self.streams.get(&id).cloned().map(Carrier::Tcp),
+            Via::Udp(to) => Some(Transport::Udp(Lane::MAIN, to)),
+            Via::Stream(id) => self.streams.get(&id).cloned().map(Transport::Tcp),
         }
     }
 
@@ -203,7 +203,7 @@ impl Forwarder {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other events concern the peer or TCP")]
     pub(super) fn execute(&mut self, event: Event) -> Option<Input> {
         match event {
-            Event::InstallSend { conn, peer, key, remote, limit, joins, reads_bundles, has_lanes } => {
+            Event::InstallSend { conn, peer, key, remote, limit, reassembles: joins, reads_bundles, has_lanes } => {
                 let keys = lanes::keys(key, has_lanes).into_iter();
                 let sessions = keys.map(|key| SendSession::new(key.suite, &key.key, key.receiver));
                 let before = self.outgoing_mut(conn).map(|old| (old.open, old.stream));
@@ -221,7 +221,7 @@ impl Forwarder {
             Event::RetireReceive { receiver } => self.data.retire(receiver),
             Event::Remote { conn, addr, .. } => self.outgoing_mut(conn)?.remote = addr,
             Event::Lanes { conn, open } => self.outgoing_mut(conn)?.open = open,
-            Event::Carrier { conn, stream, .. } => self.outgoing_mut(conn)?.stream = stream,
+            Event::Transport { conn, stream, .. } => self.outgoing_mut(conn)?.stream = stream,
             Event::Limit { conn, peer, limit } => {
                 debug!(%peer, limit, "the path MTU to a peer has changed");
                 self.outgoing_mut(conn)?.limit = limit.into();
@@ -270,7 +270,7 @@ impl Forwarder {
             Report::RekeyDue { conn } => peer.handle(Input::RekeyDue(conn), now),
             Report::Seen(sighting) => {
                 peer.handle(Input::Sighting((sighting.network, sighting.mac), sighting.at), now);
-                self.data.heard(&sighting);
+                self.data.mark_handled(&sighting);
             }
         }
     }
@@ -366,8 +366,8 @@ pub(crate) fn dns_address(config: &weft_peer::Config) -> Ipv4Addr {
 }
 
 /// Returns the IPv4 addresses of local containers whose ports allow BIG TCP.
-fn big_tcp_destinations(peer: &Peer) -> Destinations {
-    let mut destinations = Destinations::default();
+fn big_tcp_destinations(peer: &Peer) -> BigTcpDestinations {
+    let mut destinations = BigTcpDestinations::default();
     for ((network, mac), addresses) in peer.status().big_tcp_interfaces() {
         destinations.extend(addresses.iter().filter_map(|addr| match addr {
             IpAddr::V4(addr) => Some((network, mac, *addr)),

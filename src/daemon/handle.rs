@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_peer::{Answer, Failure, Input, Now, Peer, Pending};
+use weft_peer::{Failure, Input, Now, Peer, Pending, ReplyData};
 use weft_router::{ConnId, Reason};
 
 use super::{Daemon, Ending};
@@ -78,7 +78,7 @@ impl Handle {
     pub(crate) async fn request<T: Send + 'static>(
         &self,
         command: impl FnOnce(&mut Daemon, Now) -> Result<Pending<T>, Failure> + Send + 'static,
-    ) -> Result<(T, Answer), Failure> {
+    ) -> Result<(T, ReplyData), Failure> {
         let mut guard = CancelOnDrop(Some(self.clone()));
         let (reply, answer) = oneshot::channel();
         let started = self.call(|daemon, now| -> Result<T, Failure> {

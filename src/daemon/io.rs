@@ -9,7 +9,7 @@ use tracing::debug;
 use weft_dataplane::Leftovers;
 use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
-use weft_peer::{Answer, Effect, Failure, HostWarning, Input, Peer, Ticket};
+use weft_peer::{Effect, Failure, HostWarning, Input, Peer, ReplyData, Ticket};
 use weft_router::{ConnId, Event as RouterEvent};
 
 use super::streams::Streams;
@@ -41,7 +41,7 @@ type Condition = Box<dyn Fn(&Peer) -> bool + Send>;
 /// The callers that wait for the peer, and the statuses that were last reported.
 #[derive(Default)]
 pub(crate) struct Waiters {
-    pub(super) replies: BTreeMap<Ticket, oneshot::Sender<Result<Answer, Failure>>>,
+    pub(super) replies: BTreeMap<Ticket, oneshot::Sender<Result<ReplyData, Failure>>>,
     pub(super) conditions: Vec<(Condition, oneshot::Sender<()>)>,
     /// True until the resolver has reported the result of its latest plan.
     awaits_resolver: bool,

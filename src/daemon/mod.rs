@@ -284,7 +284,7 @@ impl Daemon {
         self.peer.begin_stop();
         self.wait_for_disk().await;
         if self.peer.is_leaving() {
-            self.peer.say_farewell(now());
+            self.peer.withdraw_from_gossip(now());
             self.execute();
             while self.peer.mesh().has_events() {
                 self.execute();
@@ -337,13 +337,13 @@ impl Daemon {
             traffic: self.io.forwarder.totals().collect(),
             terminations: counters.terminations,
             relayed_dropped: mesh.router().relayed_dropped(),
-            turned_away: mesh.router().turned_away(),
+            rejected_handshakes: mesh.router().rejected_handshakes(),
             longest_turn: self.turns.longest(),
             gossip: mesh.gossip_counters(),
             left_out: mesh.left_out(),
             datapath_changes: counters.datapath_changes,
             tracking: Tracker::ALL.map(|tracker| (tracker, self.peer.status().tracking_percent(tracker))),
-            is_ready: self.peer.status().not_ready(now).is_none(),
+            is_ready: self.peer.status().not_ready_reason(now).is_none(),
             trust: self.peer.status().trust(now),
             roster: self.peer.status().roster(now),
             queries: self.io.resolver.iter().flat_map(|resolver| resolver.counters()).collect(),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weft_dataplane::{Activity, Carrier, Egress, STREAM_LIMIT, Streams};
+use weft_dataplane::{Activity, Egress, MAX_STREAM_DATAGRAM_LEN, Streams, Transport};
 use weft_router::ConnId;
 use weft_router::frames::session::SendSession;
 use weft_wire::PeerName;
@@ -32,8 +32,8 @@ impl Outgoing {
     pub(super) fn egress(&self, conn: ConnId, activity: &Arc<Activity>, streams: &Streams) -> Option<Egress> {
         let mut main = self.lane_egress(Lane::MAIN, conn, activity)?;
         if let Some(stream) = self.stream.and_then(|id| streams.get(&id)) {
-            main.carrier = Carrier::Tcp(stream.clone());
-            main.limit = STREAM_LIMIT;
+            main.transport = Transport::Tcp(stream.clone());
+            main.limit = MAX_STREAM_DATAGRAM_LEN;
         } else if self.sessions.len() > 1 {
             main.lanes =
                 Lane::all()
@@ -54,7 +54,7 @@ impl Outgoing {
             conn,
             peer: self.peer,
             session: self.session(lane)?.clone(),
-            carrier: Carrier::Udp(lane, self.remote),
+            transport: Transport::Udp(lane, self.remote),
             limit: self.limit,
             joins: self.joins,
             reads_bundles: self.reads_bundles,

@@ -76,7 +76,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     link(path)?;
     let router = Client::new(&config.router);
     let role = if config.is_for_swarm { Role::Swarm } else { Role::Host };
-    let network = docker_network(weave::is_called());
+    let network = docker_network(weave::is_called_as_weave());
     let plugin = Arc::new(Plugin::new(router.patient(), role));
     // Once-per-host work is left to the host's own plugin.
     let mut forwarder = None;
@@ -88,7 +88,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
         }
         let maintained = config.maintains_network.then_some(network);
         tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), maintained, sender));
-        tokio::spawn(watch::start_given_up(router, network));
+        tokio::spawn(watch::retry_failed_starts(router, network));
     }
     let calls = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
     // As PID 1 in a container, the process only gets signals that it handles.
@@ -121,7 +121,7 @@ async fn call(State(plugin): State<Arc<Plugin>>, uri: Uri, body: Bytes) -> Respo
 /// Replaces the previous plugin's socket with a root-only one; returns it and its inode number.
 fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
     if fs::symlink_metadata(path).is_ok() && !is_plugin_socket(path) {
-        return Err(own_socket::foreign(path));
+        return Err(own_socket::foreign_file_error(path));
     }
     if let Some(folder) = path.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
@@ -157,7 +157,7 @@ fn has_drivers_name(path: &Path) -> bool {
 
 /// Links the driver names that Weave Net scripts use to the plugin. A socket that has a listener is left alone.
 fn link(socket: &Path) -> io::Result<()> {
-    for driver in drivers(weave::is_called()) {
+    for driver in drivers(weave::is_called_as_weave()) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         let is_stale = UnixStream::connect(&link).is_err_and(|e| e.kind() != io::ErrorKind::NotFound);
         let kind = fs::symlink_metadata(&link).map(|file| file.file_type());
@@ -212,7 +212,7 @@ pub(crate) fn keep_running(router: PathBuf, settings: &Settings) {
             command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
         }
         if uses_weave_names {
-            weave::call(&mut command);
+            weave::mark_called_as_weave(&mut command);
         }
         spawn(command)
     });

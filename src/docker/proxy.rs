@@ -21,11 +21,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
 use weft_api::types::LogLevel;
-use weft_engines::docker::proxy::place::{self, Place};
+use weft_engines::docker::proxy::place::{self, LockedSocket};
 use weft_engines::docker::proxy::{
     CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket, socket_beside,
 };
-use weft_engines::docker::runtime::late::is_any_left;
+use weft_engines::docker::runtime::late::has_pending_containers;
 use weft_engines::docker::setup::{DAEMON_JSON, settings};
 use weft_linux::system::executor;
 use weft_settings::{ProxySettings, Settings};
@@ -47,7 +47,7 @@ pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result
     let docker = daemon.0.clone();
 
     let is_started_by_router = std::env::var_os(STDIN_IS_ROUTER).is_some();
-    let place = runtime.block_on(async { Place::take(&socket, &docker, is_started_by_router) })?;
+    let place = runtime.block_on(async { LockedSocket::take(&socket, &docker, is_started_by_router) })?;
     info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
     let options = create_options(flags)?;
     let proxy = Arc::new(Proxy::new(daemon, Client::new(router).patient(), options));
@@ -78,7 +78,7 @@ pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result
             });
         }
         let serve = async {
-            Arc::clone(&proxy).serve_at(place, || Place::take(&socket, &docker, false)).await?;
+            Arc::clone(&proxy).serve_at(place, || LockedSocket::take(&socket, &docker, false)).await?;
             // Each pending call holds a reference to the proxy, and may be a container's terminal.
             while Arc::strong_count(&proxy) > 1 {
                 tokio::time::sleep(DRAIN_POLL).await;
@@ -129,7 +129,7 @@ fn create_options(flags: &ProxySettings) -> anyhow::Result<CreateOptions> {
         None
     };
     Ok(CreateOptions {
-        only_asked: flags.no_default_ipalloc,
+        only_with_cidr: flags.no_default_ipalloc,
         without_dns: flags.without_dns,
         no_multicast_route: flags.no_multicast_route,
         no_rewrite_hosts: flags.no_rewrite_hosts,
@@ -195,7 +195,7 @@ pub fn check_listeners(settings: &Settings, router: &Path) -> anyhow::Result<()>
                 }
             }
             Endpoint::Unix(path) if path.exists() && !own_socket::is_own(&path) => {
-                return Err(own_socket::foreign(&path));
+                return Err(own_socket::foreign_file_error(&path));
             }
             Endpoint::Unix(_) => {}
         }
@@ -217,7 +217,7 @@ pub(crate) fn keep_running(router: &Path, settings: &Settings) {
     let mut command = companion(["hook", "late"]);
     command.arg(router);
     let router = router.to_owned();
-    LATE_ATTACH.spawn("weft-late", move || is_any_left(&router), move || start(&mut command));
+    LATE_ATTACH.spawn("weft-late", move || has_pending_containers(&router), move || start(&mut command));
 }
 
 fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxySettings) {
@@ -225,7 +225,7 @@ fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxySettings) {
     if flags.docker_host.iter().any(|at| matches!(at.parse(), Ok(Endpoint::Tcp(_)))) {
         // The old proxy's ports are closed. It is stopped here, not on the thread: `weft launch` would mistake it for
         // the new one.
-        place::end(&socket);
+        place::stop_proxy(&socket);
     }
     let arguments = flags.arguments();
     let mut command = companion(["proxy", "--socket"]);
@@ -237,7 +237,7 @@ fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxySettings) {
     // Another proxy is replaced only at the start. One that appears later belongs to this router's successor.
     let mut is_first_check = true;
     let is_needed = move || {
-        let replaces_other = std::mem::take(&mut is_first_check) && place::is_other(&socket, &arguments);
+        let replaces_other = std::mem::take(&mut is_first_check) && place::is_outdated(&socket, &arguments);
         replaces_other || (is_wanted(&docker) && !place::is_taken(&socket))
     };
     PROXY.spawn("weft-proxy", is_needed, move || start(&mut command).inspect(|child| scope::separate(child, "proxy")));

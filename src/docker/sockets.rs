@@ -44,7 +44,7 @@ impl DockerSockets {
         let all = async {
             for socket in [&self.plugin, &self.proxy].into_iter().flatten() {
                 // A proxy of another program, or with other arguments, ends first.
-                while UnixStream::connect(socket).await.is_err() || place::is_other(socket, &self.flags) {
+                while UnixStream::connect(socket).await.is_err() || place::is_outdated(socket, &self.flags) {
                     sleep(POLL_INTERVAL).await;
                 }
             }

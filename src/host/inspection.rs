@@ -16,7 +16,7 @@ use weft_linux::container::poller::Poller;
 use weft_linux::firewall::nftables;
 use weft_linux::sockets::packet::PacketReceiver;
 use weft_linux::system::executor::block_on;
-use weft_peer::{Failure, Site};
+use weft_peer::{AttachPoint, Failure};
 
 /// The time for which a container is polled or a connection watched: well within the timeout of a survey.
 const INSPECTION_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -24,7 +24,7 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_millis(1200);
 static INSPECTION_SLOTS: Semaphore = Semaphore::const_new(8);
 
 /// Inspects a container, off the event loop's thread.
-pub(crate) async fn inspect(site: Site, request: Inspect) -> Result<Inspection, Failure> {
+pub(crate) async fn inspect(site: AttachPoint, request: Inspect) -> Result<Inspection, Failure> {
     let slot = INSPECTION_SLOTS
         .try_acquire()
         .map_err(|_| Failure::unavailable("too many containers are being inspected: try again"))?;
@@ -36,7 +36,7 @@ pub(crate) async fn inspect(site: Site, request: Inspect) -> Result<Inspection, 
     inspection.map_err(|error| Failure::unavailable(format!("cannot inspect the container: {error}")))
 }
 
-async fn run_inspection(site: &Site, request: Inspect) -> io::Result<Inspection> {
+async fn run_inspection(site: &AttachPoint, request: Inspect) -> io::Result<Inspection> {
     let mut inspection = Inspection::default();
     if let Some((from, to)) = request.connection {
         let before = denied_packets(from, to);

@@ -15,7 +15,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use weft_peer::state::{Machine, Verdict};
+use weft_peer::state::{Machine, MachineMatch};
 
 /// The state turned out, after startup, to be a copy of another machine's.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ fn read_mark(path: &Path) -> Option<String> {
 
 /// Returns this machine's marks and whether state written on `before` belongs to it. Waits for missing marks, and
 /// rechecks a mismatch: of several network interfaces, the previously known one may appear last.
-pub(crate) async fn settled(before: &Machine) -> (Machine, Verdict) {
+pub(crate) async fn settled(before: &Machine) -> (Machine, MachineMatch) {
     let mut repeats = 0;
     let mut here = read();
     let mut last = None;
@@ -58,10 +58,10 @@ pub(crate) async fn settled(before: &Machine) -> (Machine, Verdict) {
         repeats = if last == Some(verdict) { repeats + 1 } else { 0 };
         last = Some(verdict);
         let is_sure = match verdict {
-            Verdict::Same => true,
-            Verdict::Another => repeats >= CLONE_CONFIRMATIONS,
+            MachineMatch::Same => true,
+            MachineMatch::Another => repeats >= CLONE_CONFIRMATIONS,
             // Network interfaces appear late; firmware and files are there from the beginning.
-            Verdict::Open => !here.macs.is_empty(),
+            MachineMatch::Undecided => !here.macs.is_empty(),
         };
         if is_sure {
             break;
@@ -114,7 +114,7 @@ mod tests {
             with_macs("a", "u", &others),
             with_macs("b", "u", &replaced),
         ] {
-            assert_eq!(here.compare(&same), Verdict::Same, "{same:?}");
+            assert_eq!(here.compare(&same), MachineMatch::Same, "{same:?}");
         }
         for copy in [
             with_macs("b", "v", &macs),
@@ -122,7 +122,7 @@ mod tests {
             with_macs("a", "v", &others),
             with_macs("b", "v", &others),
         ] {
-            assert_eq!(here.compare(&copy), Verdict::Another, "{copy:?}");
+            assert_eq!(here.compare(&copy), MachineMatch::Another, "{copy:?}");
         }
     }
 
@@ -131,9 +131,9 @@ mod tests {
         let full = machine("a", "u", &["02:00:00:00:00:01"]);
         let nothing = Machine::default();
         let hidden = Machine { id: Some("b".to_owned()), ..Machine::default() };
-        assert_eq!(full.compare(&nothing), Verdict::Same);
-        assert_eq!(nothing.compare(&full), Verdict::Same);
-        assert_eq!(full.compare(&hidden), Verdict::Open);
+        assert_eq!(full.compare(&nothing), MachineMatch::Same);
+        assert_eq!(nothing.compare(&full), MachineMatch::Same);
+        assert_eq!(full.compare(&hidden), MachineMatch::Undecided);
         let kept = nothing.or(full.clone());
         assert_eq!(kept, full);
     }
@@ -142,14 +142,14 @@ mod tests {
     fn a_clone_is_undecided_until_its_network_interface_appears() {
         let first = machine("a", "u", &["02:00:00:00:00:01"]);
         let early = machine("a", "v", &[]);
-        assert_eq!(first.compare(&early), Verdict::Open);
+        assert_eq!(first.compare(&early), MachineMatch::Undecided);
         let later = machine("a", "v", &["02:00:00:00:00:09"]);
-        assert_eq!(first.compare(&later), Verdict::Another);
+        assert_eq!(first.compare(&later), MachineMatch::Another);
         // The same disk in a new machine, with the network interface of the old one.
         let moved = machine("a", "v", &["02:00:00:00:00:01"]);
-        assert_eq!(first.compare(&moved), Verdict::Same);
+        assert_eq!(first.compare(&moved), MachineMatch::Same);
         // Without its network interface, no mark of the original machine differs.
-        assert_eq!(first.compare(&machine("a", "u", &[])), Verdict::Same);
+        assert_eq!(first.compare(&machine("a", "u", &[])), MachineMatch::Same);
     }
 
     #[test]
@@ -193,10 +193,10 @@ mod tests {
         let first = read("10000000aaaaaaaa\0", "02:00:00:00:00:01\n");
         assert_eq!(first, machine("a", "10000000aaaaaaaa", &["02:00:00:00:00:01"]));
         let copy = read("10000000bbbbbbbb\0", "02:00:00:00:00:02\n");
-        assert_eq!(first.compare(&copy), Verdict::Another);
+        assert_eq!(first.compare(&copy), MachineMatch::Another);
         // As versions before saved it, with the MAC of the bond.
         let before = Machine { hardware: None, ..machine("a", "", &["02:00:00:00:00:aa"]) };
-        assert_eq!(before.compare(&first), Verdict::Same);
+        assert_eq!(before.compare(&first), MachineMatch::Same);
     }
 
     fn machine(id: &str, hardware: &str, macs: &[&str]) -> Machine {

@@ -1,7 +1,7 @@
 //! Gets addresses for containers, gateways and services.
 
 use weft_api::Cidr;
-use weft_peer::{Answer, Failure, Now, Peer, Pending};
+use weft_peer::{Failure, Now, Peer, Pending, ReplyData};
 
 use crate::daemon::Handle;
 
@@ -11,8 +11,8 @@ pub(super) async fn obtain(
     command: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
 ) -> Result<Cidr, Failure> {
     match daemon.request(|daemon, now| command(&mut daemon.peer, now)).await? {
-        ((), Answer::Address(cidr)) => Ok(cidr),
-        ((), Answer::Done | Answer::Attached(_) | Answer::Survey(..) | Answer::Findings(_)) => {
+        ((), ReplyData::Address(cidr)) => Ok(cidr),
+        ((), ReplyData::Done | ReplyData::Attached(_) | ReplyData::Survey(..) | ReplyData::Findings(_)) => {
             Err(Failure::unavailable("the allocator returned no address"))
         }
     }

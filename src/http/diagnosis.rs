@@ -11,7 +11,7 @@ use weft_api::directory::ContainersWithNodes;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::paths::HostPaths;
 use weft_api::routes;
-use weft_peer::{Answer, Details, Failure, Goal, Now, Peer, Pending};
+use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, SurveyDetails};
 use weft_wire::PeerName;
 
 use super::{Body, Reply};
@@ -30,8 +30,10 @@ pub(super) fn routes() -> Router<Handle> {
 /// Waits until other hosts have reached a goal, and returns the peer's findings.
 pub(super) async fn wait_for(daemon: &Handle, goal: Goal) -> Result<Vec<String>, Failure> {
     match daemon.request(|daemon, now| daemon.peer.wait_for(goal, now)).await? {
-        ((), Answer::Findings(findings)) => Ok(findings),
-        ((), Answer::Done | Answer::Address(_) | Answer::Attached(_) | Answer::Survey(..)) => Ok(Vec::new()),
+        ((), ReplyData::Findings(findings)) => Ok(findings),
+        ((), ReplyData::Done | ReplyData::Address(_) | ReplyData::Attached(_) | ReplyData::Survey(..)) => {
+            Ok(Vec::new())
+        }
     }
 }
 
@@ -39,10 +41,10 @@ pub(super) async fn wait_for(daemon: &Handle, goal: Goal) -> Result<Vec<String>,
 async fn run_survey(
     daemon: &Handle,
     begin: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
-) -> Result<(SurveyWithCodes, BTreeMap<PeerName, Details>), Failure> {
+) -> Result<(SurveyWithCodes, BTreeMap<PeerName, SurveyDetails>), Failure> {
     match daemon.request(|daemon, now| begin(&mut daemon.peer, now)).await? {
-        ((), Answer::Survey(survey, details)) => Ok((survey, details)),
-        ((), Answer::Done | Answer::Address(_) | Answer::Attached(_) | Answer::Findings(_)) => {
+        ((), ReplyData::Survey(survey, details)) => Ok((survey, details)),
+        ((), ReplyData::Done | ReplyData::Address(_) | ReplyData::Attached(_) | ReplyData::Findings(_)) => {
             Err(Failure::unavailable("the survey has no result"))
         }
     }
@@ -60,7 +62,7 @@ async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<Container
     list(&daemon, run_survey(&daemon, Peer::survey_containers).await?.1).await
 }
 
-async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Json<ContainersWithNodes>> {
+async fn list(daemon: &Handle, answers: BTreeMap<PeerName, SurveyDetails>) -> Reply<Json<ContainersWithNodes>> {
     let reported = answers.into_iter().filter_map(|(peer, details)| Some((peer, details.containers?)));
     let listed = daemon.examine(
         |peer| peer.status().directory(),
@@ -70,7 +72,7 @@ async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Js
 }
 
 async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> Reply<Json<Inspection>> {
-    if let Some(site) = daemon.query(move |peer| peer.status().site(request.container)).await? {
+    if let Some(site) = daemon.query(move |peer| peer.status().attach_point(request.container)).await? {
         return Ok(Json(inspection::inspect(site, request).await?));
     }
     let (_, mut answers) = run_survey(&daemon, move |peer, now| peer.inspect(request, now)).await?;

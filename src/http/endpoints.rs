@@ -8,7 +8,7 @@ use weft_api::cni::CniSettings;
 use weft_api::endpoint::{Attach, Attached};
 use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::{ContainerId, restart, routes, types as api};
-use weft_peer::{Answer, Failure, Now, check_labels};
+use weft_peer::{Failure, Now, ReplyData, check_labels};
 use weft_wire::NetworkKey;
 
 use super::unique_keys::UniqueKeys;
@@ -85,7 +85,7 @@ async fn attach(
         update_pod_labels(daemon, pod, &mut request.labels, now);
         daemon.peer.endpoints(now).attach(id, request)
     });
-    let ((), Answer::Attached(registered)) = answer.await? else {
+    let ((), ReplyData::Attached(registered)) = answer.await? else {
         return Err(Failure::unavailable("the attach has no result").into());
     };
     let mut attached = Attached::new(joined_network(&daemon, key).await?);

@@ -40,7 +40,7 @@ pub(super) fn routes() -> Router<Handle> {
 pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
     let policies = daemon.examine(view, |view| api::Policies {
         policies: view.policies.iter().map(|entry| view.describe(entry)).collect(),
-        trouble: view.trouble.clone(),
+        trouble: view.error.clone(),
     });
     Ok(Json(policies.await?))
 }

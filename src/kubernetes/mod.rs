@@ -28,7 +28,8 @@ use weft_api::ContainerId;
 use weft_api::policy::SetLabels;
 use weft_desired::policy::Labels;
 use weft_kubernetes::{
-    Account, ApiError, Client, ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
+    Account, ApiError, Client, ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Pod, Update, WatchTimeouts,
+    reflect,
 };
 use weft_linux::system::executor;
 use weft_peer::{ClusterView, Failure, Input, Now, Peer};
@@ -173,7 +174,7 @@ fn policies_unknown(pod: &PodRef, why: String) -> Failure {
 async fn mirror<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Sender<View>>) {
     let (sender, mut updates) = mpsc::channel(MAX_UPDATES);
     let server = client.server();
-    tokio::spawn(reflect::<T>(client, filter, Times::DEFAULT, sender));
+    tokio::spawn(reflect::<T>(client, filter, WatchTimeouts::DEFAULT, sender));
     while let Some(update) = updates.recv().await {
         let kind = T::KIND;
         let was_failing = view.borrow().fault(kind).is_some();
@@ -184,7 +185,7 @@ async fn mirror<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Se
             Update::Live if was_failing => {
                 info!("changes of {kind} are received from the Kubernetes API server again")
             }
-            Update::All(_) | Update::Set(_) | Update::Gone(_) | Update::Live | Update::Fault(_) => {}
+            Update::All(_) | Update::Set(_) | Update::Deleted(_) | Update::Live | Update::Fault(_) => {}
         }
         view.send_if_modified(|view| view.apply(update, Instant::now()));
     }

@@ -33,7 +33,7 @@ impl PodRef {
     /// Returns whether this reference matches the UID of a pod of the API server. A reference without a UID always
     /// does.
     pub(crate) fn matches(&self, pod: &Pod) -> bool {
-        self.uid.is_empty() || pod.is(&self.uid)
+        self.uid.is_empty() || pod.has_uid(&self.uid)
     }
 
     /// Returns the pod's path on the API server, or an error if its name is invalid.

@@ -123,7 +123,7 @@ impl View {
                 }
                 differs
             }
-            Update::Gone(object) => {
+            Update::Deleted(object) => {
                 let name = name(&object);
                 let all = T::all(self);
                 remove(all, &name)

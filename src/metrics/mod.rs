@@ -46,7 +46,7 @@ pub(crate) struct Counts<'a> {
     /// Pieces of relayed connections that neighbours sent too many of.
     pub(crate) relayed_dropped: u64,
     /// Connections closed before their handshake was done, because too many came.
-    pub(crate) turned_away: u64,
+    pub(crate) rejected_handshakes: u64,
     /// The longest turn of the event loop lately.
     pub(crate) longest_turn: Duration,
     pub(crate) gossip: weft_gossip::Counters,
@@ -92,7 +92,7 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
     page.counter(
         "connections_turned_away",
         "Control connections closed during their handshake because of overload",
-        counts.turned_away,
+        counts.rejected_handshakes,
     );
     page.0.register_with_unit(
         "event_loop_longest_turn",

@@ -14,7 +14,7 @@ use weft_linux::system::process::is_alive;
 use weft_settings::weave::{AFTER_CRASH, uses_weave_names};
 use weft_settings::{Password, Settings};
 
-use super::program::{is_service, same_again};
+use super::program::{is_service, relaunch_command};
 use super::supervisor::{Demand, Restart, Supervisor};
 
 /// The variable with the router's process id, which turns `weft launch` into the process that watches for its crash.
@@ -29,7 +29,7 @@ const SUPERVISOR: Supervisor = Supervisor {
 };
 
 /// Returns whether a router with these settings is started again. A service is left to systemd.
-pub fn is_wanted(settings: &Settings) -> bool {
+pub fn is_restart_enabled(settings: &Settings) -> bool {
     uses_weave_names(settings.bridge.as_str()) && !settings.no_restart && !is_service()
 }
 
@@ -37,15 +37,15 @@ pub fn is_wanted(settings: &Settings) -> bool {
 ///
 /// # Errors
 /// The process cannot be started.
-pub fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
-    let mut command = same_again(password);
+pub fn spawn_watcher(router: u32, password: Option<&Password>) -> io::Result<()> {
+    let mut command = relaunch_command(password);
     command.env(WATCHED_PID_VARIABLE, router.to_string()).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().map(drop)
 }
 
 /// Returns the process id of the router that this process was started to watch, if any.
-pub fn watched() -> Option<u32> {
+pub fn watched_pid() -> Option<u32> {
     env::var(WATCHED_PID_VARIABLE).ok()?.parse().ok()
 }
 
@@ -59,7 +59,7 @@ pub fn run(router: u32, socket: &Path, password: Option<&Password>) {
     SUPERVISOR.run(
         || if has_crashed(socket) { Demand::Now } else { Demand::Never },
         || {
-            same_again(password)
+            relaunch_command(password)
                 .env_remove(WATCHED_PID_VARIABLE)
                 .env("WEFT_FOREGROUND", "false")
                 .env(AFTER_CRASH, "true")

@@ -53,7 +53,7 @@ pub fn hide_password(settings: &Settings) -> anyhow::Result<()> {
 
 /// Returns a command that runs this program with the same arguments, always in the foreground: a background run would
 /// restart itself forever. The password file may be a pipe that can be read only once, so its contents are passed on.
-pub fn same_again(password: Option<&Password>) -> Command {
+pub fn relaunch_command(password: Option<&Password>) -> Command {
     let given: Vec<_> = env::args_os().skip(1).collect();
     let mut command = Command::new("/proc/self/exe");
     command
@@ -85,14 +85,14 @@ pub(crate) fn companion<const N: usize>(words: [&str; N]) -> Command {
 
 /// Re-executes the router as if it were launched now; returns only on failure.
 pub fn start_over(password: Option<&Password>) -> anyhow::Error {
-    let error = same_again(password).exec();
+    let error = relaunch_command(password).exec();
     anyhow::Error::from(error).context("cannot start the router over")
 }
 
 /// Re-executes the router to wait until it is needed again, which ends all its threads and closes all its files; returns
 /// only on failure.
 pub(crate) fn stand_by(password: Option<&Password>) -> anyhow::Error {
-    let error = same_again(password).env(STANDING_BY, "true").exec();
+    let error = relaunch_command(password).env(STANDING_BY, "true").exec();
     anyhow::Error::from(error).context("cannot stand by")
 }
 
@@ -143,7 +143,7 @@ mod tests {
             let given = ["launch", typed, "h1"].map(OsString::from);
             assert_eq!(without_flags(&[FOREGROUND], &given), ["launch", "h1"], "{typed}");
         }
-        let command = same_again(None);
+        let command = relaunch_command(None);
         let mut variables = command.get_envs();
         assert!(variables.any(|set| set == ("WEFT_FOREGROUND".as_ref(), Some("true".as_ref()))));
     }

@@ -8,7 +8,7 @@ use tracing::info;
 use weft_api::Cidr;
 use weft_linux::Netlink;
 use weft_linux::resolver_address::{self, station};
-use weft_linux::switch::bridge::note_of;
+use weft_linux::switch::bridge::network_alias_prefix;
 use weft_peer::Peer;
 use weft_wire::MacAddr;
 
@@ -17,7 +17,7 @@ use super::ClientNetworks;
 /// Reserves the address for the resolver by removing it from the bridges, where earlier versions put it. The default
 /// bridge keeps it only if weft may not create network namespaces.
 pub(crate) async fn reserve(netlink: &Netlink, bridge: &str, addr: Ipv4Addr, pools: &[Cidr]) -> anyhow::Result<()> {
-    let others = netlink.list_noted(&note_of(bridge)).await?;
+    let others = netlink.list_links_by_alias_prefix(&network_alias_prefix(bridge)).await?;
     let bridges: Vec<&str> = others.iter().map(String::as_str).chain([bridge]).collect();
     if station::is_possible() {
         return Ok(resolver_address::clear(netlink, &bridges, addr).await?);
@@ -30,7 +30,7 @@ pub(crate) async fn reserve(netlink: &Netlink, bridge: &str, addr: Ipv4Addr, poo
         return Ok(());
     }
     resolver_address::clear(netlink, &bridges, addr).await?;
-    resolver_address::dns_address(netlink, &[bridge], addr, &ipv4(pools))
+    resolver_address::add_dns_address(netlink, &[bridge], addr, &ipv4(pools))
         .await
         .with_context(|| format!("cannot put the resolver's address {addr} on {bridge}"))
 }

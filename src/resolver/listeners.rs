@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 use weft_api::Cidr;
 use weft_linux::resolver_address::redirected::Redirection;
-use weft_linux::resolver_address::station::{Side, Station};
+use weft_linux::resolver_address::station::{Station, StationSide};
 use weft_linux::resolver_address::untracked::Untracked;
-use weft_linux::resolver_address::{dns_address, is_in_place};
+use weft_linux::resolver_address::{add_dns_address, is_in_place};
 use weft_linux::switch::bridge::BridgeError;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::{MacAddr, NetworkKey};
@@ -86,7 +86,7 @@ enum ListenMode {
 }
 
 struct Stations {
-    served: BTreeMap<Side, ServedStation>,
+    served: BTreeMap<StationSide, ServedStation>,
     untracked: Untracked,
 }
 
@@ -142,7 +142,7 @@ impl Listeners {
         }
         // Somebody else may answer there from now on.
         if !self.also.is_empty() {
-            self.redirection.end().await;
+            self.redirection.remove().await;
         }
     }
 
@@ -183,14 +183,13 @@ impl Listeners {
             }
         }
         if !self.also.is_empty() {
-            let has_host_station =
-                matches!(&self.mode, ListenMode::Stations(stations) if stations.served.contains_key(&Side::Host));
+            let has_host_station = matches!(&self.mode, ListenMode::Stations(stations) if stations.served.contains_key(&StationSide::Host));
             // At an address where the resolver could not listen, another server may.
             let mut redirected = Vec::new();
             if has_host_station {
                 redirected.extend(self.also.iter().filter(|(_, tasks)| tasks.is_some()).map(|(address, _)| *address));
             }
-            self.redirection.keep(&context.netlink, *context.listen.ip(), &redirected).await;
+            self.redirection.reconcile(&context.netlink, *context.listen.ip(), &redirected).await;
         }
         faults
     }
@@ -265,7 +264,7 @@ impl ListenerContext {
         if is_in_place(&self.netlink, &bridges, addr, &clients.pools).await? {
             return Ok(());
         }
-        dns_address(&self.netlink, &bridges, addr, &clients.pools).await
+        add_dns_address(&self.netlink, &bridges, addr, &clients.pools).await
     }
 
     async fn reconcile_stations(&self, stations: &mut Stations, clients: &ClientNetworks) -> Vec<String> {
@@ -293,13 +292,13 @@ impl ListenerContext {
 
     /// Creates and serves a station. Containers cannot specify a port, so it always listens on the standard one,
     /// whatever else is configured.
-    async fn open(&self, side: Side, network: ArrivalNetwork, mac: MacAddr) -> anyhow::Result<ServedStation> {
+    async fn open(&self, side: StationSide, network: ArrivalNetwork, mac: MacAddr) -> anyhow::Result<ServedStation> {
         let addr = *self.listen.ip();
         let ports = BTreeSet::from([self.listen.port(), DNS_PORT]);
         let registry = &self.service.sockets;
         let prefix = match &side {
-            Side::Host => "station host ".to_owned(),
-            Side::Bridge(bridge) => format!("station on {bridge} "),
+            StationSide::Host => "station host ".to_owned(),
+            StationSide::Bridge(bridge) => format!("station on {bridge} "),
         };
         let wanted: Vec<SocketAddr> = ports.into_iter().map(|port| (addr, port).into()).collect();
         let (links, inherited): (Vec<_>, Vec<_>) = SocketPair::inherit(registry, &prefix).into_iter().unzip();
@@ -327,22 +326,22 @@ impl ListenerContext {
 }
 
 /// Returns the sides from which the resolver must be reachable, each with its network.
-fn sides(clients: &ClientNetworks) -> BTreeMap<Side, ArrivalNetwork> {
+fn sides(clients: &ClientNetworks) -> BTreeMap<StationSide, ArrivalNetwork> {
     let mut sides = BTreeMap::new();
     for (bridge, network) in &clients.bridges {
-        sides.insert(Side::Bridge(bridge.clone()), Some(network.clone()));
+        sides.insert(StationSide::Bridge(bridge.clone()), Some(network.clone()));
     }
     if !sides.is_empty() {
-        sides.insert(Side::Host, None);
+        sides.insert(StationSide::Host, None);
     }
     sides
 }
 
 /// Describes the clients on one side, for messages.
-fn describe_clients(side: &Side) -> String {
+fn describe_clients(side: &StationSide) -> String {
     match side {
-        Side::Host => "this host and containers on Docker's own bridges".to_owned(),
-        Side::Bridge(bridge) => format!("containers at the bridge {bridge}"),
+        StationSide::Host => "this host and containers on Docker's own bridges".to_owned(),
+        StationSide::Bridge(bridge) => format!("containers at the bridge {bridge}"),
     }
 }
 

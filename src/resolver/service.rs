@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
-use weft_dns::{Answer, Client, Domain, NameTable, Transport, Verdict, View, answer, failure};
+use weft_dns::{Client, Domain, NameTable, QueryAction, Transport, Verdict, View, answer, servfail_reply};
 use weft_wire::NetworkKey;
 
 use super::address_networks::AddressNetworks;
@@ -127,7 +127,7 @@ impl Service {
     }
 
     /// Decides how to handle a query. The only place that knows both the names and the client.
-    fn answer(&self, query: &[u8], transport: Transport, client: IpAddr, origin: &ArrivalNetwork) -> Answer {
+    fn answer(&self, query: &[u8], transport: Transport, client: IpAddr, origin: &ArrivalNetwork) -> QueryAction {
         let awaits_names = self.awaits_names.load(Ordering::SeqCst);
         let table = self.table.load();
         let clients = self.clients.load();
@@ -138,11 +138,11 @@ impl Service {
         let is_elsewhere = |addr| origin.as_deref().is_some_and(|network| networks.is_elsewhere(network, addr));
         let answer = answer(query, transport, &view, is_elsewhere, &mut *rng);
         match &answer {
-            Answer::Reply { verdict: Verdict::NoName, .. } if awaits_names => return Answer::Wait,
-            Answer::Reply { verdict, .. } => self.counters.add((*verdict).into()),
-            Answer::Ignore => self.counters.add(Outcome::Ignored),
+            QueryAction::Reply { verdict: Verdict::NoName, .. } if awaits_names => return QueryAction::Wait,
+            QueryAction::Reply { verdict, .. } => self.counters.add((*verdict).into()),
+            QueryAction::Ignore => self.counters.add(Outcome::Ignored),
             // These are counted once their outcome is known.
-            Answer::Forward | Answer::Wait => {}
+            QueryAction::Forward | QueryAction::Wait => {}
         }
         answer
     }
@@ -158,10 +158,10 @@ impl Service {
         // The daemon lets a client wait for a few seconds at most.
         loop {
             match self.answer(query, transport, slot.client(), origin) {
-                Answer::Reply { bytes, .. } => return Some(bytes),
-                Answer::Ignore => return None,
-                Answer::Forward => return self.forward(query, transport, slot).await,
-                Answer::Wait => tokio::select! {
+                QueryAction::Reply { bytes, .. } => return Some(bytes),
+                QueryAction::Ignore => return None,
+                QueryAction::Forward => return self.forward(query, transport, slot).await,
+                QueryAction::Wait => tokio::select! {
                     () = sleep(WAITING_QUERY_POLL_INTERVAL) => {}
                     () = slot.evicted() => return self.overload(query, slot.client()),
                 },
@@ -180,13 +180,13 @@ impl Service {
             None => Outcome::JoinError,
         };
         self.counters.add(outcome);
-        reply.or_else(|| failure(query))
+        reply.or_else(|| servfail_reply(query))
     }
 
     fn overload(&self, query: &[u8], client: IpAddr) -> Option<Vec<u8>> {
         debug!(%client, "too many queries are waiting for upstream servers: dropping one");
         self.counters.add(Outcome::Overload);
-        failure(query)
+        servfail_reply(query)
     }
 }
 
@@ -216,9 +216,9 @@ async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: 
             continue;
         }
         let reply = match service.answer(query, Transport::Udp, client.ip(), &origin) {
-            Answer::Ignore => None,
-            Answer::Reply { bytes, .. } => Some(bytes),
-            Answer::Forward | Answer::Wait => match service.flights.enter(client.ip(), Instant::now()) {
+            QueryAction::Ignore => None,
+            QueryAction::Reply { bytes, .. } => Some(bytes),
+            QueryAction::Forward | QueryAction::Wait => match service.flights.enter(client.ip(), Instant::now()) {
                 None => service.overload(query, client.ip()),
                 Some(slot) => {
                     let service = service.clone();
@@ -287,9 +287,9 @@ async fn serve_connection(
     loop {
         let query = timeout(TCP_IDLE_TIMEOUT, read_message(&mut stream)).await??;
         let reply = match service.answer(&query, Transport::Tcp, client, origin) {
-            Answer::Ignore => return Ok(()),
-            Answer::Reply { bytes, .. } => Some(bytes),
-            Answer::Forward | Answer::Wait => match service.flights.enter(client, Instant::now()) {
+            QueryAction::Ignore => return Ok(()),
+            QueryAction::Reply { bytes, .. } => Some(bytes),
+            QueryAction::Forward | QueryAction::Wait => match service.flights.enter(client, Instant::now()) {
                 None => service.overload(&query, client),
                 Some(slot) => service.answer_later(&query, Transport::Tcp, origin, slot).await,
             },

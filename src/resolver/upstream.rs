@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
-use weft_dns::{Transport, over_udp};
+use weft_dns::{Transport, truncate_for_udp};
 
 use self::exchange::{ReplyRank, exchange};
 use self::flights::PendingReplies;
@@ -97,7 +97,7 @@ impl Upstream {
         let (servers, tcp_only) = self.servers_at(Instant::now());
         if tcp_only && transport == Transport::Udp {
             let reply = self.ask_each(&servers, query, Transport::Tcp).await?;
-            return Some(over_udp(reply, query));
+            return Some(truncate_for_udp(reply, query));
         }
         self.ask_each(&servers, query, transport).await
     }

@@ -65,7 +65,7 @@ impl Listeners {
 
         let main = udp.first().context("there is no thread to receive frames")?;
         let mut lanes = vec![main.try_clone()?];
-        for lane in Lanes::FURTHER.iter() {
+        for lane in Lanes::ALL_BUT_MAIN.iter() {
             let name = format!("udp {addr} lane {}", lane.number());
             let (socket, kept) = sockets.open(name, || bind_lane(main)).context("cannot open a UDP socket")?;
             lanes.push(socket);

@@ -8,7 +8,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use tracing::warn;
 use weft_peer::Handover;
-use weft_peer::state::{Machine, Verdict};
+use weft_peer::state::{Machine, MachineMatch};
 use weft_router::Identity;
 
 use super::{AlreadyRunning, recovery};
@@ -47,12 +47,12 @@ impl LoadedState {
         let mut set_aside = None;
         let mut unconfirmed_machine = None;
         state.machine = Some(match verdict {
-            Verdict::Same => here.or(before),
-            Verdict::Open => {
+            MachineMatch::Same => here.or(before),
+            MachineMatch::Undecided => {
                 unconfirmed_machine = Some(before.clone());
                 before
             }
-            Verdict::Another => {
+            MachineMatch::Another => {
                 set_aside = Some(store.set_aside()?);
                 if state.trust.is_some() {
                     // No later launch may take this for a host that never was in a network, and admit anybody.
@@ -82,7 +82,7 @@ impl LoadedState {
     ) -> anyhow::Result<Option<String>> {
         let runtime_copy = RuntimeCopy::new(&config.host.socket, config.peer.name);
         if let Some(handover) = handover {
-            handover.ensure_of(config.peer.name)?;
+            handover.ensure_same_peer(config.peer.name)?;
             self.store.runtime_copy = Some(runtime_copy);
             return Ok(None);
         }

@@ -240,7 +240,7 @@ impl Starter<'_> {
             }
         };
         runtime.block_on(router.daemon.stop());
-        if was_signalled && self.launch.settings.detached && crash::is_wanted(self.launch.settings) {
+        if was_signalled && self.launch.settings.detached && crash::is_restart_enabled(self.launch.settings) {
             router.files.close_socket();
         } else {
             router.files.close();

@@ -15,7 +15,7 @@ use weft_engines::attach::HOST_PREFIX;
 use weft_engines::docker::adopt::endpoints_by_port;
 use weft_engines::docker_client::ENDPOINT_PREFIX;
 use weft_ipam::{Allocation, ContainerId};
-use weft_linux::container::survey::{FoundInterface, survey};
+use weft_linux::container::survey::{RecoveredInterface, read_interfaces};
 use weft_linux::switch::bridge;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::NetworkKey;
@@ -63,7 +63,7 @@ pub(crate) async fn recover(
 /// Holds the bridge's addresses that are in our ranges; the others are not weft's. Only for a new state are they taken
 /// to be exposed, as somebody may have added them by hand.
 async fn recover_exposed(netlink: &Netlink, config: &Config, recovery: &mut Recovery<'_>, is_new: bool) {
-    let addresses = netlink.lasting_addresses(&config.peer.bridge).await;
+    let addresses = netlink.permanent_addresses(&config.peer.bridge).await;
     let ranges = config.ranges();
     for cidr in addresses.unwrap_or_default() {
         if !ranges.iter().any(|range| range.contains(cidr.addr())) {
@@ -84,8 +84,8 @@ async fn find_containers(
     ports: &BTreeSet<String>,
 ) -> Result<Vec<RecoveredContainer>, NetlinkError> {
     let networks = networks(netlink, &config.peer.bridge).await?;
-    let mut interfaces = survey(netlink, ports, &networks.keys().cloned().collect()).await?;
-    let known = |interface: &FoundInterface| state.bindings.iter().find(|known| known.port == interface.port);
+    let mut interfaces = read_interfaces(netlink, ports, &networks.keys().cloned().collect()).await?;
+    let known = |interface: &RecoveredInterface| state.bindings.iter().find(|known| known.port == interface.port);
     interfaces.retain(|interface| interface.is_recorded || known(interface).is_none());
     let mut endpoints = BTreeMap::new();
     if interfaces.iter().any(|interface| known(interface).is_none() && !endpoint_addresses(interface).is_empty()) {
@@ -102,10 +102,10 @@ async fn find_containers(
 /// Returns the networks that have a bridge on this host, by the bridge's name.
 async fn networks(netlink: &Netlink, default: &str) -> Result<BTreeMap<String, NetworkKey>, NetlinkError> {
     let mut networks = BTreeMap::from([(default.to_owned(), NetworkKey::Default)]);
-    let prefix = bridge::note_of(default);
+    let prefix = bridge::network_alias_prefix(default);
     // The networks' TAPs have the same alias, but no ports.
-    for link in netlink.list_noted(&prefix).await? {
-        let alias = netlink.note(&link).await?.unwrap_or_default();
+    for link in netlink.list_links_by_alias_prefix(&prefix).await? {
+        let alias = netlink.alias(&link).await?.unwrap_or_default();
         if let Some(key) = alias.strip_prefix(&prefix).and_then(|key| key.parse().ok()) {
             networks.insert(link, key);
         }
@@ -116,14 +116,14 @@ async fn networks(netlink: &Netlink, default: &str) -> Result<BTreeMap<String, N
 /// Builds a container's record from its interface. The alias of its port is the container's id, or for an endpoint of a
 /// Docker network its addresses; `endpoint` is then its id, if that is known.
 fn recovered_container(
-    interface: &FoundInterface,
+    interface: &RecoveredInterface,
     network: &NetworkKey,
     endpoint: Option<&String>,
 ) -> Option<RecoveredContainer> {
     let digits = interface.port.trim_start_matches(HOST_PREFIX);
     let alias_addresses = endpoint_addresses(interface);
     let (container, holder, mut addresses, has_engine) = if alias_addresses.is_empty() {
-        let id = ContainerId::new(&interface.note).or_else(|_| ContainerId::new(&interface.port)).ok()?;
+        let id = ContainerId::new(&interface.alias).or_else(|_| ContainerId::new(&interface.port)).ok()?;
         (id.to_string(), id.clone(), interface.addresses.clone(), is_engine_id(id.as_str()))
     } else {
         let id = endpoint.cloned().unwrap_or_else(|| format!("{ENDPOINT_PREFIX}{digits}"));
@@ -157,8 +157,8 @@ fn recovered_container(
 }
 
 /// Returns the addresses in the alias of a port. Only an endpoint of a Docker network has any.
-fn endpoint_addresses(interface: &FoundInterface) -> Vec<Cidr> {
-    interface.note.split(' ').filter_map(|word| word.parse().ok()).collect()
+fn endpoint_addresses(interface: &RecoveredInterface) -> Vec<Cidr> {
+    interface.alias.split(' ').filter_map(|word| word.parse().ok()).collect()
 }
 
 fn allocation(holder: &ContainerId, cidr: Cidr) -> Allocation {

@@ -44,7 +44,7 @@ impl RuntimeFiles {
             api.serve(socket).with_context(|| format!("cannot make the control socket {}", socket.display()))?;
         let pid_file = socket.with_file_name("weft.pid");
         write_pid(&pid_file).with_context(|| format!("cannot write {}", pid_file.display()))?;
-        if let Err(error) = bridge_link::lead(&bridge_link::list_beside(socket), state_dir) {
+        if let Err(error) = bridge_link::symlink_list(&bridge_link::list_beside(socket), state_dir) {
             warn!(%error, "cannot save which bridges are joined: a reboot will lose the list");
         }
         let inode = Arc::new(AtomicU64::new(inode));
@@ -135,7 +135,7 @@ async fn recreate_missing_files(
             result = result.and_then(|()| write_pid(&pid_file));
         }
         if is_missing(&list) {
-            result = result.and_then(|()| bridge_link::lead(&list, &state_dir));
+            result = result.and_then(|()| bridge_link::symlink_list(&list, &state_dir));
         }
         if let Err(error) = &result {
             if !has_failed {

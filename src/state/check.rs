@@ -13,7 +13,7 @@ use weft_desired::gateway::Gateway;
 use weft_desired::policy::Policy;
 use weft_desired::service::Service;
 use weft_dns::{Domain, Name};
-use weft_ipam::{Init, Pools, PoolsConfig, Rules, Saved, Times};
+use weft_ipam::{BootstrapMode, LeaseTimes, Pools, PoolsConfig, SafetyRules, SavedPool};
 use weft_peer::Object;
 use weft_router::Target;
 use weft_wire::hex::unhex;
@@ -165,16 +165,16 @@ fn objects<T: Object>(section: &str, kept: &BTreeMap<String, SharedState>) -> Ve
 }
 
 /// Checks that the allocator can start with a saved pool.
-fn allocator(saved: Saved) -> Result<(), weft_ipam::LoadError> {
+fn allocator(saved: SavedPool) -> Result<(), weft_ipam::LoadError> {
     let settings = PoolsConfig {
         us: saved.us,
         pools: Vec::new(),
         default_subnets: Vec::new(),
-        init: Init::Observer,
+        init: BootstrapMode::Observer,
         targets: 0,
         shared: false,
-        times: Times::DEFAULT,
-        rules: Rules::KEPT,
+        times: LeaseTimes::DEFAULT,
+        rules: SafetyRules::ALL,
         uptime: Duration::ZERO,
     };
     Pools::new(settings, vec![saved], [0; 32], Instant::now()).map(drop)
@@ -182,14 +182,14 @@ fn allocator(saved: Saved) -> Result<(), weft_ipam::LoadError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Form;
+    use super::super::PoolForm;
     use super::super::tests::released;
     use super::*;
 
     const RANGE: &str = "10.32.0.0/12";
 
     /// Returns the released state with a change to its only pool.
-    fn with_pool(change: impl Fn(&mut Saved)) -> State {
+    fn with_pool(change: impl Fn(&mut SavedPool)) -> State {
         let mut state = released();
         let pool = state.pools.get_mut(RANGE).unwrap();
         let mut saved = pool.saved().unwrap();
@@ -238,7 +238,7 @@ mod tests {
         without.pools.clear();
         assert!(harm(&without).contains("10.32.0.0/12 is gone"));
         let mut damaged = released();
-        damaged.pools.get_mut(RANGE).unwrap().saved = Form::Packed("57".to_owned());
+        damaged.pools.get_mut(RANGE).unwrap().saved = PoolForm::Packed("57".to_owned());
         let found = dangers(Some(&damaged), &without);
         assert!(found[0].contains("10.32.0.0/12 is gone"), "{found:?}");
         let found = dangers(None, &without);

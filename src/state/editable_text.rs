@@ -10,7 +10,7 @@ use weft_peer::state::Pool;
 use weft_wire::PeerName;
 
 use super::store::parse;
-use super::{Form, PoolState, State, StateError, TrustState};
+use super::{PoolForm, PoolState, State, StateError, TrustState};
 
 /// The placeholder for a secret that is left out.
 const HIDDEN: &str = "(hidden)";
@@ -45,10 +45,10 @@ pub(super) fn write(state: &State, nicknames: &Nicknames, leave_out: LeaveOut) -
     let mut shown = state.clone();
     for pool in shown.pools.values_mut() {
         if let Ok(saved) = pool.saved() {
-            pool.saved = Form::Readable(Box::new(Pool::new(saved)));
+            pool.saved = PoolForm::Readable(Box::new(Pool::new(saved)));
         }
         if leave_out >= LeaveOut::Promises {
-            if let Form::Readable(pool) = &mut pool.saved {
+            if let PoolForm::Readable(pool) = &mut pool.saved {
                 pool.promises = None;
             }
         }
@@ -146,7 +146,7 @@ fn fill_in(state: &mut State, before: &State) {
         }
     }
     for (range, pool) in &mut state.pools {
-        if let Form::Readable(pool) = &mut pool.saved {
+        if let PoolForm::Readable(pool) = &mut pool.saved {
             if pool.promises.is_none() {
                 if let Some(Ok(saved)) = before.pools.get(range).map(PoolState::saved) {
                     pool.promises = Pool::new(saved).promises;

@@ -29,7 +29,7 @@ pub(crate) use weft_peer::state::{
     BindingState, ExposedState, History, Links, NameState, PoolState, Sections as State, SharedState, TrustState,
     UserState,
 };
-use weft_peer::state::{FORMAT, Form, RingError};
+use weft_peer::state::{FORMAT, PoolForm, RingError};
 
 pub use launched::Launched;
 pub(crate) use runtime_copy::RuntimeCopy;
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_damaged_ring_or_one_of_another_format_is_refused_with_advice() {
-        let packed = |text: &str| PoolState { saved: Form::Packed(text.to_owned()) };
+        let packed = |text: &str| PoolState { saved: PoolForm::Packed(text.to_owned()) };
         // The start of what the allocator writes, and formats that it does not.
         for (text, found) in [("57524e4702", 2), ("57524e47ff", 0xff)] {
             let other = packed(text).saved().unwrap_err();

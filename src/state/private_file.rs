@@ -14,7 +14,7 @@ const MODE: u32 = 0o600;
 
 /// Reads a file that [`save`] wrote. Returns `None` if it does not exist.
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
-    match files::read(dir.join(name), files::MAX_RECORDS) {
+    match files::read(dir.join(name), files::MAX_RECORDS_FILE_SIZE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         text => Ok(Some(serde_json::from_slice(&text?)?)),
     }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use tracing::info;
 use weft_api::policy::LABELS_LOST;
-use weft_ipam::{Addr, Allocation, ContainerId, Saved, Subnet};
+use weft_ipam::{Addr, Allocation, ContainerId, SavedPool, Subnet};
 use weft_wire::PeerName;
 
 use super::{BindingState, Links, PoolState, RingError, State};
@@ -34,7 +34,7 @@ pub(crate) struct Recovery<'a> {
     us: PeerName,
     /// The configured pools, the default one first.
     ranges: Vec<Subnet>,
-    pools: Vec<Saved>,
+    pools: Vec<SavedPool>,
     /// The pools whose allocations have changed.
     dirty: BTreeSet<Subnet>,
 }
@@ -207,7 +207,7 @@ impl<'a> Recovery<'a> {
         self.dirty.insert(pool);
         match self.pools.iter_mut().find(|saved| saved.pool == pool) {
             Some(saved) => saved.allocations.push(held),
-            None => self.pools.push(Saved {
+            None => self.pools.push(SavedPool {
                 us: self.us,
                 pool,
                 ring: None,

@@ -220,7 +220,7 @@ impl Store {
     fn copy(&self, prefix: &str, unix_seconds: impl Display) -> Result<PathBuf, StateError> {
         let name = format!("{prefix}{unix_seconds}.json");
         let kept = self.path.join(&name);
-        files::read(within(&self.dir, FILE), files::MAX_RECORDS)
+        files::read(within(&self.dir, FILE), files::MAX_RECORDS_FILE_SIZE)
             .and_then(|bytes| self.replace(&name, &bytes))
             .map_err(failed("copy the state to", &kept))?;
         Ok(kept)
@@ -270,7 +270,7 @@ pub(super) fn read_unlocked(path: &Path) -> Result<Option<String>, StateError> {
 
 fn text(dir: &File, path: &Path) -> Result<Option<String>, StateError> {
     let file = path.join(FILE);
-    let bytes = match files::read(within(dir, FILE), files::MAX_RECORDS) {
+    let bytes = match files::read(within(dir, FILE), files::MAX_RECORDS_FILE_SIZE) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(failed("read", &file)(source)),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{info, warn};
-use weft_peer::state::{Changes, Machine, Verdict};
+use weft_peer::state::{Changes, Machine, MachineMatch};
 
 use super::store::{DirectoryStatus, Store};
 use super::{History, NameState, PoolState, State, StateError};
@@ -163,9 +163,9 @@ impl Worker {
         }
         let verdict = self.unconfirmed_machine.as_ref().map(|was| was.compare(&machine_identity::read()));
         match verdict {
-            Some(Verdict::Another) => self.report(Outcome::AnotherMachine),
-            Some(Verdict::Same) => self.unconfirmed_machine = None,
-            Some(Verdict::Open) | None => {}
+            Some(MachineMatch::Another) => self.report(Outcome::AnotherMachine),
+            Some(MachineMatch::Same) => self.unconfirmed_machine = None,
+            Some(MachineMatch::Undecided) | None => {}
         }
     }
 }

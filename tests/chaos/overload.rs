@@ -4,8 +4,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use support::iptables::Tool;
-use support::lab::{Lab, SOON, metrics};
+use support::iptables::IptablesWrapper;
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::{Helper, ensure, eventually};
 
 const OVERLOAD_DURATION: Duration = Duration::from_secs(60);
@@ -22,9 +22,9 @@ const TRUST: [&str; 2] = ["--trusted-subnets", "198.18.0.0/24"];
 /// Runs the overload scenario. Returns the number of checks, and the failures.
 pub(super) fn run() -> (u64, Vec<String>) {
     let lab = Lab::bare("overload", 3, 3);
-    let tool = Tool::with_brake();
+    let tool = IptablesWrapper::with_switchable_delay();
     let launch = [&["weft", "launch", "--password", PASSWORD], &TRUST[..]].concat();
-    support::run(&mut tool.before_others(&lab, &launch)).success();
+    support::run(&mut tool.command_on_host1(&lab, &launch)).success();
     for host in ["host2", "host3"] {
         lab.ok(host, &[&launch[..], &["host1"]].concat());
     }
@@ -33,10 +33,10 @@ pub(super) fn run() -> (u64, Vec<String>) {
         lab.ok(&format!("host{host}"), &attach);
     }
     lab.ok("host2", &["weft", "dns-add", "--name", "c4", "netns:c4"]);
-    lab.pings("c3", "c4", SOON);
+    lab.wait_for_ping("c3", "c4", PROPAGATION_TIMEOUT);
 
     slow_disk(&lab);
-    tool.slow(true);
+    tool.set_slow(true);
     let before = RouterUsage::of(&lab);
     let floods = start_floods(&lab);
     let lab = &lab;
@@ -47,7 +47,7 @@ pub(super) fn run() -> (u64, Vec<String>) {
     });
     let after = RouterUsage::of(lab);
     floods.into_iter().for_each(|flood| drop(flood.end()));
-    tool.slow(false);
+    tool.set_slow(false);
 
     println!(
         "overload: {} answers, the slowest in {:.2} s; {} of {} pings answered; {} MB of memory; {} bytes logged",
@@ -81,7 +81,7 @@ fn slow_disk(lab: &Lab) {
     let trace = "-e trace=fsync -e inject=fsync:delay_enter=2000000 -o /run/traced";
     let slow = format!("strace -p $({writer}) {trace} >/dev/null 2>&1 &");
     lab.ok("host1", &["sh", "-c", &slow]);
-    eventually("the disk is slow", SOON, || {
+    eventually("the disk is slow", PROPAGATION_TIMEOUT, || {
         lab.ok("host1", &["weft", "dns-add", "10.32.9.8", "--name", "slow.weft.local"]);
         let traced = lab.exec("host1", &["cat", "/run/traced"]).stdout;
         ensure(traced.contains("DELAYED"), traced)
@@ -102,7 +102,7 @@ fn start_floods(lab: &Lab) -> Vec<Helper> {
         lab.helper("host3", &["tcp-hold", "host1", "6783", &unauthenticated.join(",")]),
         lab.helper("host1", &["tcp-hold", "127.0.0.1", "6782", &local.join(",")]),
     ];
-    eventually("unauthenticated peers hold all connection slots", SOON, || {
+    eventually("unauthenticated peers hold all connection slots", PROPAGATION_TIMEOUT, || {
         let turned_away = metrics(lab, "host1")["weft_connections_turned_away_total"];
         ensure(turned_away > 0, "not yet")
     });

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 const HOST: &str = "node01";
@@ -38,14 +38,14 @@ fn dockerd_starts_and_serves_other_networks_while_weft_is_stuck_stopped_or_reset
     let router = bed.sh(HOST, "cat /run/weft/weft.pid");
     bed.ok(HOST, &["kill", "-STOP", router.trim()]);
     bed.stop_docker(HOST);
-    let took = time_docker_start(&bed, SOON);
+    let took = time_docker_start(&bed, PROPAGATION_TIMEOUT);
     assert!(took < Duration::from_secs(25), "{took:?} with a stuck router");
     assert_other_container_runs(&bed);
     bed.ok(HOST, &["kill", "-CONT", router.trim()]);
 
     bed.ok(HOST, &["weft", "stop"]);
     bed.stop_docker(HOST);
-    let took = time_docker_start(&bed, SOON);
+    let took = time_docker_start(&bed, PROPAGATION_TIMEOUT);
     assert!(took < Duration::from_secs(10), "{took:?} without a router");
     assert_other_container_runs(&bed);
 
@@ -66,7 +66,7 @@ fn dockerd_starts_and_serves_other_networks_while_weft_is_stuck_stopped_or_reset
     let refused = bed.on(HOST, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
     assert!(refused.any_failure().contains("network weft not found"));
     bed.stop_docker(HOST);
-    let took = time_docker_start(&bed, SOON);
+    let took = time_docker_start(&bed, PROPAGATION_TIMEOUT);
     assert!(took < Duration::from_secs(10), "{took:?} after a reset");
     assert_other_container_runs(&bed);
     let left = bed.sh(HOST, "iptables-save; nft list ruleset; ip -o link; find /run/weft /run/netns /run/docker/plugins -mindepth 1; pgrep -a weft; true");

@@ -3,7 +3,7 @@
 use std::fs;
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::example;
@@ -46,7 +46,7 @@ fn no_request_fails_while_replicas_come_and_go() {
     let deploy = |host, version, replicas: usize, total: usize| {
         fs::write(bed.path(host, "/run/shop/docker-compose.yml"), compose_file(version)).unwrap();
         bed.sh(host, &format!("cd /run/shop && {compose} up -d --scale web={replicas}"));
-        eventually("all replicas serve", SOON * 2, || {
+        eventually("all replicas serve", PROPAGATION_TIMEOUT * 2, || {
             let listed = bed.sh(HOSTS[0], "weft service list");
             ensure(listed.lines().count() == 1 && listed.contains(&format!(" {total} container")), listed)
         });
@@ -59,7 +59,7 @@ fn no_request_fails_while_replicas_come_and_go() {
         HOSTS[0],
         "docker run -d --name client --net weft $(weft dns-args) -v /run/shop:/shop busybox sleep infinity",
     );
-    eventually("it answers", SOON, || {
+    eventually("it answers", PROPAGATION_TIMEOUT, || {
         let inside = bed.on(HOSTS[0], &["docker", "exec", "client", "wget", "-qO-", "http://shop/"]);
         let outside = bed.on("node03", &["curl", "-sm2", "http://node02/"]);
         ensure(inside.stdout == "1\n" && outside.stdout == "1\n", format!("{inside:?} {outside:?}"))
@@ -100,7 +100,7 @@ fn each_of_two_networks_has_its_services() {
         node,
         "docker run -d --name app --net front $(weft dns-args) busybox sleep infinity; docker network connect back app",
     );
-    eventually("the service answers", SOON, || {
+    eventually("the service answers", PROPAGATION_TIMEOUT, || {
         let answer = bed.on(node, &["docker", "exec", "app", "timeout", "2", "wget", "-qO-", "http://db:5432/"]);
         ensure(answer.stdout == "hello\n", format!("{answer:?}"))
     });

@@ -1,7 +1,7 @@
 //! Docker's network `weft` is restored and stays usable after removals, restarts and power losses.
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::networks::{address, start, wait_for_weft_network};
@@ -12,7 +12,7 @@ const HOST: &str = "node01";
 #[track_caller]
 fn wait_for_single_weft_network(bed: &Bed) {
     let list = "docker network ls --format '{{.Name}}' | grep -cx weft";
-    eventually("Docker has one network weft", SOON, || {
+    eventually("Docker has one network weft", PROPAGATION_TIMEOUT, || {
         let found = bed.on(HOST, &["sh", "-c", list]);
         ensure(found.stdout.trim() == "1", format!("{found:?}"))
     });
@@ -36,7 +36,7 @@ fn the_weft_network_is_restored_after_it_is_removed_or_duplicated() {
         bed.sh(HOST, line);
         wait_for_single_weft_network(&bed);
         let run = format!("docker run --rm --net weft {BUSYBOX} true");
-        eventually(&format!("it works after {line}"), SOON, || {
+        eventually(&format!("it works after {line}"), PROPAGATION_TIMEOUT, || {
             let ran = bed.on(HOST, &["sh", "-c", &run]);
             ensure(ran.code == Some(0), ran.stderr)
         });
@@ -44,11 +44,11 @@ fn the_weft_network_is_restored_after_it_is_removed_or_duplicated() {
     // A container that was stopped meanwhile starts on the new network, with its names.
     start(&bed, HOST, "app01", &["--net=weft", "--network-alias=www"]);
     bed.sh(HOST, "docker stop -t 0 app01; docker network rm weft");
-    eventually("app01 starts", SOON, || {
+    eventually("app01 starts", PROPAGATION_TIMEOUT, || {
         let started = bed.on(HOST, &["docker", "start", "app01"]);
         ensure(started.code == Some(0), started.stderr)
     });
-    eventually("www is found", SOON, || {
+    eventually("www is found", PROPAGATION_TIMEOUT, || {
         let found = bed.on(HOST, &["weft", "dns-lookup", "www"]);
         ensure(found.code == Some(0), format!("{found:?}"))
     });
@@ -78,7 +78,7 @@ fn a_container_on_two_networks_restarts_and_dns_follows_docker_rename() {
     bed.ok(HOST, &["weft", "attach", "web"]);
     bed.ok(HOST, &["docker", "rename", "web", "old"]);
     let wait_for_lookup_code = |name: &str, code: i32| {
-        eventually(&format!("{name} is looked up"), SOON, || {
+        eventually(&format!("{name} is looked up"), PROPAGATION_TIMEOUT, || {
             let found = bed.on(HOST, &["weft", "dns-lookup", name]);
             ensure(found.code == Some(code), format!("{found:?}"))
         });
@@ -140,7 +140,7 @@ fn a_container_that_failed_to_restart_without_the_router_starts_when_it_returns(
     let stopped = ["docker", "inspect", "-f", "{{.State.Running}}", "app02"];
     assert_eq!(bed.ok(HOST, &stopped).trim(), "false");
     bed.ok(HOST, &["weft", "stop"]);
-    eventually("nobody has the pipe", SOON, || {
+    eventually("nobody has the pipe", PROPAGATION_TIMEOUT, || {
         let readers = bed.on(HOST, &["pgrep", "-x", "cat"]);
         ensure(readers.code == Some(1), format!("{readers:?}"))
     });

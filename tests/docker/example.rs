@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, iter};
 
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::programs::tool;
 use support::{ensure, eventually};
 
@@ -60,7 +60,7 @@ fn run_and_compare(bed: &Bed, host: &str, command: &str, expected: &str) {
     if expected.is_empty() {
         run().success();
     } else {
-        eventually(command, SOON * 2, || {
+        eventually(command, PROPAGATION_TIMEOUT * 2, || {
             let outcome = run();
             ensure(
                 comparable_words(&(outcome.stdout.clone() + &outcome.stderr)) == comparable_words(expected),
@@ -95,7 +95,7 @@ fn the_tutorial_runs_on_three_hosts_as_printed() {
     let bed = Bed::up(3);
     bed.launch(&[]);
     run_page(&bed, "docs/tutorial.md");
-    eventually("nothing is left", SOON, || {
+    eventually("nothing is left", PROPAGATION_TIMEOUT, || {
         let left = bed.sh("node01", "weft service list; weft policy list; weft dns-lookup db web; true");
         ensure(!left.contains("10.") && !left.contains("shop"), left)
     });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, volume};
 
 use super::names::{hosts, wait_for_addresses};
@@ -69,7 +69,7 @@ fn other_names_go_to_the_usual_servers_and_weft_names_never_do() {
     let plugins = || bed.sh(host, "pgrep -f ' [p]lugin --plugin-socket' || true");
     let first = plugins();
     bed.ok(host, &["weft", "restart"]);
-    eventually("the first plugin has ended", SOON, || ensure(!plugins().contains(&first), plugins()));
+    eventually("the first plugin has ended", PROPAGATION_TIMEOUT, || ensure(!plugins().contains(&first), plugins()));
     let answers = bed.ok(host, &["docker", "exec", "app", "sh", "-c", "touch /tmp/end; cat /tmp/answers"]);
     assert!(
         answers.contains(&web) && !answers.contains("failed") && !answers.contains(HOST_SERVER_ANSWER),
@@ -138,7 +138,7 @@ fn start(bed: &Bed, host: &str, name: &str, options: &str) -> String {
 fn serve_names(bed: &Bed, host: &str, address: &str, answer: &str) {
     let log = format!("/run/asked-{address}");
     bed.sh(host, &format!("setsid -f python3 {SCRIPT} serve {address} {answer} {log} >/dev/null 2>&1"));
-    eventually("the name server is up", SOON, || ensure(bed.path(host, &log).exists(), "it has no log"));
+    eventually("the name server is up", PROPAGATION_TIMEOUT, || ensure(bed.path(host, &log).exists(), "it has no log"));
 }
 
 /// Returns the names that a fake name server was queried for.
@@ -155,7 +155,7 @@ fn addresses(bed: &Bed, host: &str, container: &str, name: &str) -> BTreeSet<Str
 
 #[track_caller]
 fn wait_for_answer(bed: &Bed, host: &str, container: &str, name: &str, expected: &[&str]) {
-    eventually(&format!("{container} finds {name} at {expected:?}"), SOON, || {
+    eventually(&format!("{container} finds {name} at {expected:?}"), PROPAGATION_TIMEOUT, || {
         let found = addresses(bed, host, container, name);
         ensure(found.iter().eq(expected), format!("{found:?}"))
     });

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 
 /// A multicast group that nothing else on the machine listens to.
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 83, 67, 1);
@@ -80,7 +80,7 @@ pub(crate) fn assert_each_receives_only_its_own_network(members: &[Member], broa
         }
         let all = members.iter().zip(&received).all(|(member, received)| *received == member.expected());
         rounds_to_go -= u8::from(all);
-        assert!(begin.elapsed() < SOON, "some members still lack a datagram: {members:?} {received:?}");
+        assert!(begin.elapsed() < PROPAGATION_TIMEOUT, "some members still lack a datagram: {members:?} {received:?}");
     }
 }
 

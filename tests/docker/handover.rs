@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::programs::predecessors;
 use support::{ensure, eventually};
 use weft_api::Report;
@@ -78,15 +78,15 @@ fn assert_on_network(bed: &Bed, containers: &[(&str, IpAddr)]) {
     for (name, address) in containers {
         assert!(held.contains(address), "{address} of {name} is not among {held:?}");
         for host in [HOST, OTHER] {
-            eventually(&format!("{host} resolves {name} to {address}"), SOON, || {
+            eventually(&format!("{host} resolves {name} to {address}"), PROPAGATION_TIMEOUT, || {
                 let found = look_up(bed, host, name)?;
                 ensure(found == *address, found)
             });
         }
-        bed.pings(OTHER, "client", &format!("{name}.weft.local"));
+        bed.wait_for_ping(OTHER, "client", &format!("{name}.weft.local"));
     }
     for host in [HOST, OTHER] {
-        eventually(&format!("{host} selects all containers by their label"), SOON, || {
+        eventually(&format!("{host} selects all containers by their label"), PROPAGATION_TIMEOUT, || {
             let listed = bed.ok(host, &["weft", "service", "list"]);
             ensure(listed.contains(&format!(" {} containers", containers.len())), listed)
         });
@@ -96,7 +96,7 @@ fn assert_on_network(bed: &Bed, containers: &[(&str, IpAddr)]) {
 /// Waits until the other host resolves a name, and returns the address.
 #[track_caller]
 fn wait_for_name(bed: &Bed, name: &str) -> IpAddr {
-    eventually(&format!("{name} is resolved"), SOON, || look_up(bed, OTHER, name))
+    eventually(&format!("{name} is resolved"), PROPAGATION_TIMEOUT, || look_up(bed, OTHER, name))
 }
 
 fn look_up(bed: &Bed, host: &str, name: &str) -> Result<IpAddr, String> {

@@ -1,7 +1,7 @@
 //! Docker networks on several hosts are separate Ethernet segments, and honour the options of `docker network create`.
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, INTERNET, SOON};
+use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::groups::{self, Member};
@@ -65,8 +65,8 @@ fn networks_are_isolated_and_a_container_on_two_reaches_both() {
         address(&bed, &host, &name, network, "IPAddress")
     };
     for network in ["blue", "green", "apart"] {
-        bed.pings("node01", &format!("{network}1"), &address_on(2, network));
-        bed.pings("node02", &format!("{network}2"), &address_on(3, network));
+        bed.wait_for_ping("node01", &format!("{network}1"), &address_on(2, network));
+        bed.wait_for_ping("node02", &format!("{network}2"), &address_on(3, network));
     }
     for (from, to) in [("blue", "green"), ("green", "blue"), ("apart", "blue")] {
         for number in [1, 2] {
@@ -86,24 +86,24 @@ fn networks_are_isolated_and_a_container_on_two_reaches_both() {
     groups::assert_each_receives_only_its_own_network(&members, [10, 50, 255, 255].into());
 
     bed.ok("node03", &["docker", "network", "connect", "apart", "blue3"]);
-    bed.pings("node03", "blue3", &address_on(1, "blue"));
-    bed.pings("node03", "blue3", &address_on(1, "apart"));
+    bed.wait_for_ping("node03", "blue3", &address_on(1, "blue"));
+    bed.wait_for_ping("node03", "blue3", &address_on(1, "apart"));
     assert_unreachable(&bed, "node01", "blue1", &address_on(1, "apart"));
     bed.ok("node03", &["docker", "network", "disconnect", "apart", "blue3"]);
     assert_unreachable(&bed, "node03", "blue3", &address_on(1, "apart"));
-    bed.pings("node03", "blue3", &address_on(1, "blue"));
+    bed.wait_for_ping("node03", "blue3", &address_on(1, "blue"));
 
     // The networks stay separate after a crash of the router.
     bed.sh("node02", "kill -9 $(cat /run/weft/weft.pid)");
     bed.ok("node02", &["weft", "launch", "node01"]);
-    bed.pings("node01", "blue1", &address_on(2, "blue"));
+    bed.wait_for_ping("node01", "blue1", &address_on(2, "blue"));
     assert_unreachable(&bed, "node01", "green1", &address_on(2, "blue"));
 
     // Broadcasts on a network that only node01 has are dropped and counted by the other hosts.
     create_network(&bed, "node01", "lone", "--subnet 10.70.0.0/16");
     start(&bed, "node01", "lone1", "lone", "");
     bed.ping("node01", "lone1", "10.70.9.9").unwrap_err();
-    eventually("node03 drops frames of a network it is not in", SOON, || {
+    eventually("node03 drops frames of a network it is not in", PROPAGATION_TIMEOUT, || {
         let report = ["weft", "report", "--format", "{{router.drops}}"];
         let drops = bed.ok("node03", &report);
         ensure(drops.contains("unknown_network"), drops)
@@ -131,13 +131,13 @@ fn network_create_options_take_effect_and_unsupported_ones_are_refused() {
     start(&bed, "node02", "two", "chosen", "");
     let two = address(&bed, "node02", "two", "chosen", "IPAddress");
     assert!(two.starts_with("10.60.4.") && two != "10.60.4.9", "{two}");
-    bed.pings("node02", "two", "10.60.7.7");
+    bed.wait_for_ping("node02", "two", "10.60.7.7");
     let taken = bed.on("node02", &["docker", "run", "--rm", "--net=chosen", "--ip=10.60.7.7", BUSYBOX, "true"]);
     let stderr = taken.any_failure();
     assert!(stderr.contains("10.60.7.7"), "{stderr}");
 
     // Docker's gateway bridge provides the route to the outside and the published ports.
-    bed.pings("node01", "one", INTERNET);
+    bed.wait_for_ping("node01", "one", INTERNET);
     bed.sh("node01", "docker exec one sh -c 'echo hello > /index.html; httpd -h / -p 80'");
     let url = "http://10.77.0.1:8080/index.html";
     let page = bed.ok("node02", &["busybox", "wget", "-q", "-O", "-", url]);
@@ -145,13 +145,13 @@ fn network_create_options_take_effect_and_unsupported_ones_are_refused() {
 
     start(&bed, "node01", "in1", "inner", "");
     start(&bed, "node02", "in2", "inner", "");
-    bed.pings("node01", "in1", &address(&bed, "node02", "in2", "inner", "IPAddress"));
+    bed.wait_for_ping("node01", "in1", &address(&bed, "node02", "in2", "inner", "IPAddress"));
     assert_unreachable(&bed, "node01", "in1", INTERNET);
 
     start(&bed, "node01", "six1", "six", "");
     start(&bed, "node02", "six2", "six", "");
     let six = address(&bed, "node02", "six2", "six", "GlobalIPv6Address");
-    eventually("six1 pings six2", SOON, || {
+    eventually("six1 pings six2", PROPAGATION_TIMEOUT, || {
         let ping = ["docker", "exec", "six1", "ping", "-6", "-c", "1", "-w", "1", &six];
         let pinged = bed.on("node01", &ping);
         ensure(pinged.code == Some(0), format!("{pinged:?}"))

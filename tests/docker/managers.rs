@@ -64,9 +64,9 @@ fn addresses_stay_unique_and_reachable_when_the_swarm_leader_fails_and_returns()
     assert_eq!(all.len(), 6, "{before:?} {after:?} {db:?}");
     for host in others {
         let from = &tasks(&bed, host, "web")[0];
-        bed.pings(host, from, "db");
+        bed.wait_for_ping(host, from, "db");
         for address in after.values().chain(db.values()) {
-            bed.pings(host, from, address);
+            bed.wait_for_ping(host, from, address);
         }
     }
 
@@ -87,6 +87,6 @@ fn addresses_stay_unique_and_reachable_when_the_swarm_leader_fails_and_returns()
     assert_eq!(distinct.len(), 8, "{more:?} {db:?}");
     let there = &tasks(&bed, "node01", "web")[0];
     for address in more.values().chain(db.values()) {
-        bed.pings("node01", there, address);
+        bed.wait_for_ping("node01", there, address);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::networks::wait_for_weft_network;
@@ -41,21 +41,21 @@ fn containers_on_the_plugins_network_have_all_their_names_on_every_host() {
     run("node02", "--name own --dns 192.0.2.53");
     let too_long = "n".repeat(64);
     run("node01", &format!("--name {too_long}"));
-    eventually("the log says what is no name in DNS", SOON, || {
+    eventually("the log says what is no name in DNS", PROPAGATION_TIMEOUT, || {
         let log = bed.ok("node01", &["cat", "/var/lib/weft/weft.log"]);
         ensure(log.lines().any(|line| line.contains("is not found by") && line.contains(&too_long)), &log)
     });
     for name in ["app01", "www", "web"] {
         wait_for_addresses(&bed, "node02", name, 1);
         // This goes through Docker's own resolver, which forwards the names that it does not know.
-        bed.pings("node02", "app02", name);
+        bed.wait_for_ping("node02", "app02", name);
     }
-    bed.pings("node01", "app01", "app02");
+    bed.wait_for_ping("node01", "app01", "app02");
     // A container that chose its own resolver keeps it.
     let chosen = ["docker", "inspect", "-f", "{{.HostConfig.Dns}}", "own"];
     assert_eq!(bed.ok("node02", &chosen).trim(), "[192.0.2.53]");
     wait_for_addresses(&bed, "node02", "shop", 3);
-    eventually("the order changes", SOON, || {
+    eventually("the order changes", PROPAGATION_TIMEOUT, || {
         let orders: BTreeSet<String> = (0..12)
             .map(|_| {
                 let lookup = ["docker", "exec", "app02", "nslookup", "shop.weft.local", "169.254.67.83"];
@@ -146,13 +146,13 @@ fn after_setup_docker_dns_all_containers_resolve_weft_names() {
         [("on-weft", "--net weft"), ("on-other", "--net other"), ("on-bridge", ""), ("by-runtime", "--runtime=weft")]
     {
         bed.sh("node02", &format!("docker run -d --name {name} {more} {keep}"));
-        eventually(&format!("{name} finds app01"), SOON, || {
+        eventually(&format!("{name} finds app01"), PROPAGATION_TIMEOUT, || {
             let found = bed.on("node02", &["docker", "exec", name, "nslookup", "app01"]);
             ensure(found.stdout.contains(&there), format!("{found:?}"))
         });
     }
-    bed.pings("node02", "on-weft", "app01");
-    bed.pings("node02", "by-runtime", "app01");
+    bed.wait_for_ping("node02", "on-weft", "app01");
+    bed.wait_for_ping("node02", "by-runtime", "app01");
     set_up_and_restart_docker(&["--undo"]);
     let cat = format!("docker run --rm {BUSYBOX} cat /etc/resolv.conf");
     let resolv_conf = bed.sh("node02", &cat);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, INTERNET, SOON};
+use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::names::hosts;
@@ -11,7 +11,7 @@ use super::names::hosts;
 /// Waits until the plugin has created Docker's network `weft`.
 #[track_caller]
 pub(crate) fn wait_for_weft_network(bed: &Bed, host: &str) {
-    eventually("Docker has the network weft", SOON, || {
+    eventually("Docker has the network weft", PROPAGATION_TIMEOUT, || {
         let found = bed.on(host, &["docker", "network", "inspect", "weft"]);
         ensure(found.code == Some(0), format!("{found:?}"))
     });
@@ -49,8 +49,8 @@ fn the_network_made_at_launch_joins_the_containers_of_two_hosts() {
     start(&bed, "node01", "app01", &["--net=weft", "-p", "8080:80"]);
     start(&bed, "node02", "app02", &["--net=weft"]);
     let there = address(&bed, "node01", "app01", "weft");
-    bed.pings("node02", "app02", &there);
-    bed.pings("node02", "app02", INTERNET);
+    bed.wait_for_ping("node02", "app02", &there);
+    bed.wait_for_ping("node02", "app02", INTERNET);
     let inside = bed.ok("node01", &["docker", "exec", "app01", "ip", "addr"]);
     assert!(inside.contains("ethwe0"), "{inside}");
     assert!(inside.contains(&format!("{there}/12")), "{inside}");
@@ -104,13 +104,13 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
     start(&bed, "node01", "app01", &["--net=weft", "--restart=always"]);
     start(&bed, "node02", "app02", &["--net=weft", "--restart=always"]);
     let wait_for_recovery = |bed: &Bed| {
-        eventually("app02 reaches app01", SOON, || {
+        eventually("app02 reaches app01", PROPAGATION_TIMEOUT, || {
             let there = address(bed, "node01", "app01", "weft");
             ensure(!there.is_empty(), "app01 has no address")?;
             bed.ping("node02", "app02", &there)
         });
         // The address from before is either freed or used again.
-        eventually("one address is held", SOON, || {
+        eventually("one address is held", PROPAGATION_TIMEOUT, || {
             let held = holders(bed, "node01");
             ensure(held.matches("cidr").count() == 1, held)
         });
@@ -129,7 +129,7 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
     let plugins = "pgrep -f '^weft --socket .* plugin'";
     let before = bed.sh("node01", plugins);
     bed.sh("node01", &format!("kill -9 $({plugins})"));
-    eventually("another plugin is there", SOON, || {
+    eventually("another plugin is there", PROPAGATION_TIMEOUT, || {
         let found = bed.on("node01", &["sh", "-c", plugins]);
         ensure(found.code == Some(0) && found.stdout != before, format!("{found:?}"))
     });
@@ -140,7 +140,7 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
     bed.power_on("node01");
     bed.ok("node01", &["weft", "launch", "node02"]);
     bed.start_docker("node01");
-    eventually("app02 reaches app01 after the loss of power", SOON, || {
+    eventually("app02 reaches app01 after the loss of power", PROPAGATION_TIMEOUT, || {
         let there = address(&bed, "node01", "app01", "weft");
         ensure(!there.is_empty(), "app01 has no address")?;
         bed.ping("node02", "app02", &there)

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 /// Starts this many hosts with Docker, and connected routers that are launched with these arguments.
@@ -66,7 +66,7 @@ fn run_tutorial(bed: &Bed, first: &str, second: &str) {
         sh_with_proxy(bed, host, &run);
     }
     for (host, from, to) in [("node02", second, first), ("node01", first, second)] {
-        eventually("the other has heard of the name", SOON, || {
+        eventually("the other has heard of the name", PROPAGATION_TIMEOUT, || {
             let lookup = bed.on(host, &["weft", "dns-lookup", to]);
             ensure(lookup.code == Some(0), lookup.stderr)
         });
@@ -116,7 +116,7 @@ fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruct
     for host in bed.names() {
         for number in 0..20 {
             // `docker run -d` does not wait for what a container prints.
-            let logs = eventually("the first instruction has printed", SOON, || {
+            let logs = eventually("the first instruction has printed", PROPAGATION_TIMEOUT, || {
                 let logs = bed.on(&host, &["docker", "logs", &format!("c{number}-{host}")]);
                 let is_there = logs.stdout.contains("inet ");
                 ensure(is_there, format!("{logs:?}")).map(|()| logs.stdout)
@@ -226,8 +226,8 @@ fn a_compose_project_gets_only_its_own_service_of_a_name() {
     run("node02", "test", "db", &format!("--net weft {idle}"));
     run("node01", "test", "app", &idle);
     run("node01", "tools", "app", &idle);
-    bed.pings("node01", "test-app-1", "db.prod.weft.local");
-    bed.pings("node01", "test-app-1", "db.test.weft.local");
+    bed.wait_for_ping("node01", "test-app-1", "db.prod.weft.local");
+    bed.wait_for_ping("node01", "test-app-1", "db.test.weft.local");
     let own = bed.ok("node01", &["weft", "dns-lookup", "db.test.weft.local"]);
     // This holds even for a container's first query, which comes before Docker reports a container on the plugin's
     // network.
@@ -250,9 +250,9 @@ fn a_compose_project_gets_only_its_own_service_of_a_name() {
     assert!(refused.contains("bad address"), "{refused}");
     let traced = bed.on("node01", &["weft", "trace", "test-app-1", "db"]);
     assert!(format!("{traced:?}").contains("of the project test"), "{traced:?}");
-    bed.pings("node01", "tools-app-1", "db");
+    bed.wait_for_ping("node01", "tools-app-1", "db");
     bed.sh("node02", "docker start test-db-1");
-    bed.pings("node01", "test-app-1", "db");
+    bed.wait_for_ping("node01", "test-app-1", "db");
 }
 
 #[test]
@@ -265,15 +265,15 @@ fn services_of_compose_find_each_other_across_hosts() {
         let scale = format!("cd /run/shop && docker-compose up -d --scale {service}=2");
         sh_with_proxy(&bed, host, &scale);
     }
-    bed.pings("node02", "shop_db_1", "web");
-    bed.pings("node01", "shop_web_2", "db");
+    bed.wait_for_ping("node02", "shop_db_1", "web");
+    bed.wait_for_ping("node01", "shop_web_2", "db");
     // The first answer needs one of the two names only, and they come from the other host one by one.
     eventually("db is the name of both containers", COMMAND_TIMEOUT, || {
         let found = bed.on("node01", &["weft", "dns-lookup", "db"]);
         ensure(found.stdout.split_whitespace().count() == 2, format!("{found:?}"))
     });
     sh_with_proxy(&bed, "node02", "cd /run/shop && docker-compose restart -t 0");
-    bed.pings("node01", "shop_web_1", "db");
+    bed.wait_for_ping("node01", "shop_web_1", "db");
     sh_with_proxy(&bed, "node02", "cd /run/shop && docker-compose down -t 0");
     bed.on("node02", &["weft", "dns-lookup", "db"]).any_failure();
     let holders = bed.ok("node02", &["weft", "report", "--format", "{{ipam.holders}}"]);

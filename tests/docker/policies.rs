@@ -29,8 +29,8 @@ fn a_policy_selects_docker_containers_by_their_labels() {
     run("node01", "other1", "other", "--net weft");
     run("node02", "db1", "db", "--net weft");
     run("node02", "idle", "other", "--net weft");
-    bed.pings("node01", "other1", "db1");
-    bed.pings("node01", "other1", "idle");
+    bed.wait_for_ping("node01", "other1", "db1");
+    bed.wait_for_ping("node01", "other1", "idle");
     // Containers that the policy does not select lose no packet while it is applied.
     bed.sh("node01", &format!(
         "docker exec other1 ping -c 5 idle >/tmp/pings & echo '{POLICY}' | weft policy apply -; wait; grep ' 0% packet loss' /tmp/pings || ! cat /tmp/pings"
@@ -40,7 +40,7 @@ fn a_policy_selects_docker_containers_by_their_labels() {
     run("node01", "other2", "other", "--runtime=weft");
     for db in ["db1", "db2"] {
         for web in ["web1", "web2"] {
-            bed.pings("node01", web, db);
+            bed.wait_for_ping("node01", web, db);
         }
         for other in ["other1", "other2"] {
             eventually(&format!("{other} does not reach {db}"), COMMAND_TIMEOUT, || {
@@ -53,7 +53,7 @@ fn a_policy_selects_docker_containers_by_their_labels() {
     let refused = bed.on("node01", &["weft", "attach", "--label", "role=db", "other1"]);
     assert!(refused.any_failure().contains("docker run --label"));
     // A container that no policy selects accepts all traffic.
-    bed.pings("node02", "db1", "other1");
+    bed.wait_for_ping("node02", "db1", "other1");
     let selected = bed.ok("node01", &["weft", "policy", "list"]);
     assert!(selected.contains("selects 2 addresses"), "{selected}");
 }

@@ -2,7 +2,7 @@
 //! name.
 
 use support::bed::images::{self, BUSYBOX};
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::networks::wait_for_weft_network;
@@ -29,28 +29,28 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
         for to in (1..=3).filter(|to| *to != from) {
             let host = format!("node0{from}");
             let container = format!("app0{from}");
-            bed.pings(&host, &container, &format!("app0{to}"));
-            bed.pings(&host, &container, &format!("app0{to}.weft.local"));
+            bed.wait_for_ping(&host, &container, &format!("app0{to}"));
+            bed.wait_for_ping(&host, &container, &format!("app0{to}.weft.local"));
         }
     }
     // The plugin is in the router's container too.
     wait_for_weft_network(&bed, "node03");
     start_container(&bed, "node03", "app04", &["--net=weft"]);
-    bed.pings("node01", "app01", "app04");
-    bed.pings("node03", "app04", "app01");
+    bed.wait_for_ping("node01", "app01", "app04");
+    bed.wait_for_ping("node03", "app04", "app01");
 
     // The image is upgraded as the manual says.
     let pings = "ping -q -i 0.02 app03 >/tmp/pings & until [ -e /tmp/end ]; do sleep 0.1; done; kill -INT $!; wait; touch /tmp/ended";
     bed.ok("node01", &["docker", "exec", "-d", "app01", "sh", "-c", pings]);
     let next = command_of_the_manual().replace("--name weft ", "--name next ");
     bed.sh("node03", &next.replace("HOST1", "node01"));
-    eventually("the new container has taken over", SOON, || {
+    eventually("the new container has taken over", PROPAGATION_TIMEOUT, || {
         let probe = bed.on("node03", &["docker", "exec", "next", "weft", "probe"]);
         ensure(probe.code == Some(0), probe.stderr)
     });
     bed.sh("node03", "docker stop weft; docker rm weft");
     start_container(&bed, "node03", "app05", &["--net=weft"]);
-    bed.pings("node01", "app01", "app05");
+    bed.wait_for_ping("node01", "app01", "app05");
     let end = "touch /tmp/end; until [ -e /tmp/ended ]; do sleep 0.1; done; cat /tmp/pings";
     let pings = bed.ok("node01", &["docker", "exec", "app01", "sh", "-c", end]);
     let counts = pings.lines().find(|line| line.contains("transmitted")).unwrap();
@@ -76,7 +76,7 @@ fn a_host_keeps_its_containers_over_a_restart_of_docker_and_a_loss_of_power() {
 
 #[track_caller]
 fn wait_until_app01_runs(bed: &Bed) {
-    eventually("app01 runs again", SOON, || {
+    eventually("app01 runs again", PROPAGATION_TIMEOUT, || {
         let up = bed.on("node01", &["docker", "exec", "app01", "true"]);
         ensure(up.code == Some(0), up.stderr)
     });
@@ -94,7 +94,7 @@ pub(crate) fn start_container(bed: &Bed, host: &str, name: &str, more: &[&str]) 
 #[track_caller]
 pub(crate) fn launch_as_container(bed: &Bed, host: &str, peers: &[&str]) {
     bed.sh(host, &command_of_the_manual().replace("HOST1", &peers.join(" ")));
-    eventually("the router in a container answers", SOON, || {
+    eventually("the router in a container answers", PROPAGATION_TIMEOUT, || {
         let status = bed.on(host, &["docker", "exec", "weft", "weft", "status"]);
         let logs = bed.on(host, &["docker", "logs", "weft"]);
         ensure(status.code == Some(0), format!("{status:?} {logs:?}"))

@@ -1,7 +1,7 @@
 //! Containers of weft's runtime on networks of every kind.
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 /// Starts one host with a router, and installs weft's runtime in its dockerd.
@@ -50,12 +50,12 @@ fn a_container_started_without_a_router_is_attached_when_the_router_starts() {
     assert_eq!(weft_interfaces(&links("app01")), [""; 0]);
     bed.ok("node01", &["weft", "launch"]);
     for (name, interface) in [("app01", "ethwe"), ("app02", "ethwe-blue")] {
-        eventually(&format!("{name} is on its network"), SOON, || {
+        eventually(&format!("{name} is on its network"), PROPAGATION_TIMEOUT, || {
             let links = links(name);
             ensure(weft_interfaces(&links) == [interface], links)
         });
     }
-    eventually("app01 has its name", SOON, || {
+    eventually("app01 has its name", PROPAGATION_TIMEOUT, || {
         let found = bed.on("node01", &["docker", "exec", "app01", "nslookup", "app01.weft.local"]);
         ensure(found.code == Some(0), format!("{found:?}"))
     });

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::programs::tool;
 use support::{ensure, eventually, volume};
 
@@ -99,7 +99,7 @@ fn start_nginx(bed: &Bed, host: &str) {
 /// Waits until a command prints some text, whatever its exit code.
 #[track_caller]
 fn wait_for_output(bed: &Bed, host: &str, command: &str, text: &str) {
-    eventually(&format!("`{command}` on {host} prints {text}"), SOON, || {
+    eventually(&format!("`{command}` on {host} prints {text}"), PROPAGATION_TIMEOUT, || {
         let outcome = bed.on(host, &["sh", "-c", command]);
         ensure(outcome.stdout.contains(text), format!("{outcome:?}"))
     });

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use support::bed::images::{self, BUSYBOX};
-use support::bed::{Bed, COMMAND_TIMEOUT, INTERNET, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, INTERNET, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, run};
 
 use super::networks::wait_for_weft_network;
@@ -135,11 +135,11 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
         ("node01", &db[0], web[1].as_str()),
         ("node02", &db[1], web[0].as_str()),
     ] {
-        bed.pings(host, from, to);
+        bed.wait_for_ping(host, from, to);
     }
-    bed.pings("node02", &web[1], INTERNET);
+    bed.wait_for_ping("node02", &web[1], INTERNET);
     // A ping needs one of the two only, and the other host's comes by gossip.
-    eventually("db is the name of both tasks", SOON, || {
+    eventually("db is the name of both tasks", PROPAGATION_TIMEOUT, || {
         let found = bed.on("node01", &["docker", "exec", &web[0], "nslookup", "db"]);
         let has_both = found.stdout.matches("Name:").count() == 2;
         ensure(found.code == Some(0) && has_both, format!("{found:?}"))
@@ -148,9 +148,9 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
     // A container that is started by hand on the swarm's network reaches the tasks too.
     let run = format!("docker run -d --name hand --network weavenet1 {BUSYBOX} sleep infinity");
     bed.sh("node02", &run);
-    bed.pings("node02", "hand", &web[0]);
+    bed.wait_for_ping("node02", "hand", &web[0]);
     for name in ["web", "db", "hand"] {
-        eventually(&format!("weft knows {name}"), SOON, || {
+        eventually(&format!("weft knows {name}"), PROPAGATION_TIMEOUT, || {
             let found = bed.on("node01", &["weft", "dns-lookup", name]);
             let count = found.stdout.split_whitespace().count();
             ensure(count == if name == "hand" { 1 } else { 2 }, format!("{found:?}"))
@@ -178,9 +178,9 @@ fn a_swarm_network_with_only_the_plugins_name_and_a_subnet_connects_its_services
     let db = wait_for_task_on_each_host(&bed, "db");
     let inside = bed.ok("node02", &["docker", "exec", &web[1], "ip", "-4", "-o", "addr", "show", "ethwe0"]);
     assert!(inside.contains("inet 10.1.1."), "{inside}");
-    bed.pings("node01", &web[0], "db");
-    bed.pings("node01", &web[0], &db[1]);
-    bed.pings("node02", &db[1], &web[0]);
+    bed.wait_for_ping("node01", &web[0], "db");
+    bed.wait_for_ping("node01", &web[0], &db[1]);
+    bed.wait_for_ping("node02", &db[1], &web[0]);
 }
 
 /// Removes the services, the network and the plugin, and asserts that no address or name is left.

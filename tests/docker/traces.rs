@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use support::bed::images::BUSYBOX;
-use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::networks::wait_for_weft_network;
@@ -60,8 +60,8 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
         bed.sh(host, create);
         run("own", "--net=own");
     });
-    bed.pings("node01", "runtime", "plain");
-    eventually("the kernels carry frames", SOON, || {
+    bed.wait_for_ping("node01", "runtime", "plain");
+    eventually("the kernels carry frames", PROPAGATION_TIMEOUT, || {
         let links = bed.ok("node01", &["ip", "-o", "link"]);
         ensure(links.contains("weft-vx"), links)
     });

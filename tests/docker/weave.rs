@@ -13,7 +13,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 /// The transcripts. They run in order, each on the state that the previous one left, but without its containers.
@@ -64,7 +64,7 @@ fn a_container_with_a_fixed_address_starts_once_the_second_host_is_up() {
     bed.sh("node01", "weave launch node02");
     let start = "docker $(weave config) run -d --name c1 -e WEAVE_CIDR=10.32.0.9/12 busybox sleep 1000";
     bed.sh("node01", &format!("({start}; echo $? >/run/started) >/run/log 2>&1 </dev/null &"));
-    eventually("the container waits for its address", SOON, || {
+    eventually("the container waits for its address", PROPAGATION_TIMEOUT, || {
         let status = bed.sh("node01", "weft --json status ipam");
         ensure(status.contains("10.32.0.9"), status)
     });
@@ -72,7 +72,7 @@ fn a_container_with_a_fixed_address_starts_once_the_second_host_is_up() {
     // Longer than a container waits under weft's own name.
     thread::sleep(Duration::from_secs(32));
     bed.sh("node02", "weave launch node01");
-    eventually("the container has started with its address", SOON * 2, || {
+    eventually("the container has started with its address", PROPAGATION_TIMEOUT * 2, || {
         let result = bed.on("node01", &["sh", "-c", "cat /run/started /run/log && docker exec c1 ip addr show ethwe"]);
         ensure(result.stdout.starts_with("0\n") && result.stdout.contains("10.32.0.9/12"), format!("{result:?}"))
     });
@@ -108,7 +108,7 @@ fn run_step(bed: &Bed, step: &Step<'_>) -> Result<(), String> {
         if fits {
             return Ok(());
         }
-        if !step.is_retried || begin.elapsed() > SOON {
+        if !step.is_retried || begin.elapsed() > PROPAGATION_TIMEOUT {
             return Err(format!("{} typed: {}\nstdout: {printed:#?}\nstderr: {}", step.host, step.line, done.stderr));
         }
         thread::sleep(Duration::from_millis(100));

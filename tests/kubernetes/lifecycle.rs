@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::bed::SOON;
+use support::bed::PROPAGATION_TIMEOUT;
 use support::{ensure, eventually};
 
 use super::cluster::{CLUSTER_TIMEOUT, Cluster};
@@ -119,7 +119,7 @@ pub(crate) fn uninstall(cluster: &Cluster) -> String {
     let traces = "ip -o link; ip rule; nft list tables; iptables -S; ip6tables -S; \
         find /etc/cni /opt/cni /run/weft /var/lib/weft -type f; pgrep -ax weft";
     for node in &cluster.nodes {
-        eventually(&format!("nothing is left on {node}"), SOON + Duration::from_secs(30), || {
+        eventually(&format!("nothing is left on {node}"), PROPAGATION_TIMEOUT + Duration::from_secs(30), || {
             let leftovers = cluster.on(node, &format!("({traces}) | grep weft")).stdout;
             ensure(leftovers.is_empty(), leftovers)
         });

@@ -1,7 +1,7 @@
 //! Hosts beside the cluster, one with Docker and one with podman: their containers and the pods are on one network.
 
 use support::bed::images::{self, BUSYBOX};
-use support::bed::{Bed, SOON, podman};
+use support::bed::{Bed, PROPAGATION_TIMEOUT, podman};
 use support::{ensure, eventually, run, words};
 
 use super::cluster::Cluster;
@@ -25,7 +25,7 @@ pub(crate) fn join(cluster: &Cluster) -> String {
     bed.start_docker(DOCKER);
     images::load_busybox(&bed, DOCKER, "docker");
     podman::install(&bed, PODMAN);
-    eventually("Docker has the network", SOON, || {
+    eventually("Docker has the network", PROPAGATION_TIMEOUT, || {
         let found = bed.on(DOCKER, &["docker", "network", "inspect", "weft"]);
         ensure(found.code == Some(0), found.stderr)
     });
@@ -38,7 +38,7 @@ pub(crate) fn join(cluster: &Cluster) -> String {
     let mut pings = 0;
     for from in names {
         for to in names.into_iter().filter(|to| *to != from) {
-            eventually(&format!("{from} pings {to}"), SOON, || {
+            eventually(&format!("{from} pings {to}"), PROPAGATION_TIMEOUT, || {
                 let ping = format!("ping -c 1 -W 2 {to}.weft.local");
                 let outcome = match from {
                     "app01" => bed.on(DOCKER, &["sh", "-c", &format!("docker exec app01 {ping}")]),
@@ -53,7 +53,7 @@ pub(crate) fn join(cluster: &Cluster) -> String {
 
     bed.sh(DOCKER, "docker rm -f app01; weft reset");
     bed.sh(PODMAN, "podman rm -f -t 0 app02; weft reset");
-    eventually("both hosts are forgotten", SOON, || {
+    eventually("both hosts are forgotten", PROPAGATION_TIMEOUT, || {
         let peers = cluster.weft("n1", "status peers");
         ensure(!peers.contains("node0"), peers)
     });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use support::bed::SOON;
+use support::bed::PROPAGATION_TIMEOUT;
 use support::{ensure, eventually};
 
 use super::cluster::{CLUSTER_TIMEOUT, Cluster};
@@ -63,7 +63,7 @@ impl Cluster {
     /// Waits until the ready endpoints of a Service are these pods, in order.
     #[track_caller]
     pub(crate) fn wait_for_endpoints(&self, service: &str, pods: &[&str]) {
-        eventually(&format!("the endpoints of {service} are {pods:?}"), SOON, || {
+        eventually(&format!("the endpoints of {service} are {pods:?}"), PROPAGATION_TIMEOUT, || {
             let list = self.get(&format!("endpointslices -l kubernetes.io/service-name={service}"));
             let slices = list["items"].as_array().unwrap();
             let ready: BTreeSet<&str> = slices
@@ -113,15 +113,17 @@ impl Cluster {
     /// Waits until a pod or host reaches a server, and returns the source address that the server saw.
     #[track_caller]
     pub(crate) fn observed_source(&self, from: &str, to: &str, port: u16) -> IpAddr {
-        eventually(&format!("{from} reaches {to} at {port}"), SOON, || self.try_connect(from, to, port))
+        eventually(&format!("{from} reaches {to} at {port}"), PROPAGATION_TIMEOUT, || self.try_connect(from, to, port))
     }
 
     /// Waits until connections from a pod or host to a server time out.
     #[track_caller]
     pub(crate) fn wait_until_denied(&self, from: &str, to: &str, port: u16) {
-        eventually(&format!("{from} is kept from {to} at {port}"), SOON, || match self.try_connect(from, to, port) {
-            Err(stderr) if stderr.contains("timed out") => Ok(()),
-            other => Err(format!("{other:?}")),
+        eventually(&format!("{from} is kept from {to} at {port}"), PROPAGATION_TIMEOUT, || {
+            match self.try_connect(from, to, port) {
+                Err(stderr) if stderr.contains("timed out") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
         });
     }
 }

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use support::bed::SOON;
-use support::policy_cases::{PLACES, Place, cases};
+use support::bed::PROPAGATION_TIMEOUT;
+use support::policy_cases::{WORKLOADS, Workload, cases};
 use support::{ensure, eventually};
 
 use super::cluster::{CLUSTER_TIMEOUT, Cluster};
@@ -24,13 +24,13 @@ const UDP_ECHO: &str = r#"perl -MIO::Socket::IP -e '
 /// datapath.
 pub(crate) fn check_all_cases(cluster: &Cluster) -> String {
     cluster.kubectl("create namespace shop");
-    let pods: Vec<Value> = PLACES.iter().map(pod).collect();
+    let pods: Vec<Value> = WORKLOADS.iter().map(pod).collect();
     cluster.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string());
     for namespace in ["default", "shop"] {
         let timeout = CLUSTER_TIMEOUT.as_secs();
         cluster.kubectl(&format!("wait -n {namespace} --for=condition=Ready pod -l case --timeout={timeout}s"));
     }
-    let addresses: Vec<Vec<String>> = PLACES.iter().map(|place| pod_addresses(cluster, place)).collect();
+    let addresses: Vec<Vec<String>> = WORKLOADS.iter().map(|place| pod_addresses(cluster, place)).collect();
 
     let started = Instant::now();
     let count = try_cases(cluster, &addresses);
@@ -47,7 +47,7 @@ pub(crate) fn check_all_cases(cluster: &Cluster) -> String {
     )
 }
 
-fn pod_addresses(cluster: &Cluster, place: &Place) -> Vec<String> {
+fn pod_addresses(cluster: &Cluster, place: &Workload) -> Vec<String> {
     let pod = cluster.get(&format!("pod -n {} {}", place.namespace, place.name));
     let pod_ips = &pod["status"]["podIPs"];
     FAMILIES.map(|family| pod_ips[family]["ip"].as_str().expect("an address of each family").to_owned()).to_vec()
@@ -64,7 +64,7 @@ fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
         cluster.apply(&policy.to_string());
         let expected = case.expected();
         for family in FAMILIES {
-            eventually(case.words, SOON, || {
+            eventually(case.description, PROPAGATION_TIMEOUT, || {
                 let reached = reached(cluster, addresses, family);
                 let differs: Vec<_> = reached.symmetric_difference(&expected).collect();
                 let spec = &case.spec;
@@ -83,7 +83,7 @@ fn trust(cluster: &Cluster, subnet: &str) {
         cluster.weft(node, format!("set trusted-subnets {subnet}").trim());
     }
     for node in &cluster.nodes {
-        eventually("frames take the expected datapath", SOON, || {
+        eventually("frames take the expected datapath", PROPAGATION_TIMEOUT, || {
             let status = cluster.weft(node, "status connections");
             let by_kernel = status.matches(" fastdp ").count();
             let wanted = if subnet.is_empty() { 0 } else { 2 };
@@ -92,8 +92,8 @@ fn trust(cluster: &Cluster, subnet: &str) {
     }
 }
 
-fn pod(place: &Place) -> Value {
-    let Place { name, host, namespace, role } = place;
+fn pod(place: &Workload) -> Value {
+    let Workload { name, host, namespace, role } = place;
     let serve = format!("{UDP_ECHO} & {} & {}", server_command(7001), server_command(7002));
     json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -113,9 +113,9 @@ fn pod(place: &Place) -> Value {
 fn reached(cluster: &Cluster, addresses: &[Vec<String>], family: usize) -> BTreeSet<String> {
     thread::scope(|scope| {
         let mut probes = Vec::new();
-        for from in &PLACES {
+        for from in &WORKLOADS {
             let mut script = String::new();
-            for (to, addresses) in PLACES.iter().zip(addresses) {
+            for (to, addresses) in WORKLOADS.iter().zip(addresses) {
                 if to.name != from.name {
                     script += &probe_script(from, to, &addresses[family]);
                 }
@@ -133,7 +133,7 @@ fn reached(cluster: &Cluster, addresses: &[Vec<String>], family: usize) -> BTree
 }
 
 /// Returns shell lines that probe all ports of a pod in the background, and print each flow that gets through.
-fn probe_script(from: &Place, to: &Place, address: &str) -> String {
+fn probe_script(from: &Workload, to: &Workload, address: &str) -> String {
     let pair = format!("{} {}", from.name, to.name);
     let mut script = String::new();
     for port in [7001, 7002] {

@@ -1,7 +1,7 @@
 //! The steps that run on each cluster, in order. A step fails by panicking, and returns figures for its line of output.
 
 use serde_json::json;
-use support::bed::SOON;
+use support::bed::PROPAGATION_TIMEOUT;
 use support::{ensure, eventually};
 
 use super::cluster::Cluster;
@@ -82,7 +82,7 @@ fn network_unavailable_is_cleared(cluster: &Cluster) -> String {
     let set = json!({ "status": { "conditions": [{ "type": "NetworkUnavailable", "status": "True" }] } });
     cluster.kubectl(&format!("patch node n2 --subresource=status -p {set}"));
     cluster.kubectl("wait node/n2 --for=condition=NetworkUnavailable=False --timeout=30s");
-    eventually("the taint is gone", SOON, || {
+    eventually("the taint is gone", PROPAGATION_TIMEOUT, || {
         let taints = cluster.get("node n2")["spec"]["taints"].take();
         ensure(taints.is_null(), taints)
     });

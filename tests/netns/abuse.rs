@@ -21,7 +21,7 @@ fn a_large_state_file_is_saved_with_few_write_calls() {
 
 /// Returns the number of write system calls that the router of host1 has made.
 fn write_calls(lab: &Lab) -> u64 {
-    let script = format!("sed -n 's/syscw: //p' /proc/{}/io", lab.router("host1"));
+    let script = format!("sed -n 's/syscw: //p' /proc/{}/io", lab.router_pid("host1"));
     lab.ok("host1", &["sh", "-c", &script]).trim().parse().unwrap()
 }
 
@@ -61,5 +61,5 @@ fn a_container_with_thousands_of_macs_does_not_cut_off_others_on_its_host() {
     }
     flood.end();
     // The ping must work as soon as the flood has drained, long before the bridge ages out its MACs.
-    lab.pings("c4", "c1", Duration::from_secs(5));
+    lab.wait_for_ping("c4", "c1", Duration::from_secs(5));
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::net::UnixListener;
 use std::process::Command;
 
-use support::lab::{Lab, SOON, weft};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, weft};
 use support::programs::built;
 use support::{Outcome, ensure, eventually, run};
 
@@ -43,7 +43,7 @@ fn following_the_advice_of_a_refusal_frees_an_address_in_use() {
 
     run_line(&lab, "host2", "ip netns add other").success();
     // The name comes by gossip.
-    eventually("host2 names the holder", SOON, || {
+    eventually("host2 names the holder", PROPAGATION_TIMEOUT, || {
         let refused = run_line(&lab, "host2", "weft attach 10.32.9.9/12 netns:other");
         let named = refused.stderr.contains("web.weft.local on host1 has it");
         ensure(named, format!("{refused:?}"))
@@ -74,7 +74,7 @@ fn a_command_without_effect_explains_that_on_stderr_and_succeeds() {
         assert!(outcome.stderr.contains(expected), "{command}: {outcome:?}");
     }
 
-    eventually("a host that is alone warns", SOON, || {
+    eventually("a host that is alone warns", PROPAGATION_TIMEOUT, || {
         let warnings = lab.report("host1").warnings;
         let warns_of_no_peers = warnings.iter().any(|text| text.starts_with("no peer is connected"));
         ensure(warns_of_no_peers, format!("{warnings:?}"))
@@ -92,14 +92,14 @@ nft 'add chain inet other in { type filter hook input priority 0; }'
 nft add rule inet other in udp dport 6783 drop";
     lab.ok("host2", &["sh", "-ec", no_udp]);
     lab.ok("host2", &["weft", "launch", "host1"]);
-    eventually("a host that gets no datagrams warns", SOON, || {
+    eventually("a host that gets no datagrams warns", PROPAGATION_TIMEOUT, || {
         let warnings = lab.report("host2").warnings;
         let warns = warnings.iter().any(|warning| warning.contains("host1") && warning.contains("open UDP port 6783"));
         ensure(warns, format!("{warnings:?}"))
     });
 
     // A router that runs as a system service can warn only in its log.
-    eventually("the log warns of an open network", SOON, || {
+    eventually("the log warns of an open network", PROPAGATION_TIMEOUT, || {
         let log = lab.ok("host1", &["cat", "/var/lib/weft/weft.log"]);
         ensure(log.contains("no password: "), log)
     });

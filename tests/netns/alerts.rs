@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::programs::tool;
 use support::{ensure, eventually, run};
 
@@ -60,7 +60,7 @@ fn alerts_and_panels_use_only_exported_metrics() {
     eventually("the peer is forgotten", PEER_EXPIRY_TIMEOUT, || {
         ensure(lab.report("host1").router.peers.len() == 1, "it is still a peer")
     });
-    eventually("the dead host counts as unreachable", SOON, || {
+    eventually("the dead host counts as unreachable", PROPAGATION_TIMEOUT, || {
         let values = metrics(&lab, "host1");
         let missed = ["weft_peers{state=\"unreachable\"}", "weft_ipam_unreachable_owners"].map(|name| values[name]);
         ensure(missed == [1, 1], format!("{values:?}"))
@@ -147,7 +147,7 @@ fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
         programs.join("prometheus").display()
     );
     lab.ok("host1", &["sh", "-c", &start]);
-    eventually("Prometheus listens", SOON, || {
+    eventually("Prometheus listens", PROPAGATION_TIMEOUT, || {
         let log = lab.ok("host1", &["cat", "/run/prometheus.log"]);
         ensure(log.contains("Server is ready"), log)
     });
@@ -156,7 +156,7 @@ fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
         let lines = lab.task("host1", &["http-get", "127.0.0.1:9090", path]).concat();
         serde_json::from_str(&lines).map_err(|error| format!("{error}: {lines}"))
     };
-    eventually("every rule was evaluated", SOON, || {
+    eventually("every rule was evaluated", PROPAGATION_TIMEOUT, || {
         let response = query_api("/api/v1/rules")?;
         let groups = response["data"]["groups"].as_array().ok_or("no groups")?;
         let rules: Vec<_> = groups.iter().filter_map(|group| group["rules"].as_array()).flatten().collect();
@@ -168,7 +168,7 @@ fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
 
     // Panels that filter on `> 0` have no data in a healthy network.
     let expected = panels.iter().filter(|query| !query.ends_with("> 0")).count();
-    eventually("the panels show something", SOON, || {
+    eventually("the panels show something", PROPAGATION_TIMEOUT, || {
         let response = query_api("/api/v1/label/__name__/values")?;
         let names = response["data"].as_array().ok_or("no names")?.iter();
         let shown = names.filter_map(|name| name.as_str()?.strip_prefix("panel:"));

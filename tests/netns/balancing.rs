@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::service_reach::wait_for_service_list;
@@ -31,7 +31,7 @@ fn a_client_keeps_its_backend_on_every_host_while_others_come_and_go() {
 /// `backends`, and returns that backend.
 fn agreed_backend(lab: &Lab, client: u8, backends: &[String]) -> String {
     sh(lab, "lan", &format!("ip -4 addr flush dev lan; ip addr add 198.18.0.{client}/24 dev lan"));
-    eventually("all hosts choose the same backend", SOON, || {
+    eventually("all hosts choose the same backend", PROPAGATION_TIMEOUT, || {
         let replies = (1..=3).flat_map(|host| call_service(lab, "lan", &format!("198.18.0.{host}:81"), 5));
         let chosen: BTreeSet<String> = replies.map(|reply| reply.split(' ').next().unwrap().to_owned()).collect();
         ensure(chosen.len() == 1 && chosen.iter().all(|backend| backends.contains(backend)), format!("{chosen:?}"))?;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::lab::{Lab, SOON, connections, reach};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections, reach};
 use support::programs::{built, predecessors};
 use support::{ensure, eventually};
 use weft_api::report::Reach;
@@ -32,7 +32,7 @@ fn transfer(lab: &Lab, from: &str, to: &str, bytes: &str) {
 
 /// Waits until both hosts send frames to each other over TCP, or over UDP if `is_tcp` is false.
 fn wait_for_transport(lab: &Lab, is_tcp: bool) {
-    eventually("both hosts have changed the transport", SOON * 2, || {
+    eventually("both hosts have changed the transport", PROPAGATION_TIMEOUT * 2, || {
         let reports = HOSTS.map(|host| lab.report(host));
         let all = [connections(&reports[0], "host2"), connections(&reports[1], "host1")].concat();
         ensure(all.len() == 2 && all.iter().all(|connection| connection.over_tcp == is_tcp), format!("{all:?}"))
@@ -57,7 +57,7 @@ fn a_connection_survives_fallback_to_tcp_restarts_and_the_return_to_udp() {
     }
     stop_dropping(&lab);
     wait_for_transport(&lab, false);
-    eventually("the data stream is closed", SOON * 3, || {
+    eventually("the data stream is closed", PROPAGATION_TIMEOUT * 3, || {
         let open = lab.ok("host1", &["ss", "-Htn", "state", "established", "dst", "198.18.0.2"]);
         ensure(open.lines().count() == 1, open)
     });
@@ -73,7 +73,7 @@ fn hosts_that_never_had_udp_lose_no_ping_when_they_restart() {
         sh(&lab, host, &format!("weft launch {PASSWORD} host1; weft attach netns:{container}"));
     }
     sh(&lab, "host2", "weft dns-add --name c2 netns:c2");
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     for host in HOSTS.repeat(3) {
         lab.ok(host, &["weft", "restart"]);
@@ -94,7 +94,7 @@ fn frames_leave_a_lossy_link_for_a_detour() {
         });
         println!("{trust:?}: left after {:?}", started.elapsed());
         drop(pings.helper.end());
-        eventually("no ping is lost", SOON * 2, || {
+        eventually("no ping is lost", PROPAGATION_TIMEOUT * 2, || {
             let stdout = lab.exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"]).stdout;
             ensure(stdout.contains("50/50"), stdout)
         });
@@ -114,7 +114,7 @@ fn lossy_udp_falls_back_to_tcp_and_check_reports_it() {
     let _pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp numgen random mod 100 < 40");
     wait_for_transport(&lab, true);
-    eventually("the check names the loss", SOON * 2, || {
+    eventually("the check names the loss", PROPAGATION_TIMEOUT * 2, || {
         let checked = lab.exec("host1", &["weft", "check"]).stdout;
         ensure(checked.contains("UDP loses packets"), checked)
     });
@@ -126,7 +126,7 @@ fn add_second_interfaces(lab: &Lab) {
         let add = "ip link add side0 link eth0 up type macvlan mode bridge";
         sh(lab, host, &format!("{add}; ip addr add 192.0.2.{n}/24 dev side0"));
     }
-    eventually("the second address is a candidate", SOON, || {
+    eventually("the second address is a candidate", PROPAGATION_TIMEOUT, || {
         let paths = sh(lab, "host2", "weft host paths host1");
         ensure(paths.contains("192.0.2.1:6783"), paths)
     });
@@ -146,15 +146,15 @@ fn a_link_fails_over_to_a_second_interface_and_back_without_reconnecting() {
     add_second_interfaces(&lab);
     let _pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     drop_at_host2(&lab, "ip saddr 198.18.0.1");
-    wait_for_address(&lab, "192.0.2.1", SOON);
+    wait_for_address(&lab, "192.0.2.1", PROPAGATION_TIMEOUT);
     sh(&lab, "host1", "weft dns add --name later netns:c1");
-    lab.pings("c2", "later", SOON);
-    eventually("the lost address is named", SOON, || {
+    lab.wait_for_ping("c2", "later", PROPAGATION_TIMEOUT);
+    eventually("the lost address is named", PROPAGATION_TIMEOUT, || {
         let checked = lab.exec("host2", &["weft", "check"]).stdout;
         ensure(checked.contains("does not answer any more, so frames take another address"), checked)
     });
     stop_dropping(&lab);
-    wait_for_address(&lab, "198.18.0.1", SOON * 4);
+    wait_for_address(&lab, "198.18.0.1", PROPAGATION_TIMEOUT * 4);
     assert_eq!(HOSTS.map(|host| connection_terminations(&lab, host)), [0; 2]);
 }
 
@@ -170,7 +170,9 @@ fn reset_control(lab: &Lab) {
         let rule = "add rule inet cut in iifname eth0 tcp flags & rst == 0 reject with tcp reset";
         lab.ok(host, &["nft", &format!("add table inet cut; {chain}; {rule}")]);
     }
-    eventually("the control connection is gone", SOON * 2, || ensure(control_connections(lab) == 0, "it is open"));
+    eventually("the control connection is gone", PROPAGATION_TIMEOUT * 2, || {
+        ensure(control_connections(lab) == 0, "it is open")
+    });
 }
 
 #[test]
@@ -182,7 +184,7 @@ fn a_reset_of_the_control_connection_loses_no_ping_and_gossip_goes_on() {
         lab.ok(host, &["weft", "restart"]);
     }
     sh(&lab, "host2", "weft dns add --name later netns:c2");
-    lab.pings("c1", "later", SOON);
+    lab.wait_for_ping("c1", "later", PROPAGATION_TIMEOUT);
     stop_without_failures(vec![pings]);
     assert_eq!(HOSTS.map(|host| connection_terminations(&lab, host)), [0; 2]);
 }
@@ -196,17 +198,19 @@ fn a_tcp_link_of_the_last_release_is_handed_over_without_loss_and_can_change_pat
         let attach = format!("{released} attach --name {container} netns:{container}");
         sh(&lab, host, &format!("{released} launch {PASSWORD} host1; {attach}"));
     }
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let pings = start_steady(&lab, "c1", "ping", &resolve(&lab, "c2"));
     for host in HOSTS {
         lab.ok(host, &["weft", "restart"]);
     }
     stop_dropping(&lab);
     wait_for_transport(&lab, false);
-    eventually("the data stream is closed", SOON * 3, || ensure(control_connections(&lab) == 1, "it is open"));
+    eventually("the data stream is closed", PROPAGATION_TIMEOUT * 3, || {
+        ensure(control_connections(&lab) == 1, "it is open")
+    });
     reset_control(&lab);
     sh(&lab, "host2", "weft dns add --name later netns:c2");
-    lab.pings("c1", "later", SOON);
+    lab.wait_for_ping("c1", "later", PROPAGATION_TIMEOUT);
     stop_without_failures(vec![pings]);
 }
 
@@ -216,7 +220,7 @@ fn forced_tcp_is_no_fault_and_sends_no_datagram() {
     drop_at_host2(&lab, "iifname eth0 udp dport 6783 counter");
     sh(&lab, "host1", &format!("weft launch {PASSWORD}; weft attach --name c1 netns:c1"));
     sh(&lab, "host2", &format!("weft launch {PASSWORD} --force-tcp host1; weft attach --name c2 netns:c2"));
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     assert!(sh(&lab, "host1", "weft host paths host2").contains("ruled out by --force-tcp"));
     assert!(sh(&lab, "host2", "nft list table inet wall").contains("packets 0 "));
     lab.ok("host1", &["weft", "check"]);
@@ -227,11 +231,11 @@ fn an_advertised_host_name_is_resolved_and_an_unresolvable_one_is_reported() {
     let lab = Lab::bare("advertised-name", 2, 1);
     sh(&lab, "host1", &format!("weft launch {PASSWORD} --advertise-address host1:7000"));
     sh(&lab, "host2", &format!("weft launch {PASSWORD} --advertise-address nowhere.invalid host1"));
-    eventually("the other host knows the address", SOON, || {
+    eventually("the other host knows the address", PROPAGATION_TIMEOUT, || {
         let paths = lab.exec("host2", &["weft", "host", "paths", "host1"]).stdout;
         ensure(paths.contains("198.18.0.1:7000"), paths)
     });
-    eventually("the status names the other name", SOON * 2, || {
+    eventually("the status names the other name", PROPAGATION_TIMEOUT * 2, || {
         let status = sh(&lab, "host2", "weft status");
         ensure(status.contains("nowhere.invalid of --advertise-address has no address"), status)
     });
@@ -242,7 +246,7 @@ fn no_connection_is_made_through_the_overlay_itself() {
     let lab = Lab::up("own-bridge", 2, 1, &[PASSWORD]);
     let exposed = HOSTS.map(|host| sh(&lab, host, "weft expose"));
     sh(&lab, "host1", &format!("weft connect {}", exposed[1].trim()));
-    eventually("the target says why it fails", SOON, || {
+    eventually("the target says why it fails", PROPAGATION_TIMEOUT, || {
         let listed = sh(&lab, "host1", "weft debug connections");
         ensure(listed.contains("leads into weft's own bridge"), listed)
     });
@@ -292,7 +296,7 @@ fn reach_released_router(program: &str) {
     }
     wait_for_transport(&lab, true);
     for (from, to) in [("c1", "c2"), ("c2", "c3"), ("c3", "c1")] {
-        lab.pings(from, to, SOON);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT);
         for _ in 0..3 {
             transfer(&lab, from, to, "1000000");
         }

@@ -124,7 +124,7 @@ fn check_reports_each_fault_of_one_host_with_its_remedy() {
 
     // A container that has lost its address gets it back; one that does not answer is named.
     lab.ok("c4", &["ip", "addr", "flush", "dev", "ethwe"]);
-    lab.pings("c1", "c4", DETECTION_TIMEOUT);
+    lab.wait_for_ping("c1", "c4", DETECTION_TIMEOUT);
     lab.ok("c4", &["ip", "link", "set", "ethwe", "arp", "off"]);
     eventually("the silent container is reported", DETECTION_TIMEOUT, || {
         let ping = lab.exec("host1", &["weft", "ping", "c4"]).failure(1);

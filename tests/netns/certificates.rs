@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::programs::released;
 use support::{ensure, eventually, run};
 
@@ -23,7 +23,7 @@ pub(super) fn launch_and_invite(lab: &Lab, hosts: u16) {
     for n in 2..=hosts {
         sh(lab, &format!("host{n}"), &line);
         attach_container(lab, n);
-        lab.pings("c1", &format!("c{n}"), SOON);
+        lab.wait_for_ping("c1", &format!("c{n}"), PROPAGATION_TIMEOUT);
     }
 }
 
@@ -57,7 +57,7 @@ fn five_hosts_convert_to_certificates_under_traffic_and_no_connection_breaks() {
     let _server = lab.helper("c3", &["service-serve"]);
     let web = format!("{}:8080", resolve(&lab, "web"));
     let c3 = resolve(&lab, "c3");
-    eventually("the service answers", SOON, || {
+    eventually("the service answers", PROPAGATION_TIMEOUT, || {
         let answer = lab.task("c4", &["service-call", &web, "1"]).remove(0);
         ensure(answer.starts_with(&c3), answer)
     });
@@ -68,7 +68,7 @@ fn five_hosts_convert_to_certificates_under_traffic_and_no_connection_breaks() {
 
     sh(&lab, "host1", "weft admin init");
     for host in &hosts {
-        eventually("the conversion has ended", SOON, || {
+        eventually("the conversion has ended", PROPAGATION_TIMEOUT, || {
             let shown = sh(&lab, host, "weft admin show");
             ensure(shown.contains("Network") && !shown.contains("Converting"), shown)
         });
@@ -85,7 +85,7 @@ fn five_hosts_convert_to_certificates_under_traffic_and_no_connection_breaks() {
     sh(&lab, "host4", "weft stop; weft launch");
     sh(&lab, "host5", &format!("weft reset --force; weft launch {PASSWORD} host1"));
     wait_for_output(&lab, "host5", "weft debug connections", "weft invite");
-    lab.pings("c4", "c3", SOON);
+    lab.wait_for_ping("c4", "c3", PROPAGATION_TIMEOUT);
 }
 
 fn add_service_command(name: &str) -> String {
@@ -133,11 +133,11 @@ fn only_admins_change_objects_and_the_network_key_can_be_exported_and_recovered(
 fn a_revocation_holds_for_a_host_that_was_down() {
     let lab = Lab::bare("uncertified", 3, 1);
     launch_and_invite(&lab, 3);
-    lab.pings("c2", "c3", SOON);
+    lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
     lab.crash("host2");
     sh(&lab, "host1", "weft host revoke host3");
     sh(&lab, "host2", "weft launch");
-    lab.pings("c2", "c1", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c2", "c1", RECONNECT_TIMEOUT);
     wait_for_output(&lab, "host2", "weft admin show", "host3");
     sh(&lab, "host3", "weft stop; weft launch host1 host2");
     wait_for_output(&lab, "host3", "weft debug connections", "was revoked");
@@ -151,14 +151,14 @@ fn relayed_frames_go_through_a_tunnel_which_outlasts_a_restart() {
     let lab = Lab::bare("tunnel", 3, 1);
     run(&mut lab.lab("cut", &["host2", "host3"])).success();
     launch_and_invite(&lab, 3);
-    lab.pings("c2", "c3", SOON);
+    lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
     // A relayed frame without a tunnel would be dropped as forged.
     let before = metrics(&lab, "host1")["weft_frames_relayed_total"];
     let sink = lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]);
     let stream = lab.helper("c2", &["flow", "c3", "7000"]);
     for host in ["host2", "host3", "host2"] {
         sh(&lab, host, "weft restart");
-        eventually("large frames pass", SOON, || {
+        eventually("large frames pass", PROPAGATION_TIMEOUT, || {
             let outcome = lab.exec("c3", &["weft", "lab", "ping", "--size", "10000", "c2"]);
             ensure(outcome.code == Some(0), outcome.stdout)
         });
@@ -177,7 +177,7 @@ fn every_thread_of_the_router_has_only_the_capabilities_of_the_unit() {
         .map(|name| rustix::thread::CapabilitySet::from_name(&name["CAP_".len()..]).unwrap().bits())
         .sum();
 
-    let sets = sh(&lab, "host1", &format!("grep -h ^Cap /proc/{}/task/*/status | cut -f2", lab.router("host1")));
+    let sets = sh(&lab, "host1", &format!("grep -h ^Cap /proc/{}/task/*/status | cut -f2", lab.router_pid("host1")));
     let held = sets.lines().fold(0, |held, set| held | u64::from_str_radix(set, 16).unwrap());
     assert!(held != 0 && held & !allowed == 0, "{held:x} beyond {allowed:x}");
 }
@@ -192,9 +192,9 @@ fn a_released_network_is_upgraded_under_traffic_and_a_host_that_was_down_is_admi
     let line = run_release("host1", "weft invite --reusable");
     for n in 2..=4 {
         run_release(&format!("host{n}"), &format!("{line}weft attach --name c{n} netns:c{n}"));
-        lab.pings("c1", &format!("c{n}"), SOON);
+        lab.wait_for_ping("c1", &format!("c{n}"), PROPAGATION_TIMEOUT);
     }
-    lab.pings("c2", "c3", SOON);
+    lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
     lab.crash("host4");
     wait_for_output(&lab, "host1", "weft check --local || true", "host4 is down");
     let sink = lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]);
@@ -216,9 +216,9 @@ fn a_released_network_is_upgraded_under_traffic_and_a_host_that_was_down_is_admi
     assert_eq!(stream.end(), sink.wait());
 
     run_release("host4", "weft launch");
-    lab.pings("c4", "c2", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c4", "c2", RECONNECT_TIMEOUT);
     sh(&lab, "host4", "weft restart");
     wait_for_output(&lab, "host4", "weft host list | grep -c member", "3");
     wait_for_output(&lab, "host1", "weft admin rotate 2>&1 || true", "is replaced");
-    lab.pings("c4", "c3", SOON);
+    lab.wait_for_ping("c4", "c3", PROPAGATION_TIMEOUT);
 }

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use support::lab::{Lab, SOON, connections};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections};
 use support::{ensure, eventually};
 use weft_api::report::Report;
 
@@ -34,7 +34,7 @@ fn a_copied_state_file_is_set_aside_and_the_host_joins_as_a_new_peer() {
     assert!(warns_of_copy(&report), "{:?}", report.warnings);
 
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
 
     // From now on the host keeps its identity: one changed hardware identifier does not make it a clone.
     lab.ok("host2", &["weft", "stop"]);
@@ -44,7 +44,7 @@ fn a_copied_state_file_is_set_aside_and_the_host_joins_as_a_new_peer() {
     assert_eq!(again.router.name, report.router.name);
     assert_eq!(again.copied_state, None);
     assert!(!warns_of_copy(&again), "{:?}", again.warnings);
-    eventually("host2 is connected again", SOON, || {
+    eventually("host2 is connected again", PROPAGATION_TIMEOUT, || {
         let found = connections(&lab.report("host2"), "host1").len();
         ensure(found == 1, format!("{found} connections"))
     });
@@ -64,7 +64,7 @@ fn a_clone_beside_its_original_does_no_harm_and_joins_after_an_identity_reset() 
         let target = format!("netns:c{n}");
         lab.ok(&host, &["weft", "attach", "--name", &name, &target]);
     }
-    lab.pings("c3", "c1", SOON);
+    lab.wait_for_ping("c3", "c1", PROPAGATION_TIMEOUT);
     let original = lab.report("host1").router.name;
 
     // The only machine identifier that a router can read in a lab is the same on all hosts.
@@ -73,11 +73,11 @@ fn a_clone_beside_its_original_does_no_harm_and_joins_after_an_identity_reset() 
     lab.ok("host2", &["cp", &copy, STATE]);
     // Start times are compared in whole seconds; within the same second, chance would decide which router is the
     // original.
-    eventually("the next second has begun", SOON, || ensure(unix_seconds() > launched, String::new()));
+    eventually("the next second has begun", PROPAGATION_TIMEOUT, || ensure(unix_seconds() > launched, String::new()));
     lab.ok("host2", &["weft", "launch", "host1", "host3"]);
     assert_eq!(lab.report("host2").router.name, original);
     for host in ["host1", "host2"] {
-        eventually(&format!("{host} shows the clash"), SOON, || {
+        eventually(&format!("{host} shows the clash"), PROPAGATION_TIMEOUT, || {
             let shown = lab.ok(host, &["weft", "status", "connections"]);
             ensure(shown.contains("name clash"), shown)
         });
@@ -93,7 +93,7 @@ fn a_clone_beside_its_original_does_no_harm_and_joins_after_an_identity_reset() 
     assert_ne!(lab.report("host2").router.name, original);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
     for (from, to) in [("c2", "c1"), ("c3", "c2"), ("c1", "c3")] {
-        lab.pings(from, to, SOON);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT);
     }
 }
 
@@ -117,7 +117,7 @@ fn a_running_clone_is_detected_when_its_network_interface_appears_late() {
     assert_eq!(lab.report("host2").router.name, original);
 
     lab.ok("host2", &["mkdir", device]);
-    eventually("the clone has a name of its own", SOON, || {
+    eventually("the clone has a name of its own", PROPAGATION_TIMEOUT, || {
         let report = lab.exec("host2", &["weft", "report"]).stdout;
         let report: Report = serde_json::from_str(&report).map_err(|error| error.to_string())?;
         let is_new = report.router.name != original && report.copied_state.is_some();
@@ -125,7 +125,7 @@ fn a_running_clone_is_detected_when_its_network_interface_appears_late() {
     });
     lab.ok("host2", &["weft", "connect", "host1"]);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     assert_eq!(lab.report("host1").router.name, original);
 }
 

@@ -1,7 +1,7 @@
 //! The CNI plugin, called as podman, containerd and Kubernetes call it.
 
 use serde_json::{Value, json};
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Outcome, ensure, eventually};
 
 use super::shell::sh;
@@ -40,7 +40,7 @@ fn held_addresses(lab: &Lab, host: &str) -> usize {
 
 #[track_caller]
 fn wait_for_held_addresses(lab: &Lab, host: &str, count: usize) {
-    eventually("the addresses of deleted pods are freed", SOON, || {
+    eventually("the addresses of deleted pods are freed", PROPAGATION_TIMEOUT, || {
         let held = held_addresses(lab, host);
         ensure(held == count, format!("{held} addresses are held"))
     });
@@ -50,7 +50,7 @@ fn wait_for_held_addresses(lab: &Lab, host: &str, count: usize) {
 #[track_caller]
 fn wait_for_ping(lab: &Lab, host: &str, pod: &str, to: &str) {
     let ping = ["ip", "netns", "exec", pod, "weft", "lab", "ping", to];
-    eventually(&format!("{pod} on {host} reaches {to}"), SOON, || {
+    eventually(&format!("{pod} on {host} reaches {to}"), PROPAGATION_TIMEOUT, || {
         let outcome = lab.exec(host, &ping);
         ensure(outcome.code == Some(0), format!("{outcome:?}"))
     });
@@ -200,7 +200,7 @@ fn pods_behind_services_and_published_ports_see_the_clients_address() {
         // The pod calls itself through its host, so any source address is accepted.
         ("c1", "10.96.0.1", "7001", None),
     ] {
-        eventually(&format!("{from} asks {to}"), SOON, || {
+        eventually(&format!("{from} asks {to}"), PROPAGATION_TIMEOUT, || {
             let seen = lab.task(from, &["seen-as", to, port]);
             let is_expected = seen.last().is_some_and(|source| expected.is_none_or(|expected| source == expected));
             ensure(is_expected, format!("{seen:?}"))
@@ -227,7 +227,7 @@ fn podmans_driver_sets_containers_up_and_tears_them_down() {
     let cidr = interface["subnets"][0]["ipnet"].as_str().unwrap();
     let address = cidr.split('/').next().unwrap();
     assert_eq!(status["dns_search_domains"][0], "weft.local.");
-    lab.pings("c1", address, SOON);
+    lab.wait_for_ping("c1", address, PROPAGATION_TIMEOUT);
     assert_eq!(lab.ok("host1", &["weft", "dns-lookup", "www"]).trim(), address);
     let listed = lab.ok("host1", &["weft", "ps"]);
     assert!(listed.contains("\n752947ff91f9 "), "{listed}");
@@ -328,7 +328,7 @@ fn an_attached_container_is_labelled_by_its_name_or_namespace() {
     for (label, target) in [("app=one", "netns:web"), ("app=two", "web.shop"), ("app=three", "id-web")] {
         assert_eq!(sh(&lab, "host1", &format!("weft attach --label {label} {target}")).trim(), web);
         sh(&lab, "host1", &format!("weft service add shop --port 80 --label {label}"));
-        eventually("the container is a backend", SOON, || {
+        eventually("the container is a backend", PROPAGATION_TIMEOUT, || {
             let listed = sh(&lab, "host1", "weft service list");
             ensure(listed.contains(" 1 container"), listed)
         });
@@ -357,7 +357,7 @@ fn published_ports_reach_the_container_from_everywhere_and_are_removed_with_it()
     parse_result(call_plugin(&lab, "host1", "ADD", "c3", &apart));
     let _server = lab.helper("c1", &["seen-serve"]);
     let wait_for_source = |from: &str, to: &str, port: &str, expected: &str| {
-        eventually(&format!("{from} asks {to}:{port}"), SOON, || {
+        eventually(&format!("{from} asks {to}:{port}"), PROPAGATION_TIMEOUT, || {
             let seen = lab.task(from, &["seen-as", to, port]);
             ensure(seen.last().is_some_and(|seen| seen == expected), format!("{seen:?}"))
         });
@@ -397,7 +397,7 @@ fn published_ports_reach_the_container_from_everywhere_and_are_removed_with_it()
     }
 
     call_plugin(&lab, "host1", "DEL", "c1", &plain).success();
-    eventually("the ports are gone", SOON, || {
+    eventually("the ports are gone", PROPAGATION_TIMEOUT, || {
         let left =
             sh(&lab, "host1", "nft list table inet weft_expose; cat /proc/sys/net/ipv4/conf/weft/route_localnet");
         ensure(!left.contains("7010") && left.ends_with("0\n"), left)

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 #[test]
@@ -19,12 +19,12 @@ fn a_full_disk_delays_only_allocations_which_complete_once_there_is_space() {
     // A peer with existing state needs no free space to start.
     lab.ok("host2", &["weft", "launch", "--state-dir", "/run/small"]);
     assert_eq!(lab.report("host2").router.name, name);
-    lab.pings("c2", "c1", SOON);
+    lab.wait_for_ping("c2", "c1", PROPAGATION_TIMEOUT);
 
     // Another peer that reconnects meanwhile does not wait for this disk either.
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["weft", "launch", "host2"]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     assert!(warns_of_unwritable_state(&lab));
 
     lab.ok("host2", &["ip", "netns", "add", "more"]);
@@ -32,7 +32,7 @@ fn a_full_disk_delays_only_allocations_which_complete_once_there_is_space() {
     lab.ok("host2", &["sh", "-c", attach]);
     let refused = lab.exec("host2", &["weft", "dns-add", "10.32.9.9", "--name", "late.weft.local"]);
     assert!(refused.failure(1).contains("make room"));
-    eventually("the request waits for the disk", SOON, || {
+    eventually("the request waits for the disk", PROPAGATION_TIMEOUT, || {
         let status = lab.ok("host2", &["weft", "status", "ipam"]);
         ensure(status.contains("waiting for the disk"), status)
     });
@@ -41,7 +41,7 @@ fn a_full_disk_delays_only_allocations_which_complete_once_there_is_space() {
     assert!(!output.lines().any(|line| line.starts_with("10.")), "{output}");
 
     lab.ok("host2", &["rm", "/run/small/fill"]);
-    eventually("the address is there", SOON, || {
+    eventually("the address is there", PROPAGATION_TIMEOUT, || {
         let output = lab.ok("host2", &["cat", "/run/more"]);
         let last = output.lines().last().unwrap_or_default();
         ensure(last.starts_with("10."), output.clone())
@@ -68,10 +68,10 @@ fn a_host_with_a_read_only_disk_rejoins_the_network() {
     lab.ok("host2", &["weft", "launch"]);
     assert_eq!(lab.report("host2").router.name, name);
     assert_eq!(lab.ok("host2", &["weft", "ps"]), held);
-    lab.pings("c2", "c1", SOON);
+    lab.wait_for_ping("c2", "c1", PROPAGATION_TIMEOUT);
 
     lab.ok("host2", &["mount", "-o", "remount,bind,rw", "/var/lib/weft"]);
-    eventually("the state is written", SOON, || {
+    eventually("the state is written", PROPAGATION_TIMEOUT, || {
         let warnings = lab.report("host2").warnings;
         let is_writable = !warnings.iter().any(|text| text.contains("cannot be written"));
         ensure(is_writable, format!("{warnings:?}"))
@@ -128,11 +128,11 @@ fn files_that_somebody_deletes_are_back_within_seconds() {
     let name = lab.report("host1").router.name;
     let held = lab.ok("host1", &["weft", "ps"]);
     lab.ok("host1", &["rm", "-r", "/run/weft", "/var/lib/weft"]);
-    eventually("the router accepts commands", SOON, || {
+    eventually("the router accepts commands", PROPAGATION_TIMEOUT, || {
         let status = lab.exec("host1", &["weft", "status"]);
         ensure(status.code == Some(0), format!("{status:?}"))
     });
-    eventually("the state file is back", SOON, || {
+    eventually("the state file is back", PROPAGATION_TIMEOUT, || {
         let found = lab.exec("host1", &["test", "-e", "/var/lib/weft/state.json"]);
         ensure(found.code == Some(0), "not yet")
     });
@@ -148,7 +148,7 @@ fn a_state_directory_that_is_mounted_late_is_not_overwritten() {
     let mount = "mkdir /run/disk && echo kept > /run/disk/state.json && mount --bind /run/disk /var/lib/weft";
     lab.ok("host1", &["sh", "-c", mount]);
     lab.ok("host1", &["weft", "dns-add", "10.32.9.9", "--name", "x.weft.local"]);
-    eventually("the status says so", SOON, || {
+    eventually("the status says so", PROPAGATION_TIMEOUT, || {
         let warnings = lab.report("host1").warnings;
         let warns = warnings.iter().any(|text| text.contains("a mount over"));
         ensure(warns, format!("{warnings:?}"))
@@ -161,9 +161,9 @@ fn a_state_directory_that_is_mounted_late_is_not_overwritten() {
 fn a_host_whose_address_changed_redials_its_saved_neighbours() {
     // host1 was launched without targets, so it knows host2 only from its saved neighbours.
     let lab = Lab::up("moved", 2, 1, &[]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let neighbours_file = "/var/lib/weft/neighbours.json";
-    eventually("host1 has written down where host2 is", SOON * 2, || {
+    eventually("host1 has written down where host2 is", PROPAGATION_TIMEOUT * 2, || {
         let found = lab.exec("host1", &["grep", "-c", ":6783", neighbours_file]);
         ensure(found.code == Some(0), format!("{found:?}"))
     });
@@ -171,7 +171,7 @@ fn a_host_whose_address_changed_redials_its_saved_neighbours() {
     let moved = "old=$(ip -o -4 addr show dev eth0 | awk '{ print $4; exit }'); ip addr del $old dev eth0; ip addr add 198.18.0.77/${old#*/} dev eth0";
     lab.ok("host1", &["sh", "-c", moved]);
     lab.ok("host1", &["weft", "launch"]);
-    lab.pings("c1", "c2", SOON * 2);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT * 2);
 }
 
 #[test]
@@ -197,12 +197,12 @@ fn a_host_given_a_peer_after_its_launch_does_not_bootstrap_alone() {
     lab.ok("host2", &["weft", "connect", "host1"]);
     let attach = "weft attach --name c2 netns:c2 > /run/said 2>&1 &";
     lab.ok("host2", &["sh", "-c", attach]);
-    eventually("host2 waits for host1", SOON, || {
+    eventually("host2 waits for host1", PROPAGATION_TIMEOUT, || {
         let status = lab.ok("host2", &["weft", "status", "ipam"]);
         ensure(status.contains("waiting for 2 peers"), status)
     });
     lab.ok("host1", &["weft", "launch"]);
-    eventually("both divide the range", SOON, || {
+    eventually("both divide the range", PROPAGATION_TIMEOUT, || {
         let output = lab.ok("host2", &["cat", "/run/said"]);
         ensure(output.starts_with("10."), output)
     });
@@ -254,7 +254,7 @@ fn containers_keep_their_addresses_though_somebody_deletes_the_state() {
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["rm", "/var/lib/weft/state.json"]);
     lab.ok("host1", &["weft", "launch"]);
-    eventually("both are known again", SOON, || {
+    eventually("both are known again", PROPAGATION_TIMEOUT, || {
         let now = held();
         ensure(now == before, format!("{now:?}, not {before:?}"))
     });

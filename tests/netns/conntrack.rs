@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::services::call_service;
@@ -24,7 +24,7 @@ fn a_segment_outside_the_window_does_not_reset_a_connection_to_a_service() {
         ensure(answers.iter().all(|answer| answer.starts_with(backend.trim())), format!("{client}: {answers:?}"))
     };
     for client in ["c1", "host1"] {
-        eventually("the service answers", SOON, || check_served(client, 1));
+        eventually("the service answers", PROPAGATION_TIMEOUT, || check_served(client, 1));
     }
     lab.ok("c2", &["nft", STRAY_SEGMENTS]);
     // Half of these sequence numbers lie before the window, where newer kernels let them pass; hence ten calls.
@@ -37,7 +37,7 @@ fn a_segment_outside_the_window_does_not_reset_a_connection_to_a_service() {
 fn check_reports_a_container_whose_conntrack_table_is_nearly_full() {
     let lab = Lab::up("tracked", 1, 1, &[]);
     lab.ok("host1", &["weft", "service", "add", "other", "--port", "80", "--label", "app=other"]);
-    eventually("the container tracks its flows", SOON, || {
+    eventually("the container tracks its flows", PROPAGATION_TIMEOUT, || {
         let tables = lab.ok("c1", &["nft", "list", "tables"]);
         ensure(tables.contains("weft_service"), tables)
     });
@@ -45,7 +45,7 @@ fn check_reports_a_container_whose_conntrack_table_is_nearly_full() {
     let flows = limit.trim().parse::<u32>().unwrap() / 100 * 93;
     lab.ok("c1", &["sysctl", "-w", "net.netfilter.nf_conntrack_udp_timeout=300"]);
     lab.task("c1", &["flood", "flows", &flows.to_string()]);
-    eventually("the container is named", SOON, || {
+    eventually("the container is named", PROPAGATION_TIMEOUT, || {
         let checked = lab.exec("host1", &["weft", "check"]).stdout;
         ensure(checked.contains("c1 tracks at least 90 %") && checked.contains("nf_conntrack_max="), checked)
     });

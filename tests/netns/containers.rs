@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use nix::sys::signal::Signal;
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, finish, signal};
 
 #[test]
@@ -24,7 +24,7 @@ fn containers_are_attached_listed_and_detached() {
     // With a second address the container answers at both.
     let stdout = lab.ok("host1", &["weft", "attach", "ip:10.47.1.1/12", "netns:c1"]);
     assert!(stdout.contains("10.47.1.1"), "{stdout}");
-    lab.pings("c3", "10.47.1.1", SOON);
+    lab.wait_for_ping("c3", "10.47.1.1", PROPAGATION_TIMEOUT);
     let (first, _) = address.split_once('/').unwrap();
     lab.ping("c3", first).unwrap();
     // Attaching the same address again changes nothing.
@@ -43,7 +43,7 @@ fn containers_are_attached_listed_and_detached() {
     let listed = lab.ok("host1", &["weft", "ps"]);
     assert!(!listed.contains("netns:/run/netns/c1"), "{listed}");
     for host in ["host1", "host2"] {
-        eventually(&format!("{host} forgets the name"), SOON, || {
+        eventually(&format!("{host} forgets the name"), PROPAGATION_TIMEOUT, || {
             let outcome = lab.exec(host, &["weft", "dns-lookup", "c1"]);
             ensure(outcome.code == Some(4), format!("{outcome:?}"))
         });
@@ -52,7 +52,7 @@ fn containers_are_attached_listed_and_detached() {
     let again = format!("ip:{address}");
     let attach = ["weft", "attach", "--name", "again", &again, "netns:c1"];
     assert_eq!(lab.ok("host1", &attach).trim(), first);
-    lab.pings("c4", "again", SOON);
+    lab.wait_for_ping("c4", "again", PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn expose_attaches_the_host_and_hide_detaches_it() {
     let lab = Lab::up("expose", 2, 1, &[]);
     let address = lab.ok("host1", &["weft", "expose", "--name", "gate"]);
     let address = address.trim();
-    lab.pings("c2", "gate", SOON);
-    lab.pings("c1", "gate", SOON);
+    lab.wait_for_ping("c2", "gate", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c1", "gate", PROPAGATION_TIMEOUT);
     let c2 = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     lab.ping("host1", c2.trim()).unwrap();
     let listed = lab.ok("host1", &["weft", "ps"]);
@@ -149,7 +149,7 @@ fn names_are_added_looked_up_and_removed() {
     let lab = Lab::up("names", 2, 1, &[]);
     let c2 = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
     let wait_for_lookup = |name: &str, expected: &[&str]| {
-        eventually(&format!("{name} is {expected:?} on host1"), SOON, || {
+        eventually(&format!("{name} is {expected:?} on host1"), PROPAGATION_TIMEOUT, || {
             let outcome = lab.exec("host1", &["weft", "dns-lookup", name]);
             let mut found: Vec<_> = outcome.stdout.lines().collect();
             found.sort_unstable();
@@ -160,7 +160,7 @@ fn names_are_added_looked_up_and_removed() {
     lab.ok("host2", &["weft", "dns-add", "--name", "second", "netns:c2"]);
     wait_for_lookup("second", &[c2.trim()]);
     wait_for_lookup("second.weft.local", &[c2.trim()]);
-    lab.pings("c1", "second", SOON);
+    lab.wait_for_ping("c1", "second", PROPAGATION_TIMEOUT);
 
     // A name may have several addresses.
     for address in ["192.0.2.1", "192.0.2.2"] {
@@ -193,7 +193,7 @@ fn an_exited_process_frees_its_address_and_a_recreated_namespace_gets_its_own_ba
     let lab = Lab::up("ended", 1, 1, &[]);
     let lookup = |name: &str| lab.exec("host1", &["weft", "dns-lookup", name]).stdout;
     let wait_until_gone = |name: &str| {
-        eventually(&format!("{name} no longer resolves"), SOON * 4, || {
+        eventually(&format!("{name} no longer resolves"), PROPAGATION_TIMEOUT * 4, || {
             let found = lookup(name);
             ensure(found.is_empty(), found)
         });
@@ -236,7 +236,7 @@ fn an_attach_waits_on_a_full_range_until_it_is_cancelled_or_an_address_is_freed(
     assert_eq!(given, all);
 
     let waiting = start_attach(&lab);
-    eventually("the status shows the pending request and its reason", SOON, || {
+    eventually("the status shows the pending request and its reason", PROPAGATION_TIMEOUT, || {
         let pending = lab.report("host1").ipam.unwrap().pending;
         let found =
             pending.iter().any(|request| request.container.to_string().contains("c7") && !request.waits_for.is_empty());
@@ -246,7 +246,7 @@ fn an_attach_waits_on_a_full_range_until_it_is_cancelled_or_an_address_is_freed(
     assert!(shown.contains("c7 wants"), "{shown}");
     signal(waiting.id(), Signal::SIGTERM);
     assert_ne!(finish(waiting, "weft attach").code, Some(0));
-    eventually("nothing waits any more", SOON, || {
+    eventually("nothing waits any more", PROPAGATION_TIMEOUT, || {
         let ipam = lab.report("host1").ipam.unwrap();
         ensure(ipam.pending.is_empty() && ipam.active == 6, format!("{ipam:?}"))
     });
@@ -255,7 +255,7 @@ fn an_attach_waits_on_a_full_range_until_it_is_cancelled_or_an_address_is_freed(
 
     // A pending request gets the next address that is freed.
     let waiting = start_attach(&lab);
-    eventually("the request is pending again", SOON, || {
+    eventually("the request is pending again", PROPAGATION_TIMEOUT, || {
         let pending = lab.report("host1").ipam.unwrap().pending;
         ensure(!pending.is_empty(), "nothing waits")
     });

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 #[test]
@@ -20,7 +20,7 @@ fn a_host_with_the_password_connects_while_idle_clients_fill_all_handshake_slots
     assert_eq!(idle_connections.line(), "all taken");
     let launch = ["weft", "launch", "--password", "a-password-for-the-lan", "host1"];
     lab.ok("host2", &launch);
-    lab.pings("c2", "c1", SOON);
+    lab.wait_for_ping("c2", "c1", PROPAGATION_TIMEOUT);
     let status = lab.ok("host1", &["weft", "status"]);
     assert!(status.contains("let only your hosts reach that port"), "{status}");
     idle_connections.end();
@@ -38,12 +38,12 @@ fn a_host_connects_while_wrong_passwords_are_tried_from_its_address() {
             ensure(shown.contains("established"), shown)
         });
     };
-    launch_and_connect(SOON * 2);
+    launch_and_connect(PROPAGATION_TIMEOUT * 2);
     let task = ["member", "knocks", "host1", "a-wrong-password", "weft", "1000"];
     let guesses = lab.helper("host2", &task);
     // Wait until host1 throttles the address that the guesses come from.
     thread::sleep(Duration::from_secs(6));
     lab.ok("host2", &["weft", "stop"]);
-    launch_and_connect(SOON);
+    launch_and_connect(PROPAGATION_TIMEOUT);
     guesses.end();
 }

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Outcome, ensure, eventually};
 
 /// The longest wait until the routers detect a fault.
@@ -13,7 +13,7 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(40);
 fn ping_shows_the_route_to_a_container_or_why_it_is_unreachable() {
     let lab = Lab::up("ping", 2, 2, &[]);
     let ping = |target: &str| lab.exec("host1", &["weft", "ping", target]);
-    let stdout = eventually("names are known", SOON, || {
+    let stdout = eventually("names are known", PROPAGATION_TIMEOUT, || {
         let outcome = ping("c3");
         ensure(outcome.code == Some(0), format!("{outcome:?}"))?;
         Ok::<_, String>(outcome.stdout)
@@ -34,7 +34,7 @@ fn ping_shows_the_route_to_a_container_or_why_it_is_unreachable() {
 
     let attach = ["weft", "attach", "--network", "blue", "--name", "web"];
     lab.ok("host2", &[&attach[..], &["net:10.50.0.0/16", "netns:c4"]].concat());
-    let stderr = eventually("the name is known", SOON, || {
+    let stderr = eventually("the name is known", PROPAGATION_TIMEOUT, || {
         let outcome = ping("web");
         ensure(outcome.code == Some(1), format!("{outcome:?}"))?;
         Ok::<_, String>(outcome.stderr)
@@ -127,7 +127,7 @@ fn json_logs_follow_the_log_level_and_a_support_bundle_omits_the_password() {
 
     lab.ok("host1", &["weft", "log-level", "info"]);
     lab.ok("host2", &["weft", "reset"]);
-    eventually("a line is logged at INFO", SOON, || ensure(read_log().contains(info_level), "none is"));
+    eventually("a line is logged at INFO", PROPAGATION_TIMEOUT, || ensure(read_log().contains(info_level), "none is"));
     for line in read_log().lines() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
         assert!(line["message"].is_string(), "{line}");
@@ -140,7 +140,7 @@ fn capture_writes_a_containers_frames_as_pcapng() {
     let start_captures = "weft capture c2 -w /run/all >/dev/null 2>&1 & \
         weft capture --count 2 -w /run/two >/run/said 2>&1 &";
     lab.ok("host1", &["sh", "-c", start_captures]);
-    eventually("an echo is written", SOON, || {
+    eventually("an echo is written", PROPAGATION_TIMEOUT, || {
         lab.ping("c1", "c2")?;
         let file = lab.exec("host1", &["od", "-An", "-tx1", "-v", "-w1000000", "/run/all"]);
         let address = lab.exec("host1", &["weft", "dns-lookup", "c2"]).stdout;
@@ -166,7 +166,7 @@ fn watch_shows_unanswered_flows_with_the_reason() {
     lab.exec("c1", &["timeout", "5", "bash", "-c", ": </dev/tcp/c2/99"]);
     lab.ping("c1", "c2").unwrap();
     let wait_for_line = |file: &str, parts: [&str; 2]| {
-        eventually(&format!("{parts:?} is shown"), SOON, || {
+        eventually(&format!("{parts:?} is shown"), PROPAGATION_TIMEOUT, || {
             let text = lab.ok("host1", &["cat", file]);
             let found = text.lines().any(|line| parts.iter().all(|part| line.contains(part)));
             ensure(found, text)
@@ -186,7 +186,7 @@ fn the_status_page_serves_flows_only_to_loopback_clients_and_captures_only_on_de
         sockets.contains(" 0003 ")
     };
     assert!(!is_watching());
-    eventually("a ping is shown", SOON, || {
+    eventually("a ping is shown", PROPAGATION_TIMEOUT, || {
         lab.ping("c1", "c2")?;
         let get = ["http-get", "127.0.0.1:6782", "/status/flows"];
         let flows = lab.task("host1", &get).concat();

@@ -1,6 +1,6 @@
 //! The sockets of the Docker proxy and plugin exist whenever they should, even after somebody deletes them.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 /// The default socket of the Docker proxy.
@@ -14,7 +14,7 @@ fn docker_sockets_are_recreated_after_deletion_and_created_when_docker_is_instal
     let lab = Lab::bare("dockersockets", 1, 1);
     let on_host = |line: &str| lab.ok("host1", &["sh", "-c", line]);
     let wait_for_listener = |socket: &str| {
-        eventually(&format!("somebody listens on {socket}"), SOON, || {
+        eventually(&format!("somebody listens on {socket}"), PROPAGATION_TIMEOUT, || {
             let found = lab.task("host1", &["unix-call", socket]);
             ensure(found == ["open"], format!("{found:?}"))
         });
@@ -49,7 +49,7 @@ fn the_proxys_port_is_open_only_while_its_router_runs() {
     let lab = Lab::bare("proxyport", 1, 0);
     let on_host = |line: &str| lab.ok("host1", &["sh", "-c", line]);
     let wait_for_port = |expected: bool| {
-        eventually(&format!("the port is open: {expected}"), SOON, || {
+        eventually(&format!("the port is open: {expected}"), PROPAGATION_TIMEOUT, || {
             let found = on_host("ss -Hltn sport = :12375");
             ensure(found.contains("12375") == expected, found)
         });

@@ -1,6 +1,6 @@
 //! IPv6 beside IPv4, and alone: addresses and names of containers, restarts, and exposed hosts.
 
-use support::lab::{Lab, SOON, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::{ensure, eventually};
 
 const RANGES: &str = "--ipalloc-range=fd57:1::/64,10.32.0.0/16";
@@ -50,16 +50,16 @@ fn by_default_a_container_gets_an_address_of_each_family() {
         all.push(addresses);
     }
     for (host, from, to, addresses) in [("host1", "c1", "c2", &all[1]), ("host2", "c2", "c1", &all[0])] {
-        eventually("the name has both addresses", SOON, || {
+        eventually("the name has both addresses", PROPAGATION_TIMEOUT, || {
             let found = lookup(&lab, host, to);
             ensure(found == *addresses, format!("{found:?} of {addresses:?}"))
         });
-        lab.pings6(from, &addresses[1], SOON);
+        lab.wait_for_ping6(from, &addresses[1], PROPAGATION_TIMEOUT);
         // The container that was pinged has solicited the sender's address in turn.
         assert!(answered_solicitations(&lab, host) > 0, "no solicitation was answered");
-        lab.pings(from, &addresses[0], SOON);
-        lab.pings6(from, to, SOON);
-        lab.pings(from, to, SOON);
+        lab.wait_for_ping(from, &addresses[0], PROPAGATION_TIMEOUT);
+        lab.wait_for_ping6(from, to, PROPAGATION_TIMEOUT);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT);
     }
 
     // Both are kept over a restart, and freed together.
@@ -68,8 +68,8 @@ fn by_default_a_container_gets_an_address_of_each_family() {
     lab.ok("host2", &["weft", "stop"]);
     lab.ok("host2", &["weft", "launch", reversed_ranges, "host1"]);
     assert_eq!(held_addresses(&lab, "host2", "c2"), before);
-    lab.pings("c1", "c2", SOON * 2);
-    lab.pings6("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT * 2);
+    lab.wait_for_ping6("c1", "c2", PROPAGATION_TIMEOUT);
     let detached = lab.ok("host2", &["weft", "detach", "netns:c2"]);
     assert_eq!(detached.split_whitespace().count(), 2, "{detached}");
     assert_eq!(held_addresses(&lab, "host2", "c2"), [] as [&str; 0]);
@@ -87,7 +87,7 @@ fn ipv6_addresses_and_subnets_can_be_requested_and_invalid_ones_are_refused() {
     assert_eq!(attach("host1", "ip:fd57:1::7/64", "netns:c1"), "fd57:1::7");
     let inside = attach("host2", "net:fd57:1::/96", "netns:c2");
     assert!(inside.starts_with("fd57:1::"), "{inside}");
-    lab.pings6("c2", "fd57:1::7", SOON);
+    lab.wait_for_ping6("c2", "fd57:1::7", PROPAGATION_TIMEOUT);
     let taken = ["weft", "attach", "ip:fd57:1::7/64", "netns:c2"];
     let stderr = lab.exec("host2", &taken).stderr;
     assert!(stderr.contains("in use there"), "{stderr}");
@@ -100,7 +100,7 @@ fn ipv6_addresses_and_subnets_can_be_requested_and_invalid_ones_are_refused() {
     let exposed = lab.ok("host1", &["weft", "expose"]);
     let exposed: Vec<_> = exposed.split_whitespace().collect();
     assert_eq!(exposed.len(), 2, "{exposed:?}");
-    lab.pings6("c2", exposed[1], SOON);
+    lab.wait_for_ping6("c2", exposed[1], PROPAGATION_TIMEOUT);
     assert_eq!(lab.ok("host1", &["weft", "hide"]).split_whitespace().count(), 2);
 
     for (range, expected) in
@@ -125,9 +125,9 @@ fn a_cluster_may_have_ipv6_addresses_alone() {
         assert!(address.starts_with("fd57:1:"), "{address}");
         addresses.push(address.trim().to_owned());
     }
-    lab.pings6("c1", &addresses[1], SOON);
-    lab.pings6("c2", &addresses[0], SOON);
-    eventually("the name is known", SOON, || {
+    lab.wait_for_ping6("c1", &addresses[1], PROPAGATION_TIMEOUT);
+    lab.wait_for_ping6("c2", &addresses[0], PROPAGATION_TIMEOUT);
+    eventually("the name is known", PROPAGATION_TIMEOUT, || {
         let found = lookup(&lab, "host1", "c2");
         ensure(found == addresses[1..], format!("{found:?}"))
     });
@@ -142,10 +142,10 @@ fn a_host_with_ipv6_disabled_by_sysctl_can_still_be_exposed() {
     sh_in_own_mounts("weft launch --ipalloc-range=fd57:1::/64");
     let exposed = lab.ok("host1", &["weft", "expose"]);
     lab.ok("host1", &["weft", "attach", "netns:c1"]);
-    lab.pings6("c1", exposed.trim(), SOON);
+    lab.wait_for_ping6("c1", exposed.trim(), PROPAGATION_TIMEOUT);
     // Disable IPv6 again, as reapplying the sysctl settings would.
     sh_in_own_mounts(switch_off);
-    lab.pings6("c1", exposed.trim(), SOON);
+    lab.wait_for_ping6("c1", exposed.trim(), PROPAGATION_TIMEOUT);
 
     // If the router cannot write the setting, the address appears once somebody else enables IPv6.
     sh_in_own_mounts(&format!("weft stop; {switch_off}"));
@@ -153,10 +153,10 @@ fn a_host_with_ipv6_disabled_by_sysctl_can_still_be_exposed() {
         "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys
         weft launch --ipalloc-range=fd57:1::/64",
     );
-    eventually("the status reports that IPv6 is disabled", SOON, || {
+    eventually("the status reports that IPv6 is disabled", PROPAGATION_TIMEOUT, || {
         let status = lab.ok("host1", &["weft", "status"]);
         ensure(status.contains("IPv6 is switched off"), status)
     });
     sh_in_own_mounts("echo 0 >/proc/sys/net/ipv6/conf/weft/disable_ipv6");
-    lab.pings6("c1", exposed.trim(), SOON);
+    lab.wait_for_ping6("c1", exposed.trim(), PROPAGATION_TIMEOUT);
 }

@@ -2,7 +2,7 @@
 //!
 //! `tests/edge/edge.py` probes the host from all sides. `cargo xtask machines --edge` runs it with real Docker and ufw.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::services::{call_service, wait_for_replies};
@@ -36,12 +36,12 @@ fn a_published_port_admits_only_listed_clients_and_warns_of_a_program_on_that_po
     let warning = "on host2, a program listens on 8080/tcp";
     assert!(added.contains("for 198.18.0.3/32") && added.contains(warning), "{added}");
     assert_eq!(added.matches("a program listens").count(), 1, "{added}");
-    eventually("a check names the host", SOON, || {
+    eventually("a check names the host", PROPAGATION_TIMEOUT, || {
         let checked = lab.exec("host3", &["weft", "check"]).stdout;
         ensure(checked.contains(warning), checked)
     });
 
-    eventually("the admitted client reaches the backend", SOON, || {
+    eventually("the admitted client reaches the backend", PROPAGATION_TIMEOUT, || {
         let answers = call_service(&lab, "host3", "198.18.0.2:8080", 3);
         ensure(answers.iter().all(|answer| answer.starts_with(backend.trim())), format!("{answers:?}"))
     });

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use support::lab::{Lab, SOON, connections, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections, metrics};
 use support::{ensure, eventually};
 use weft_api::report::{Connection, Overlay};
 
@@ -22,7 +22,7 @@ fn unicast_frames_between_trusting_hosts_take_the_fast_datapath() {
     let shown = lab.ok("host1", &["weft", "status", "connections"]);
     assert!(shown.contains("unencrypted fastdp"), "{shown}");
     let c2 = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
-    lab.pings("c1", c2.trim(), SOON);
+    lab.wait_for_ping("c1", c2.trim(), PROPAGATION_TIMEOUT);
 
     let sent = vxlan_frames_sent(&lab, "host1").unwrap();
     let captured_before = frames_captured(&lab, "host1");
@@ -50,7 +50,7 @@ fn the_fast_datapath_loses_no_ping_over_a_router_crash_and_relaunch() {
     let c2 = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let server = lab.helper("c2", &["flow-serve", "0.0.0.0:7000"]);
     let flow = lab.helper("c1", &["flow", c2.trim(), "7000"]);
-    lab.pings("c1", c2.trim(), SOON);
+    lab.wait_for_ping("c1", c2.trim(), PROPAGATION_TIMEOUT);
     let device = lab.ok("host2", &["cat", "/sys/class/net/weft-vx/ifindex"]);
 
     lab.crash("host2");
@@ -141,7 +141,7 @@ fn the_fast_datapath_is_not_used_on_a_path_too_narrow_for_full_frames() {
     let reason = connection(&lab, "host1").info;
     assert!(reason.contains("1426 bytes"), "{reason}");
     let ping = ["weft", "lab", "ping", "--size", "1348", "c2"];
-    eventually("full packets pass, in pieces", SOON * 2, || {
+    eventually("full packets pass, in pieces", PROPAGATION_TIMEOUT * 2, || {
         let outcome = lab.exec("c1", &ping);
         ensure(outcome.code == Some(0), format!("{outcome:?}"))
     });
@@ -172,7 +172,7 @@ fn forged_vxlan_packets_from_an_unknown_host_are_dropped() {
 
     // A flushed guard rule is restored soon.
     lab.ok("host1", &["nft", "flush", "ruleset"]);
-    eventually("the guard is back", SOON, || {
+    eventually("the guard is back", PROPAGATION_TIMEOUT, || {
         let rules = lab.ok("host1", &["nft", "list", "ruleset"]);
         let has_guard =
             rules.lines().any(|rule| rule.contains("udp dport 6784 ip saddr @fast") && rule.ends_with(" accept"));
@@ -202,7 +202,7 @@ fn without_trust_at_both_ends_or_if_switched_off_frames_go_sealed_and_both_ends_
         lab.ok("host1", &[&["weft", "launch"], first].concat());
         lab.ok("host2", &[&["weft", "launch", "host1"], second].concat());
         for (host, reason) in [("host1", here), ("host2", there)] {
-            eventually(&format!("{host} says {reason:?}"), SOON, || {
+            eventually(&format!("{host} says {reason:?}"), PROPAGATION_TIMEOUT, || {
                 let shown = lab.ok(host, &["weft", "status", "connections"]);
                 let has_reason = shown.contains("established") && shown.contains(&format!("no fastdp: {reason}"));
                 ensure(has_reason, shown)
@@ -224,7 +224,7 @@ fn a_reset_removes_the_vxlan_device_and_its_firewall_rules() {
     assert!(!links.contains("weft"), "{links}");
     let rules = lab.ok("host1", &["nft", "list", "ruleset"]);
     assert!(!rules.contains("weft"), "{rules}");
-    eventually("host2 lets nobody in", SOON, || {
+    eventually("host2 lets nobody in", PROPAGATION_TIMEOUT, || {
         let links = lab.ok("host2", &["ls", "/sys/class/net"]);
         let rules = lab.ok("host2", &["nft", "list", "ruleset"]);
         ensure(!links.contains("weft-vx") && !rules.contains("6784"), format!("{links}{rules}"))
@@ -296,7 +296,7 @@ pub(super) fn wait_for_overlay(lab: &Lab, overlay: Overlay, timeout: Duration) {
 /// Waits until host1 or host2 has a connection to the other one, and returns it.
 fn connection(lab: &Lab, host: &str) -> Connection {
     let other = if host == "host1" { "host2" } else { "host1" };
-    let report = eventually(&format!("{host} has a connection"), SOON, || {
+    let report = eventually(&format!("{host} has a connection"), PROPAGATION_TIMEOUT, || {
         let report = lab.report(host);
         let found = !connections(&report, other).is_empty();
         ensure(found, "none").map(|()| report)

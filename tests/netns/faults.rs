@@ -1,7 +1,7 @@
 //! Faults of the machine a router is launched on: each gets a clear error that says what to do, and
 //! nothing is lost.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 #[test]
@@ -33,7 +33,7 @@ fn a_failed_launch_names_its_cause_and_loses_no_state() {
     lab.ok("host2", &["weft", "launch", "host1"]);
     assert_eq!(lab.report("host2").router.name, name);
     assert_eq!(lab.ok("host2", &["weft", "ps"]), held);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
 }
 
 /// Asserts that a launch on host2 exits with 1, prints one error line that names `culprit`, and leaves no router
@@ -52,7 +52,7 @@ fn assert_launch_fails(lab: &Lab, launch: &[&str], culprit: &str) {
 fn an_unresolvable_target_is_reported_and_other_peers_stay_reachable() {
     let lab = Lab::up("nowhere", 2, 1, &[]);
     lab.ok("host1", &["weft", "connect", "no-such-host"]);
-    eventually("the status shows why there is no connection", SOON, || {
+    eventually("the status shows why there is no connection", PROPAGATION_TIMEOUT, || {
         let shown = lab.ok("host1", &["weft", "status", "connections"]);
         let has_reason =
             shown.lines().any(|line| line.contains("cannot resolve no-such-host") && line.contains("retry"));
@@ -60,7 +60,7 @@ fn an_unresolvable_target_is_reported_and_other_peers_stay_reachable() {
     });
     lab.ping("c1", "c2").unwrap();
     lab.ok("host1", &["weft", "forget", "no-such-host"]);
-    eventually("the forgotten target is not dialled again", SOON, || {
+    eventually("the forgotten target is not dialled again", PROPAGATION_TIMEOUT, || {
         let shown = lab.ok("host1", &["weft", "status", "connections"]);
         ensure(!shown.contains("no-such-host"), shown)
     });
@@ -70,9 +70,9 @@ fn an_unresolvable_target_is_reported_and_other_peers_stay_reachable() {
 #[test]
 fn a_frozen_peer_does_not_block_traffic_to_others() {
     let lab = Lab::up("stuck", 3, 1, &[]);
-    lab.pings("c1", "c3", SOON);
+    lab.wait_for_ping("c1", "c3", PROPAGATION_TIMEOUT);
     let address = lab.ok("host1", &["weft", "dns-lookup", "c3"]);
-    let pid = lab.router("host3");
+    let pid = lab.router_pid("host3");
     lab.ok("host3", &["sh", "-c", &format!("kill -STOP {pid}")]);
     let noise = lab.helper("c1", &["udp-noise", address.trim(), "7001", "20000"]);
     let bytes = (8 << 20).to_string();
@@ -82,5 +82,5 @@ fn a_frozen_peer_does_not_block_traffic_to_others() {
     server.wait();
     noise.wait();
     lab.ok("host3", &["sh", "-c", &format!("kill -CONT {pid}")]);
-    lab.pings("c1", "c3", SOON * 2);
+    lab.wait_for_ping("c1", "c3", PROPAGATION_TIMEOUT * 2);
 }

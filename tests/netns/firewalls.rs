@@ -1,6 +1,6 @@
 //! Hosts whose firewalls filter incoming and forwarded packets.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 /// A script that creates a container on Docker's bridge, with the rules that dockerd writes for it.
@@ -31,20 +31,20 @@ fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
     lab.ok("host1", &["sh", "-ec", DOCKER]);
     lab.ok("host1", &["weft", "attach", "10.2.2.34/24", "netns:c1"]);
     lab.ok("host1", &["weft", "expose", "10.2.2.101/24"]);
-    lab.pings("host1", "10.2.2.34", SOON);
+    lab.wait_for_ping("host1", "10.2.2.34", PROPAGATION_TIMEOUT);
 
     // Outbound: the container's default route is the exposed address, and the host masquerades.
     let outside = &lan_address(&lab, "host2");
     let route = "ip route replace default via 10.2.2.101";
     lab.ok("c1", &["sh", "-ec", route]);
-    lab.pings("c1", outside, SOON);
+    lab.wait_for_ping("c1", outside, PROPAGATION_TIMEOUT);
 
     // Inbound: the host translates an address to the container's.
     let publish = "iptables -t nat -A PREROUTING -d 192.0.2.80 -j DNAT --to-destination 10.2.2.34";
     lab.ok("host1", &["sh", "-ec", publish]);
     let host = lan_address(&lab, "host1");
     lab.ok("host2", &["ip", "route", "add", "192.0.2.80", "via", &host]);
-    lab.pings("host2", "192.0.2.80", SOON);
+    lab.wait_for_ping("host2", "192.0.2.80", PROPAGATION_TIMEOUT);
 
     // A container on Docker's bridge reaches the outside, but not the overlay.
     let ping = ["ip", "netns", "exec", "d1", "weft", "lab", "ping"];
@@ -53,7 +53,7 @@ fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
     lab.ok("host1", &[&ping[..], &[outside.as_str()]].concat());
 
     lab.ok("host1", &["weft", "hide", "10.2.2.101/24"]);
-    eventually("no rule for it is left", SOON, || {
+    eventually("no rule for it is left", PROPAGATION_TIMEOUT, || {
         let rules = lab.ok("host1", &["sh", "-c", "nft list ruleset; iptables -S"]);
         ensure(!rules.contains("weft_expose") && !rules.contains("-i weft -m"), rules)
     });
@@ -65,7 +65,7 @@ fn a_bridge_with_read_only_sysctls_still_drops_router_advertisements() {
     // As under Docker's AppArmor profile, the settings can be read but not written.
     let launch = "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys; weft launch";
     lab.ok("host1", &["unshare", "-m", "sh", "-ec", launch]);
-    eventually("router advertisements are dropped", SOON, || {
+    eventually("router advertisements are dropped", PROPAGATION_TIMEOUT, || {
         let rules = lab.ok("host1", &["nft", "list", "ruleset"]);
         ensure(rules.contains("nd-router-advert drop"), rules)
     });
@@ -101,11 +101,11 @@ fn a_firewalld_that_owns_its_table_is_asked_to_trust_the_bridge() {
     lab.ok("host1", &["sh", "-ec", &set_up]);
     let launch = "PATH=/run/tools:$PATH weft launch";
     lab.ok("host1", &["sh", "-ec", launch]);
-    eventually("the bridge is in the zone", SOON, || {
+    eventually("the bridge is in the zone", PROPAGATION_TIMEOUT, || {
         let zone = lab.exec("host1", &["cat", "/run/zone"]);
         ensure(zone.stdout == "trusted\n", format!("{zone:?}"))
     });
-    eventually("nothing is warned of", SOON, || {
+    eventually("nothing is warned of", PROPAGATION_TIMEOUT, || {
         let status = lab.ok("host1", &["weft", "status"]);
         ensure(!status.contains("firewalld"), status)
     });

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use support::lab_with_world::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Helper, ensure, eventually, run};
 
 use super::shell::sh;
@@ -52,7 +52,7 @@ pub(crate) fn summarise_attempts(attempts: &[String]) -> (BTreeSet<String>, Dura
 
 /// Waits until the gateway list on `seen_from` shows `host` as the active host.
 fn wait_for_active_host(lab: &Lab, seen_from: &str, host: &str) {
-    eventually(&format!("{host} is the active host"), SOON, || {
+    eventually(&format!("{host} is the active host"), PROPAGATION_TIMEOUT, || {
         let listed = lab.ok(seen_from, &["weft", "gateway", "list"]);
         ensure(listed.contains(&format!("carried by {host} ")), listed)
     });
@@ -116,22 +116,22 @@ fn connections_keep_the_gateway_address_when_the_active_host_fails() {
         let tried = lab.exec(container, &["weft", "lab", "ping", WORLD]);
         ensure(tried.code == Some(0), format!("{tried:?}"))
     };
-    eventually("c1 gets out by its own host", SOON, || ping_world("c1"));
+    eventually("c1 gets out by its own host", PROPAGATION_TIMEOUT, || ping_world("c1"));
     assert!(ping_world("c2").is_err());
     let deny_egress = r#"{ "metadata": { "name": "shut" }, "spec": { "podSelector": { "matchLabels": { "out": "yes" } }, "policyTypes": ["Egress"] } }"#;
     let apply = format!("echo '{deny_egress}' | weft policy apply -");
     lab.ok("host1", &["sh", "-c", &apply]);
-    eventually("policies hold", SOON, || {
+    eventually("policies hold", PROPAGATION_TIMEOUT, || {
         ensure(ping_world("c1").is_err() && ping_world("c3").is_err(), "they get out")
     });
     lab.ok("host1", &["weft", "policy", "remove", "shut"]);
-    eventually("c3 gets out again", SOON, || ping_world("c3"));
+    eventually("c3 gets out again", PROPAGATION_TIMEOUT, || ping_world("c3"));
     lab.ok("host2", &["weft", "gateway", "remove", "out"]);
-    eventually("the gateway's address and rules are gone", SOON, || {
+    eventually("the gateway's address and rules are gone", PROPAGATION_TIMEOUT, || {
         let left = lab.ok("host1", &["sh", "-c", "ip addr; nft list ruleset"]);
         ensure(!left.contains(GATEWAY_ADDRESS) && !left.contains("weft_gateway"), left)
     });
-    eventually("the container's routes are gone", SOON, || {
+    eventually("the container's routes are gone", PROPAGATION_TIMEOUT, || {
         let rules = lab.ok("c3", &["ip", "rule"]);
         ensure(!rules.contains("6783"), rules)
     });
@@ -159,7 +159,7 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
     }
     let wait_for_source = |to: &str, address: &str| {
         let what = format!("the office sees c3 as {address}");
-        eventually(&what, SOON, || {
+        eventually(&what, PROPAGATION_TIMEOUT, || {
             let client = lab.helper("c3", &["world-knock", to, PORT]);
             thread::sleep(Duration::from_millis(300));
             let (addresses, _) = summarise_attempts(&client.end());
@@ -209,7 +209,7 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
 /// Waits until the server at `to` sees new connections from the node `from` as coming from `address`.
 #[track_caller]
 fn wait_for_source_address(lab: &Lab, from: &str, (to, port): (&str, &str), address: &str) {
-    eventually(&format!("{to} sees {from} as {address}"), SOON, || {
+    eventually(&format!("{to} sees {from} as {address}"), PROPAGATION_TIMEOUT, || {
         let client = lab.helper(from, &["world-knock", to, port]);
         let first = client.line();
         ensure(first.ends_with(&format!(" {address}")), first)
@@ -237,7 +237,7 @@ fn a_host_is_active_only_while_it_has_a_working_route_to_the_subnet() {
     sh(&lab, "host1", "ip link set side0 down");
     wait_for_source_address(&lab, "c3", office, "10.9.0.2");
     let wait_for_listing = |expected: &str| {
-        eventually(expected, SOON, || {
+        eventually(expected, PROPAGATION_TIMEOUT, || {
             let listed = sh(&lab, "host3", "weft gateway list");
             ensure(listed.contains(expected), listed)
         });
@@ -277,7 +277,7 @@ fn a_gateway_address_is_claimed_only_if_free_and_follows_source_routing_rules() 
     wait_for_source_address(&lab, "c3", (WORLD, PORT), "10.9.0.77");
 
     sh(&lab, "host3", &format!("{add} 10.9.0.254"));
-    eventually("both hosts refuse the router's address", SOON * 2, || {
+    eventually("both hosts refuse the router's address", PROPAGATION_TIMEOUT * 2, || {
         for host in ["host1", "host2"] {
             assert!(!sh(&lab, host, "ip addr").contains("10.9.0.254"));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
-use support::lab::{Lab, SOON, metrics, shared_file};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics, shared_file};
 use support::programs::{built, predecessors};
 use support::tasks::{read_capture, udp_payload};
 use support::{Helper, ensure, eventually};
@@ -21,7 +21,7 @@ pub(super) const ALLOW_ALL_POLICY: &str =
 
 /// Waits until host1 resolves a name, and returns the address.
 pub(super) fn resolve(lab: &Lab, name: &str) -> String {
-    eventually(name, SOON, || {
+    eventually(name, PROPAGATION_TIMEOUT, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", name]).stdout;
         ensure(!found.is_empty(), "no address").map(|()| found.trim().to_owned())
     })
@@ -82,7 +82,7 @@ fn router_count(lab: &Lab, host: &str) -> usize {
 }
 
 fn wait_for_single_router(lab: &Lab, host: &str) {
-    eventually("one router runs", SOON * 2, || {
+    eventually("one router runs", PROPAGATION_TIMEOUT * 2, || {
         ensure(lab.exec(host, &["weft", "status"]).code == Some(0), "none answers")?;
         let count = router_count(lab, host);
         ensure(count == 1, count)
@@ -113,7 +113,7 @@ fn replace_each_router_under_load(times: usize) {
     let web = format!("{}:8080", resolve(&lab, "web"));
     let c2 = resolve(&lab, "c2");
     let c3 = resolve(&lab, "c3");
-    eventually("the service answers", SOON, || {
+    eventually("the service answers", PROPAGATION_TIMEOUT, || {
         let answer = lab.task("c3", &["service-call", &web, "1"]).remove(0);
         ensure(answer.starts_with(&c2), answer)
     });
@@ -176,14 +176,16 @@ fn a_handover_keeps_the_fast_datapath_gateways_and_further_networks() {
         );
     }
     sh(&lab, "host1", "weft gateway add office --to 10.9.0.0/16 --host host2 --host host3");
-    lab.pings("c1", "10.9.0.1", SOON);
+    lab.wait_for_ping("c1", "10.9.0.1", PROPAGATION_TIMEOUT);
     let check_fastdp = |host| {
         let shown = lab.ok(host, &["weft", "status", "connections"]);
         ensure(shown.matches("unencrypted fastdp").count() == 2, shown)
     };
     eventually("frames take the fast datapath", FASTDP_TIMEOUT, || HOSTS.into_iter().try_for_each(check_fastdp));
     let blue = "ip netns exec b weft lab ping 10.7.0.3";
-    eventually("blue works", SOON, || ensure(lab.exec("host2", &["sh", "-c", blue]).code == Some(0), "no"));
+    eventually("blue works", PROPAGATION_TIMEOUT, || {
+        ensure(lab.exec("host2", &["sh", "-c", blue]).code == Some(0), "no")
+    });
     let active_since = || sh(&lab, "host1", "weft gateway list --json | grep -o '\"since\": *[0-9]*'");
     let before = active_since();
     let tasks =
@@ -235,12 +237,12 @@ fn killing_either_router_at_any_handover_step_leaves_one_running_and_reuses_no_n
             );
             sh(&lab, "host1", &script);
             // The remaining router may be about to restart or to exit.
-            eventually("the remaining router can be replaced", SOON * 2, || {
+            eventually("the remaining router can be replaced", PROPAGATION_TIMEOUT * 2, || {
                 let restart = lab.exec("host1", &["weft", "restart"]);
                 ensure(restart.code == Some(0), restart.stderr)
             });
             wait_for_single_router(&lab, "host1");
-            lab.pings("c1", "c2", SOON);
+            lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
         }
     }
 
@@ -260,7 +262,7 @@ fn killing_either_router_at_any_handover_step_leaves_one_running_and_reuses_no_n
 #[test]
 fn a_router_that_cannot_start_harms_nothing_and_says_why() {
     let lab = Lab::up("handover-fail", 2, 1, &[PASSWORD]);
-    let router = lab.router("host1");
+    let router = lab.router_pid("host1");
     let _port_holder = lab.helper("host1", &["world-serve", "7000"]);
     let tasks = vec![
         start_steady(&lab, "c1", "ping", &resolve(&lab, "c2")),
@@ -288,7 +290,7 @@ fn a_router_that_cannot_start_harms_nothing_and_says_why() {
     let refused = lab.exec("host1", &["sh", "-c", &takeover]).failure(1);
     assert!(refused.contains("run it as root"), "{refused}");
     stop_without_failures(tasks);
-    assert_eq!((lab.router("host1"), connection_terminations(&lab, "host2")), (router, 0));
+    assert_eq!((lab.router_pid("host1"), connection_terminations(&lab, "host2")), (router, 0));
 }
 
 /// The router runs without CAP_SYS_ADMIN, as in a pod, so the resolver has no network namespace of its own.
@@ -321,7 +323,7 @@ fn a_restart_takes_new_settings_and_keeps_the_others() {
         let terminations_before = connection_terminations(&lab, "host2");
         let before = tcp_connections();
         lab.ok("host1", &["weft", "restart", flag]);
-        lab.pings("c1", "c2", SOON);
+        lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
         assert_eq!(tcp_connections() != before, is_reconnected, "{flag}");
         assert!(is_reconnected || connection_terminations(&lab, "host2") == terminations_before, "{flag}");
     }
@@ -351,7 +353,7 @@ fn a_released_router_is_replaced_with_its_settings_and_its_neighbour_stays_conne
         if !can_hand_over {
             lab.ok("host1", &["weft", "restart"]);
         }
-        lab.pings("c1", "c2", SOON);
+        lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
         let terminations_before = connection_terminations(&lab, "host2");
         let tasks = vec![
             start_steady(&lab, "c2", "ping", &resolve(&lab, "c1")),
@@ -374,7 +376,7 @@ fn a_supervised_router_stands_by_and_resumes_when_its_successor_exits() {
     let lab = Lab::bare("standby", 1, 0);
     let launch = "weft launch --foreground --takeover >>/run/log 2>&1 & echo $!";
     let wait_until_router = |pid: &str| {
-        eventually("the process is the router", SOON, || {
+        eventually("the process is the router", PROPAGATION_TIMEOUT, || {
             let found = lab.exec("host1", &["cat", "/run/weft/weft.pid"]).stdout;
             ensure(found == pid, found)
         });
@@ -401,13 +403,15 @@ fn across_stop_and_launch_names_still_resolve_and_an_attach_waits_for_the_router
     stop_without_failures(vec![queries]);
 
     // The neighbour is frozen, so the new router learns the names late.
-    let neighbour = lab.router("host2");
+    let neighbour = lab.router_pid("host2");
     sh(&lab, "host2", &format!("kill -STOP {neighbour}"));
     sh(&lab, "host1", "weft stop; weft launch --foreground >/dev/null 2>&1 &");
-    eventually("the router runs", SOON, || ensure(lab.exec("host1", &["weft", "status"]).code == Some(0), "no"));
+    eventually("the router runs", PROPAGATION_TIMEOUT, || {
+        ensure(lab.exec("host1", &["weft", "status"]).code == Some(0), "no")
+    });
     let queries = start_steady(&lab, "c1", "query", "c2.weft.local");
     sh(&lab, "host2", &format!("kill -CONT {neighbour}"));
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     // The first query must wait instead of getting an error code. Whether it and later ones time out depends on how
     // fast the routers connect.
     let failures = queries.helper.end();

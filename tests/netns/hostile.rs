@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use serde_json::json;
-use support::lab::{Lab, SOON, connections, metrics, shared_file};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections, metrics, shared_file};
 use support::tasks::{read_capture, udp_payload};
 use support::{Helper, ensure, eventually};
 use weft_api::report::{ConnectionState, Known};
@@ -16,8 +16,8 @@ use super::policies::apply_policy;
 fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_over() {
     let lab = Lab::up("steal", 2, 2, &[]);
     let mac = lab.mac("c3");
-    lab.pings("c1", "c3", SOON);
-    eventually("host1 has the MAC as registered", SOON, || {
+    lab.wait_for_ping("c1", "c3", PROPAGATION_TIMEOUT);
+    eventually("host1 has the MAC as registered", PROPAGATION_TIMEOUT, || {
         let macs = lab.report("host1").router.macs;
         let registered = macs.iter().any(|entry| entry.mac == mac && entry.known == Known::Registered);
         ensure(registered, format!("{macs:?}"))
@@ -31,7 +31,7 @@ fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_ove
 fn a_container_cannot_connect_to_its_hosts_router_as_a_peer() {
     let lab = Lab::up("intruder", 2, 1, &[]);
     let exposed = lab.ok("host1", &["weft", "expose"]);
-    lab.pings("c1", exposed.trim(), SOON);
+    lab.wait_for_ping("c1", exposed.trim(), PROPAGATION_TIMEOUT);
     let try_to_join = |node, to: &str| lab.task(node, &["member", "enters", to, "-"]).concat();
     for address in ["169.254.67.83", exposed.trim()] {
         assert_eq!(try_to_join("c1", address), "is none", "{address}");
@@ -52,7 +52,7 @@ fn noise_and_replays_leave_the_router_alive_and_are_counted() {
     let captured = fs::read(path).unwrap();
     let datagrams = read_capture(&captured).iter().filter(|frame| udp_payload(frame, 6783).is_some()).count();
     assert!(datagrams >= 20, "only {datagrams} datagrams to replay");
-    let pid = lab.router("host1");
+    let pid = lab.router_pid("host1");
     let before = drops(&lab);
 
     // host3 is also the attacker: only the source port distinguishes the noise from its router's datagrams.
@@ -63,7 +63,7 @@ fn noise_and_replays_leave_the_router_alive_and_are_counted() {
     ];
     ping_during_noise(&lab, noise);
 
-    assert_eq!(lab.router("host1"), pid, "the router was started again");
+    assert_eq!(lab.router_pid("host1"), pid, "the router was started again");
     let report = lab.report("host1");
     for peer in ["host2", "host3"] {
         let states: Vec<_> = connections(&report, peer).iter().map(|connection| connection.state).collect();
@@ -110,7 +110,7 @@ fn forged_gossip_about_a_peer_does_not_block_its_updates_after_a_restart() {
     launch("host1", "host2");
     let add = ["weft", "dns-add", "10.32.9.9", "--name", "late.weft.local"];
     lab.ok("host1", &add);
-    eventually("host2 learns the new name", SOON * 2, || {
+    eventually("host2 learns the new name", PROPAGATION_TIMEOUT * 2, || {
         let found = lab.exec("host2", &["weft", "dns-lookup", "late"]);
         ensure(found.stdout.trim() == "10.32.9.9", format!("{found:?}"))
     });
@@ -124,12 +124,12 @@ fn a_malicious_members_objects_block_neither_later_changes_nor_its_revocation() 
     lab.ok("host1", &["sh", "-c", &format!("{launch} {password}")]);
     lab.ok("host2", &["sh", "-c", &format!("{launch} {password} host1")]);
     let member = lab.helper("host3", &["member", "spoils", "host2", password]);
-    eventually("host1 has received many passwords", SOON, || {
+    eventually("host1 has received many passwords", PROPAGATION_TIMEOUT, || {
         let passwords = lab.ok("host1", &["weft", "password", "list"]);
         ensure(passwords.lines().count() == 32, passwords)
     });
     apply_policy(&lab, "host1", &json!({ "podSelector": {} }));
-    eventually("host2 has the policy", SOON, || {
+    eventually("host2 has the policy", PROPAGATION_TIMEOUT, || {
         let policies = lab.ok("host2", &["weft", "policy", "list"]);
         ensure(policies.contains("default/p"), policies)
     });

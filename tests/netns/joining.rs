@@ -1,7 +1,7 @@
 //! A new host needs a peer and the password, or one pasted line.
 
 use serde_json::{Value, json};
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, run};
 
 use super::certificates::{RECONNECT_TIMEOUT, wait_for_output};
@@ -27,7 +27,7 @@ fn assert_settings_adopted(lab: &Lab) {
     let address = attach_container(lab, 2);
     assert!(address.starts_with("10.99.4."), "{address}");
     assert_eq!(sh(lab, "c2", "cat /sys/class/net/ethwe/mtu"), "1300\n");
-    lab.pings("c2", "c1.corp.test", SOON);
+    lab.wait_for_ping("c2", "c1.corp.test", PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -65,18 +65,18 @@ fn the_join_command_is_enough_to_join_and_its_token_is_not_stored() {
         lab.crash(host);
         sh(&lab, host, "weft launch");
     }
-    lab.pings("c1", "c2.corp.test", SOON);
+    lab.wait_for_ping("c1", "c2.corp.test", PROPAGATION_TIMEOUT);
     assert!(lab.exec("host2", &["sh", "-c", &line]).stderr.contains("already"));
 
     // The network is closed now, also to a host that knows all its settings.
     sh(&lab, "host3", &format!("weft launch {SETTINGS} --cluster ours --port 7000 host1"));
-    eventually("the uninvited host is refused", SOON, || {
+    eventually("the uninvited host is refused", PROPAGATION_TIMEOUT, || {
         let shown = sh(&lab, "host3", "weft debug connections");
         ensure(shown.contains("failed") && shown.contains("weft invite"), shown)
     });
     sh(&lab, "host3", &invite(&lab, "host1", ""));
     attach_container(&lab, 3);
-    lab.pings("c3", "c2.corp.test", SOON);
+    lab.wait_for_ping("c3", "c2.corp.test", PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn an_invalid_invitation_is_refused_with_the_reason() {
     let expired = invite(&lab, "host1", "--ttl 1s");
     let foreign = invite(&lab, "host4", "--address host1");
     sh(&lab, "host2", &used);
-    eventually("the short-lived invitation has expired", SOON, || {
+    eventually("the short-lived invitation has expired", PROPAGATION_TIMEOUT, || {
         let shown = sh(&lab, "host1", "weft admin show");
         ensure(shown.matches("Invitation").count() == 1, shown)
     });
@@ -124,7 +124,7 @@ fn joining_from_another_network_discards_the_old_ring_and_a_joining_clone_gets_a
     sh(&lab, "host2", "weft attach --name c2 10.32.0.77/12 netns:c2");
     sh(&lab, "host3", "weft stop");
     sh(&lab, "host2", &format!("weft stop; {line}"));
-    lab.pings("c2", "c1", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c2", "c1", RECONNECT_TIMEOUT);
     let owners = lab.report("host1").ipam.unwrap().owners;
     assert!(owners.iter().all(|owner| owner.reachable), "{owners:?}");
     wait_until_healthy(&lab, "host2");
@@ -137,7 +137,7 @@ fn joining_from_another_network_discards_the_old_ring_and_a_joining_clone_gets_a
     assert!(lab.exec("host4", &["weft", "launch"]).failure(1).contains("an invitation of its own"));
     assert!(sh(&lab, "host4", &format!("{line} 2>&1")).contains("gets a new key"));
     attach_container(&lab, 4);
-    lab.pings("c4", "c2", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c4", "c2", RECONNECT_TIMEOUT);
     sh(&lab, "host4", "weft reset; [ ! -e /var/lib/weft/cloned-* ]");
 }
 
@@ -156,7 +156,7 @@ fn a_joined_host_relaunches_from_its_state_file_and_a_foreground_join_takes_over
     assert!(sh(&lab, "host2", &format!("{line} --dns-ttl 5 2>&1")).contains("keeps its settings"));
     sh(&lab, "host2", &format!("WEFT_TOKEN={token} setsid weft join --foreground --dns-ttl 7 >/run/join.log 2>&1 &"));
     wait_for_output(&lab, "host2", "weft settings | grep dns-ttl", "7");
-    lab.pings("c2", "c1.corp.test", SOON);
+    lab.wait_for_ping("c2", "c1.corp.test", PROPAGATION_TIMEOUT);
 }
 
 #[test]

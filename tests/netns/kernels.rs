@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use support::iptables::Tool;
-use support::lab::{Lab, SOON};
+use support::iptables::IptablesWrapper;
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, run};
 use weft_api::report::Overlay;
 
@@ -16,14 +16,14 @@ use super::shell::sh;
 #[test]
 fn a_deleted_tap_is_recreated_and_passes_frames() {
     let lab = Lab::up("notap", 2, 1, &[]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     lab.task("host1", &["del-link", "weft-tap"]);
-    eventually("there is a TAP again", SOON, || {
+    eventually("there is a TAP again", PROPAGATION_TIMEOUT, || {
         // Plug the new TAP into the bridge, in case the router has not done so yet.
         let plugged = lab.exec("host1", &["ip", "link", "set", "weft-tap", "master", "weft", "up"]);
         ensure(plugged.code == Some(0), format!("{plugged:?}"))
     });
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
 }
 
 /// A script that replaces `nft` with a program that only logs its calls. The real program stays available as
@@ -50,7 +50,7 @@ fn no_feature_needs_the_nft_program_and_nft_can_reload_the_rules_that_it_lists()
     sh(&lab, "host2", "weft attach --name c2 --label app=web netns:c2");
     let _servers = ["c2", "host3"].map(|node| lab.helper(node, &["service-serve"]));
     let wait_for_reply = |from, to: &str, client: &str| {
-        eventually(&format!("{from} reaches {to}"), SOON, || {
+        eventually(&format!("{from} reaches {to}"), PROPAGATION_TIMEOUT, || {
             let reply = lab.task(from, &["service-call", to, "1"]).concat();
             ensure(reply.contains(&format!(" {client}")), reply)
         });
@@ -62,14 +62,14 @@ fn no_feature_needs_the_nft_program_and_nft_can_reload_the_rules_that_it_lists()
     sh(&lab, "host1", "weft gateway add out --address 198.18.0.77 --host host1 --for app=client --to 198.18.0.3/32");
     wait_for_reply("c1", "198.18.0.3:8080", "198.18.0.77");
     // The gateway keeps its users from link-local addresses, but not from the resolver.
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     sh(&lab, "host1", "weft expose");
     wait_for_reply("host1", "10.32.7.7:80", "10.32.");
 
     let from = json!([{ "podSelector": selector("app", "client") }, { "ipBlock": { "cidr": "192.0.2.0/24" } }]);
     let ingress = json!([{ "from": from, "ports": [{ "port": 8080, "endPort": 8081 }] }]);
     apply_policy(&lab, "host1", &json!({ "podSelector": selector("app", "web"), "ingress": ingress }));
-    eventually("a ping is denied", SOON, || {
+    eventually("a ping is denied", PROPAGATION_TIMEOUT, || {
         let is_dropped = lab.ping("c1", "c2").is_err();
         let denied = sh(&lab, "host2", "weft policy denied");
         ensure(is_dropped && denied.contains("icmp"), denied)
@@ -91,8 +91,8 @@ fn listing_a_slow_and_constantly_changing_rule_set_is_rate_limited() {
     let lab = Lab::bare("churn", 1, 0);
     lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
     let listing = "-w 5 -S FORWARD";
-    let tool = Tool::new(&format!("[ \"$*\" = '{listing}' ] && sleep 1"));
-    run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
+    let tool = IptablesWrapper::new(&format!("[ \"$*\" = '{listing}' ] && sleep 1"));
+    run(&mut tool.command_on_host1(&lab, &["weft", "launch"])).success();
     let before = tool.calls(listing);
     let started = Instant::now();
     let churn = "for n in $(seq 100); do nft add table ip other$n; sleep 0.1; done";
@@ -107,9 +107,10 @@ fn listing_a_slow_and_constantly_changing_rule_set_is_rate_limited() {
 fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
     let lab = Lab::bare("laterule", 1, 0);
     lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
-    let tool = Tool::new(r#"[ "$3" = -I ] && mkdir "${0%/*}/once" && echo asleep >>"${0%/*}/calls" && sleep 1"#);
-    run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
-    eventually("the router writes a rule", SOON, || ensure(tool.calls("asleep") > 0, "not yet"));
+    let tool =
+        IptablesWrapper::new(r#"[ "$3" = -I ] && mkdir "${0%/*}/once" && echo asleep >>"${0%/*}/calls" && sleep 1"#);
+    run(&mut tool.command_on_host1(&lab, &["weft", "launch"])).success();
+    eventually("the router writes a rule", PROPAGATION_TIMEOUT, || ensure(tool.calls("asleep") > 0, "not yet"));
     lab.ok("host1", &["weft", "reset"]);
     // Longer than the tool sleeps.
     thread::sleep(Duration::from_millis(1500));
@@ -121,13 +122,13 @@ fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
 fn a_slow_iptables_does_not_block_status_requests() {
     let lab = Lab::bare("slowtool", 3, 1);
     let launch = [&["weft", "launch"], &TRUST_LAN[..]].concat();
-    let tool = Tool::with_brake();
-    run(&mut tool.before_others(&lab, &launch)).success();
+    let tool = IptablesWrapper::with_switchable_delay();
+    run(&mut tool.command_on_host1(&lab, &launch)).success();
     for host in ["host2", "host3"] {
         lab.ok(host, &[&["weft", "launch"], &TRUST_LAN[..], &["host1"]].concat());
     }
     wait_for_overlay(&lab, Overlay::Fastdp, FASTDP_TIMEOUT);
-    tool.slow(true);
+    tool.set_slow(true);
     lab.ok("host3", &["weft", "stop"]);
     let exposed = thread::scope(|scope| {
         let exposed = scope.spawn(|| lab.exec("host1", &["weft", "expose", "10.99.1.1/24"]));
@@ -144,5 +145,5 @@ fn a_slow_iptables_does_not_block_status_requests() {
     assert!(exposed.stderr.contains("packet filter"), "{exposed:?}");
     let listed = lab.ok("host1", &["weft", "ps"]);
     assert!(!listed.contains("10.99.1.1"), "{listed}");
-    tool.slow(false);
+    tool.set_slow(false);
 }

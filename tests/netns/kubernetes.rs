@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 use support::api_objects::{prepare, put, remove};
-use support::lab::{Lab, SOON, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::{Helper, Outcome, ensure, eventually};
 use tempfile::TempDir;
 
@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Repeats the CNI plugin's ADD for a pod until it succeeds, and returns the pod's address.
     fn add_and_wait(&self, name: &str, host: &str) -> String {
-        let result = eventually("the pod is on the network", SOON, || {
+        let result = eventually("the pod is on the network", PROPAGATION_TIMEOUT, || {
             let outcome = self.add(name, host);
             ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.stdout)
         });
@@ -131,7 +131,7 @@ fn kubernetes_policies_apply_between_pods_and_survive_an_api_server_outage() {
     let _ports = cluster.lab.helper("c3", &["ports-serve"]);
     cluster.add_and_wait("shop.c1", "host1");
     cluster.add_and_wait("other.c2", "host1");
-    eventually("the policy holds", SOON, || cluster.check_open_ports("c1", &db, &["tcp 7001"]));
+    eventually("the policy holds", PROPAGATION_TIMEOUT, || cluster.check_open_ports("c1", &db, &["tcp 7001"]));
     assert_eq!(cluster.open_ports("c2", &db), [""; 0]);
 
     let listed = cluster.lab.ok("host1", &["weft", "policy", "list"]);
@@ -143,7 +143,7 @@ fn kubernetes_policies_apply_between_pods_and_survive_an_api_server_outage() {
     // Changes of a namespace's labels, of a pod's and of the policy.
     let wait_for_ports = |description: &str, from: &str, ports: &[&str]| {
         let started = Instant::now();
-        eventually(description, SOON, || cluster.check_open_ports(from, &db, ports));
+        eventually(description, PROPAGATION_TIMEOUT, || cluster.check_open_ports(from, &db, ports));
         println!("{description}: {:?}", started.elapsed());
     };
     let team = json!({ "metadata": { "labels": { "team": "a" } } });
@@ -158,35 +158,35 @@ fn kubernetes_policies_apply_between_pods_and_survive_an_api_server_outage() {
 
     // Without the server the rules stay in force, also across a relaunch, and the status reports the outage.
     drop(cluster.server.take());
-    eventually("the fault shows", SOON, || {
+    eventually("the fault shows", PROPAGATION_TIMEOUT, || {
         let status = cluster.lab.ok("host2", &["weft", "status"]);
         ensure(status.contains("no news of nodes, pods, namespaces, networkpolicies"), status)
     });
     assert_eq!(metrics(&cluster.lab, "host2")["weft_kubernetes_current{kind=\"pods\"}"], 0);
     for host in ["host1", "host2"] {
-        eventually("the policy is on the disk", SOON, || {
+        eventually("the policy is on the disk", PROPAGATION_TIMEOUT, || {
             let text = cluster.lab.ok(host, &["cat", "/var/lib/weft/kubernetes.json"]);
             ensure(text.contains("podSelector"), text)
         });
         cluster.lab.crash(host);
         cluster.launch(host);
     }
-    eventually("old rules hold", SOON, || cluster.check_open_ports("c1", &db, &["tcp 7001"]));
+    eventually("old rules hold", PROPAGATION_TIMEOUT, || cluster.check_open_ports("c1", &db, &["tcp 7001"]));
     assert_eq!(cluster.open_ports("c2", &db), [""; 0]);
     cluster.put_pod("shop.c4", "host2", &json!({ "role": "db" }));
     let started = Instant::now();
     let refused = cluster.add("shop.c4", "host2");
     assert!(refused.stdout.contains("network policies are about the pod shop/c4"), "{refused:?}");
-    assert!(started.elapsed() < SOON, "{:?}", started.elapsed());
+    assert!(started.elapsed() < PROPAGATION_TIMEOUT, "{:?}", started.elapsed());
 
     // Changes made during the outage apply when the server is back.
     cluster.put_pod("other.c2", "host1", &json!({ "role": "web" }));
     cluster.server = Some(cluster.start_server());
     let late = cluster.add_and_wait("shop.c4", "host2");
     let _more = cluster.lab.helper("c4", &["ports-serve"]);
-    eventually("updates arrive again", SOON, || cluster.check_open_ports("c2", &db, &["tcp 7001"]));
+    eventually("updates arrive again", PROPAGATION_TIMEOUT, || cluster.check_open_ports("c2", &db, &["tcp 7001"]));
     assert_eq!(cluster.open_ports("c3", &late), [""; 0]);
-    eventually("nothing is wrong", SOON, || {
+    eventually("nothing is wrong", PROPAGATION_TIMEOUT, || {
         let status = cluster.lab.ok("host2", &["weft", "status"]);
         ensure(!status.contains("no news of"), status)
     });
@@ -215,13 +215,13 @@ fn addresses_of_a_node_are_taken_over_once_it_is_removed_from_the_cluster() {
         owners.sort();
         owners
     };
-    eventually("all own something", SOON, || {
+    eventually("all own something", PROPAGATION_TIMEOUT, || {
         let owned = owned("host1");
         ensure(owned == ["host1", "host2", "host3"], format!("{owned:?}"))
     });
 
     // Wait until host1 has saved which node each peer runs on.
-    eventually("the nodes of all peers are saved", SOON * 2, || {
+    eventually("the nodes of all peers are saved", PROPAGATION_TIMEOUT * 2, || {
         let state = cluster.lab.ok("host1", &["cat", "/var/lib/weft/state.json"]);
         let nodes = serde_json::from_str::<Value>(&state).unwrap()["kubernetes_nodes"].clone();
         ensure(nodes.as_object().is_some_and(|nodes| nodes.len() == 3), nodes)
@@ -229,7 +229,7 @@ fn addresses_of_a_node_are_taken_over_once_it_is_removed_from_the_cluster() {
 
     let router = cluster.lab.ok("host3", &["cat", "/run/weft/weft.pid"]);
     cluster.lab.ok("host3", &["kill", "-9", router.trim()]);
-    eventually("host3 is unreachable", SOON * 3, || {
+    eventually("host3 is unreachable", PROPAGATION_TIMEOUT * 3, || {
         let report = cluster.lab.report("host1");
         ensure(report.ipam.unwrap().owners.iter().any(|owner| !owner.reachable), "all owners are reachable")
     });
@@ -239,7 +239,7 @@ fn addresses_of_a_node_are_taken_over_once_it_is_removed_from_the_cluster() {
     cluster.launch("host1");
     assert_eq!(owned("host2").len(), 3);
     remove(cluster.path(), "nodes", "host3");
-    eventually("its addresses are taken over", SOON * 6, || {
+    eventually("its addresses are taken over", PROPAGATION_TIMEOUT * 6, || {
         for host in ["host1", "host2"] {
             let owned = owned(host);
             ensure(owned == ["host1", "host2"], format!("{host}: {owned:?}"))?;
@@ -274,7 +274,9 @@ impl Installer<'_> {
     }
 
     fn wait_for_log(&self, text: &str) {
-        eventually(&format!("the installer logs {text:?}"), SOON, || ensure(self.log().contains(text), self.log()));
+        eventually(&format!("the installer logs {text:?}"), PROPAGATION_TIMEOUT, || {
+            ensure(self.log().contains(text), self.log())
+        });
     }
 
     /// Stops the installer, and returns whether the CNI network configuration still exists.
@@ -327,7 +329,9 @@ fn the_cni_network_is_installed_after_the_router_starts_and_removed_with_weft() 
     assert_eq!(cluster.lab.ok("host1", &["sh", "-ec", &call]), r#"{"cniVersion":"1.1.0"}{"cniVersion":"1.0.0"}"#);
 
     fs::remove_dir_all(installer.host.path().join("net.d")).unwrap();
-    eventually("the network is put back", SOON, || ensure(installer.network().is_some(), installer.log()));
+    eventually("the network is put back", PROPAGATION_TIMEOUT, || {
+        ensure(installer.network().is_some(), installer.log())
+    });
 
     // An ordinary stop, as for an upgrade or a reboot, leaves the network in place.
     assert!(installer.stop_leaves_network());
@@ -354,7 +358,7 @@ fn a_router_is_not_ready_before_it_knows_the_nodes() {
     assert!(!is_ready(&cluster));
     cluster.server = Some(cluster.start_server());
     cluster.launch("host2");
-    eventually("the router is ready", SOON * 2, || ensure(is_ready(&cluster), "no"));
+    eventually("the router is ready", PROPAGATION_TIMEOUT * 2, || ensure(is_ready(&cluster), "no"));
 }
 
 #[test]

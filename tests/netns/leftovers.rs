@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use support::lab::{Lab, SOON, weft};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, weft};
 use support::{ensure, eventually, finish, run, signal};
 
 /// An environment variable that all processes of one lab inherit, and no others.
@@ -23,7 +23,7 @@ fn plain_lab_leaves_nothing_behind() {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().unwrap();
     // A running lab has at least ten processes: three hosts, three routers, three containers and the LAN.
-    eventually("the lab's processes are found", SOON, || {
+    eventually("the lab's processes are found", PROPAGATION_TIMEOUT, || {
         let found = processes_of(lab.name());
         ensure(found.len() >= 10, format!("{found:?}"))
     });
@@ -48,12 +48,12 @@ fn a_lab_that_is_killed_leaves_nothing_that_blocks_the_next() {
     let status: Value = serde_json::from_str(&status).unwrap();
     let init_pid = u32::try_from(status["pid"].as_u64().unwrap()).unwrap();
     signal(init_pid, Signal::SIGKILL);
-    eventually("all processes of the lab end", SOON, || {
+    eventually("all processes of the lab end", PROPAGATION_TIMEOUT, || {
         let found = processes_of(lab.name());
         ensure(found.is_empty(), format!("{found:?}"))
     });
     // The lab's init process is dead, but remains a zombie until its new parent reaps it.
-    eventually("the lab is known not to be up", SOON, || {
+    eventually("the lab is known not to be up", PROPAGATION_TIMEOUT, || {
         let stderr = lab.exec("host1", &["true"]).failure(125);
         ensure(stderr.contains("not up"), stderr)
     });
@@ -73,13 +73,13 @@ fn a_lab_whose_command_is_killed_during_startup_is_torn_down() {
     let mut command = weft(&["lab", "--name", lab.name()]);
     command.env(MARKER, lab.name()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    eventually("the first processes of the lab run", SOON, || {
+    eventually("the first processes of the lab run", PROPAGATION_TIMEOUT, || {
         let found = processes_of(lab.name());
         ensure(found.len() >= 4, format!("{found:?}"))
     });
     child.kill().unwrap();
     child.wait().unwrap();
-    eventually("all processes of the lab end", SOON, || {
+    eventually("all processes of the lab end", PROPAGATION_TIMEOUT, || {
         let found = processes_of(lab.name());
         ensure(found.is_empty(), format!("{found:?}"))
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, volume};
 
 #[test]
@@ -50,7 +50,7 @@ fn nothing_is_delivered_twice_while_a_third_router_restarts() {
     let sender = lab.helper("c1", &["frames-say", "ethwe", "1000", "5"]);
     lab.crash("host3");
     lab.ok("host3", &["weft", "launch"]);
-    lab.pings("c1", "c3", SOON);
+    lab.wait_for_ping("c1", "c3", PROPAGATION_TIMEOUT);
     sender.wait();
     wait_for_duplicates();
     let [at_host2, at_host3] = listeners.map(|listener| count_copies(listener.end()));
@@ -75,7 +75,7 @@ fn count_copies(received: Vec<String>) -> BTreeMap<String, u32> {
 fn a_router_learns_the_macs_of_containers_behind_a_peer() {
     let lab = Lab::up("macs", 2, 1, &[]);
     let mac = lab.mac("c2");
-    eventually("host1 learns where c2 is", SOON, || {
+    eventually("host1 learns where c2 is", PROPAGATION_TIMEOUT, || {
         let report = lab.report("host1");
         let found = report.router.macs.iter().any(|entry| entry.mac == mac && entry.nickname == "host2");
         ensure(found, format!("no {mac} in {:?}", report.router.macs))

@@ -2,7 +2,7 @@
 //! and one TCP stream runs.
 
 use support::Helper;
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 
 /// The number of hosts in the lab, each with one container.
 pub(super) const HOSTS: u16 = 5;
@@ -27,7 +27,7 @@ impl Load {
             lab.ok(&format!("host{n}"), &[program, "attach", &cidr, &target]);
         }
         for n in 1..=HOSTS {
-            lab.pings(&format!("c{n}"), &next_address(n), SOON);
+            lab.wait_for_ping(&format!("c{n}"), &next_address(n), PROPAGATION_TIMEOUT);
         }
         Self {
             server: lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]),

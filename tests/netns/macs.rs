@@ -5,7 +5,7 @@ use std::fs;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, metrics, shared_file};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics, shared_file};
 use support::tasks::read_capture;
 use support::{ensure, eventually};
 use weft_api::report::{Known, Mac};
@@ -109,7 +109,7 @@ fn bridge_entries_of_an_earlier_run_stay_if_confirmed_and_are_removed_otherwise(
     lab.crash("host1");
     lab.task("host1", &["bridge-entry", UNREGISTERED_MAC]);
     lab.ok("host1", &["weft", "launch"]);
-    eventually("the unconfirmed entry is removed", SOON * 3, || {
+    eventually("the unconfirmed entry is removed", PROPAGATION_TIMEOUT * 3, || {
         let entries = lab.task("host1", &["bridge-entries"]);
         assert!(entries.contains(&c2.mac.to_string()), "{entries:?}");
         ensure(!entries.contains(&UNREGISTERED_MAC.to_owned()), format!("{entries:?}"))
@@ -120,7 +120,7 @@ fn bridge_entries_of_an_earlier_run_stay_if_confirmed_and_are_removed_otherwise(
 fn without_mac_gossip_a_peer_learns_from_frames_alone() {
     let lab = Lab::up("nogossip", 2, 1, &["--no-mac-gossip"]);
     for (from, to) in [("c1", "c2"), ("c2", "c1")] {
-        lab.pings(from, to, SOON);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT);
     }
     let away: Vec<Mac> = macs(&lab, "host1").into_iter().filter(|mac| mac.nickname == "host2").collect();
     assert!(!away.is_empty(), "nothing was learned");
@@ -132,11 +132,11 @@ fn a_container_that_moves_is_found_at_once_and_one_that_is_gone_is_forgotten() {
     let lab = Lab::up("moves", 3, 1, &[]);
     let [_, old] = attach_with_fresh_addresses(&lab, [("host1", "c1"), ("host2", "c2")]);
     wait_until_registered(&lab, "host1", &old, "host2");
-    lab.pings("c1", &old.addr, SOON);
+    lab.wait_for_ping("c1", &old.addr, PROPAGATION_TIMEOUT);
     let detach = ["weft", "detach", "10.99.0.2/24", "net:default", "netns:c2"];
     lab.ok("host2", &detach);
     lab.ok("host3", &["weft", "attach", "10.99.0.2/24", "netns:c3"]);
-    lab.pings("c1", &old.addr, Duration::from_secs(3));
+    lab.wait_for_ping("c1", &old.addr, Duration::from_secs(3));
     let new = Container::new(&lab, "c3", &old.addr);
     wait_until_registered(&lab, "host1", &new, "host3");
     wait_until_forgotten(&lab, "host1", old.mac);
@@ -162,7 +162,7 @@ fn registered_macs_are_announced_again_after_a_router_crash() {
     let addr = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
     let c2 = Container::new(&lab, "c2", addr.trim());
     wait_until_registered(&lab, "host1", &c2, "host2");
-    let host = eventually("host1 knows where host2 itself is", SOON, || {
+    let host = eventually("host1 knows where host2 itself is", PROPAGATION_TIMEOUT, || {
         let name = lab.report("host2").router.name.to_string();
         let macs = macs(&lab, "host1");
         macs.iter()
@@ -175,7 +175,7 @@ fn registered_macs_are_announced_again_after_a_router_crash() {
     lab.ok("host2", &["weft", "launch"]);
     // host2 restores the entry from its own state, without any frame from the container.
     wait_until_registered(&lab, "host2", &c2, "host2");
-    eventually("host1 is connected again", SOON, || {
+    eventually("host1 is connected again", PROPAGATION_TIMEOUT, || {
         let links = lab.report("host1").router.connections;
         let up = links.iter().any(|link| link.mtu.is_some());
         ensure(up, format!("{links:?}"))
@@ -185,7 +185,7 @@ fn registered_macs_are_announced_again_after_a_router_crash() {
     assert_eq!(restored.map(|entry| entry.addresses), Some(host.addresses));
 
     // Entries that the bridge kept meanwhile are confirmed, not lost.
-    lab.pings("c1", &c2.addr, SOON);
+    lab.wait_for_ping("c1", &c2.addr, PROPAGATION_TIMEOUT);
     lab.ok("host2", &["weft", "stop"]);
     wait_until_forgotten(&lab, "host1", c2.mac);
 }
@@ -230,7 +230,7 @@ fn a_mac_registered_on_two_hosts_is_reported_in_the_log_and_the_status() {
     }
     let expected = ["host2", "host3", UNREGISTERED_MAC];
     for command in [["cat", "/var/lib/weft/weft.log"], ["weft", "status"]] {
-        eventually(&format!("{command:?} names both"), SOON * 2, || {
+        eventually(&format!("{command:?} names both"), PROPAGATION_TIMEOUT * 2, || {
             let shown = lab.ok("host1", &command);
             ensure(shown.lines().any(|line| expected.iter().all(|word| line.contains(word))), &shown)
         });
@@ -280,7 +280,7 @@ fn wait_until_registered(lab: &Lab, host: &str, container: &Container, at: &str)
 /// Waits until a host has an entry for `mac` that satisfies `is_expected`.
 #[track_caller]
 fn wait_for_mac(lab: &Lab, host: &str, mac: &str, is_expected: impl Fn(&Mac) -> bool) {
-    eventually(&format!("{host} knows {mac}"), SOON, || {
+    eventually(&format!("{host} knows {mac}"), PROPAGATION_TIMEOUT, || {
         let macs = macs(lab, host);
         let mut found = macs.iter().filter(|entry| entry.mac.to_string() == mac);
         ensure(found.any(&is_expected), format!("{macs:?}"))
@@ -291,7 +291,7 @@ fn wait_for_mac(lab: &Lab, host: &str, mac: &str, is_expected: impl Fn(&Mac) -> 
 /// periodically, and allows time for an attach in progress.
 #[track_caller]
 fn wait_until_forgotten(lab: &Lab, host: &str, mac: MacAddr) {
-    eventually(&format!("{host} forgets {mac}"), SOON * 4, || {
+    eventually(&format!("{host} forgets {mac}"), PROPAGATION_TIMEOUT * 4, || {
         let macs = macs(lab, host);
         ensure(macs.iter().all(|entry| entry.mac != mac), format!("{macs:?}"))
     });
@@ -325,7 +325,7 @@ fn a_bridge_does_not_forget_a_container_that_is_silent() {
     // Delete the static entry, which containers attached by an earlier release do not have.
     let forget = "port=$(basename /sys/class/net/weftpl*); bridge fdb del $0 dev $port master";
     lab.ok("host1", &["sh", "-ec", forget, &mac]);
-    eventually("the MAC has a static entry at its port", SOON * 2, || {
+    eventually("the MAC has a static entry at its port", PROPAGATION_TIMEOUT * 2, || {
         let shown = lab.ok("host1", &["bridge", "fdb", "show", "br", "weft"]);
         let mut entries = shown.lines().filter(|line| line.starts_with(&mac));
         let is_kept = entries.any(|line| line.contains("weftpl") && line.contains("static"));

@@ -1,7 +1,7 @@
 //! Two networks that allocated addresses independently merge: of two containers with one address, only one stays
 //! reachable.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 /// One of the two merging networks: a host and its two containers.
@@ -28,10 +28,10 @@ fn after_a_merge_one_container_keeps_a_duplicate_address_and_the_other_is_cut_of
     }
     lab.ok("host1", &["weft", "connect", "host2"]);
     // Containers with unique addresses reach each other across hosts.
-    lab.pings("c2", "c4", SOON);
-    lab.pings("c4", "c2", SOON);
+    lab.wait_for_ping("c2", "c4", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c4", "c2", PROPAGATION_TIMEOUT);
 
-    let conflicts = eventually("one of the two hosts reports the conflict", SOON, || {
+    let conflicts = eventually("one of the two hosts reports the conflict", PROPAGATION_TIMEOUT, || {
         let conflicts = ["host1", "host2"].map(|host| {
             let ipam = lab.report(host).ipam.unwrap();
             ipam.conflicts.len()
@@ -63,9 +63,9 @@ fn after_a_merge_one_container_keeps_a_duplicate_address_and_the_other_is_cut_of
     let target = format!("netns:{}", loser.duplicate);
     lab.ok(loser.host, &["weft", "attach", "--name", loser.duplicate, &target]);
     lab.ok(loser.host, &["weft", "detach", "10.32.0.9/12", &target]);
-    lab.pings(loser.duplicate, keeper.unique, SOON);
-    lab.pings(keeper.duplicate, loser.duplicate, SOON);
-    lab.pings(loser.unique, keeper.duplicate, SOON);
+    lab.wait_for_ping(loser.duplicate, keeper.unique, PROPAGATION_TIMEOUT);
+    lab.wait_for_ping(keeper.duplicate, loser.duplicate, PROPAGATION_TIMEOUT);
+    lab.wait_for_ping(loser.unique, keeper.duplicate, PROPAGATION_TIMEOUT);
     let ipam = lab.report(loser.host).ipam.unwrap();
     assert!(ipam.conflicts.is_empty(), "{ipam:?}");
 }

@@ -1,6 +1,6 @@
 //! A command that changes the whole network names the hosts on which it has no effect.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::programs::released;
 use support::{ensure, eventually};
 
@@ -36,7 +36,7 @@ fn a_network_wide_change_names_a_host_that_is_down() {
     }
     lab.ok("host1", &["weft", "attach", "netns:c1"]);
     let wait_for_list = |suffix: &str| {
-        eventually("the list counts all hosts", SOON, || {
+        eventually("the list counts all hosts", PROPAGATION_TIMEOUT, || {
             let listed = lab.ok("host1", &["weft", "password", "list"]);
             ensure(listed.lines().all(|line| line.ends_with(suffix)), &listed).map(|()| listed)
         })
@@ -65,7 +65,7 @@ fn a_host_that_is_too_old_for_a_network_wide_change_is_named() {
     lab.ok("host1", &["env", PASSWORD, "weft", "launch"]);
     lab.ok("host2", &["env", PASSWORD, &old, "launch", "host1"]);
     lab.ok("host1", &["weft", "attach", "netns:c1"]);
-    eventually("host1 knows the version of host2", SOON, || {
+    eventually("host1 knows the version of host2", PROPAGATION_TIMEOUT, || {
         let peers = lab.report("host1").router.peers;
         let known = peers.iter().filter(|peer| peer.version.is_some()).count();
         ensure(known == 2, format!("{peers:?}"))

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, reach};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, reach};
 use support::{ensure, eventually};
 use weft_api::report::Reach;
 
@@ -21,7 +21,7 @@ const DIRECTIONS: [(&str, &str); 2] = [("host4", "host5"), ("host5", "host4")];
 fn hosts_behind_two_nats_punch_a_direct_path_and_fall_back_to_the_relay_when_it_is_blocked() {
     let lab = behind_nats("punch", "masquerade");
     // Pings work at once, relayed by the public host.
-    lab.pings("c4", "c5", SOON);
+    lab.wait_for_ping("c4", "c5", PROPAGATION_TIMEOUT);
     wait_for_routes(&lab, "directly", |reach| reach == Some(Reach::Direct));
     let before = relayed_frames(&lab, "host1");
     let ping = ["weft", "lab", "ping", "--count", "20", "c5"];
@@ -31,10 +31,10 @@ fn hosts_behind_two_nats_punch_a_direct_path_and_fall_back_to_the_relay_when_it_
 
     block_direct_path(&lab);
     wait_for_routes(&lab, "over host1", |reach| matches!(reach, Some(Reach::Via(_))));
-    lab.pings("c4", "c5", SOON);
+    lab.wait_for_ping("c4", "c5", PROPAGATION_TIMEOUT);
     unblock_direct_path(&lab);
     wait_for_routes(&lab, "directly again", |reach| reach == Some(Reach::Direct));
-    lab.pings("c5", "c4", SOON);
+    lab.wait_for_ping("c5", "c4", PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -49,14 +49,14 @@ fn a_punched_path_passes_frames_and_gossip_after_the_public_host_stops() {
     });
     lab.ok("host5", &["weft", "restart"]);
     lab.ok("host5", &["weft", "dns", "add", "--name", "later", "netns:c5"]);
-    lab.pings("c4", "later", SOON);
+    lab.wait_for_ping("c4", "later", PROPAGATION_TIMEOUT);
     stop_without_failures(vec![pings]);
 }
 
 #[test]
 fn frames_stay_relayed_between_two_symmetric_nats() {
     let lab = behind_nats("symmetric", "masquerade fully-random");
-    lab.pings("c4", "c5", SOON);
+    lab.wait_for_ping("c4", "c5", PROPAGATION_TIMEOUT);
     for (here, there) in DIRECTIONS {
         eventually("the status says why", HOLE_PUNCHING_TIMEOUT, || {
             let shown = lab.ok(here, &["weft", "status", "connections"]);
@@ -65,7 +65,7 @@ fn frames_stay_relayed_between_two_symmetric_nats() {
         let found = reach(&lab.report(here), there);
         assert!(matches!(found, Some(Reach::Via(_))), "{found:?}");
     }
-    lab.pings("c5", "c4", SOON);
+    lab.wait_for_ping("c5", "c4", PROPAGATION_TIMEOUT);
 }
 
 /// Creates a lab in which host1 is public, and host4 and host5 are each behind a NAT that admits only replies.

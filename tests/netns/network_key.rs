@@ -1,6 +1,6 @@
 //! The network key is replaced while traffic flows.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 
 use super::certificates::{RECONNECT_TIMEOUT, launch_and_invite, wait_for_output};
 use super::handover::{ALLOW_ALL_POLICY, connection_terminations};
@@ -12,7 +12,7 @@ use super::shell::sh;
 fn a_key_rotation_breaks_no_connection_and_reaches_a_host_that_was_down() {
     let lab = Lab::bare("rotate", 4, 1);
     launch_and_invite(&lab, 4);
-    lab.pings("c2", "c3", SOON);
+    lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
     sh(&lab, "host1", "umask 022; weft admin export >/run/old.key; [ $(stat -c %a /run/old.key) = 600 ]");
     sh(&lab, "host1", "weft service add before --port 80 --label app=web");
     lab.crash("host4");
@@ -28,7 +28,7 @@ fn a_key_rotation_breaks_no_connection_and_reaches_a_host_that_was_down() {
     assert!(refusal.contains("was replaced"), "{refusal}");
     sh(&lab, "host4", "weft launch");
     wait_for_output(&lab, "host4", "weft service list | grep -cE '^(before|after)'", "2");
-    lab.pings("c4", "c2", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c4", "c2", RECONNECT_TIMEOUT);
     assert_eq!(stream.end(), sink.wait());
     assert_eq!(["host2", "host3"].map(|host| connection_terminations(&lab, host)), terminations_before);
     wait_until_healthy(&lab, "host4");
@@ -38,7 +38,7 @@ fn a_key_rotation_breaks_no_connection_and_reaches_a_host_that_was_down() {
 fn a_stolen_network_key_is_replaced_and_a_host_that_missed_the_change_is_reported() {
     let lab = Lab::bare("theft", 4, 1);
     launch_and_invite(&lab, 3);
-    lab.pings("c2", "c3", SOON);
+    lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
     let sink = lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]);
     let stream = lab.helper("c2", &["flow", "c3", "7000"]);
     let line = sh(&lab, "host2", "weft admin recover --replace");

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use support::lab::{Lab, SOON, shared_file};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, shared_file};
 use support::tasks::read_capture;
 use support::{ensure, eventually};
 
@@ -43,7 +43,7 @@ fn launch(lab: &Lab) {
     lab.ok("host3", &["weft", "launch", "host1", "host2"]);
     assert_eq!(lab.task("host1", &["add-pool", "10.50.0.0/16"]), ["10.50.0.0/16"]);
     for host in ["host2", "host3"] {
-        eventually("the pool is known", SOON, || {
+        eventually("the pool is known", PROPAGATION_TIMEOUT, || {
             let shown = lab.ok(host, &["weft", "status"]);
             ensure(shown.contains("10.50.0.0/16"), shown)
         });
@@ -68,11 +68,11 @@ fn attach_all(lab: &Lab, network: &str, containers: &[(&'static str, &'static st
 fn assert_all_reach_each_other(lab: &Lab, network: &Addresses) {
     for from in network.keys() {
         for (to, address) in network.iter().filter(|(to, _)| *to != from) {
-            lab.pings(from, address, SOON * 3);
+            lab.wait_for_ping(from, address, PROPAGATION_TIMEOUT * 3);
             // The resolver answers on each network's own bridge.
             let names = ["blue", "red"].map(|colour| format!("{colour}-{to}.weft.local"));
             // Names come by gossip, which frames do not wait for.
-            eventually(&format!("{from} reaches {to} by name"), SOON, || {
+            eventually(&format!("{from} reaches {to} by name"), PROPAGATION_TIMEOUT, || {
                 let reached = names.iter().any(|name| lab.ping(from, name).is_ok());
                 ensure(reached, "it does not")
             });
@@ -148,8 +148,8 @@ fn assert_one_container_can_join_both(lab: &Lab, red: &Addresses) {
     assert!(stderr.contains("ethwe-blue"), "{stderr}");
     lab.ok("host3", &["weft", "attach", "--network", "red", "10.60.0.6/16", "netns:c6"]);
     lab.ok("host2", &["weft", "attach", "--network", "red", "10.60.0.3/16", "netns:c3"]);
-    lab.pings("c3", "10.60.0.6", SOON);
-    lab.pings("c3", "blue-c5.weft.local", SOON);
+    lab.wait_for_ping("c3", "10.60.0.6", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c3", "blue-c5.weft.local", PROPAGATION_TIMEOUT);
     // The container does not bridge its two networks.
     assert_none_reachable(lab, "c1", red);
 }

@@ -1,7 +1,7 @@
 //! Commands that change objects of the whole network: during a partition, on a full disk, and as a dry run.
 
 use serde_json::json;
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Outcome, ensure, eventually, run};
 
 /// Returns the manifest of a policy that selects `role=NAME` and admits everything if `is_open`, or else nothing.
@@ -19,7 +19,7 @@ fn apply(lab: &Lab, host: &str, manifests: &str, flags: &str) -> Outcome {
 /// Waits until the stdout of a command on both hosts contains `text`, or lacks it if `is_present` is false.
 fn wait_on_both_hosts(lab: &Lab, command: &[&str], text: &str, is_present: bool) {
     for host in ["host1", "host2"] {
-        eventually(&format!("{host} shows {text}: {is_present}"), SOON * 2, || {
+        eventually(&format!("{host} shows {text}: {is_present}"), PROPAGATION_TIMEOUT * 2, || {
             let shown = lab.exec(host, command).stdout;
             ensure(shown.contains(text) == is_present, shown)
         });

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{env, process, thread};
 
 use nix::sys::signal::Signal;
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{eventually, signal};
 
 /// The environment variable that makes [`server`] run as a DNS server. Its value is the listen address and the address
@@ -25,7 +25,7 @@ fn a_container_resolves_what_its_host_resolves() {
     let resolve_with = |resolv_conf: &str| {
         let write = format!("printf '{resolv_conf}' > /etc/resolv.conf");
         lab.ok("host1", &["sh", "-c", &write]);
-        eventually("an outside name is found", SOON * 2, || lab.ping("c1", "www.example.com"));
+        eventually("an outside name is found", PROPAGATION_TIMEOUT * 2, || lab.ping("c1", "www.example.com"));
     };
     // The first name server does not exist, the second fails, and the third has the answer.
     let _failing = Server::start(&lab, "host2", "198.18.0.2:53 none");
@@ -43,7 +43,7 @@ fn unanswered_dns_queries_of_one_container_do_not_block_forwarding_for_others() 
     let target = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let _answering = Server::start(&lab, "host1", &format!("127.0.0.1:53 {target}"));
     lab.ok("host1", &["sh", "-c", "echo 'nameserver 127.0.0.1' > /etc/resolv.conf"]);
-    lab.pings("c2", "www.example.com", SOON);
+    lab.wait_for_ping("c2", "www.example.com", PROPAGATION_TIMEOUT);
     // Flood from two addresses, as a Docker container with two networks could.
     lab.ok("c1", &["ip", "address", "add", "10.32.99.99/12", "dev", "ethwe"]);
     let floods = ["", "10.32.99.99"].map(|from| lab.helper("c1", &["flood", "asks", "169.254.67.83", "100", from]));
@@ -63,7 +63,7 @@ fn a_name_in_two_networks_resolves_to_the_address_in_the_clients_network() {
     lab.ok(host, &["weft", "dns-add", "--name", "shared", "netns:c3"]);
     let blue = ["weft", "attach", "--network", "blue", "--name", "shared"];
     lab.ok(host, &[&blue[..], &["10.50.0.4/16", "netns:c4"]].concat());
-    lab.pings("c1", "shared", SOON);
+    lab.wait_for_ping("c1", "shared", PROPAGATION_TIMEOUT);
     for _ in 0..20 {
         lab.ping("c1", "shared").unwrap();
     }

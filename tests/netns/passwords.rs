@@ -2,7 +2,7 @@
 
 use std::process::{Child, Stdio};
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::certificates::RECONNECT_TIMEOUT;
@@ -33,7 +33,7 @@ fn a_password_is_rotated_under_traffic() {
     let list = |host: &str| lab.ok(host, &["weft", "password", "list"]);
     let wait_until_all_accept = |count: usize| {
         for n in 1..=HOSTS {
-            eventually("all hosts accept the same passwords", SOON, || {
+            eventually("all hosts accept the same passwords", PROPAGATION_TIMEOUT, || {
                 let listed = list(&format!("host{n}"));
                 let by_all = listed.matches("accepted by 5 of 5 hosts").count();
                 ensure([by_all, listed.lines().count()] == [count; 2], listed)
@@ -61,21 +61,21 @@ fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
         let target = format!("netns:{container}");
         lab.ok(host, &["weft", "attach", "--name", container, &target]);
     }
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let pings = start_pings(&lab);
 
     lab.ok("host3", &["weft", "stop"]);
     let new = lab.ok("host2", &["weft", "password", "add"]);
     let new = format!("WEFT_PASSWORD={}", new.trim());
-    eventually("both hosts accept both", SOON, || {
+    eventually("both hosts accept both", PROPAGATION_TIMEOUT, || {
         let listed = lab.ok("host1", &["weft", "password", "list"]);
         let all = listed.lines().filter(|line| line.ends_with("accepted by 2 of 3 hosts; host3 is down"));
         ensure(all.count() == 2, listed)
     });
     // host3 knows only the old password, and learns the new one when it reconnects.
     lab.ok("host3", &["env", OLD_PASSWORD, "weft", "launch"]);
-    lab.pings("c1", "c3", RECONNECT_TIMEOUT);
-    let listed = eventually("the third one knows both", SOON, || {
+    lab.wait_for_ping("c1", "c3", RECONNECT_TIMEOUT);
+    let listed = eventually("the third one knows both", PROPAGATION_TIMEOUT, || {
         let listed = lab.ok("host3", &["weft", "password", "list"]);
         ensure(listed.lines().count() == 2, &listed)?;
         Ok::<_, String>(listed)
@@ -94,6 +94,6 @@ fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
     for password in [OLD_PASSWORD, &new] {
         lab.ok("host2", &["weft", "stop"]);
         lab.ok("host2", &["env", password, "weft", "launch"]);
-        lab.pings("c1", "c2", RECONNECT_TIMEOUT);
+        lab.wait_for_ping("c1", "c2", RECONNECT_TIMEOUT);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::lab::{Lab, SOON, connections, metrics, reach};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections, metrics, reach};
 use support::{ensure, eventually};
 use weft_api::report::Reach;
 
@@ -31,7 +31,7 @@ fn traffic_recovers_soon_on_a_path_that_silently_drops_long_packets() {
     });
     println!("found out after {:?}", started.elapsed());
     // Pings pass as soon as fragments do; finding the largest fragment size takes a moment longer.
-    eventually("the size that passes is found", SOON, || {
+    eventually("the size that passes is found", PROPAGATION_TIMEOUT, || {
         let found = HOSTS.map(|host| path_mtu(&lab, host));
         ensure(found.iter().all(|mtu| matches!(mtu, Some(600..=609))), format!("{found:?}"))
     });
@@ -72,7 +72,7 @@ fn frames_larger_than_the_links_between_the_hosts_pass() {
     let lab = Lab::up("jumbo", 2, 1, &["--mtu", "9000"]);
     // The links have an MTU of 1500 bytes, of which 1409 are left for a container's packet.
     for host in HOSTS {
-        let found = eventually("the path MTU is discovered", SOON, || {
+        let found = eventually("the path MTU is discovered", PROPAGATION_TIMEOUT, || {
             let found = path_mtu(&lab, host);
             ensure(found.is_some_and(|mtu| mtu > 1400), format!("{found:?}")).map(|()| found)
         });
@@ -94,7 +94,7 @@ fn a_path_that_is_cut_under_traffic_is_left_within_seconds() {
     let lab = Lab::up("left", 3, 1, &[]);
     // First drop only the datagrams, which leaves the control connection intact; then drop everything.
     for matching in ["udp dport 6783", "meta length > 0"] {
-        lab.pings("c1", "c2", SOON);
+        lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
         let rules = format!(
             "nft -f - <<E
 add table bridge narrow
@@ -113,7 +113,7 @@ E"
         println!("{matching}: left after {:?}", started.elapsed());
         assert!(matches!(reach(&lab.report("host1"), "host2"), Some(Reach::Via(_))));
         lab.ok("lan", &["nft", "delete", "table", "bridge", "narrow"]);
-        eventually("the path is taken again", SOON * 3, || {
+        eventually("the path is taken again", PROPAGATION_TIMEOUT * 3, || {
             let found = HOSTS.map(|host| reach(&lab.report(host), other_host(host)));
             ensure(found == [Some(Reach::Direct); 2], format!("{found:?}"))
         });
@@ -135,7 +135,7 @@ E";
     lab.ok("host1", &["weft", "launch", "--no-discovery"]);
     lab.ok("host2", &["weft", "launch", "--no-discovery", second]);
     for host in HOSTS {
-        eventually("the hosts are connected", SOON, || {
+        eventually("the hosts are connected", PROPAGATION_TIMEOUT, || {
             let shown = lab.ok(host, &["weft", "status", "connections"]);
             ensure(shown.contains("established"), shown)
         });

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::lab_with_roles::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 /// The host, name and role of each container, two on each host.
@@ -27,7 +27,7 @@ fn lab_with_roles(name: &str) -> (Lab, Vec<Vec<String>>) {
         let stdout = lab.ok(host, &["weft", "attach", "--name", container, &label, &target]);
         addresses.push(stdout.split_whitespace().map(str::to_owned).collect());
     }
-    lab.pings("c1", "c3", SOON);
+    lab.pings("c1", "c3", PROPAGATION_TIMEOUT);
     (lab, addresses)
 }
 
@@ -58,9 +58,9 @@ fn a_policy_spares_open_connections_and_isolates_new_containers_without_a_gap() 
     let output = call.stdout.as_mut().unwrap();
     output.read_exact(&mut first).unwrap();
     assert_eq!(&first, b"x\n");
-    lab.pings("c1", "c4", SOON);
+    lab.pings("c1", "c4", PROPAGATION_TIMEOUT);
     apply_policy(&lab, "host1", &json!({ "podSelector": { "matchLabels": { "role": "db" } } }));
-    eventually("the policy holds", SOON, || ensure(lab.ping("c1", "c4").is_err(), "it answers"));
+    eventually("the policy holds", PROPAGATION_TIMEOUT, || ensure(lab.ping("c1", "c4").is_err(), "it answers"));
     let answers = support::finish(call, "the call").success();
     assert_eq!(1 + answers.lines().count(), 40, "{answers}");
 
@@ -74,19 +74,19 @@ fn a_policy_spares_open_connections_and_isolates_new_containers_without_a_gap() 
 
     // An isolated container is still reachable from its host, and resolves names even when its egress is denied.
     lab.ok("host2", &["weft", "expose"]);
-    lab.pings("host2", db, SOON);
-    lab.pings("c4", "c1", SOON);
+    lab.pings("host2", db, PROPAGATION_TIMEOUT);
+    lab.pings("c4", "c1", PROPAGATION_TIMEOUT);
     // The host reaches it even after the bridge has aged out the MACs of silent containers.
     let forget = "port=$(bridge -o link show | grep -o 'weftpl[^@: ]*' | head -n1); bridge fdb add 02:00:00:00:00:77 dev $port master dynamic; ip link set weft type bridge ageing_time 100";
     lab.ok("host2", &["sh", "-c", forget]);
-    eventually("the bridge forgets", SOON, || {
+    eventually("the bridge forgets", PROPAGATION_TIMEOUT, || {
         let known = lab.ok("host2", &["bridge", "fdb", "show"]);
         ensure(!known.contains("02:00:00:00:00:77"), known)
     });
     lab.ping("host2", db).expect("the first ping");
     let mute = r#"{ "metadata": { "name": "mute" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } }, "policyTypes": ["Egress"] } }"#;
     lab.ok("host2", &["sh", "-c", &format!("echo '{mute}' | weft policy apply -")]);
-    eventually("the name resolves, but the ping is denied", SOON, || {
+    eventually("the name resolves, but the ping is denied", PROPAGATION_TIMEOUT, || {
         let stdout = lab.exec("c4", &["weft", "lab", "ping", "c1"]).stdout;
         ensure(stdout.contains("0/1 answers, no answer"), stdout)
     });
@@ -96,10 +96,10 @@ fn a_policy_spares_open_connections_and_isolates_new_containers_without_a_gap() 
     lab.crash("host2");
     assert!(lab.ping("c1", "c4").is_err());
     lab.ok("host2", &["weft", "launch", "--ipalloc-range=10.32.0.0/16,fd57:1::/64"]);
-    lab.pings("c3", "c1", SOON);
+    lab.pings("c3", "c1", PROPAGATION_TIMEOUT);
     assert!(lab.ping("c3", "c4").is_err());
     lab.ok("host2", &["nft", "flush", "ruleset"]);
-    eventually("the rules are back", SOON, || ensure(lab.ping("c3", "c4").is_err(), "it answers"));
+    eventually("the rules are back", PROPAGATION_TIMEOUT, || ensure(lab.ping("c3", "c4").is_err(), "it answers"));
 
     // Frames other than IP do not reach an isolated container.
     let listeners = ["c1", "c4"].map(|container| lab.helper(container, &["frames-hear"]));
@@ -135,7 +135,7 @@ fn a_selected_container_is_not_attached_while_policy_rules_cannot_be_written() {
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     let db = json!({ "podSelector": { "matchLabels": { "role": "db" } } });
     apply_policy(&lab, "host1", &db);
-    eventually("the other host says why", SOON, || {
+    eventually("the other host says why", PROPAGATION_TIMEOUT, || {
         let status = lab.ok("host2", &["weft", "status"]);
         let has_reason = status.contains("policies are not in force on this host: the nftables table");
         ensure(has_reason, status)
@@ -147,7 +147,7 @@ fn a_selected_container_is_not_attached_while_policy_rules_cannot_be_written() {
     assert_eq!(lab.ok("host2", &["weft", "ps", "netns:c3"]), "");
     // Containers that no policy selects can still be attached.
     lab.ok("host2", &["weft", "attach", "netns:c4"]);
-    lab.pings("c4", "c1", SOON);
+    lab.pings("c4", "c1", PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn policy_rules_are_not_rewritten_needlessly_and_are_restored_after_deletion() {
     let has_policy_table = || ensure(tables().contains("weft_policy"), tables());
     let all = json!({ "podSelector": {} });
     apply_policy(&lab, "host1", &all);
-    eventually("the rules are there", SOON, has_policy_table);
+    eventually("the rules are there", PROPAGATION_TIMEOUT, has_policy_table);
     // A rule that is written again gets a new handle.
     let handles = || lab.ok("host1", &["nft", "-a", "list", "table", "bridge", "weft_policy"]);
     thread::sleep(Duration::from_secs(2));
@@ -168,7 +168,7 @@ fn policy_rules_are_not_rewritten_needlessly_and_are_restored_after_deletion() {
     assert_eq!(handles(), before);
     let delete = ["nft", "delete", "table", "bridge", "weft_policy"];
     lab.ok("host1", &delete);
-    eventually("the rules are back", SOON, has_policy_table);
+    eventually("the rules are back", PROPAGATION_TIMEOUT, has_policy_table);
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn every_host_warns_of_a_second_interface_that_bypasses_a_policy() {
         (output.contains(warning), output)
     };
     let db = r#"echo '{ "metadata": { "name": "db" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } } } }' | weft policy apply -"#;
-    eventually("the other network is named", SOON, || {
+    eventually("the other network is named", PROPAGATION_TIMEOUT, || {
         let (is_named, output) = mentions_bypass("host1", db);
         ensure(is_named, output)
     });
@@ -226,7 +226,7 @@ fn every_host_warns_of_a_second_interface_that_bypasses_a_policy() {
         assert_eq!(is_named, expected, "{line}: {output}");
     }
     lab.ok("host2", &["ip", "link", "delete", "side1"]);
-    eventually("the warning ends with that network", SOON, || {
+    eventually("the warning ends with that network", PROPAGATION_TIMEOUT, || {
         let (is_named, output) = mentions_bypass("host2", "weft status");
         ensure(!is_named, output)
     });

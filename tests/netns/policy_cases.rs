@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use support::lab::{Lab, SOON};
-use support::policy_cases::{PLACES, Place, cases};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
+use support::policy_cases::{WORKLOADS, Workload, cases};
 use support::{Helper, ensure, eventually};
 
 use super::policies::apply_policy;
 
 /// Attaches a container with its role and namespace labels, and returns its IPv4 and IPv6 address.
-fn attach(lab: &Lab, place: &Place) -> Vec<String> {
-    let Place { name, host, namespace, role } = place;
+fn attach(lab: &Lab, place: &Workload) -> Vec<String> {
+    let Workload { name, host, namespace, role } = place;
     let attach = format!(
         "weft attach --name {name} --label role={role} --label weft.namespace={namespace} --label weft.ports=web=7001 netns:{name}"
     );
@@ -23,11 +23,11 @@ fn attach(lab: &Lab, place: &Place) -> Vec<String> {
 /// Runs one round of probes, and returns the open connections in the form `c1 c3 tcp 7001`. Fails if IPv4 and IPv6
 /// disagree.
 fn probe_all(probers: &mut [Helper], addresses: &[Vec<String>]) -> Result<BTreeSet<String>, String> {
-    probers.iter_mut().for_each(Helper::go_on);
+    probers.iter_mut().for_each(Helper::start_round);
     let mut reached = BTreeSet::new();
-    for (from, helper) in PLACES.iter().zip(probers) {
+    for (from, helper) in WORKLOADS.iter().zip(probers) {
         let answers = helper.lines_until("done");
-        for (to, addresses) in PLACES.iter().zip(addresses) {
+        for (to, addresses) in WORKLOADS.iter().zip(addresses) {
             let open_at = |addr: &String| -> BTreeSet<String> {
                 let ports = answers.iter().filter_map(|line| line.strip_prefix(addr)?.strip_prefix(' '));
                 ports.map(|port| format!("{} {} {port}", from.name, to.name)).collect()
@@ -46,12 +46,12 @@ fn assert_all_cases_hold(name: &str, launch_flags: &[&str]) {
     lab.ok("host1", &[&["weft", "launch", ranges], launch_flags].concat());
     let second = ["weft", "launch", ranges, "host1"];
     lab.ok("host2", &[&second, launch_flags].concat());
-    let addresses: Vec<_> = PLACES.iter().map(|place| attach(&lab, place)).collect();
-    lab.pings("c1", "c4", SOON);
-    let _servers = PLACES.map(|place| lab.helper(place.name, &["ports-serve"]));
+    let addresses: Vec<_> = WORKLOADS.iter().map(|place| attach(&lab, place)).collect();
+    lab.wait_for_ping("c1", "c4", PROPAGATION_TIMEOUT);
+    let _servers = WORKLOADS.map(|place| lab.helper(place.name, &["ports-serve"]));
 
     let mut probers = Vec::new();
-    for (place, own) in PLACES.iter().zip(&addresses) {
+    for (place, own) in WORKLOADS.iter().zip(&addresses) {
         let mut task = vec!["ports-follow"];
         task.extend(addresses.iter().filter(|others| *others != own).flatten().map(String::as_str));
         probers.push(lab.helper(place.name, &task));
@@ -60,14 +60,14 @@ fn assert_all_cases_hold(name: &str, launch_flags: &[&str]) {
     for (number, case) in cases(&addresses).iter().enumerate() {
         apply_policy(&lab, ["host1", "host2"][number % 2], &case.spec);
         let expected = case.expected();
-        eventually(case.words, SOON, || {
+        eventually(case.description, PROPAGATION_TIMEOUT, || {
             let reached = probe_all(&mut probers, &addresses)?;
             let difference: Vec<_> = reached.symmetric_difference(&expected).collect();
             ensure(difference.is_empty(), format!("{}: {difference:?}", case.spec))
         });
     }
     lab.ok("host1", &["weft", "policy", "remove", "p"]);
-    eventually("all is open again", SOON, || {
+    eventually("all is open again", PROPAGATION_TIMEOUT, || {
         let reached = probe_all(&mut probers, &addresses)?.len();
         ensure(reached == 90, reached)
     });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde_json::json;
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::tasks::probes::FRAME_MARK;
 use support::{ensure, eventually};
 use weft_wire::MacAddr;
@@ -116,7 +116,7 @@ fn under_a_policy_a_container_can_route_but_cannot_spoof_another_container() {
     for host in ["host1", "host2"] {
         apply_policy(&lab, host, &json!({ "podSelector": selector("role", "db"), "ingress": from_web }));
     }
-    lab.pings("c1", &bystander.v4.to_string(), SOON);
+    lab.wait_for_ping("c1", &bystander.v4.to_string(), PROPAGATION_TIMEOUT);
 
     // The frames of one sender arrive in order, so a forged frame that passed would precede the expected ones.
     let send = |container: &str, frames: Vec<String>| {
@@ -151,9 +151,9 @@ fn under_a_policy_a_container_can_route_but_cannot_spoof_another_container() {
     lab.ok("c4", &["sysctl", "-w", "net.ipv4.ip_forward=1"]);
     lab.ok("c1", &["sh", "-c", "ip route add 10.98.0.0/24 via 10.99.0.4"]);
     lab.ok("c6", &["sh", "-c", "ip route add 10.99.0.0/24 via 10.98.0.4"]);
-    eventually("the address of c6 is protected", SOON, || {
+    eventually("the address of c6 is protected", PROPAGATION_TIMEOUT, || {
         let set = lab.ok("host2", &["nft", "list set bridge weft_policy registered_ip"]);
         ensure(set.contains("10.98.0.6"), set)
     });
-    lab.pings("c1", "10.98.0.6", SOON);
+    lab.wait_for_ping("c1", "10.98.0.6", PROPAGATION_TIMEOUT);
 }

@@ -1,7 +1,7 @@
 //! Several address pools: given at launch, created while routers run, and used by a router that has no range of its
 //! own.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::firewalls::lan_address;
@@ -21,7 +21,7 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
         assert!(address.starts_with("172.30.0."), "{address}");
     }
     for (from, to) in [("c1", "c2"), ("c2", "c3"), ("c3", "c1")] {
-        lab.pings(from, to, SOON);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT);
     }
 
     // A pool that is created on one router becomes known to all.
@@ -33,7 +33,7 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
     assert!(around[0].contains("overlaps"), "{around:?}");
     for (host, name) in [("host1", "c1"), ("host2", "c2"), ("host3", "c3")] {
         let target = format!("netns:{name}");
-        eventually("the pool is known", SOON, || {
+        eventually("the pool is known", PROPAGATION_TIMEOUT, || {
             let shown = lab.ok(host, &["weft", "status"]);
             ensure(shown.contains("192.168.70.0/24"), shown)
         });
@@ -52,7 +52,7 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
     lab.ok("host2", &["weft", "stop"]);
     lab.ok("host2", &["weft", "launch", ranges, "host1"]);
     assert_eq!(holders("host2"), before);
-    lab.pings("c1", "c2", SOON * 4);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT * 4);
     let detach = ["weft", "detach", "net:172.30.0.0/24", "netns:c2"];
     let detached = lab.ok("host2", &detach);
     assert!(detached.starts_with("172.30.0."), "{detached}");
@@ -65,20 +65,20 @@ fn hosts_with_different_default_ranges_warn_unless_both_ranges_are_configured() 
     lab.ok("host1", &["weft", "launch"]);
     let warning = "default range is 10.32.0.0/12 on host1 and 10.48.0.0/12 here";
     // A launch waits for its peers only for a moment, which a busy machine may miss.
-    eventually("the launch warns", SOON, || {
+    eventually("the launch warns", PROPAGATION_TIMEOUT, || {
         lab.exec("host2", &["weft", "stop"]);
         let launch = ["weft", "launch", "--ipalloc-range=10.48.0.0/12", "host1"];
         let stderr = lab.exec("host2", &launch).stderr;
         ensure(stderr.contains(warning), stderr)
     });
-    eventually("the other host warns too", SOON, || {
+    eventually("the other host warns too", PROPAGATION_TIMEOUT, || {
         let shown = lab.ok("host1", &["weft", "status"]);
         ensure(shown.contains("is 10.48.0.0/12 on host2"), shown)
     });
     lab.ok("host2", &["weft", "stop"]);
     let both = "--ipalloc-range=10.48.0.0/12,10.32.0.0/12";
     lab.ok("host2", &["weft", "launch", both, "host1"]);
-    eventually("host2 knows host1 and does not warn", SOON, || {
+    eventually("host2 knows host1 and does not warn", PROPAGATION_TIMEOUT, || {
         let report = lab.report("host2");
         let peers = report.router.peers.iter();
         let known = peers.filter(|peer| peer.version.is_some()).count();
@@ -110,7 +110,7 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     assert!(unknown.stderr.contains("weft network ranges"), "{unknown:?}");
     lab.ok("host1", &["weft", "attach", "net:10.66.0.0/16", "netns:c1"]);
     let has_range = |host: &str| lab.ok(host, &["weft", "status"]).contains("10.66.0.0/16");
-    eventually("host2 warns that the range overlaps its route", SOON, || {
+    eventually("host2 warns that the range overlaps its route", PROPAGATION_TIMEOUT, || {
         let shown = lab.ok("host2", &["weft", "status"]);
         ensure(shown.contains("10.66.0.0/16 overlaps"), shown)
     });
@@ -121,7 +121,7 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     }
     lab.ok("host1", &["weft", "detach", "net:10.66.0.0/16", "netns:c1"]);
     lab.ok("host2", &remove);
-    eventually("the range is gone, and its warning", SOON, || {
+    eventually("the range is gone, and its warning", PROPAGATION_TIMEOUT, || {
         ensure(!has_range("host1") && !has_range("host2"), "not yet")
     });
 }
@@ -133,12 +133,12 @@ fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
     let stderr = lab.exec("host1", &["weft", "launch"]).stderr;
     assert!(!stderr.contains(warning), "{stderr}");
     lab.ok("host1", &["ip", "addr", "add", "10.40.0.5/16", "dev", "eth0"]);
-    eventually("the status warns", SOON * 4, || {
+    eventually("the status warns", PROPAGATION_TIMEOUT * 4, || {
         let shown = lab.ok("host1", &["weft", "status"]);
         ensure(shown.contains(warning), shown)
     });
     // A launch does not wait until the routes are read.
-    eventually("a launch warns", SOON, || {
+    eventually("a launch warns", PROPAGATION_TIMEOUT, || {
         lab.ok("host1", &["weft", "stop"]);
         let stderr = lab.exec("host1", &["weft", "launch"]).stderr;
         ensure(stderr.contains(warning), stderr)

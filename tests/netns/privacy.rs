@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::lab::{Lab, SOON, shared_file};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, shared_file};
 use support::tasks::{read_capture, udp_payload};
 
 /// A payload that is too long to appear by chance, and that weft itself never sends.
@@ -39,7 +39,7 @@ fn launch_and_attach(lab: &Lab, launch: &[&str]) {
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     lab.ok("host2", &["weft", "attach", "--name", CONTAINER, "netns:c2"]);
     // A ping by name shows that the name was gossiped.
-    lab.pings("c1", CONTAINER, SOON);
+    lab.wait_for_ping("c1", CONTAINER, PROPAGATION_TIMEOUT);
     let peers = lab.ok("host2", &["weft", "status", "peers"]);
     assert!(peers.contains(NICKNAME), "{peers}");
 }

@@ -2,7 +2,7 @@
 //!
 //! host4 has no router, and is the outside client.
 
-use support::lab_with_world::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::gateway::{WORLD, lab_with_world};
@@ -48,7 +48,7 @@ fn in_the_local_mode_a_backend_sees_the_client_and_the_floating_address_follows_
         &format!("{FLOATING}:81"),
         &served(2),
     );
-    eventually("a host without a backend is no problem", SOON, || {
+    eventually("a host without a backend is no problem", PROPAGATION_TIMEOUT, || {
         let listed = sh(&lab, "host3", "weft service list");
         ensure(listed.lines().count() == 1, listed)
     });
@@ -56,7 +56,7 @@ fn in_the_local_mode_a_backend_sees_the_client_and_the_floating_address_follows_
     wait_for_replies(&lab, "the next host has the address", "host4", &format!("{FLOATING}:81"), &served(1));
 
     sh(&lab, "host3", "weft service remove web");
-    eventually("the backend has its own routes again", SOON, || {
+    eventually("the backend has its own routes again", PROPAGATION_TIMEOUT, || {
         let after = sh(&lab, "c1", "ip rule; ip route show table all");
         ensure(!after.contains("678") && !before.contains("678"), after)
     });
@@ -132,14 +132,14 @@ fn replies_of_a_published_port_follow_the_hosts_source_routing_rules() {
     for mode in ["", "--publish-local"] {
         sh(&lab, "host1", &format!("{ADD_SERVICE} {mode}"));
         let source = if mode.is_empty() { ingress_address(&lab, "host1") } else { WORLD.to_owned() };
-        eventually("the distant client is served", SOON, || {
+        eventually("the distant client is served", PROPAGATION_TIMEOUT, || {
             let outcome =
                 lab.exec("host1", &["ip", "netns", "exec", "isp", "timeout", "3", "bash", "-c", client_script]);
             ensure(outcome.stdout.trim() == format!("{backend} {source}"), format!("{outcome:?}"))
         });
     }
     sh(&lab, "host1", "weft service remove web");
-    eventually("the host is as it was", SOON, || ensure(settings() == before, settings()));
+    eventually("the host is as it was", PROPAGATION_TIMEOUT, || ensure(settings() == before, settings()));
 }
 
 #[test]
@@ -148,12 +148,14 @@ fn a_contested_floating_address_is_kept_with_a_warning_and_released_without_back
     let backend = attach_with_labels(&lab, "host2", "c2", &["app=web"]);
     sh(&lab, "host1", &format!("{ADD_SERVICE} --publish-address {FLOATING} --publish-host host1"));
     let has_address = || sh(&lab, "host1", "ip -o addr").contains(FLOATING);
-    eventually("host1 has the address", SOON, || ensure(has_address(), "it does not have the address"));
+    eventually("host1 has the address", PROPAGATION_TIMEOUT, || ensure(has_address(), "it does not have the address"));
     sh(&lab, "host4", &format!("ip addr add {FLOATING}/32 dev eth0"));
     wait_for_service_list(&lab, "host1", &format!("another machine answers for {FLOATING} beside host1"));
     assert!(has_address());
     sh(&lab, "host2", &format!("weft service drain {backend}"));
-    eventually("host1 gives the address up", SOON, || ensure(!has_address(), "it still has the address"));
+    eventually("host1 gives the address up", PROPAGATION_TIMEOUT, || {
+        ensure(!has_address(), "it still has the address")
+    });
 }
 
 /// Returns the stdout of `weft trace` from the outside client to `to`, and asserts that its exit code matches the

@@ -1,6 +1,6 @@
 //! Peers that do not belong together: refused, with the reason at both ends, and nobody else is harmed.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 use weft_api::report::{ConnectionState, Encryption};
 
@@ -19,7 +19,7 @@ fn a_peer_with_incompatible_settings_is_refused_and_both_ends_show_the_reason() 
         let name = format!("c{}", &host[4..]);
         lab.ok(host, &["weft", "attach", "--name", &name, &container]);
     }
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let host2 = lab.report("host2").router.name.to_string();
     let cases: [(&str, &[&str], &str); 5] = [
         (WRONG_PASSWORD, &[], "wrong password"),
@@ -37,7 +37,7 @@ fn a_peer_with_incompatible_settings_is_refused_and_both_ends_show_the_reason() 
     assert!(forgetful.failure(1).contains("WEFT_PASSWORD"));
     // The same host is admitted with the right settings.
     lab.ok("host3", &["env", RIGHT_PASSWORD, "weft", "launch", "host1"]);
-    eventually("host3 is let in", SOON * 4, || check_established(&lab, "host1", "host3"));
+    eventually("host3 is let in", PROPAGATION_TIMEOUT * 4, || check_established(&lab, "host1", "host3"));
 }
 
 /// Launches host3 towards host1 with this password and these flags, and asserts that both ends show `reason` and no
@@ -46,7 +46,7 @@ fn assert_refused(lab: &Lab, password: &str, flags: &[&str], reason: &str) {
     let launch = ["env", password, "weft", "launch"];
     lab.ok("host3", &[launch.as_slice(), flags, &["host1"]].concat());
     for host in ["host1", "host3"] {
-        eventually(&format!("{host} shows {reason:?}"), SOON, || {
+        eventually(&format!("{host} shows {reason:?}"), PROPAGATION_TIMEOUT, || {
             let shown = lab.ok(host, &["weft", "status", "connections"]);
             ensure(shown.lines().any(|line| line.contains("failed") && line.contains(reason)), shown)
         });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, metrics, reach};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics, reach};
 use support::{ensure, eventually, run};
 use weft_api::report::Reach;
 
@@ -22,8 +22,8 @@ fn two_hosts_without_a_direct_path_use_a_relay_until_the_path_is_repaired() {
         let name = format!("c{number}");
         lab.ok(&host, &["weft", "attach", "--name", &name, &container]);
     }
-    lab.pings("c1", "c3", SOON);
-    lab.pings("c3", "c1", SOON);
+    lab.wait_for_ping("c1", "c3", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c3", "c1", PROPAGATION_TIMEOUT);
     for (here, there) in [("host1", "host3"), ("host3", "host1")] {
         wait_for_route(&lab, here, there, "through the middle", |reach| matches!(reach, Some(Reach::Via(_))));
     }
@@ -48,8 +48,8 @@ fn two_hosts_without_a_direct_path_use_a_relay_until_the_path_is_repaired() {
 fn frames_are_relayed_around_a_link_that_breaks() {
     let lab = Lab::up("break", 3, 1, &[]);
     run(&mut lab.lab("cut", &["host1", "host2"])).success();
-    lab.pings("c1", "c2", REROUTE_TIMEOUT);
-    lab.pings("c2", "c1", SOON);
+    lab.wait_for_ping("c1", "c2", REROUTE_TIMEOUT);
+    lab.wait_for_ping("c2", "c1", PROPAGATION_TIMEOUT);
     assert!(matches!(reach(&lab.report("host1"), "host2"), Some(Reach::Via(_))));
 }
 

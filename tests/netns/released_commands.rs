@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::programs::{built, released};
 use support::{Outcome, ensure, eventually, run};
 
@@ -183,7 +183,7 @@ fn released_command_spellings_keep_their_exit_codes_and_output() {
     // The first release printed less than the last.
     let last = released().into_iter().find(|program| help(program, "weft service", None).code == Some(0));
     for line in read_only_commands {
-        eventually(line, SOON * 2, || {
+        eventually(line, PROPAGATION_TIMEOUT * 2, || {
             let now = run_line("weft", line);
             let then = last.as_ref().map(|program| run_line(program, line));
             let is_same = then.as_ref().is_none_or(|then| without_digits(then) == without_digits(&now));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::lab::{Lab, SOON, shared_file};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, shared_file};
 use support::tasks::read_capture;
 use support::{ensure, eventually};
 use weft_wire::MacAddr;
@@ -70,7 +70,7 @@ fn names_resolve_on_a_host_that_masquerades_container_traffic() {
          nft 'add chain ip nat out { type nat hook postrouting priority 90; }'
          nft add rule ip nat out ip daddr != 10.0.0.0/8 masquerade";
     sh(&lab, "host1", rules);
-    eventually("names resolve again", SOON, || query(&lab, "c1"));
+    eventually("names resolve again", PROPAGATION_TIMEOUT, || query(&lab, "c1"));
     query(&lab, "host1").unwrap();
 }
 
@@ -84,7 +84,7 @@ fn the_resolver_coexists_with_a_dns_server_on_the_host_whichever_starts_first() 
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
     for node in ["c1", "c2", "host1", "host2"] {
-        eventually("c2 is known", SOON, || query(&lab, node));
+        eventually("c2 is known", PROPAGATION_TIMEOUT, || query(&lab, node));
     }
     for server in [first, second] {
         server.end();
@@ -110,15 +110,15 @@ fn the_resolver_recovers_from_damage_to_its_links_and_keeps_its_mac() {
                     beside=$(ip route show 169.254.67.83 | grep -o 'weftdns[0-9]*')";
         sh(&lab, "host1", &format!("{find}\n{damage}"));
         for node in ["c1", "host1"] {
-            eventually(damage, SOON, || query(&lab, node));
+            eventually(damage, PROPAGATION_TIMEOUT, || query(&lab, node));
         }
     }
     // Containers cache the resolver's MAC, so it must stay the same across restarts.
     lab.crash("host1");
     lab.ok("host1", &["weft", "launch"]);
-    eventually("a new router answers", SOON, || query(&lab, "c1"));
+    eventually("a new router answers", PROPAGATION_TIMEOUT, || query(&lab, "c1"));
     assert_eq!(cached_resolver_mac(&lab, "c1"), before);
-    eventually("no link of the earlier run is left", SOON, || {
+    eventually("no link of the earlier run is left", PROPAGATION_TIMEOUT, || {
         let left = sh(&lab, "host1", "ip -br link | grep -c '^weftdns'");
         ensure(left.trim() == "2", left)
     });
@@ -161,7 +161,7 @@ fn lan_neighbours_can_use_the_resolver_only_while_the_host_forwards() {
     sh(&lab, "host2", "ip route add 169.254.67.83 via 198.18.0.1");
     let forward = "/proc/sys/net/ipv4/ip_forward";
     sh(&lab, "host1", &format!("echo 1 > {forward}"));
-    eventually("the query is forwarded", SOON, || query(&lab, "host2"));
+    eventually("the query is forwarded", PROPAGATION_TIMEOUT, || query(&lab, "host2"));
     sh(&lab, "host1", &format!("echo 0 > {forward}"));
     query(&lab, "host2").unwrap_err();
 }
@@ -205,13 +205,13 @@ fn the_resolver_answers_at_a_configured_listen_address() {
     let port = [&launch[..], &["169.254.67.83:5353", "host1"]].concat();
     lab.ok("host2", &port);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
-    eventually("a neighbour is answered", SOON, || query_at(&lab, "host2", "198.18.0.1/5353"));
+    eventually("a neighbour is answered", PROPAGATION_TIMEOUT, || query_at(&lab, "host2", "198.18.0.1/5353"));
     query_at(&lab, "host2", "169.254.67.83/5353").unwrap();
     // Containers cannot name a port.
     query(&lab, "c2").unwrap();
     // Delete the routing rule, as systemd-networkd does with rules that it did not create.
     lab.ok("host1", &["ip", "rule", "del", "priority", "6783"]);
-    eventually("the rule for the answers is back", SOON, || {
+    eventually("the rule for the answers is back", PROPAGATION_TIMEOUT, || {
         let rules = lab.ok("host1", &["ip", "rule"]);
         ensure(rules.contains("from 198.18.0.1 lookup 6783"), rules)
     });
@@ -237,7 +237,7 @@ fn the_resolver_answers_on_dockers_bridge_address_behind_a_firewall() {
     lab.ok("host1", &["weft", "attach", "--name", "c2", "netns:c1"]);
     let script = QUERY_SCRIPT.replace("ADDRESS", "172.17.0.1/53");
     let query_in_container = ["ip", "netns", "exec", "d1", "bash", "-c", &script];
-    eventually("the container has an answer", SOON, || {
+    eventually("the container has an answer", PROPAGATION_TIMEOUT, || {
         let outcome = lab.exec("host1", &query_in_container);
         ensure(outcome.stdout.contains(ANSWERED), format!("{outcome:?}"))
     });

@@ -15,7 +15,7 @@ const MEASURING_TIME: Duration = Duration::from_secs(10);
 fn a_router_at_rest_takes_little_time_and_memory() {
     let lab = Lab::up("rest", 3, 1, &["--password", "a-password-for-the-lan"]);
     let hosts = ["host1", "host2", "host3"];
-    let routers = hosts.map(|host| (host, lab.router(host)));
+    let routers = hosts.map(|host| (host, lab.router_pid(host)));
     thread::sleep(SETTLING_TIME);
     let before = routers.each_ref().map(|(host, pid)| cpu_ticks(&lab, host, pid));
     thread::sleep(MEASURING_TIME);

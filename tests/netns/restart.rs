@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use support::lab::{Lab, SOON, connections};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections};
 use support::{ensure, eventually};
 
 /// The longest allowed time from the relaunch of a router until pings by name work in all directions.
@@ -29,13 +29,13 @@ fn local_traffic_survives_a_router_crash_and_a_relaunch_restores_the_rest() {
     let relaunched = Instant::now();
     lab.ok("host2", &["weft", "launch"]);
     for (from, to) in [("c3", "c1"), ("c5", "c4"), ("c1", "c3")] {
-        lab.pings(from, to, SOON);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT);
     }
     let took = relaunched.elapsed();
     assert!(took < RECOVERY_LIMIT, "cross-host pings returned after {took:?}");
     assert_eq!(lab.ok("host2", &["weft", "ps"]), addresses);
     assert_eq!(lab.report("host2").router.targets, targets);
-    eventually("host1 has the same names again", SOON, || {
+    eventually("host1 has the same names again", PROPAGATION_TIMEOUT, || {
         let found = lab.ok("host1", &["weft", "status", "dns"]);
         ensure(found == names, format!("{found}\ninstead of\n{names}"))
     });
@@ -53,8 +53,8 @@ fn a_router_is_launched_once_and_resumes_unless_told_otherwise() {
     let status = lab.exec("host2", &["weft", "status"]);
     assert_ne!(status.code, Some(0), "{status:?}");
     lab.ok("host2", &["weft", "launch"]);
-    lab.pings("c2", "c1", SOON);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c2", "c1", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let report = lab.report("host2");
     assert_eq!(report.router.name, name);
     assert_eq!(report.router.targets, ["host1"]);
@@ -88,7 +88,7 @@ fn a_launch_waits_briefly_for_the_state_lock_of_an_exiting_router() {
     // Another process holds the state lock for a second, as an exiting router may.
     let launch = "exec 9>/var/lib/weft/lock; flock 9; sleep 1 & exec 9>&-; exec weft launch";
     lab.ok("host2", &["sh", "-c", launch]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
 
     // A process that holds the lock for longer is taken for a running router.
     lab.crash("host2");
@@ -103,7 +103,7 @@ fn containers_move_to_the_new_bridge_when_it_is_renamed() {
     lab.ok("host2", &["weft", "stop"]);
     let names = ["--bridge", "other", "--tap", "other-tap"];
     lab.ok("host2", &[&["weft", "launch"], names.as_slice(), &["host1"]].concat());
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -121,17 +121,17 @@ fn names_of_a_host_keep_resolving_while_its_router_restarts_within_seconds() {
     while launched.elapsed() < Duration::from_secs(10) {
         assert_eq!(lookup(), address, "when it is back");
     }
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
 
     // The names expire after the grace period, and return when the router is relaunched.
     lab.ok("host2", &["weft", "stop"]);
-    eventually("the name is gone", SOON * 2, || {
+    eventually("the name is gone", PROPAGATION_TIMEOUT * 2, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", "c2"]);
         ensure(found.code == Some(4), format!("{found:?}"))
     });
     lab.ok("host2", &["weft", "launch", "host1"]);
     let launched = Instant::now();
-    eventually("the name is back", SOON, || {
+    eventually("the name is back", PROPAGATION_TIMEOUT, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", "c2"]);
         ensure(found.stdout == address, format!("{found:?}"))
     });
@@ -155,7 +155,7 @@ fn every_process_is_called_weft_however_it_was_started() {
     ] {
         let script = format!("export WEFT_NO_PLUGIN=false WEFT_DOCKER_SOCKET=/run/no-docker.sock; {start}");
         lab.ok("host1", &["sh", "-ec", &script]);
-        let processes = eventually("the plugin and the proxy run", SOON, || {
+        let processes = eventually("the plugin and the proxy run", PROPAGATION_TIMEOUT, || {
             let processes = lab.ok("host1", &["sh", "-c", list]);
             let roles = [" launch", " plugin", " proxy"];
             let all_run = roles.iter().all(|role| processes.contains(role));
@@ -163,7 +163,7 @@ fn every_process_is_called_weft_however_it_was_started() {
             let are_named = processes.lines().all(|line| line.starts_with("weft: "));
             ensure(all_run && are_named, &processes).map(|()| processes)
         });
-        let router = format!("/proc/{}/comm", lab.router("host1"));
+        let router = format!("/proc/{}/comm", lab.router_pid("host1"));
         assert_eq!(lab.ok("host1", &["cat", &router]), "weft\n", "{processes}");
     }
 }

@@ -1,6 +1,6 @@
 //! A host that knows the password is revoked for good, and the other hosts lose nothing.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Outcome, ensure, eventually};
 
 use super::certificates::RECONNECT_TIMEOUT;
@@ -21,8 +21,8 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
         let target = format!("netns:{name}");
         lab.ok(&host, &["weft", "attach", "--name", &name, &target]);
     }
-    lab.pings("c1", "c2", SOON);
-    lab.pings("c4", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c4", "c2", PROPAGATION_TIMEOUT);
     let pings = start_pings(&lab);
 
     let nobody = lab.exec("host1", &["weft", "revoke", "host9"]);
@@ -35,7 +35,7 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
     assert_eq!(new.len(), 26, "{stdout}");
     assert!(stderr.contains("the 3 hosts that stay have the new password"), "{stderr}");
     // The command waits only until its own host sees the new password everywhere; host2 may learn that later.
-    eventually("host2 knows that all have the new one alone", SOON, || {
+    eventually("host2 knows that all have the new one alone", PROPAGATION_TIMEOUT, || {
         let listed = lab.ok("host2", &["weft", "password", "list"]);
         let by_all = listed.ends_with("accepted by 3 of 3 hosts\n");
         ensure(by_all && listed.lines().count() == 1, listed)
@@ -49,7 +49,7 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
             lab.ok("host4", &["weft", "reset", "--force"]);
         }
         lab.ok("host4", &["env", OLD_PASSWORD, "weft", "launch", "host1", "host2", "host3"]);
-        eventually("the revoked host shows the reason", SOON, || {
+        eventually("the revoked host shows the reason", PROPAGATION_TIMEOUT, || {
             let shown = lab.ok("host4", &["weft", "status", "connections"]);
             ensure(shown.contains("wrong password"), shown)
         });
@@ -63,7 +63,7 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
     for password in [OLD_PASSWORD, &new] {
         lab.ok("host2", &["weft", "stop"]);
         lab.ok("host2", &["env", password, "weft", "launch"]);
-        lab.pings("c1", "c2", RECONNECT_TIMEOUT);
+        lab.wait_for_ping("c1", "c2", RECONNECT_TIMEOUT);
     }
 }
 
@@ -80,7 +80,7 @@ fn lab_with_policy(name: &str, hosts: u16) -> Lab {
     for n in 1..=hosts {
         let host = format!("host{n}");
         wait_for_policies(&lab, &host, &["db"]);
-        eventually("all hosts are connected", SOON, || {
+        eventually("all hosts are connected", PROPAGATION_TIMEOUT, || {
             let shown = lab.ok(&host, &["weft", "status", "connections"]);
             let others = usize::from(hosts - 1);
             ensure(shown.matches("established").count() == others, shown)
@@ -152,7 +152,7 @@ fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_r
     let ipam = |host: &str| lab.ok(host, &["weft", "status", "ipam"]);
     for host in stopped_hosts {
         wait_for_policies(&lab, host, &["foreign"]);
-        eventually("the host has the revoked host's ranges", SOON, || {
+        eventually("the host has the revoked host's ranges", PROPAGATION_TIMEOUT, || {
             let shown = ipam(host);
             ensure(shown.contains("10.50.0.0/16"), shown)
         });
@@ -169,7 +169,7 @@ fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_r
     let new = format!("WEFT_PASSWORD={new}");
     let signal_connected_hosts = |signal: &str| {
         for host in ["host1", "host2"] {
-            let kill = format!("kill -{signal} {}", lab.router(host));
+            let kill = format!("kill -{signal} {}", lab.router_pid(host));
             lab.ok(host, &["sh", "-c", &kill]);
         }
     };
@@ -193,7 +193,7 @@ fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_r
     assert!(warnings.contains("policy default/foreign"), "{warnings}");
     let address = lab.ok("host1", &["weft", "attach", "netns:c1"]);
     for container in ["c4", "c5"] {
-        lab.pings(container, address.trim(), SOON);
+        lab.wait_for_ping(container, address.trim(), PROPAGATION_TIMEOUT);
     }
 
     // A launch with a mistyped password does not discard the saved ones.
@@ -201,7 +201,7 @@ fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_r
         lab.ok("host4", &["weft", "stop"]);
         launch(&lab, "host4", password);
     }
-    lab.pings("c4", address.trim(), RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c4", address.trim(), RECONNECT_TIMEOUT);
 }
 
 #[test]

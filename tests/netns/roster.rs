@@ -1,6 +1,6 @@
 //! The roster lists the hosts of a network; certificates are revoked, or end with a reset.
 
-use support::lab::{Lab, SOON, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::{ensure, eventually};
 
 use super::certificates::{RECONNECT_TIMEOUT, launch_and_invite, wait_for_output};
@@ -49,7 +49,7 @@ fn a_removed_host_stays_listed_and_its_revocation_can_be_repeated_and_lifted() {
     sh(&lab, "host1", "weft admin remove host2; weft admin remove host2; weft host revoke --undo host3");
     wait_for_output(&lab, "host2", "weft admin show | grep This", "member");
     sh(&lab, "host3", "weft host connect host1");
-    lab.pings("c3", "c2", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c3", "c2", RECONNECT_TIMEOUT);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn cancelling_a_leaked_invitation_revokes_the_hosts_that_used_it() {
     sh(&lab, "host3", &leaked);
     attach_container(&lab, 2);
     attach_container(&lab, 3);
-    lab.pings("c3", "c2", SOON);
+    lab.wait_for_ping("c3", "c2", PROPAGATION_TIMEOUT);
     let cancel = format!("weft invite --cancel {} --revoke 2>&1", open_invitation(&lab));
     assert!(sh(&lab, "host1", &cancel).contains("revoked: host3"));
     sh(&lab, "host1", &cancel);
@@ -90,7 +90,7 @@ fn a_reset_ends_the_hosts_certificate_but_keeps_the_network_key() {
     wait_until_healthy(&lab, "host3");
     sh(&lab, "host1", &invite(&lab, "host2", ""));
     attach_container(&lab, 1);
-    lab.pings("c1", "c3", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c1", "c3", RECONNECT_TIMEOUT);
 }
 
 #[test]
@@ -104,13 +104,13 @@ fn ephemeral_hosts_are_not_electors_and_their_loss_is_no_fault() {
     for n in 1..=4 {
         attach_container(&lab, n);
     }
-    lab.pings("c2", "c4", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c2", "c4", RECONNECT_TIMEOUT);
     lab.crash("host2");
     lab.crash("host3");
     sh(&lab, "host4", "weft reset; [ ! -e /run/weft/weft.invitation ]");
     sh(&lab, "host5", &line);
     attach_container(&lab, 5);
-    lab.pings("c5", "c1", RECONNECT_TIMEOUT);
+    lab.wait_for_ping("c5", "c1", RECONNECT_TIMEOUT);
     assert_eq!(lab.report("host5").ipam.unwrap().electors.len(), 1);
     wait_until_healthy(&lab, "host1");
     let hosts = "weft host list | awk '/^host/ { printf \"%s %s, \", $1, $(NF-2) }'";

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use support::lab::{Lab, SOON, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::{ensure, eventually};
 use weft_wire::MacAddr;
 
@@ -37,7 +37,7 @@ fn isolate_prod(lab: &Lab) {
 
 #[track_caller]
 fn wait_for_lookup(lab: &Lab, host: &str, name: &str, expected: &[String]) {
-    eventually(&format!("{name} is {expected:?} on {host}"), SOON, || {
+    eventually(&format!("{name} is {expected:?} on {host}"), PROPAGATION_TIMEOUT, || {
         let found = lab.exec(host, &["weft", "dns", "lookup", name]).stdout;
         ensure(found.lines().collect::<BTreeSet<_>>() == expected.iter().map(String::as_str).collect(), found)
     });
@@ -56,7 +56,7 @@ fn assert_only_unregistered_sources_pass(lab: &Lab, [server, client, thief]: [Id
     lab.task("host3", &["probe", "send", &all.join(" ")]);
     let received: BTreeSet<String> = FRAME_KINDS.iter().map(|_| listener.line()).collect();
     assert_eq!(received, FRAME_KINDS.map(|kind| format!("floating {kind}")).into());
-    eventually("the drops are counted", SOON, || {
+    eventually("the drops are counted", PROPAGATION_TIMEOUT, || {
         let dropped = metrics(lab, "host1")[FOREIGN_SOURCE_DROPS] - before;
         ensure(dropped == forged.len() as u64, dropped.to_string())
     });
@@ -71,8 +71,8 @@ fn assert_confined_to_scope(lab: &Lab, weft: &str) {
     let prod = "--label weft.namespace=prod --label app=web";
     let [server, client] = [1, 2].map(|n| attach(lab, "weft", n, prod));
     let thief = attach(lab, weft, 3, prod);
-    lab.pings("c2", "c1", SOON);
-    lab.pings("c3", &server.v4.to_string(), SOON);
+    lab.wait_for_ping("c2", "c1", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c3", &server.v4.to_string(), PROPAGATION_TIMEOUT);
     assert_only_unregistered_sources_pass(lab, [server, client, thief]);
 
     isolate_prod(lab);
@@ -83,7 +83,7 @@ fn assert_confined_to_scope(lab: &Lab, weft: &str) {
         "weft check || true",
         "is in the namespace \"prod\", outside that host's scope (test)",
     );
-    lab.pings("c2", "c1", SOON);
+    lab.wait_for_ping("c2", "c1", PROPAGATION_TIMEOUT);
     assert!(lab.ping("c3", &server.v4.to_string()).is_err());
     wait_for_lookup(lab, "host2", "c3", &[]);
     wait_for_output(lab, "host2", "weft service show web", &server.v4.to_string());
@@ -141,13 +141,13 @@ fn a_container_outside_its_hosts_scope_is_reported_until_an_admin_widens_the_sco
     assert!(lab.exec("host2", &["weft", "admin", "scope", "host2", "prod"]).failure(1).contains("no admin"));
     assert!(lab.exec("host1", &["weft", "admin", "add", "host2"]).failure(1).contains("--none"));
     sh(&lab, "host1", "weft admin scope host2 web,prod; weft admin scope host2 web,prod");
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     wait_until_healthy(&lab, "host1");
 
     sh(&lab, "host2", "weft stop; weft launch --nickname host1");
     wait_for_output(&lab, "host1", "weft check || true", "host2 has a scope, and does not get the nickname \"host1\"");
     sh(&lab, "host1", "weft admin scope host2 --none");
-    eventually("the scope has ended", SOON, || {
+    eventually("the scope has ended", PROPAGATION_TIMEOUT, || {
         let listed = sh(&lab, "host1", "weft host list");
         ensure(!listed.contains("SCOPE"), listed)
     });
@@ -163,7 +163,7 @@ fn a_host_cannot_spoof_another_but_containers_can_route_and_addresses_can_move()
     }
     let [server, client, thief] = [1, 2, 3].map(|n| attach(&lab, "weft", n, ""));
     for other in ["c2", "c3"] {
-        lab.pings("c1", other, SOON);
+        lab.wait_for_ping("c1", other, PROPAGATION_TIMEOUT);
     }
     assert_only_unregistered_sources_pass(&lab, [server, client, thief]);
 
@@ -174,7 +174,7 @@ fn a_host_cannot_spoof_another_but_containers_can_route_and_addresses_can_move()
     );
     sh(&lab, "c1", &format!("ip route add {} via {}", client.v4, thief.v4));
     sh(&lab, "c2", &format!("ip route add {} via {}", server.v4, thief.v4));
-    lab.pings("c2", &server.v4.to_string(), SOON);
+    lab.wait_for_ping("c2", &server.v4.to_string(), PROPAGATION_TIMEOUT);
 
     // The address moves to host3, where it is accepted once host2 has released it.
     sh(&lab, "c1", &format!("ip route del {}", client.v4));
@@ -182,7 +182,7 @@ fn a_host_cannot_spoof_another_but_containers_can_route_and_addresses_can_move()
     sh(&lab, "host3", &format!("weft attach {}/24 netns:c3", client.v4));
     wait_for_output(&lab, "host1", "weft check || true", &format!("host3 has {}, which belongs to host2", client.v4));
     detach(&lab, "weft", 2);
-    lab.pings("c3", &server.v4.to_string(), SOON);
+    lab.wait_for_ping("c3", &server.v4.to_string(), PROPAGATION_TIMEOUT);
     wait_until_healthy(&lab, "host1");
 }
 
@@ -194,7 +194,7 @@ fn a_declared_service_hides_no_container_of_another_host() {
     sh(&lab, "host2", "weft attach --label weft.service=c1 --label weft.service.ports=5432 netns:c2");
     wait_for_output(&lab, "host1", "weft check --local || true", "a container on host2 declares the service \"c1\"");
     for host in ["host1", "host2"] {
-        eventually("the name leads to the service and to the container", SOON, || {
+        eventually("the name leads to the service and to the container", PROPAGATION_TIMEOUT, || {
             let found = sh(&lab, host, "weft dns lookup c1");
             ensure(found.lines().count() == 2 && found.lines().any(|line| line == own), found)
         });

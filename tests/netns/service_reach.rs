@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use support::lab_with_world::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::gateway::{cut_or_mend_wires, lab_with_world, summarise_attempts};
@@ -17,7 +17,7 @@ const FAILOVER_LIMIT: Duration = Duration::from_secs(2 * 10);
 /// Waits until `weft service list` on a host contains `expected`.
 #[track_caller]
 pub(crate) fn wait_for_service_list(lab: &Lab, host: &str, expected: &str) {
-    eventually(&format!("{host} lists {expected}"), SOON, || {
+    eventually(&format!("{host} lists {expected}"), PROPAGATION_TIMEOUT, || {
         let listed = sh(lab, host, "weft service list");
         ensure(listed.contains(expected), listed)
     });
@@ -25,7 +25,7 @@ pub(crate) fn wait_for_service_list(lab: &Lab, host: &str, expected: &str) {
 
 /// Waits until a host has an ingress address, from which it forwards connections to published ports, and returns it.
 pub(crate) fn ingress_address(lab: &Lab, host: &str) -> String {
-    eventually("the host has an ingress address", SOON, || {
+    eventually("the host has an ingress address", PROPAGATION_TIMEOUT, || {
         let found = sh(lab, host, "ip -4 -o addr show weft | grep dynamic | grep -o '10[.0-9]*/' | tr -d '/\n'");
         ensure(!found.is_empty(), "none").map(|()| found)
     })
@@ -74,7 +74,7 @@ fn published_ports_are_the_only_way_in_and_policies_apply() {
         assert!(refused.code != Some(0) && refused.stderr.contains(expected), "{refused:?}");
     }
     sh(&lab, "host3", "weft service remove web");
-    eventually("nothing is left", SOON, || {
+    eventually("nothing is left", PROPAGATION_TIMEOUT, || {
         let left = sh(&lab, "host2", "ip -4 addr show weft; nft list tables");
         ensure(!left.contains("inet 10.") && !left.contains("weft_service") && !left.contains("weft_gateway"), left)
     });
@@ -104,7 +104,7 @@ fn new_connections_succeed_again_soon_after_a_host_loses_its_power() {
     });
     cut_or_mend_wires(&lab, "cut", "host1");
     let cut = Instant::now();
-    eventually("the last backend is given up", SOON * 3, || {
+    eventually("the last backend is given up", PROPAGATION_TIMEOUT * 3, || {
         let replies = call_service(&lab, "c3", "10.32.7.8:80", 1);
         ensure(replies.contains("refused"), format!("{replies:?}"))
     });
@@ -140,7 +140,7 @@ fn labels_declare_a_service_that_is_removed_with_its_last_container() {
     let _servers = ["c1", "c2"].map(|container| lab.helper(container, &["service-serve"]));
     wait_for_service_list(&lab, "host3", "80:8080/tcp 53/udp  weft.service=web  2 containers  declared");
     let lookup = |host| lab.exec(host, &["weft", "dns-lookup", "web"]).stdout;
-    let address = eventually("all hosts agree", SOON, || {
+    let address = eventually("all hosts agree", PROPAGATION_TIMEOUT, || {
         let all = ["host1", "host2", "host3"].map(lookup);
         ensure(all.iter().all(|found| *found == all[0]), format!("{all:?}")).map(|()| all[0].clone())
     });
@@ -168,13 +168,15 @@ fn labels_declare_a_service_that_is_removed_with_its_last_container() {
 
     let open_connection = lab.helper("c3", &["service-stay", &web]);
     attach_with_labels(&lab, "host1", "c1", &["app=none"]);
-    eventually("the service is gone, except for its open connection", SOON, || {
+    eventually("the service is gone, except for its open connection", PROPAGATION_TIMEOUT, || {
         let left = sh(&lab, "c3", "nft list ruleset");
         ensure(lookup("host3").is_empty() && !left.contains("to_web"), left)
     });
     thread::sleep(Duration::from_millis(500));
     assert_eq!(open_connection.end(), [reply_of(&first)]);
-    eventually("its table is gone", SOON * 2, || ensure(sh(&lab, "c3", "nft list ruleset").is_empty(), "it is there"));
+    eventually("its table is gone", PROPAGATION_TIMEOUT * 2, || {
+        ensure(sh(&lab, "c3", "nft list ruleset").is_empty(), "it is there")
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Instant;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Helper, ensure, eventually};
 
 /// Opens `count` connections from a node to `to`, and returns the distinct results: `SERVER CLIENT` addresses, or an
@@ -19,7 +19,7 @@ pub(crate) fn call_service(lab: &Lab, from: &str, to: &str, count: usize) -> BTr
 #[track_caller]
 pub(crate) fn wait_for_replies(lab: &Lab, description: &str, from: &str, to: &str, expected: &[String]) {
     let started = Instant::now();
-    eventually(description, SOON, || {
+    eventually(description, PROPAGATION_TIMEOUT, || {
         let seen = call_service(lab, from, to, 30);
         ensure(seen == expected.iter().cloned().collect(), format!("{seen:?}"))
     });
@@ -62,7 +62,7 @@ fn connections_are_spread_over_the_attached_backends() {
     assert!(added.contains("2 containers"), "{added}");
 
     let lookup = ["weft", "dns-lookup", "web"];
-    let address = eventually("its name is known on the other host", SOON, || {
+    let address = eventually("its name is known on the other host", PROPAGATION_TIMEOUT, || {
         let found = lab.exec("host1", &lookup);
         ensure(found.code == Some(0), &found.stderr).map(|()| found.stdout.trim().to_owned())
     });
@@ -83,11 +83,11 @@ fn connections_are_spread_over_the_attached_backends() {
     assert!(listed.contains("connections are refused"), "{listed}");
 
     lab.ok("host1", &["weft", "service", "remove", "web"]);
-    eventually("its name is gone", SOON, || {
+    eventually("its name is gone", PROPAGATION_TIMEOUT, || {
         let found = lab.exec("host2", &lookup);
         ensure(found.code != Some(0), found.stdout)
     });
-    eventually("its rules are gone", SOON, || {
+    eventually("its rules are gone", PROPAGATION_TIMEOUT, || {
         let left = lab.ok("c1", &["nft", "list", "ruleset"]);
         ensure(left.is_empty(), left)
     });
@@ -123,10 +123,10 @@ fn open_connections_survive_an_unhealthy_backend_and_flushed_rules_are_restored(
     };
     lab.ok("host2", &["ip", "netns", "add", "short"]);
     attach_with_labels(&lab, "host2", "short", &["app=web"]);
-    eventually("another one serves", SOON, || check_backends("2 containers"));
+    eventually("another one serves", PROPAGATION_TIMEOUT, || check_backends("2 containers"));
     lab.ok("host2", &["ip", "netns", "del", "short"]);
     let started = Instant::now();
-    eventually("the deleted backend is no longer counted", SOON, || check_backends("1 container"));
+    eventually("the deleted backend is no longer counted", PROPAGATION_TIMEOUT, || check_backends("1 container"));
     println!("its end is known on the other host after {:?}", started.elapsed());
 
     // The router crashes and a container's rules are flushed. Afterwards the host itself is a client too.

@@ -1,6 +1,6 @@
 //! Settings from the configuration file, at the start and when the file is read again, and by `weft set`.
 
-use support::lab::{Lab, SOON, connections};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections};
 use support::{Outcome, ensure, eventually};
 use weft_api::report::Overlay;
 
@@ -14,7 +14,7 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     lab.ok("host2", &["weft", "launch"]);
     let set = |words: &[&str]| lab.exec("host2", &[&["weft", "set"], words].concat());
     let wait_for_datapath = |is_fast: bool| {
-        eventually("the frames take the other datapath", SOON, || {
+        eventually("the frames take the other datapath", PROPAGATION_TIMEOUT, || {
             let report = lab.report("host2");
             let mut overlays = connections(&report, "host1").into_iter().filter_map(|link| link.overlay);
             let is_expected = overlays.any(|overlay| (overlay == Overlay::Fastdp) == is_fast);
@@ -88,9 +88,9 @@ fn the_configuration_file_is_validated_at_launch_and_reloaded_on_sighup() {
     }
 
     write("nickname = \"two\"\npeers = [\"host1\"]\nmtu = 1300\n");
-    let router = lab.router("host2");
+    let router = lab.router_pid("host2");
     lab.ok("host2", &["sh", "-c", &format!("kill -HUP {router}")]);
-    eventually("host2 is connected to host1", SOON, || {
+    eventually("host2 is connected to host1", PROPAGATION_TIMEOUT, || {
         let report = lab.report("host2");
         ensure(!connections(&report, "host1").is_empty(), "not yet")
     });
@@ -100,7 +100,7 @@ fn the_configuration_file_is_validated_at_launch_and_reloaded_on_sighup() {
 
     write("nickname = \"two\"\npeers = [\"host1\"]\ntrusted-subnets = \"198.18.0.0/24\"\n");
     lab.ok("host2", &["sh", "-c", &format!("kill -HUP {router}")]);
-    eventually("frames take the fast datapath", SOON, || {
+    eventually("frames take the fast datapath", PROPAGATION_TIMEOUT, || {
         let report = lab.report("host2");
         let mut links = connections(&report, "host1").into_iter();
         ensure(links.any(|link| link.overlay == Some(Overlay::Fastdp)), format!("{:?}", report.router.connections))

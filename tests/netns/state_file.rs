@@ -1,6 +1,6 @@
 //! The state file can be read and repaired as `docs/state.md` describes.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::shell::sh;
@@ -54,12 +54,12 @@ fn the_state_file_can_be_shown_and_edited_and_invalid_edits_are_refused() {
 
     lab.ok("host1", &["weft", "launch", "host2", "--password", "open sesame"]);
     for host in ["host1", "host2"] {
-        eventually("the other name is known", SOON, || {
+        eventually("the other name is known", PROPAGATION_TIMEOUT, || {
             let found = lab.exec(host, &["weft", "dns-lookup", "web"]);
             ensure(found.stdout.trim() == address, format!("{found:?}"))
         });
     }
-    lab.pings("c2", address, SOON);
+    lab.wait_for_ping("c2", address, PROPAGATION_TIMEOUT);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use support::lab_with_world::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::tasks::mirror::PORTS;
 use support::{Helper, ensure, eventually, volume};
 
@@ -161,9 +161,9 @@ fn assert_flows_follow_changes(seed: u64, filters_bridged: bool) {
     let mut connections: Vec<Helper> = Vec::new();
 
     for step in 0..=CHANGE_KINDS * 2 * volume() {
-        eventually(&format!("at step {step}, all flows follow {rules:?}"), SOON * 2, || {
+        eventually(&format!("at step {step}, all flows follow {rules:?}"), PROPAGATION_TIMEOUT * 2, || {
             flows.iter_mut().try_for_each(|(node, to, flow)| {
-                flow.go_on();
+                flow.start_round();
                 let reply = flow.line();
                 ensure(rules.allows(node, to, &reply), format!("{node} to {to}: {reply}"))
             })

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, metrics, weft};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics, weft};
 use support::{ensure, eventually, run, volume};
 
 #[test]
@@ -41,7 +41,7 @@ fn containers_on_two_hosts_exchange_pings_and_tcp_streams_over_both_families() {
 #[test]
 fn a_stream_arrives_whole_over_a_path_that_loses_datagrams() {
     let lab = Lab::up("lossy", 2, 1, &[]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let lost = || metrics(&lab, "host2")["weft_drops_total{reason=\"fragment_lost\"}"];
     assert_transfer(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
     assert_eq!(lost(), 0);
@@ -53,12 +53,12 @@ nft add rule inet lossy in udp dport 6783 numgen random mod 500 == 0 drop";
     for host in ["host1", "host2"] {
         lab.ok(host, &["sh", "-ec", rules]);
     }
-    eventually("a loss is noticed", SOON, || {
+    eventually("a loss is noticed", PROPAGATION_TIMEOUT, || {
         assert_transfer(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
         ensure(lost() > 0, "not yet")
     });
     // The timeout outlasts the period in which frames are sent singly, in case the path seems too lossy at first.
-    eventually("a piece is rebuilt", SOON * 4, || {
+    eventually("a piece is rebuilt", PROPAGATION_TIMEOUT * 4, || {
         assert_transfer(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
         ensure(metrics(&lab, "host2")["weft_pieces_repaired_total"] > 0, "not yet")
     });
@@ -76,13 +76,13 @@ fn a_container_gets_big_tcp_packets_unless_that_is_switched_off() {
     let lab = Lab::up("bigtcp", 2, 1, &[]);
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["weft", "launch", "--no-big-tcp"]);
-    lab.pings("c1", "c2", SOON * 2);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT * 2);
     let big = |host| metrics(&lab, host)["weft_big_tcp_packets_total"];
     // The rate limit's burst is smaller than one such packet, so the kernel segments them in the second round.
     for rate in [&[][..], &["--bandwidth", "50mbit"]] {
         lab.ok("host2", &[&["weft", "attach", "netns:c2"], rate].concat());
         let before = big("host2");
-        eventually("super-frames are joined", SOON * 2, || {
+        eventually("super-frames are joined", PROPAGATION_TIMEOUT * 2, || {
             assert_transfer(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
             ensure(big("host2") > before || !has_big_tcp(), "not yet")
         });
@@ -96,11 +96,11 @@ fn several_threads_forward_all_flows_after_restarts_and_the_loss_of_the_tap() {
     let lab = Lab::up("threads", 3, 1, &["--threads", "3"]);
     let assert_threads_forward = |threads: usize| {
         // A thread that has waited for work may end between the listing and the read.
-        let script = format!("cat /proc/{}/task/*/comm || true", lab.router("host1"));
+        let script = format!("cat /proc/{}/task/*/comm || true", lab.router_pid("host1"));
         let names = lab.ok("host1", &["sh", "-c", &script]);
         assert_eq!(names.matches("weft-frames").count(), threads, "{names}");
         for other in ["c2", "c3"] {
-            lab.pings("c1", other, SOON * 2);
+            lab.wait_for_ping("c1", other, PROPAGATION_TIMEOUT * 2);
             for _ in 0..3 {
                 assert_transfer(&lab, "c1", other, other, "0.0.0.0:7000");
             }
@@ -133,7 +133,7 @@ fn datagrams_of_every_length_arrive_unchanged() {
 #[test]
 fn alternating_requests_and_bursts_are_echoed_intact_and_in_order() {
     let lab = Lab::up("requests", 2, 1, &["--threads", "2"]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let _echo = lab.helper("c2", &["udp-echo", "0.0.0.0:7002"]);
     for _ in 0..volume() {
         let reports = lab.task("c1", &["udp-requests", "c2", "7002"]);
@@ -149,7 +149,7 @@ fn alternating_requests_and_bursts_are_echoed_intact_and_in_order() {
 /// Waits until a container's link-local IPv6 address has passed duplicate address detection, and returns it with the
 /// zone `%ethwe`.
 pub(crate) fn link_local(lab: &Lab, container: &str) -> String {
-    eventually("a link-local address", SOON, || {
+    eventually("a link-local address", PROPAGATION_TIMEOUT, || {
         let all = lab.ok(container, &["cat", "/proc/net/if_inet6"]);
         let mut lines = all.lines().map(|line| line.split_whitespace().collect());
         // Address, index, length, scope, flags (IFA_F_PERMANENT alone), link.
@@ -195,7 +195,7 @@ fn broadcast_address(lab: &Lab) -> String {
 #[test]
 fn an_attached_container_has_routes_to_the_resolver_and_to_multicast_groups() {
     let lab = Lab::up("routes", 1, 2, &[]);
-    lab.pings("c1", "c2", SOON);
+    lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     let routes = lab.ok("c1", &["cat", "/proc/net/route"]);
     // The kernel prints 224.0.0.0 and 169.254.67.83 in hex, with the bytes reversed.
     for destination in ["000000E0", "5343FEA9"] {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::lab::{Lab, SOON, connections};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections};
 use support::{ensure, eventually};
 
 #[test]
@@ -11,14 +11,14 @@ fn a_target_name_is_resolved_at_each_attempt_and_all_its_addresses_are_dialled()
     lab.ok("host1", &["weft", "launch"]);
     set_hosts(&lab, "198.18.0.77 elsewhere");
     lab.ok("host2", &["weft", "launch", "elsewhere"]);
-    eventually("the unused address is dialled", SOON, || {
+    eventually("the unused address is dialled", PROPAGATION_TIMEOUT, || {
         let shown = lab.ok("host2", &["weft", "status", "connections"]);
         ensure(shown.contains("198.18.0.77"), shown)
     });
     // The name now has three unused addresses and the right one.
     let dead = "198.18.0.77 elsewhere\n198.18.0.78 elsewhere\n198.18.0.79 elsewhere";
     set_hosts(&lab, &format!("{dead}\n198.18.0.1 elsewhere"));
-    eventually("host2 is connected", SOON * 3, || check_established(&lab, "host2", "host1"));
+    eventually("host2 is connected", PROPAGATION_TIMEOUT * 3, || check_established(&lab, "host2", "host1"));
 }
 
 #[test]
@@ -38,13 +38,13 @@ fn the_underlay_may_be_of_ipv6_or_of_both_families() {
         lab.ok(host, &["weft", "attach", "--name", &name, &target]);
     }
     for (from, to) in [("c1", "c3"), ("c2", "c1"), ("c2", "c3")] {
-        lab.pings(from, to, SOON * 2);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT * 2);
     }
     // host2 and host3 discover each other through host1, and connect over IPv6, the only family that both have.
-    eventually("host2 and host3 are connected", SOON * 3, || check_established(&lab, "host3", "host2"));
+    eventually("host2 and host3 are connected", PROPAGATION_TIMEOUT * 3, || check_established(&lab, "host3", "host2"));
     // Until host2 dials, host3 may have a link relayed by host1, because it cannot reach the IPv4 address that host1
     // sees for host2.
-    eventually("all connections of host3 are of IPv6", SOON * 3, || {
+    eventually("all connections of host3 are of IPv6", PROPAGATION_TIMEOUT * 3, || {
         let report = lab.report("host3");
         let all = &report.router.connections;
         ensure(all.iter().all(|connection| connection.address.starts_with('[')), format!("{all:?}"))
@@ -60,9 +60,9 @@ fn peers_dial_the_advertised_address() {
     lab.ok("host1", &["weft", "launch"]);
     let launch = ["weft", "launch", "--advertise-address", "10.99.0.2", "host1"];
     lab.ok("host2", &launch);
-    eventually("host2 is there", SOON, || check_established(&lab, "host1", "host2"));
+    eventually("host2 is there", PROPAGATION_TIMEOUT, || check_established(&lab, "host1", "host2"));
     lab.ok("host3", &["weft", "launch", "host1"]);
-    eventually("host3 is connected", SOON * 2, || {
+    eventually("host3 is connected", PROPAGATION_TIMEOUT * 2, || {
         check_established(&lab, "host3", "host2")?;
         let report = lab.report("host3");
         let found = connections(&report, "host2");
@@ -78,13 +78,13 @@ fn a_host_whose_address_changes_is_reachable_again_within_seconds() {
     lab.task("host2", &["add-address", "eth0", "198.18.0.99/24"]);
     let moved = Instant::now();
     for (from, to) in [("c2", "c1"), ("c3", "c2"), ("c1", "c2")] {
-        lab.pings(from, to, SOON * 2);
+        lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT * 2);
     }
     let took = moved.elapsed();
     println!("followed after {took:?}");
     assert!(took < Duration::from_secs(20), "{took:?}");
     for host in ["host1", "host3"] {
-        eventually("the new address is known", SOON * 2, || {
+        eventually("the new address is known", PROPAGATION_TIMEOUT * 2, || {
             let report = lab.report(host);
             let found = connections(&report, "host2");
             let uses_new_address = found.iter().any(|connection| connection.address.starts_with("198.18.0.99:"));

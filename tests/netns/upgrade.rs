@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::programs::{built, predecessors};
 use support::{Helper, ensure, eventually, run};
 
@@ -61,7 +61,7 @@ fn upgrade_and_downgrade(release: &str) {
                 lab.ok(&host, &["ip", "link", "delete", "weft-tap"]);
             }
             lab.ok(&host, &["env", &threads, program, "launch", "host1", "host2"]);
-            eventually("all its connections are established", SOON * 2, || {
+            eventually("all its connections are established", PROPAGATION_TIMEOUT * 2, || {
                 let shown = lab.ok(&host, &[program, "status", "connections"]);
                 let established = shown.matches("established").count();
                 ensure(established == usize::from(HOSTS - 1), shown)
@@ -115,7 +115,7 @@ fn upgrade_with_objects(release: String) {
     ];
 
     let list = "for kind in policy service gateway password; do weft $kind list; done | sed 's/ for [^ ]*s / /'";
-    let objects = eventually("all is in force", SOON, || {
+    let objects = eventually("all is in force", PROPAGATION_TIMEOUT, || {
         let listed = run_with("host1", &release, list);
         let expected = ["1 address", "1 container", "host3  3 containers", "3 of 3", "3 of 3"];
         let lines = listed.lines().zip(expected).filter(|(line, text)| line.contains(text));
@@ -128,21 +128,21 @@ fn upgrade_with_objects(release: String) {
         let answer = lab.task(client, &["service-call", &to, "1"]).remove(0);
         ensure(answer.starts_with("10."), answer)
     };
-    eventually("the service answers", SOON, || check_served("c1"));
-    lab.pings("c1", OFFICE, SOON);
+    eventually("the service answers", PROPAGATION_TIMEOUT, || check_served("c1"));
+    lab.wait_for_ping("c1", OFFICE, PROPAGATION_TIMEOUT);
     let connections = [web, OFFICE].map(|to| lab.helper("c1", &["world-stay", to, "7000"]));
 
     for (upgraded, host) in hosts.into_iter().enumerate() {
         run_with(host, built(), &format!("weft stop; {launch}"));
         for (n, other) in hosts.into_iter().enumerate() {
             let program = if n <= upgraded { built() } else { &release };
-            eventually(&format!("{other} has all after {host}"), SOON * 2, || {
+            eventually(&format!("{other} has all after {host}"), PROPAGATION_TIMEOUT * 2, || {
                 let listed = run_with(other, program, list);
                 ensure(listed == objects, format!("{listed}is not\n{objects}"))
             });
         }
-        eventually("the service answers", SOON, || check_served("c1"));
-        lab.pings("c1", OFFICE, SOON);
+        eventually("the service answers", PROPAGATION_TIMEOUT, || check_served("c1"));
+        lab.wait_for_ping("c1", OFFICE, PROPAGATION_TIMEOUT);
         assert!(check_served("c3").is_err(), "the policy is gone after {host}");
     }
     assert_eq!(connections.map(Helper::end), [["alive"], ["alive"]]);

@@ -1,7 +1,7 @@
 //! The router restores the links, addresses and rules that it created on a host when somebody deletes, downs or flushes
 //! them.
 
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::shell::sh;
@@ -19,14 +19,14 @@ fn containers_reach_each_other_again_after_the_hosts_links_are_damaged() {
         "ip link set weft-tap nomaster",
     ] {
         lab.ok("host1", &["sh", "-ec", damage]);
-        lab.pings("c1", &second, SOON);
-        lab.pings("c2", &first, SOON);
+        lab.wait_for_ping("c1", &second, PROPAGATION_TIMEOUT);
+        lab.wait_for_ping("c2", &first, PROPAGATION_TIMEOUT);
     }
     // Damage that is done while no router runs is repaired by the next one.
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["ip", "link", "del", "weft"]);
     lab.ok("host1", &["weft", "launch", "host2"]);
-    lab.pings("c1", &second, SOON);
+    lab.wait_for_ping("c1", &second, PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -35,8 +35,8 @@ fn a_containers_interface_is_restored_after_it_is_downed_flushed_or_deleted() {
     let second = address(&lab, "host2", "c2");
     for damage in ["ip link set ethwe down; ip link set ethwe up", "ip addr flush dev ethwe", "ip link del ethwe"] {
         lab.ok("c1", &["sh", "-ec", damage]);
-        lab.pings("c1", &second, SOON);
-        eventually("names are resolved again", SOON, || {
+        lab.wait_for_ping("c1", &second, PROPAGATION_TIMEOUT);
+        eventually("names are resolved again", PROPAGATION_TIMEOUT, || {
             let route = lab.exec("c1", &["ip", "route", "get", "169.254.67.83"]);
             ensure(route.stdout.contains("dev ethwe"), format!("{damage}: {route:?}"))
         });
@@ -47,7 +47,7 @@ fn a_containers_interface_is_restored_after_it_is_downed_flushed_or_deleted() {
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("c1", &["ip", "addr", "flush", "dev", "ethwe"]);
     lab.ok("host1", &["weft", "launch", "host2"]);
-    lab.pings("c1", &second, SOON);
+    lab.wait_for_ping("c1", &second, PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn an_attached_bridge_is_joined_again_after_a_reboot() {
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host1", &["sh", "-ec", bridge]);
     let ports = || lab.ok("host1", &["ip", "link", "show", "master", "docker0"]);
-    eventually("the bridges are joined", SOON, || ensure(ports().contains("weftjfdocker0"), ports()));
+    eventually("the bridges are joined", PROPAGATION_TIMEOUT, || ensure(ports().contains("weftjfdocker0"), ports()));
     lab.ok("host1", &["weft", "attach-bridge", "--undo", "docker0"]);
     assert!(!ports().contains("weftjfdocker0"));
 }
@@ -105,19 +105,19 @@ fn an_exposed_hosts_address_routes_and_rules_are_restored_after_damage() {
     lab.ok("host1", &["sysctl", "-w", "net.ipv4.ip_forward=0"]);
     let exposed = lab.ok("host1", &["weft", "expose"]);
     let exposed = exposed.trim();
-    eventually("packets are forwarded", SOON, || {
+    eventually("packets are forwarded", PROPAGATION_TIMEOUT, || {
         let forwards = lab.ok("host1", &forwards);
         ensure(forwards.trim() == "2", forwards)
     });
     lab.ok("host1", &["nft", "flush", "ruleset"]);
     lab.ok("host1", &["ip", "addr", "flush", "dev", "weft"]);
-    lab.pings("c1", exposed, SOON);
+    lab.wait_for_ping("c1", exposed, PROPAGATION_TIMEOUT);
     let container = address(&lab, "host1", "c1");
     for damage in ["ip route flush dev weft", "ip link set weft arp off"] {
         lab.ok("host1", &["sh", "-ec", damage]);
-        lab.pings("host1", &container, SOON);
+        lab.wait_for_ping("host1", &container, PROPAGATION_TIMEOUT);
     }
-    eventually("addresses are translated again", SOON, || {
+    eventually("addresses are translated again", PROPAGATION_TIMEOUT, || {
         let rules = lab.ok("host1", &["nft", "list", "ruleset"]);
         ensure(rules.contains("masquerade"), rules)
     });

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::lab::{Lab, SOON, connections};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, connections};
 use support::{ensure, eventually};
 
 /// The variables of `weft launch`, without their `WEFT_` prefix, for which an empty value means the same as no value.
@@ -68,7 +68,7 @@ fn a_password_is_the_same_whatever_its_files_encoding_and_line_ending() {
         let by_file = format!("weft launch --password-file {file} host1");
         for launch in [by_variable, by_file] {
             lab.ok("host2", &["bash", "-c", &launch]);
-            eventually(&format!("{launch} of {saved:?}"), SOON, || {
+            eventually(&format!("{launch} of {saved:?}"), PROPAGATION_TIMEOUT, || {
                 let report = lab.report("host2");
                 let found = connections(&report, "host1");
                 ensure(!found.is_empty(), format!("{:?}", report.router.connections))
@@ -87,7 +87,7 @@ fn a_peer_is_reached_by_its_link_local_address() {
     let target = format!("[{}%eth0]", address.split('/').next().unwrap());
     lab.ok("host2", &["weft", "launch", "--no-discovery", &target]);
     // A new link-local address is usable only after duplicate address detection, about a second later.
-    eventually("the hosts are connected", SOON, || {
+    eventually("the hosts are connected", PROPAGATION_TIMEOUT, || {
         let report = lab.report("host2");
         let found = format!("{:?}", report.router.connections);
         ensure(!connections(&report, "host1").is_empty(), found)

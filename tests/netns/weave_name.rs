@@ -1,7 +1,7 @@
 //! Called as `weave`, the program does what scripts for Weave Net expect.
 
 use serde_json::{Value, json};
-use support::lab::{Lab, SOON, metrics};
+use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
 use support::{ensure, eventually};
 
 /// Runs a shell script on a host where the program is also installed as `weave`, and returns its standard output.
@@ -26,7 +26,7 @@ fn a_script_for_weave_net_runs_unchanged() {
     );
     assert!(stdout.starts_with("10.2.1.1\n10.2.1.100\nweave:expose "), "{stdout}");
     assert!(stdout.contains("--dns-search=weave.local."), "{stdout}");
-    lab.pings("c1", "10.2.1.2", SOON);
+    lab.wait_for_ping("c1", "10.2.1.2", PROPAGATION_TIMEOUT);
     for (words, expected) in [
         ("weave report -f '{{.Router.NickName}} {{.DNS.Domain}}'", "host2 weave.local."),
         ("weave report -f '{{len .Router.Targets}} {{.IPAM.DefaultSubnet}}'", "1 10.32.0.0/12"),
@@ -90,14 +90,14 @@ fn launch_replaces_the_targets_and_a_crashed_router_restarts_with_its_last_ones(
     script("weave forget 127.0.0.1:2; weave connect 127.0.0.1:4");
     for signal in ["KILL", "KILL", "TERM"] {
         let crashed = script(&format!("cat /run/weft/weft.pid; kill -{signal} $(cat /run/weft/weft.pid)"));
-        eventually("the router is back", SOON, || {
+        eventually("the router is back", PROPAGATION_TIMEOUT, || {
             let now = script(&format!("cat /run/weft/weft.pid; {targets}"));
             ensure(!now.starts_with(&crashed) && now.ends_with("\n127.0.0.1:3 127.0.0.1:4\n"), now)
         });
     }
     // Nothing is left that could start it again.
     script("weave stop");
-    eventually("no process of the launch is left", SOON, || {
+    eventually("no process of the launch is left", PROPAGATION_TIMEOUT, || {
         let left = script("grep -las '127.0.0.1:[3]' /proc/[0-9]*/cmdline | grep -v /proc/$$/ || true");
         ensure(left.is_empty(), left)
     });
@@ -142,7 +142,7 @@ fn a_warning_that_the_resolver_cannot_listen_ends_when_it_can() {
     let lab = Lab::bare("alsolisten", 1, 0);
     let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
     let wait_for_warning = |expected: bool| {
-        eventually(&format!("the status warns: {expected}"), SOON, || {
+        eventually(&format!("the status warns: {expected}"), PROPAGATION_TIMEOUT, || {
             let status = sh("weft status");
             ensure(status.contains("cannot listen") == expected, status)
         });

@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use support::lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::SETTLE_TIME;
@@ -24,14 +24,16 @@ const MIN_THROUGHPUT_SHARE: f64 = 0.95;
 pub(super) fn measure() -> (usize, Vec<String>) {
     let lab = Lab::bare("scalepolicies", 2, 1);
     let server = attach_all(&lab);
-    lab.pings("c1", &server, SOON);
+    lab.wait_for_ping("c1", &server, PROPAGATION_TIMEOUT);
     let without = throughput(&lab, &server);
 
     // Each container lets the one before it in.
     apply(&lab, (1..=COUNT).map(|n| policy(n, n - 1)).collect());
     let delay = median(|| {
         apply(&lab, vec![policy(2, 0)]);
-        eventually("the server is closed", SOON, || ensure(lab.ping("c1", &server).is_err(), "it answers"));
+        eventually("the server is closed", PROPAGATION_TIMEOUT, || {
+            ensure(lab.ping("c1", &server).is_err(), "it answers")
+        });
         sleep(SETTLE_TIME);
         let started = Instant::now();
         apply(&lab, vec![policy(2, 1)]);

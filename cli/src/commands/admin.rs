@@ -12,7 +12,7 @@ use weft_api::trust::{Convert, Host, Kept, Lock, Role, Trust};
 use weft_settings::parse::duration;
 
 use super::network_key;
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::output::{joined, lines};
 use crate::table::Table;
 
@@ -112,7 +112,7 @@ pub enum AdminCommand {
     },
 }
 
-pub(super) async fn run(caller: &mut Caller, command: AdminCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: AdminCommand) -> CommandResult {
     let client = caller.client.clone();
     match command {
         AdminCommand::Show => {
@@ -140,7 +140,7 @@ pub(super) async fn run(caller: &mut Caller, command: AdminCommand) -> Done {
 }
 
 /// Makes a host an admin and prints its id, since any member can choose any nickname.
-async fn add(caller: &mut Caller, host: &str) -> Done {
+async fn add(caller: &mut Caller, host: &str) -> CommandResult {
     caller.client.add_admin(host).await?;
     for admin in caller.client.trust().await?.admins {
         if admin.nickname == host || host.parse() == Ok(admin.name) {
@@ -151,7 +151,7 @@ async fn add(caller: &mut Caller, host: &str) -> Done {
 }
 
 /// Prints the router's warnings about hosts that do not enforce scopes, and containers outside their host's scope.
-pub(super) async fn note_unenforced_scopes(caller: &mut Caller) -> Done {
+pub(super) async fn note_unenforced_scopes(caller: &mut Caller) -> CommandResult {
     let report = caller.client.status_with_codes().await?;
     for (text, diagnosis) in report.diagnosed_warnings() {
         if matches!(diagnosis.code, Code::ScopeNotEnforced | Code::OutsideScope) {
@@ -161,7 +161,7 @@ pub(super) async fn note_unenforced_scopes(caller: &mut Caller) -> Done {
     Ok(())
 }
 
-async fn convert(caller: &mut Caller, force: bool) -> Done {
+async fn convert(caller: &mut Caller, force: bool) -> CommandResult {
     caller.client.convert(Convert { force }).await?;
     let deadline = Instant::now() + CONVERSION_TIMEOUT;
     loop {

@@ -12,7 +12,7 @@ use weft_api::types::ContainerId;
 use weft_api::{CallError, Cidr, Client, Report};
 use weft_engines::attach::detach::detach;
 use weft_engines::attach::expose::{self, Masquerade};
-use weft_engines::attach::{AttachOptions, attach, bits, make_ranges};
+use weft_engines::attach::{AttachOptions, attach, ensure_ranges, parse_bandwidth};
 use weft_engines::docker::runtime::hosts;
 use weft_engines::docker_client::Docker;
 use weft_engines::{AddressSpec, Container, ParseAddressError, ParseTargetError, Target};
@@ -21,7 +21,7 @@ use weft_linux::switch::bridge_link;
 use weft_settings::parse::{Ifname, duration};
 use weft_wire::NetworkKey;
 
-use crate::caller::{Caller, Done, call};
+use crate::caller::{Caller, CommandResult, find_call_error};
 use crate::commands::weave::AttachFlags;
 use crate::labels::{label, labels};
 use crate::output::{joined, lines};
@@ -56,7 +56,7 @@ pub struct AttachArgs {
     /// Network to join: a name, or subnet:A.B.C.D/N for one of Docker's
     ///
     /// The interface there is called `ethwe-NAME`.
-    #[arg(long, value_name = "NAME", value_parser = NetworkKey::typed, default_value = "default")]
+    #[arg(long, value_name = "NAME", value_parser = NetworkKey::from_user_input, default_value = "default")]
     pub network: NetworkKey,
     /// Add no route for multicast
     #[arg(long)]
@@ -68,7 +68,7 @@ pub struct AttachArgs {
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub labels: Vec<(String, String)>,
     /// Limit traffic in each direction, in bits per second, such as 50M
-    #[arg(long, value_name = "RATE", value_parser = bits)]
+    #[arg(long, value_name = "RATE", value_parser = parse_bandwidth)]
     pub bandwidth: Option<u64>,
     /// Give up waiting for an address after this time, such as 30s
     #[arg(long, value_name = "TIME", value_parser = duration)]
@@ -193,13 +193,13 @@ fn address_spec(text: &str) -> Result<AddressSpec, ParseAddressError> {
 }
 
 /// Prints addresses on one line, without their prefix lengths, as scripts expect them.
-fn show_addresses(caller: &mut Caller, addresses: Vec<Cidr>) -> Done {
+fn show_addresses(caller: &mut Caller, addresses: Vec<Cidr>) -> CommandResult {
     let line = joined(addresses.iter().map(|cidr| cidr.addr()), " ");
     let text = if line.is_empty() { String::new() } else { lines([line]) };
     caller.show(&json!({ "addresses": addresses }), |_| text)
 }
 
-pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> CommandResult {
     if let Some(bridge) = &args.bridge {
         return attach_bridge(caller, bridge, false).await;
     }
@@ -232,11 +232,13 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
     let client = caller.client.clone();
     let attaching = attach(&client, &target, &addresses, &options);
     let attached =
-        match patiently(caller, async || Container::find(&target).await.map(|found| found.id).ok(), attaching).await {
+        match with_wait_notice(caller, async || Container::find(&target).await.map(|found| found.id).ok(), attaching)
+            .await
+        {
             Ok(attached) => attached,
             Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
         };
-    caller.explain(&attached.notes);
+    caller.print_notes(&attached.notes);
 
     if let Target::Docker(name) = &target {
         let extra_hosts = &args.weave.add_host;
@@ -256,7 +258,7 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
     show_addresses(caller, attached.addresses)
 }
 
-pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> Done {
+pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> CommandResult {
     if let Some(bridge) = &args.bridge {
         return attach_bridge(caller, bridge, true).await;
     }
@@ -282,20 +284,20 @@ pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> Done {
 }
 
 /// Gives the host addresses on the network.
-pub(super) async fn expose(caller: &mut Caller, args: ExposeArgs) -> Done {
+pub(super) async fn expose(caller: &mut Caller, args: ExposeArgs) -> CommandResult {
     let name = args.name.as_deref();
     let masquerade = if args.without_masquerade { Masquerade::Nobody } else { Masquerade::Everybody };
-    make_ranges(&caller.client, &args.addresses).await?;
+    ensure_ranges(&caller.client, &args.addresses).await?;
     let client = caller.client.clone();
     let exposing = expose::expose(&client, &args.addresses, name, masquerade);
-    match patiently(caller, async || Some(ContainerId::expose()), exposing).await {
+    match with_wait_notice(caller, async || Some(ContainerId::expose()), exposing).await {
         Ok(exposed) => show_addresses(caller, exposed),
         Err(error) => Err(with_holder(caller, error, &args.addresses).await),
     }
 }
 
 /// Takes addresses of the host off the network.
-pub(super) async fn hide(caller: &mut Caller, addresses: &[AddressSpec]) -> Done {
+pub(super) async fn hide(caller: &mut Caller, addresses: &[AddressSpec]) -> CommandResult {
     let freed = expose::hide(&caller.client, addresses).await?;
     if freed.is_empty() {
         let note = "the host has no such address: nothing was detached; `weft ps` lists its addresses";
@@ -318,12 +320,12 @@ fn host_addresses(operands: Vec<AddressOrTarget>) -> anyhow::Result<Vec<AddressS
     Ok(addresses)
 }
 
-pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bool) -> Done {
+pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bool) -> CommandResult {
     let links = Netlink::new()?;
     let other = bridge.as_str();
     let list = bridge_link::list_beside(caller.client.socket());
     if undo {
-        if !bridge_link::part(&links, &list, other).await? {
+        if !bridge_link::disconnect(&links, &list, other).await? {
             let note = format!("{other} was not on the network");
             caller.output.note(&note);
         }
@@ -334,7 +336,7 @@ pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bo
 }
 
 /// Awaits `work`, which allocates addresses for the container `id`. If that takes long, prints the reason.
-pub(crate) async fn patiently<T>(
+pub(crate) async fn with_wait_notice<T>(
     caller: &mut Caller,
     id: impl AsyncFnOnce() -> Option<ContainerId>,
     work: impl Future<Output = T>,
@@ -370,7 +372,7 @@ async fn print_wait_reason(caller: &mut Caller, id: Option<&ContainerId>) {
 
 /// Adds the address's current holder, if any, to the error.
 async fn with_holder(caller: &Caller, error: anyhow::Error, requested: &[AddressSpec]) -> anyhow::Error {
-    if !call(&error).is_some_and(CallError::is_conflict) {
+    if !find_call_error(&error).is_some_and(CallError::is_conflict) {
         return error;
     }
     for spec in requested {
@@ -395,7 +397,7 @@ async fn uses_weft_resolver(client: &Client, container: &str) -> Option<bool> {
         .flat_map(|setting| setting.value.split(','))
         .filter_map(|text| text.trim_end_matches(":53").parse().ok());
     for address in extra_addresses.chain([resolver]) {
-        if weft_engines::docker::resolver::is_asked_by(&docker, container, address).await? {
+        if weft_engines::docker::resolver::is_used_by(&docker, container, address).await? {
             return Some(true);
         }
     }

@@ -13,7 +13,7 @@ use weft_api::report::{Connection, ConnectionState};
 use weft_api::survey::Silence;
 use weft_settings::parse::{MIN_IPV6_MTU, duration, peer_name};
 
-use crate::caller::{Caller, Done, Missing, verdict};
+use crate::caller::{Caller, CommandResult, NotFoundError, fail_silently_unless};
 use crate::output::{Paint, count, joined, lines};
 
 type Host = WithCodes<weft_api::survey::Host>;
@@ -40,7 +40,7 @@ pub struct CheckArgs {
     pub every: Option<Duration>,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> CommandResult {
     if args.local {
         return local(caller).await;
     }
@@ -52,30 +52,30 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
             let before = std::mem::replace(&mut outcome, survey(caller, args).await?);
             outcome.findings.retain(|finding| before.findings.iter().any(|old| finding.is_same_problem(old)));
         }
-        caller.output.show(&outcome, Outcome::text)?;
+        caller.output.show(&outcome, CheckResult::text)?;
         match args.every {
             Some(pause) => tokio::time::sleep(pause).await,
-            None => return verdict(outcome.findings.is_empty()),
+            None => return fail_silently_unless(outcome.findings.is_empty()),
         }
     }
 }
 
 /// Prints this host's warnings.
-pub(super) async fn local(caller: &mut Caller) -> Done {
+pub(super) async fn local(caller: &mut Caller) -> CommandResult {
     let report = caller.client.status_with_codes().await?;
     let warnings = report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.code != Code::NoPassword);
     let warnings: Vec<String> = warnings.map(|(text, _)| text.to_owned()).collect();
     caller.show(&warnings, |warnings| lines(warnings))?;
-    verdict(warnings.is_empty())
+    fail_silently_unless(warnings.is_empty())
 }
 
-async fn survey(caller: &Caller, args: &CheckArgs) -> anyhow::Result<Outcome> {
+async fn survey(caller: &Caller, args: &CheckArgs) -> anyhow::Result<CheckResult> {
     let survey = caller.client.survey_with_codes().await?;
     let Some(host) = &args.host else {
-        return Ok(Outcome::new(survey));
+        return Ok(CheckResult::new(survey));
     };
-    Outcome::about(survey, host)
-        .ok_or_else(|| Missing(format!("no host is called {host}: `weft host list` lists all hosts")).into())
+    CheckResult::about(survey, host)
+        .ok_or_else(|| NotFoundError(format!("no host is called {host}: `weft host list` lists all hosts")).into())
 }
 
 /// A problem that `weft check` has found.
@@ -92,7 +92,7 @@ pub(super) struct Finding {
 
 /// The result of `weft check`: the size of the network, and its problems.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Outcome {
+pub(super) struct CheckResult {
     /// The number of hosts that answered.
     pub hosts: usize,
     /// The number of established links between the hosts that answered.
@@ -114,7 +114,7 @@ fn without_digits(text: &str) -> String {
     text.replace(|c: char| c.is_ascii_digit(), "")
 }
 
-impl Outcome {
+impl CheckResult {
     /// Analyses a survey.
     pub(super) fn new(mut survey: SurveyWithCodes) -> Self {
         // Hosts answer in any order; sort them so that two checks can be compared.
@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_network_without_faults_is_one_line() {
-        let outcome = Outcome::new(three());
+        let outcome = CheckResult::new(three());
         let expected = "all is well: 3 hosts, 3 links, weft 0.2.0\n";
         assert_eq!(outcome.text(Paint::Plain), expected);
     }
@@ -532,13 +532,13 @@ mod tests {
             assert_eq!(findings.len(), 1, "{findings:?}");
             assert_eq!(findings[0].hosts, *hosts);
             assert!(findings[0].problem.contains(remedy), "{findings:?}");
-            let about = |host| Some(Outcome::about(survey.clone(), host)?.findings.len());
+            let about = |host| Some(CheckResult::about(survey.clone(), host)?.findings.len());
             assert_eq!((about(hosts[0]), about("host8")), (Some(1), None));
         }
         for called in ["host1", "HOST1", &peer(1).to_string()] {
             let mut survey = three();
             survey.hosts[0].mtu = 1300;
-            let outcome = Outcome::about(survey, called).unwrap();
+            let outcome = CheckResult::about(survey, called).unwrap();
             assert_eq!(outcome.findings.len(), 1, "{called}");
         }
     }
@@ -551,9 +551,9 @@ mod tests {
             connection.state = ConnectionState::Pending;
             connection.info = format!("UDP heartbeat lost {to} s ago");
         }
-        let one = Outcome::new(survey.clone()).findings;
+        let one = CheckResult::new(survey.clone()).findings;
         survey.hosts.reverse();
-        let other = Outcome::new(survey).findings;
+        let other = CheckResult::new(survey).findings;
         assert_eq!(one.len(), 1);
         assert!(one[0].is_same_problem(&other[0]), "{one:?} {other:?}");
     }

@@ -14,7 +14,7 @@ use weft_engines::attach::names::{self, NameArgs};
 use weft_engines::docker::setup::domains_of_host;
 use weft_engines::{ParseTargetError, Target};
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::attach::set_container_once;
 use crate::commands::weave;
 use crate::output::lines;
@@ -104,7 +104,7 @@ impl FromStr for IpOrTarget {
     }
 }
 
-pub(super) async fn run(caller: &mut Caller, command: DnsCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: DnsCommand) -> CommandResult {
     match command {
         DnsCommand::List => list(caller).await,
         DnsCommand::Lookup(args) => lookup(caller, &args).await,
@@ -113,7 +113,7 @@ pub(super) async fn run(caller: &mut Caller, command: DnsCommand) -> Done {
     }
 }
 
-async fn list(caller: &mut Caller) -> Done {
+async fn list(caller: &mut Caller) -> CommandResult {
     /// One address of a name.
     #[derive(Serialize)]
     struct Record {
@@ -155,9 +155,9 @@ async fn list(caller: &mut Caller) -> Done {
     caller.list(&records, &table)
 }
 
-pub(super) async fn add(caller: &mut Caller, args: DnsNameArgs) -> Done {
+pub(super) async fn add(caller: &mut Caller, args: DnsNameArgs) -> CommandResult {
     let args = name_args(args)?;
-    if weave::is_called() {
+    if weave::is_called_as_weave() {
         names::add_before_docker_name(&caller.client, &args).await?;
     } else {
         names::add(&caller.client, &args).await?;
@@ -165,22 +165,22 @@ pub(super) async fn add(caller: &mut Caller, args: DnsNameArgs) -> Done {
     Ok(())
 }
 
-pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> Done {
+pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> CommandResult {
     if names::remove(&caller.client, &name_args(args)?).await? == 0 {
         caller.output.note("there is no such name: nothing was removed");
     }
     Ok(())
 }
 
-pub(super) async fn docker_args(caller: &mut Caller) -> Done {
+pub(super) async fn docker_args(caller: &mut Caller) -> CommandResult {
     let options = DnsOptions::of(caller.client.network().await?);
     caller.show(&options, DnsOptions::flags)
 }
 
-pub(super) async fn lookup(caller: &mut Caller, LookupArgs { name }: &LookupArgs) -> Done {
+pub(super) async fn lookup(caller: &mut Caller, LookupArgs { name }: &LookupArgs) -> CommandResult {
     let addresses = match caller.client.lookup(name).await {
         // In Weave Net an unknown name is not an error.
-        Err(CallError::Refused { .. }) if weave::is_called() => Vec::new(),
+        Err(CallError::Refused { .. }) if weave::is_called_as_weave() => Vec::new(),
         found => found?,
     };
     caller.show(&json!({ "addresses": addresses }), |_| lines(&addresses))
@@ -199,7 +199,11 @@ impl DnsOptions {
     /// Returns the options for containers on a network.
     pub(crate) fn of(network: Network) -> Self {
         // Scripts for Weave Net expect a single domain.
-        if weave::is_called() { Self::with(network, |_| Vec::new()) } else { Self::with(network, domains_of_host) }
+        if weave::is_called_as_weave() {
+            Self::with(network, |_| Vec::new())
+        } else {
+            Self::with(network, domains_of_host)
+        }
     }
 
     fn with(network: Network, host_search: impl Fn(&str) -> Vec<String>) -> Self {

@@ -5,7 +5,7 @@ use clap::Subcommand;
 
 use super::status::StatusPart;
 use super::{attach, capture, dns, env, host, network, ping, report, revoke, settings, setup, status, topology, watch};
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 
 /// Hidden commands. The help of each names the command that has taken its place.
 #[derive(Debug, Clone, Subcommand)]
@@ -114,7 +114,7 @@ pub enum EarlierCommand {
     Gateways,
 }
 
-pub(super) async fn run(caller: &mut Caller, command: EarlierCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: EarlierCommand) -> CommandResult {
     use EarlierCommand::*;
     match command {
         Connect(args) => host::connect(caller, args).await,

@@ -14,7 +14,7 @@ use weft_engines::docker::proxy::{Daemon, socket_beside};
 use weft_engines::docker_client::{DockerError, socket};
 
 use super::dns;
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::weave;
 use crate::commands::weave::proxy_listeners;
 
@@ -37,7 +37,7 @@ pub struct EnvArgs {
     dns_args: bool,
 }
 
-pub(super) async fn run(caller: &mut Caller, &EnvArgs { restore, dns_args }: &EnvArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, &EnvArgs { restore, dns_args }: &EnvArgs) -> CommandResult {
     if dns_args {
         return dns::docker_args(caller).await;
     }
@@ -51,18 +51,18 @@ pub(super) async fn run(caller: &mut Caller, &EnvArgs { restore, dns_args }: &En
             return Err(error);
         }
     };
-    caller.explain(&env.notes);
+    caller.print_notes(&env.notes);
     caller.show(&env.variables, |_| env.shell.clone())
 }
 
 /// Prints the `-H` option that sends a `docker` command to the proxy, without a line break, like `weave config`.
-pub(super) async fn config(caller: &mut Caller) -> Done {
+pub(super) async fn config(caller: &mut Caller) -> CommandResult {
     let env = env(caller.client.socket(), false).await?;
     let host = env.variables.get("DOCKER_HOST").cloned().flatten();
     caller.show(&env.variables, |_| host.map(|host| format!("-H={host}")).unwrap_or_default())
 }
 
-pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
+pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> CommandResult {
     let ip =
         weave::docker_bridge_address().await.context("there is no bridge docker0 with an IPv4 address on this host")?;
     caller.show(&ip, |ip| format!("{ip}\n"))
@@ -85,7 +85,7 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
     if restore {
         // The proxy's TCP port is closed without a router, so only the saved value shows that the shell points there.
         let proxy_url = match &current {
-            Some(current) if weave::is_called() && before.is_some() => current.clone(),
+            Some(current) if weave::is_called_as_weave() && before.is_some() => current.clone(),
             Some(_) | None => url(&proxy),
         };
         return restored(&proxy_url, current.as_deref(), before);
@@ -140,7 +140,7 @@ fn url(socket: &Path) -> String {
 
 /// Returns the proxy's TCP address, if it has one, the program runs as `weave`, and the shell reaches Docker over TCP.
 fn tcp_address(proxy: &Path, docker_host: &str) -> Option<String> {
-    if !weave::is_called() {
+    if !weave::is_called_as_weave() {
         return None;
     }
     let docker = docker_host.strip_prefix("tcp://")?;

@@ -9,8 +9,8 @@ use weft_api::Cidr;
 use weft_api::gateway::{Gateway, GatewayInfo};
 use weft_settings::parse::{Ifname, address};
 
-use crate::caller::{Caller, Done};
-use crate::commands::missed::Missed;
+use crate::caller::{Caller, CommandResult};
+use crate::commands::missed::MissedHosts;
 use crate::labels::{label, labels};
 use crate::output::{count, joined};
 use crate::status::span;
@@ -90,7 +90,7 @@ fn users(text: &str) -> Result<Users, String> {
     Ok(Users::Label(key, value))
 }
 
-pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> CommandResult {
     match command {
         GatewayCommand::Add(args) => {
             let added = caller.client.apply_gateway(&gateway(args)?).await?;
@@ -99,7 +99,7 @@ pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> Done {
                 let note = format!("no container uses {name} at present");
                 caller.output.note(&note);
             }
-            Missed::note(caller, "gateways").await;
+            MissedHosts::note(caller, "gateways").await;
             let added = [added];
             caller.list(&added, &table(&added))
         }
@@ -116,7 +116,7 @@ pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> Done {
             for name in names {
                 caller.client.remove_gateway(&name).await?;
             }
-            Missed::note(caller, "gateways").await;
+            MissedHosts::note(caller, "gateways").await;
             Ok(())
         }
     }
@@ -151,7 +151,7 @@ fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
     })
 }
 
-pub(super) async fn list(caller: &mut Caller) -> Done {
+pub(super) async fn list(caller: &mut Caller) -> CommandResult {
     let gateways = caller.client.gateways().await?.gateways;
     caller.list(&gateways, &table(&gateways))
 }

@@ -10,7 +10,7 @@ use weft_wire::PeerName;
 
 use super::host_paths::{self, PathsArgs};
 use super::revoke::{self, RevokeArgs};
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::launch::greeting::{is_named, outcomes};
 use crate::commands::weave;
 use crate::output::{lines, ms};
@@ -82,7 +82,7 @@ pub struct RemoveArgs {
     peers: Vec<String>,
 }
 
-pub(super) async fn run(caller: &mut Caller, command: HostCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: HostCommand) -> CommandResult {
     match command {
         HostCommand::List => list(caller).await,
         HostCommand::Paths(args) => host_paths::show(caller, &args).await,
@@ -124,7 +124,7 @@ struct Record {
     namespaces: Vec<String>,
 }
 
-pub(super) async fn list(caller: &mut Caller) -> Done {
+pub(super) async fn list(caller: &mut Caller) -> CommandResult {
     let mut hosts = hosts(&caller.client.status().await?.router);
     add_roster(&mut hosts, caller.client.roster().await?.hosts);
     caller.list(&hosts, &table(&hosts))
@@ -250,14 +250,14 @@ fn table(hosts: &[Host]) -> Table {
 }
 
 /// Makes the router dial peers, and reports whether they answer.
-pub(super) async fn connect(caller: &mut Caller, args: ConnectArgs) -> Done {
+pub(super) async fn connect(caller: &mut Caller, args: ConnectArgs) -> CommandResult {
     caller.client.connect(&Connect { targets: args.peers.clone(), replace: args.replace }).await?;
     let outcomes = outcomes(&caller.client, &args.peers).await?;
-    caller.explain(&outcomes);
+    caller.print_notes(&outcomes);
     Ok(())
 }
 
-pub(super) async fn forget(caller: &mut Caller, ForgetArgs { peers }: ForgetArgs) -> Done {
+pub(super) async fn forget(caller: &mut Caller, ForgetArgs { peers }: ForgetArgs) -> CommandResult {
     let known = caller.client.status().await?.router.target_status;
     for peer in &peers {
         let named = std::slice::from_ref(peer);
@@ -270,7 +270,7 @@ pub(super) async fn forget(caller: &mut Caller, ForgetArgs { peers }: ForgetArgs
 }
 
 /// Takes over the addresses of dead hosts. Tries every host, even if an earlier one fails.
-pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArgs) -> Done {
+pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArgs) -> CommandResult {
     #[derive(Serialize)]
     struct TakenOver<'a> {
         peer: &'a str,
@@ -280,7 +280,7 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
     for peer in peers {
         match caller.client.take_over(peer).await {
             Ok(answer) => taken.push(TakenOver { peer, addresses: answer.addresses }),
-            Err(error) if weave::is_called() && error.is_not_found() => {
+            Err(error) if weave::is_called_as_weave() && error.is_not_found() => {
                 taken.push(TakenOver { peer, addresses: 0 });
             }
             Err(error) if peers.len() == 1 => return Err(error.into()),

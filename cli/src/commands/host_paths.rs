@@ -3,7 +3,7 @@
 use clap::Args;
 use weft_api::paths::{HostPaths, Path, Verdict};
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::output::ms;
 use crate::table::{Table, or_dash};
 
@@ -15,7 +15,7 @@ pub struct PathsArgs {
     host: String,
 }
 
-pub(super) async fn show(caller: &mut Caller, args: &PathsArgs) -> Done {
+pub(super) async fn show(caller: &mut Caller, args: &PathsArgs) -> CommandResult {
     let paths = caller.client.paths(&args.host).await?;
     caller.show(&paths, text)
 }

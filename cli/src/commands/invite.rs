@@ -7,10 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use weft_api::roster::InviteHosts;
 use weft_api::trust::Invite;
-use weft_settings::file::USUAL;
+use weft_settings::file::DEFAULT_CONFIG_PATH;
 use weft_settings::parse::duration;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::output::lines;
 use crate::service;
 
@@ -56,7 +56,7 @@ pub struct InviteArgs {
     pub revoke: bool,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult {
     match &args.cancel {
         Some(id) if args.revoke => return super::revoke::revoke_invitation(caller, id).await,
         Some(id) => return Ok(caller.client.cancel_invitation(id).await?),
@@ -108,7 +108,7 @@ async fn become_service(caller: &mut Caller) {
         return;
     }
     match super::restart::hand_over_to_service(caller.client.socket()) {
-        Ok(true) => caller.output.note(&format!("weft is a service of systemd from now on; its settings are in {USUAL}")),
+        Ok(true) => caller.output.note(&format!("weft is a service of systemd from now on; its settings are in {DEFAULT_CONFIG_PATH}")),
         Ok(false) => {}
         Err(error) => caller.output.note(&format!(
             "weft keeps running outside systemd, and may not start at the next boot: {error:#}. Fix that, then run `systemctl enable --now weft`"

@@ -77,7 +77,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
     let mut output = Output::new(global.json);
     match block_on(join(&client, &token, &settings.state_dir, |note| output.note(note)))?? {
         Outcome::Joined => output.note(&format!("this host has joined the network {}", token.network)),
-        Outcome::Already => output.note("this host is in that network already"),
+        Outcome::AlreadyMember => output.note("this host is in that network already"),
     }
     let is_running = block_on(client.network())?.is_ok();
     match configuration {
@@ -103,8 +103,8 @@ fn read_token(text: &str) -> anyhow::Result<Token> {
     if text != "-" {
         return Ok(text.parse()?);
     }
-    let bytes =
-        files::read_from(io::stdin(), files::MAX_SETTINGS).context("cannot read the invitation from standard input")?;
+    let bytes = files::read_from(io::stdin(), files::MAX_SETTINGS_FILE_SIZE)
+        .context("cannot read the invitation from standard input")?;
     Ok(decoded(&bytes).parse()?)
 }
 

@@ -7,7 +7,7 @@ use weft_api::report::Reach;
 use weft_api::{Client, Report};
 use weft_wire::PeerName;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::output::joined;
 
 /// A set of hosts, each with its display name.
@@ -15,7 +15,7 @@ type Hosts = BTreeMap<PeerName, String>;
 
 /// The hosts that a change does not take effect on.
 #[derive(Debug, Default)]
-pub(super) struct Missed {
+pub(super) struct MissedHosts {
     down: Hosts,
     /// The hosts, reachable or not, that run release 0.1, which has no policies, services, gateways or further passwords.
     too_old: Hosts,
@@ -23,7 +23,7 @@ pub(super) struct Missed {
     owners: BTreeSet<PeerName>,
 }
 
-impl Missed {
+impl MissedHosts {
     /// Finds the missed hosts in the router's status. Finds none if the call fails: the command's own call reports that.
     pub(super) async fn find(client: &Client) -> Self {
         client.status().await.as_ref().map(Self::of).unwrap_or_default()
@@ -111,7 +111,7 @@ impl Missed {
     }
 
     /// Lists the missed hosts before a change that may exclude them, and on a terminal asks for confirmation.
-    pub(super) fn confirm(&self, caller: &mut Caller, consequence: &str, force: bool) -> Done {
+    pub(super) fn confirm(&self, caller: &mut Caller, consequence: &str, force: bool) -> CommandResult {
         let Some(summary) = self.summary() else {
             return Ok(());
         };
@@ -151,20 +151,20 @@ mod tests {
             peer.version = Some("0.10.0".to_owned());
             peer.reachable = Reach::Direct;
         }
-        assert_eq!(Missed::of(&report).summary(), None);
+        assert_eq!(MissedHosts::of(&report).summary(), None);
 
         report.router.peers[1].version = Some("0.1.0".to_owned());
         report.router.peers[2].reachable = Reach::Unreachable;
         report.router.peers[3].reachable = Reach::Unreachable;
-        let summary = Missed::of(&report).summary().unwrap();
+        let summary = MissedHosts::of(&report).summary().unwrap();
         assert_eq!(summary, "host3, host5 are down; host2 is too old");
 
         let named = ["host2".to_owned(), report.router.peers[2].name.to_string()];
-        let summary = Missed::of(&report).except(&named).summary().unwrap();
+        let summary = MissedHosts::of(&report).except(&named).summary().unwrap();
         assert_eq!(summary, "host5 is down");
 
         report.router.peers[1].reachable = Reach::Unreachable;
-        let summary = Missed::of(&report).summary().unwrap();
+        let summary = MissedHosts::of(&report).summary().unwrap();
         assert_eq!(summary, "host2, host3, host5 are down; host2 is too old");
     }
 }

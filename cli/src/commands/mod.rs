@@ -57,7 +57,7 @@ use self::dns::DnsArgs;
 use self::status::StatusPart;
 use self::weave::migrate;
 use crate::Output;
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::flags::socket;
 
 /// The options that every command accepts.
@@ -128,7 +128,7 @@ pub enum DebugCommand {
 }
 
 impl ClientCommand {
-    async fn dispatch(self, caller: &mut Caller) -> Done {
+    async fn dispatch(self, caller: &mut Caller) -> CommandResult {
         match self {
             Self::Invite(args) => invite::run(caller, args).await,
             Self::Setup(args) => setup::run(caller, args).await,
@@ -161,7 +161,7 @@ impl ClientCommand {
 }
 
 impl DebugCommand {
-    async fn dispatch(self, caller: &mut Caller) -> Done {
+    async fn dispatch(self, caller: &mut Caller) -> CommandResult {
         match self {
             Self::Watch(args) => watch::run(caller, &args).await,
             Self::Capture(args) => capture::run(caller, &args).await,

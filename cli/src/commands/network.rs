@@ -5,7 +5,7 @@ use weft_api::report::Ipam;
 use weft_api::{Cidr, Report};
 use weft_wire::NetworkKey;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::output::{joined, lines};
 use crate::status;
 use crate::table::{Table, or_dash};
@@ -44,7 +44,7 @@ pub struct RemoveRangeArgs {
     ranges: Vec<Cidr>,
 }
 
-pub(super) async fn run(caller: &mut Caller, command: NetworkCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: NetworkCommand) -> CommandResult {
     match command {
         NetworkCommand::List => {
             let report = caller.client.status().await?;
@@ -76,7 +76,7 @@ fn networks(report: &Report) -> Table {
     Table::new(&["NAME", "BRIDGE", "HOSTS"], rows)
 }
 
-async fn ranges(caller: &mut Caller) -> Done {
+async fn ranges(caller: &mut Caller) -> CommandResult {
     let report = caller.client.status().await?;
     let pools: Vec<&Ipam> = report.all_pools().collect();
     let with_headings = caller.output.is_terminal();
@@ -107,11 +107,11 @@ fn shares(report: &Report) -> Table {
     Table::new(&["RANGE", "HOST", "ADDRESSES", "SHARE", "STATE"], rows)
 }
 
-pub(super) async fn wait(caller: &Caller) -> Done {
+pub(super) async fn wait(caller: &Caller) -> CommandResult {
     Ok(caller.client.prime().await?)
 }
 
-pub(super) async fn remove_range(caller: &mut Caller, args: RemoveRangeArgs) -> Done {
+pub(super) async fn remove_range(caller: &mut Caller, args: RemoveRangeArgs) -> CommandResult {
     for range in args.ranges {
         caller.client.remove_pool(range).await?;
     }

@@ -15,8 +15,8 @@ use weft_api::trust::{Lock, NetworkKey, Recover};
 use weft_api::values::decoded;
 use weft_linux::system::files;
 
-use super::missed::Missed;
-use crate::caller::{Caller, Done, is_interactive};
+use super::missed::MissedHosts;
+use crate::caller::{Caller, CommandResult, is_interactive};
 use crate::output::{joined, lines};
 
 /// The network key in the form that `weft admin export` prints.
@@ -30,7 +30,7 @@ impl fmt::Display for Exported {
 }
 
 /// Prints the key. It is removed from this host only once it is safely written.
-pub(super) async fn export(caller: &mut Caller, remove: bool) -> Done {
+pub(super) async fn export(caller: &mut Caller, remove: bool) -> CommandResult {
     let exported = Exported(caller.client.export_key().await?);
     let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let is_file = stdout.metadata()?.is_file();
@@ -49,9 +49,9 @@ pub(super) async fn export(caller: &mut Caller, remove: bool) -> Done {
 }
 
 /// Unlocks the network key in a file on this host, for `time` or permanently. Ignores comments and quotes around the key.
-pub(super) async fn unlock(caller: &mut Caller, file: &Path, time: Option<Duration>) -> Done {
+pub(super) async fn unlock(caller: &mut Caller, file: &Path, time: Option<Duration>) -> CommandResult {
     let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { file };
-    let bytes = files::read(file, files::MAX_SETTINGS)
+    let bytes = files::read(file, files::MAX_SETTINGS_FILE_SIZE)
         .with_context(|| format!("the network key cannot be read from {}", file.display()))?;
     let text = decoded(&bytes);
     let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
@@ -60,7 +60,7 @@ pub(super) async fn unlock(caller: &mut Caller, file: &Path, time: Option<Durati
 }
 
 /// Replaces the key by a successor.
-pub(super) async fn rotate(caller: &mut Caller) -> Done {
+pub(super) async fn rotate(caller: &mut Caller) -> CommandResult {
     confirm_end_of_invitations(caller).await?;
     let replaced = caller.client.replace_keys(&ReplaceKey::Rotate).await?;
     caller.output.note(
@@ -70,7 +70,7 @@ pub(super) async fn rotate(caller: &mut Caller) -> Done {
 }
 
 /// Creates a new network key without the old one, and prints the line for the other hosts.
-pub(super) async fn recover(caller: &mut Caller, replace: bool) -> Done {
+pub(super) async fn recover(caller: &mut Caller, replace: bool) -> CommandResult {
     if is_interactive() {
         caller.output.note("this creates a new network key, and you will have to run a command on every other host");
         caller.confirm()?;
@@ -94,7 +94,7 @@ pub(super) async fn recover(caller: &mut Caller, replace: bool) -> Done {
 }
 
 /// Trusts the key that another host has created.
-pub(super) async fn trust(caller: &mut Caller, public_key: String, replace: bool) -> Done {
+pub(super) async fn trust(caller: &mut Caller, public_key: String, replace: bool) -> CommandResult {
     let trusted = if replace {
         Recover { public_key: Some(caller.client.replace_keys(&ReplaceKey::Trust(public_key)).await?.public_key) }
     } else {
@@ -104,7 +104,7 @@ pub(super) async fn trust(caller: &mut Caller, public_key: String, replace: bool
 }
 
 /// Lists the open invitations, which a new key cancels, and on a terminal asks for confirmation.
-async fn confirm_end_of_invitations(caller: &mut Caller) -> Done {
+async fn confirm_end_of_invitations(caller: &mut Caller) -> CommandResult {
     let open = caller.client.trust().await?.invitations;
     if open.is_empty() {
         return Ok(());
@@ -115,7 +115,7 @@ async fn confirm_end_of_invitations(caller: &mut Caller) -> Done {
 }
 
 /// Lists the hosts and objects that the new key has signed, since a thief of the old key may have added some.
-async fn warn_of_re_signed_items(caller: &mut Caller, objects: &[String]) -> Done {
+async fn warn_of_re_signed_items(caller: &mut Caller, objects: &[String]) -> CommandResult {
     let hosts = caller.client.roster().await?.hosts;
     let names = hosts.iter().map(|host| {
         if host.role == HostRole::Admin { format!("{} (admin)", host.nickname) } else { host.nickname.clone() }
@@ -127,7 +127,7 @@ async fn warn_of_re_signed_items(caller: &mut Caller, objects: &[String]) -> Don
     if !objects.is_empty() {
         caller.output.note(&format!("these objects stay in effect; check them: {}", objects.join(", ")));
     }
-    if let Some(missed) = Missed::find(&caller.client).await.summary() {
+    if let Some(missed) = MissedHosts::find(&caller.client).await.summary() {
         caller.output.note(&missed);
     }
     Ok(())

@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use weft_api::types::{AddPassword, RemovePassword};
-use weft_settings::password::{fresh_password, read_password};
+use weft_settings::password::{generate_password, read_password};
 
-use crate::caller::{Caller, Done};
-use crate::commands::missed::Missed;
+use crate::caller::{Caller, CommandResult};
+use crate::commands::missed::MissedHosts;
 use crate::output::lines;
 use crate::table::Table;
 
@@ -58,12 +58,12 @@ enum PasswordCommand {
     },
 }
 
-fn generate(caller: &mut Caller) -> Done {
-    let password = fresh_password()?;
+fn generate(caller: &mut Caller) -> CommandResult {
+    let password = generate_password()?;
     caller.show(&json!({ "password": password }), |_| lines([&password]))
 }
 
-pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> CommandResult {
     #[derive(Serialize)]
     struct Added {
         id: String,
@@ -73,7 +73,7 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
     match args.command.unwrap_or(PasswordCommand::New) {
         PasswordCommand::New => generate(caller),
         PasswordCommand::Add { password_file } => {
-            let (password, generated) = read_or_generate(password_file.as_deref(), fresh_password)?;
+            let (password, generated) = read_or_generate(password_file.as_deref(), generate_password)?;
             let request = AddPassword { password };
             let id = if generated.is_some() {
                 caller.client.add_generated_password(&request).await?
@@ -83,14 +83,14 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
             caller.output.note(&format!(
                 "all hosts accept password {id} as well; put it where each host reads its password from, then remove the old one, whose id `weft password list` shows"
             ));
-            Missed::note(caller, "passwords").await;
+            MissedHosts::note(caller, "passwords").await;
             let added = Added { id, password: generated };
             caller.show(&added, |added| lines(&added.password))
         }
         PasswordCommand::List => list(caller).await,
         PasswordCommand::Remove { id, force } => {
             let consequence = "a host that knows no other password cannot connect until it is launched with one";
-            Missed::find(&caller.client).await.confirm(caller, consequence, force)?;
+            MissedHosts::find(&caller.client).await.confirm(caller, consequence, force)?;
             let how = RemovePassword { force };
             Ok(caller.client.remove_password(&id, how).await?)
         }
@@ -98,9 +98,9 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
 }
 
 /// Prints each password's id, and the number of hosts that accept it.
-async fn list(caller: &mut Caller) -> Done {
+async fn list(caller: &mut Caller) -> CommandResult {
     let passwords = caller.client.passwords().await?;
-    let missed = Missed::find(&caller.client).await.except_departed();
+    let missed = MissedHosts::find(&caller.client).await.except_departed();
     let mut missed_suffix = String::new();
     if let Some(summary) = missed.summary() {
         if caller.output.is_json() {

@@ -22,8 +22,8 @@ use weft_wire::PeerName;
 use weft_wire::frame::ETHERNET_HEADER;
 
 use super::{host, network};
-use crate::caller::{Caller, Done};
-use crate::lookup::{Found, Names};
+use crate::caller::{Caller, CommandResult};
+use crate::lookup::{Names, Resolved};
 use crate::output::{lines, micros, ms};
 
 const NO_BRIDGE: &str = "cannot send from this host's bridge";
@@ -39,7 +39,7 @@ pub struct PingArgs {
 }
 
 /// Runs `weft ping`, whose output into a pipe keeps its released format.
-pub(super) async fn run(caller: &mut Caller, target: &str) -> Done {
+pub(super) async fn run(caller: &mut Caller, target: &str) -> CommandResult {
     let pongs = ping(&caller.client, target).await?;
     let line = if caller.output.is_terminal() { Pong::line } else { Pong::line_for_scripts };
     caller.show(&pongs, |pongs| lines(pongs.iter().map(line)))
@@ -100,7 +100,7 @@ impl Pong {
 #[error(
     "{address} answers on {host}, but not from here: check that UDP port {port} is open between the hosts, and that their firewalls let bridged traffic pass"
 )]
-pub(super) struct LostOnTheWay {
+pub(super) struct LostBetweenHosts {
     address: IpAddr,
     host: String,
     port: u16,
@@ -114,9 +114,9 @@ pub(super) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
     let names = Names::read(client).await?;
     let report = &names.report;
     let addresses = match names.find(&[], target).await? {
-        Found::Addresses(addresses) => addresses,
-        Found::Service(service) => names.backends(service, None).map_err(|why| anyhow!(why))?.0.to_vec(),
-        Found::Host(peer, reach) => {
+        Resolved::Addresses(addresses) => addresses,
+        Resolved::Service(service) => names.backends(service, None).map_err(|why| anyhow!(why))?.0.to_vec(),
+        Resolved::Host(peer, reach) => {
             return Ok(vec![Pong {
                 address: None,
                 host: report.router.host_name(peer),
@@ -138,7 +138,7 @@ pub(super) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
 pub(super) async fn address(client: &Client, names: &Names, address: IpAddr) -> anyhow::Result<Vec<Pong>> {
     let places = client.locate(address).await?.places;
     if places.is_empty() {
-        bail!(names.nobody(address));
+        bail!(names.no_container_message(address));
     }
     let mut pongs = Vec::new();
     for place in &places {
@@ -196,7 +196,7 @@ async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Er
     Ok(match inspected {
         Ok(_) => {
             let port = report.router.port;
-            LostOnTheWay { address, host, port }.into()
+            LostBetweenHosts { address, host, port }.into()
         }
         Err(error) => {
             anyhow!("{address} on {host} does not answer, and {error}: run `weft check` to diagnose the hosts")

@@ -11,7 +11,7 @@ use crate::{GlobalArgs, flags};
 /// `weft launch` starts it where there is Docker, and `weft env` points a shell to it. It keeps running when the
 /// router stops; `weft reset` stops it.
 #[derive(Debug, Clone, Args)]
-#[command(args = flags::of_proxy())]
+#[command(args = flags::proxy_arguments())]
 pub(crate) struct ProxyArgs {
     /// Socket of dockerd: unix:///PATH
     #[arg(long, env = "WEFT_DOCKER_HOST", value_name = "URL", default_value = "unix:///var/run/docker.sock")]

@@ -9,13 +9,13 @@ use clap::Args;
 use serde::Serialize;
 use weft_api::directory::{Container, ContainersWithNodes};
 use weft_api::{Cidr, ContainerId};
-use weft_engines::attach::list::{Which, list};
+use weft_engines::attach::list::{ListTarget, list};
 use weft_wire::{NetworkKey, PeerName};
 
 use super::network;
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::weave;
-use crate::lookup::{Found, Names};
+use crate::lookup::{Names, Resolved};
 use crate::output::{joined, lines};
 use crate::table::{Table, or_dash};
 
@@ -47,20 +47,20 @@ pub struct PsArgs {
     all: bool,
     /// Show only these containers
     #[arg(value_name = "NAME")]
-    targets: Vec<Which>,
+    targets: Vec<ListTarget>,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> CommandResult {
     if args.all { list_all_hosts(caller, &args.targets).await } else { list_this_host(caller, &args.targets).await }
 }
 
-async fn list_all_hosts(caller: &mut Caller, targets: &[Which]) -> Done {
+async fn list_all_hosts(caller: &mut Caller, targets: &[ListTarget]) -> CommandResult {
     let ContainersWithNodes { mut containers, nodes, .. } = caller.client.survey_containers_with_nodes().await?;
     if !targets.is_empty() {
         let names = Names::read(&caller.client).await?;
         let mut wanted = Vec::new();
         for target in targets {
-            if let Which::Container(target) = target {
+            if let ListTarget::Container(target) = target {
                 wanted.push(names.find(&[], &target.to_string()).await?);
             }
         }
@@ -81,12 +81,12 @@ async fn list_all_hosts(caller: &mut Caller, targets: &[Which]) -> Done {
     caller.list(&containers, &Table::new(HEADINGS, containers.iter().map(|container| row(container, &nodes))))
 }
 
-fn is_among(container: &Container, found: &Found<'_>) -> bool {
+fn is_among(container: &Container, found: &Resolved<'_>) -> bool {
     let has_any = |addresses: &[IpAddr]| addresses.iter().any(|addr| container.addresses.contains(addr));
     match found {
-        Found::Addresses(addresses) => has_any(addresses),
-        Found::Service(service) => has_any(&service.info.backends),
-        Found::Host(peer, _) => container.peer == *peer,
+        Resolved::Addresses(addresses) => has_any(addresses),
+        Resolved::Service(service) => has_any(&service.info.backends),
+        Resolved::Host(peer, _) => container.peer == *peer,
     }
 }
 
@@ -104,9 +104,9 @@ struct LocalInterface<'a> {
     known: Option<&'a Container>,
 }
 
-async fn list_this_host(caller: &mut Caller, targets: &[Which]) -> Done {
+async fn list_this_host(caller: &mut Caller, targets: &[ListTarget]) -> CommandResult {
     let listed = list(&caller.client, targets).await?;
-    let is_table = caller.output.is_terminal() && !weave::is_called();
+    let is_table = caller.output.is_terminal() && !weave::is_called_as_weave();
     let ContainersWithNodes { mut containers, nodes, .. } = if is_table || caller.output.is_json() {
         caller.client.containers_with_nodes().await.unwrap_or_default()
     } else {

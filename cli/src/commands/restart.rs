@@ -19,7 +19,7 @@ use weft_api::Client;
 use weft_daemon::process::program::{DETACHED, STANDING_BY};
 use weft_linux::system::descriptors::trusted_peer;
 use weft_linux::system::executor::block_on;
-use weft_settings::file::USUAL;
+use weft_settings::file::DEFAULT_CONFIG_PATH;
 use weft_settings::weave::AFTER_CRASH;
 use weft_settings::{Flags, Layers, Settings, Syntax, table};
 
@@ -58,7 +58,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
     if let Some(unit) = router.unit() {
         if !args.arguments.is_empty() {
             bail!(
-                "the router is the service {unit}: put its settings into {USUAL}, and run `weft restart` without arguments"
+                "the router is the service {unit}: put its settings into {DEFAULT_CONFIG_PATH}, and run `weft restart` without arguments"
             );
         }
         restart_service(&router, &unit)?;

@@ -14,11 +14,11 @@ use weft_api::roster::{HostRole, ListedHost};
 use weft_api::trust::RevokeHosts;
 use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
-use weft_settings::password::{fresh_revocation_password, is_of_revocation};
+use weft_settings::password::{generate_revocation_password, is_revocation_password};
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::admin::{nicknames, warn_of_signed_items};
-use crate::commands::missed::Missed;
+use crate::commands::missed::MissedHosts;
 use crate::commands::password::read_or_generate;
 use crate::output::lines;
 
@@ -47,7 +47,7 @@ pub struct RevokeArgs {
     pub undo: bool,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> CommandResult {
     if args.undo {
         for host in &args.hosts {
             caller.client.lift_revocation(host).await?;
@@ -64,13 +64,13 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
     }
 
     let file = args.password_file.as_deref();
-    let (password, generated) = read_or_generate(file, fresh_revocation_password)?;
-    if generated.is_none() && is_of_revocation(&password) {
+    let (password, generated) = read_or_generate(file, generate_revocation_password)?;
+    if generated.is_none() && is_revocation_password(&password) {
         bail!(
             "this password is from an earlier revocation, and could reach the host that was revoked then: leave --password-file out, or launch this host with it to bring it back"
         );
     }
-    let missed = Missed::find(&caller.client).await.except(&args.hosts);
+    let missed = MissedHosts::find(&caller.client).await.except(&args.hosts);
     let consequence = "such a host is excluded too, until it is launched with the new password";
     missed.confirm(caller, consequence, args.force)?;
 
@@ -120,7 +120,7 @@ async fn finish_revocation(caller: &mut Caller, gone: &[String], revoked: &Revok
     outcome.addresses = take_all_over(caller, gone, deadline).await;
 }
 
-async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
+async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> CommandResult {
     let listed = caller.client.roster().await?.hosts;
     let revoked_before = caller.client.trust().await?.revoked;
     let request = RevokeHosts { hosts };
@@ -147,7 +147,7 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
             open.id
         ));
     }
-    Missed::note_other_keys(caller, "revocations").await;
+    MissedHosts::note_other_keys(caller, "revocations").await;
 
     let still_listed = caller.client.roster().await?.hosts;
     let gone: Vec<String> = request.hosts.iter().map(|host| id_of_revoked(host, &listed, &still_listed)).collect();
@@ -164,7 +164,7 @@ fn id_of_revoked(text: &str, before: &[ListedHost], after: &[ListedHost]) -> Str
 }
 
 /// Runs `weft invite --cancel ID --revoke`.
-pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> Done {
+pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> CommandResult {
     let revoked = caller.client.revoke_invitation(id).await?;
     if !revoked.is_empty() {
         caller
@@ -178,7 +178,7 @@ pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> Done {
                 .note(&format!("{} also joined with the invitation, but stays since it is an admin", host.nickname));
         }
     }
-    Missed::note_other_keys(caller, "revocations").await;
+    MissedHosts::note_other_keys(caller, "revocations").await;
     let gone: Vec<String> = revoked.iter().map(|host| host.name.to_string()).collect();
     let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
     caller.show(&json!({ "addresses": addresses, "revoked": revoked }), |_| String::new())

@@ -10,8 +10,8 @@ use weft_api::service::{
 };
 use weft_engines::attach::health::set_health;
 
-use crate::caller::{Caller, Done, Missing};
-use crate::commands::missed::Missed;
+use crate::caller::{Caller, CommandResult, NotFoundError};
+use crate::commands::missed::MissedHosts;
 use crate::labels::{label, labels};
 use crate::lookup::Names;
 use crate::output::{count, joined};
@@ -103,7 +103,7 @@ fn address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Err> {
     }
 }
 
-pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> CommandResult {
     match command {
         ServiceCommand::Add(args) => {
             let service =
@@ -124,7 +124,7 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Done {
             options.balance = args.balance;
             let request = WithOptions { options, service: Definition { service, publish } };
             let added = caller.client.define_service_with_options(&request).await?;
-            Missed::note(caller, "services").await;
+            MissedHosts::note(caller, "services").await;
             let added = [added];
             caller.list(&added, &table(&added))
         }
@@ -134,7 +134,7 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Done {
             for name in names {
                 caller.client.remove_service(&name).await?;
             }
-            Missed::note(caller, "services").await;
+            MissedHosts::note(caller, "services").await;
             Ok(())
         }
         ServiceCommand::Drain { container } => drain(caller, &container, Some(DRAINED)).await,
@@ -142,7 +142,7 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Done {
     }
 }
 
-async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Done {
+async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> CommandResult {
     let set = set_health(&caller.client, container, health).await?;
     if set.services.is_empty() {
         caller.output.note(&format!("no service selects {container}"));
@@ -152,19 +152,19 @@ async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Do
         "these hosts have not applied the change yet: {}; run `weft check` to diagnose them",
         set.behind.join(", ")
     );
-    Missed::note(caller, "services").await;
+    MissedHosts::note(caller, "services").await;
     Ok(())
 }
 
-pub(super) async fn list(caller: &mut Caller) -> Done {
+pub(super) async fn list(caller: &mut Caller) -> CommandResult {
     let services = caller.client.services_with_options().await?.services;
     caller.list(&services, &table(&services))
 }
 
-async fn show(caller: &mut Caller, name: &str) -> Done {
+async fn show(caller: &mut Caller, name: &str) -> CommandResult {
     let all = caller.client.services_with_options().await?.services;
     let missing = format!("there is no service {name}: `weft service list` lists the existing ones");
-    let found = all.into_iter().find(|entry| entry.service.info.service.name == name).ok_or(Missing(missing))?;
+    let found = all.into_iter().find(|entry| entry.service.info.service.name == name).ok_or(NotFoundError(missing))?;
     let names = Names::read(&caller.client).await?;
 
     let rows = found.service.info.backends.iter().map(|address| {

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use weft_api::types::{ChangeSetting, LogLevel, Setting};
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::flags;
 use crate::table::Table;
 
@@ -56,7 +56,7 @@ pub struct LogLevelArgs {
     level: LogLevel,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> CommandResult {
     match args.command.unwrap_or(SettingsCommand::List) {
         SettingsCommand::List => {
             let found = caller.client.settings().await?;
@@ -70,13 +70,13 @@ pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> Done {
     }
 }
 
-pub(super) async fn set(caller: &mut Caller, args: &SetArgs) -> Done {
+pub(super) async fn set(caller: &mut Caller, args: &SetArgs) -> CommandResult {
     let name = args.name.replace('_', "-");
     let request = ChangeSetting { value: args.values.join(",") };
     Ok(caller.client.change_setting(&name, &request).await?)
 }
 
-pub(super) async fn log_level(caller: &mut Caller, args: &LogLevelArgs) -> Done {
+pub(super) async fn log_level(caller: &mut Caller, args: &LogLevelArgs) -> CommandResult {
     Ok(caller.client.set_log_level(args.level).await?)
 }
 

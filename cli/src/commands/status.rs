@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 
 use super::{check, gateway, host, policy, service};
-use crate::caller::{Caller, Done, Missing};
+use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::weave;
 use crate::status;
 
@@ -37,21 +37,21 @@ pub enum StatusPart {
     Gateways,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> CommandResult {
     if args.check { check::local(caller).await } else { show(caller, args.part).await }
 }
 
-pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done {
+pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> CommandResult {
     let report = caller.client.status_with_codes().await.map_err(|error| weave::migrate::with_advice(error.into()))?;
     let router = &report.router;
     let output = &mut caller.output;
     let shown = match part {
-        None if weave::is_called() => output.show(&report, |report, _| weave::status::overview(report)),
+        None if weave::is_called_as_weave() => output.show(&report, |report, _| weave::status::overview(report)),
         None => output.show(&report, |report, paint| status::overview(report, paint)),
-        Some(StatusPart::Connections) if weave::is_called() => {
+        Some(StatusPart::Connections) if weave::is_called_as_weave() => {
             output.show(&*router.connections, |all, _| weave::status::connections(all))
         }
-        Some(StatusPart::Ipam) if weave::is_called() && report.ipam.is_some() => {
+        Some(StatusPart::Ipam) if weave::is_called_as_weave() && report.ipam.is_some() => {
             output.show(&report.ipam, |_, _| weave::status::ipam(&report))
         }
         Some(StatusPart::Targets) => output.show(&router.targets, |t, _| status::targets(t)),
@@ -77,6 +77,6 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
 }
 
 /// Returns the error for a feature that a flag has disabled.
-fn disabled_error(feature: &str, flag: &str) -> Missing {
-    Missing(format!("{feature} is switched off on this router ({flag})"))
+fn disabled_error(feature: &str, flag: &str) -> NotFoundError {
+    NotFoundError(format!("{feature} is switched off on this router ({flag})"))
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use weft_api::{CallError, Client};
 use weft_daemon::process::stop::wait_until_stopped;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 
 /// Stop the router
 ///
@@ -17,10 +17,10 @@ pub struct StopArgs;
 
 /// Stops the router and waits until it no longer answers. As in Weave Net, a router that is not running gets a
 /// note, not an error.
-pub(super) async fn run(caller: &mut Caller) -> Done {
+pub(super) async fn run(caller: &mut Caller) -> CommandResult {
     match caller.client.stop().await {
         Err(CallError::NotRunning { .. }) => {
-            forget_crash(&caller.client);
+            remove_stale_pid_file(&caller.client);
             caller.output.note("the router is not running");
             Ok(())
         }
@@ -30,7 +30,7 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
 }
 
 /// Removes the PID file of a router that is not running, so that it is not started again as one that has crashed.
-pub(super) fn forget_crash(client: &Client) {
+pub(super) fn remove_stale_pid_file(client: &Client) {
     let file = client.socket().with_file_name("weft.pid");
     let pid_text = std::fs::read_to_string(&file).unwrap_or_default();
     if pid_text.trim().parse().is_ok_and(|pid| !weft_linux::system::process::is_alive(pid)) {

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use weft_api::report::{Reach, Router};
 use weft_wire::PeerName;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 
 /// Draw the hosts and their connections
 #[derive(Debug, Clone, Args)]
@@ -21,7 +21,7 @@ pub struct TopologyArgs {
     format: TopologyFormat,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &TopologyArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &TopologyArgs) -> CommandResult {
     let router = caller.client.status().await?.router;
     let picture = match args.format {
         TopologyFormat::Dot => dot(&router),

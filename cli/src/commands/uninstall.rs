@@ -20,7 +20,7 @@ use weft_engines::podman;
 use super::env::{DOCKER_SOCKET, docker_socket};
 use super::reset::{self, ResetArgs};
 use super::setup::{self, SetupCommand, record};
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::service;
 
 /// The directory in which Docker keeps its networks.
@@ -46,7 +46,7 @@ pub struct UninstallArgs {
     reset: ResetArgs,
 }
 
-pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &UninstallArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &UninstallArgs) -> CommandResult {
     if let Err(CallError::NotRunning { .. }) = caller.client.network().await {
         reset::ensure_nothing_to_hand_over(args)?;
     }
@@ -67,7 +67,7 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
     let podman_networks = tolerate(caller, args.force, podman_networks)?.unwrap_or_default();
     if !args.force {
         let dependents = dependents(caller, docker.as_ref(), &podman_networks).await?;
-        caller.explain(&dependents);
+        caller.print_notes(&dependents);
         ensure!(
             dependents.is_empty(),
             "containers depend on weft: remove them, or add --force to take them off the network"
@@ -93,7 +93,7 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
         entry.update()?;
     }
     let notes = reset::reset(&caller.client, args).await?;
-    caller.explain(&notes);
+    caller.print_notes(&notes);
     if let Some(dir) =
         Path::new(routes::DEFAULT_SOCKET).parent().filter(|dir| caller.client.socket().parent() == Some(dir))
     {
@@ -187,7 +187,7 @@ fn remove_program() -> anyhow::Result<String> {
 }
 
 /// Adds the path to the error of a deletion. A path that does not exist is not an error.
-fn check_deletion(path: &Path, done: io::Result<()>) -> Done {
+fn check_deletion(path: &Path, done: io::Result<()>) -> CommandResult {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done.with_context(|| format!("cannot delete {}", path.display())),

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde::Serialize;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::weave;
 
 /// Print the version, and the router's if it differs
@@ -17,7 +17,7 @@ pub struct VersionArgs {
     pub commit: Option<&'static str>,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> CommandResult {
     #[derive(Serialize)]
     struct Version {
         weft: &'static str,
@@ -34,7 +34,7 @@ pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> Done {
         None => format!("weft {weft}"),
     };
     let text = match &router {
-        _ if weave::is_called() => {
+        _ if weave::is_called_as_weave() => {
             caller.output.note(&format!("this is {own}"));
             format!("weave script {weave}\nweave {weave}\n")
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weft_api::values::{secret, without_remark};
 use weft_daemon::process::program::{PASSWORD, TOKEN};
 
-use super::sources::{LineWarning, Risk, Sources};
+use super::sources::{EnvFileRecord, LineWarning, Risk};
 use super::syntax::{Assignment, Entry, Oddity};
 use crate::variables::KnownVariables;
 
@@ -15,7 +15,7 @@ pub(super) struct EnvChanges {
     pub(super) set: BTreeMap<String, String>,
     /// The variables without effect. No process inherits them, since they may hold a secret.
     pub(super) unset: Vec<String>,
-    pub(super) sources: Sources,
+    pub(super) sources: EnvFileRecord,
 }
 
 impl EnvChanges {
@@ -29,7 +29,7 @@ impl EnvChanges {
         known: &KnownVariables,
         inherited: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
-        let mut changes = Self { set: BTreeMap::new(), unset: Vec::new(), sources: Sources::new(path) };
+        let mut changes = Self { set: BTreeMap::new(), unset: Vec::new(), sources: EnvFileRecord::new(path) };
         let mut last = BTreeMap::<String, Assignment>::new();
         for entry in entries {
             if let Some((line, why)) = fatal_error(&entry) {

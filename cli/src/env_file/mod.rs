@@ -22,7 +22,7 @@ use weft_daemon::process::program::{PASSWORD, UNIT, is_service};
 use weft_linux::system::files;
 
 use self::changes::EnvChanges;
-pub(crate) use self::sources::{Circumstances, Sources};
+pub(crate) use self::sources::{EnvFileRecord, PasswordState};
 use crate::variables::{ARGS, KnownVariables, SOURCES};
 
 /// The flag with which a unit names the environment file, right after `launch`. A release that cannot read the file refuses this argument, and so
@@ -85,7 +85,7 @@ fn is_weft_service() -> bool {
 
 /// Reads the environment file. A missing file is treated as empty, but a dangling symlink is an error: settings are lost.
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {
-    match files::read(path, files::MAX_SETTINGS) {
+    match files::read(path, files::MAX_SETTINGS_FILE_SIZE) {
         Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Ok(Vec::new()),
         read => read,
     }

@@ -17,7 +17,7 @@ const MAX_WARNINGS_PER_RISK: usize = 8;
 
 /// The line numbers and warnings of this process's environment file. Empty if there is no such file.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Sources {
+pub(crate) struct EnvFileRecord {
     path: String,
     /// The line of each variable in force.
     pub(super) lines: BTreeMap<String, usize>,
@@ -47,7 +47,7 @@ pub(super) enum Risk {
 
 /// The facts about a host's password that decide whether a warning keeps the router from starting.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Circumstances {
+pub(crate) struct PasswordState {
     /// True if the router would have neither a password nor a certificate.
     pub(crate) is_open: bool,
     /// True if this host's previous router had neither a password nor a certificate.
@@ -63,7 +63,7 @@ impl LineWarning {
     }
 }
 
-impl Sources {
+impl EnvFileRecord {
     pub(super) fn new(path: &str) -> Self {
         Self { path: path.to_owned(), ..Self::default() }
     }
@@ -83,7 +83,7 @@ impl Sources {
 
     /// Fails if the router may be about to start without a password, or with a wrong one, by mistake. A host that has
     /// already run like this may start, unless the password's variable is misnamed.
-    pub(crate) fn check(&self, host: Circumstances) -> anyhow::Result<()> {
+    pub(crate) fn check(&self, host: PasswordState) -> anyhow::Result<()> {
         for warning in &self.warnings {
             let message = self.format_warning(warning);
             match warning.risk {

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use weft_daemon::startup::AlreadyRunning;
-use weft_settings::weave::is_called;
+use weft_settings::weave::is_called_as_weave;
 use weft_settings::{Layers, Settings};
 
 use self::help::Headings;
@@ -20,7 +20,7 @@ use crate::commands::launch::{self, LaunchArgs};
 use crate::commands::proxy::{self, ProxyArgs};
 use crate::commands::state::{self, StateArgs};
 use crate::commands::{self, ClientCommand, DebugCommand, GlobalArgs, join, plugin, restart};
-use crate::env_file::{self, Sources};
+use crate::env_file::{self, EnvFileRecord};
 use crate::values::{self, ParsedCommand};
 use crate::{Output, exit, summary, with_causes};
 
@@ -129,8 +129,8 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
     let Err(error) = done else {
         return exit::OK.into();
     };
-    let text = variables.named(&with_causes(&error));
-    let text = Sources::inherited().locate(&text).unwrap_or(text);
+    let text = variables.with_origins(&with_causes(&error));
+    let text = EnvFileRecord::inherited().locate(&text).unwrap_or(text);
     Output::new(global.json).error(&text, None);
     ExitCode::from(if error.is::<AlreadyRunning>() { exit::ALREADY_RUNNING } else { exit::ERROR })
 }
@@ -140,13 +140,13 @@ fn exit_with_usage(error: &clap::Error) -> ! {
     if !error.use_stderr() {
         error.exit();
     }
-    if let Some(located) = Sources::inherited().locate(&summary(error)) {
+    if let Some(located) = EnvFileRecord::inherited().locate(&summary(error)) {
         Output::new(false).error(&located, None);
         std::process::exit(error.exit_code());
     }
     let _ = error.print();
     // Weave Net scripts expect a single exit code for all errors.
-    std::process::exit(if is_called() { exit::ERROR.into() } else { error.exit_code() })
+    std::process::exit(if is_called_as_weave() { exit::ERROR.into() } else { error.exit_code() })
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(super) fn run(words: &[OsString]) -> Option<ExitCode> {
     if called == cni::portmap::NAME {
         return Some(cni::portmap::run());
     }
-    if let Some(code) = netavark::called(rest) {
+    if let Some(code) = netavark::run_if_called(rest) {
         return Some(code);
     }
     let (command, rest) = rest.split_first()?;
@@ -50,7 +50,7 @@ fn exec_as_weave(arguments: &[OsString]) -> String {
     if let Some(message) = weave::invocation::removed(arguments) {
         return message;
     }
-    let environment = match weave::invocation::Surroundings::of(arguments, |name| std::env::var_os(name)) {
+    let environment = match weave::invocation::HostSettings::of(arguments, |name| std::env::var_os(name)) {
         Ok(environment) => environment,
         Err(message) => return message,
     };

@@ -175,7 +175,7 @@ pub(super) mod tests {
     use weft_wire::{MacAddr, Network, PeerName};
 
     use super::*;
-    use crate::{Activity, Carrier, Forwarding, Report, Sighting};
+    use crate::{Activity, Forwarding, Report, Sighting, Transport};
 
     /// No host answers ARP for the neighbour's address, so the datagrams stay in the socket's buffer.
     #[test]
@@ -355,7 +355,7 @@ pub(super) mod tests {
             conn: ConnId(1),
             peer: PEER,
             session: Arc::new(SendSession::new(Suite::Aes256Gcm, &[7; 32], ReceiverIndex(1))),
-            carrier: Carrier::Udp(Lane::MAIN, remote.parse().unwrap()),
+            transport: Transport::Udp(Lane::MAIN, remote.parse().unwrap()),
             lanes: Vec::new(),
             limit: 1472,
             joins: true,

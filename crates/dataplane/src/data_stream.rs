@@ -17,7 +17,7 @@ use weft_router::ConnId;
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader};
 
 /// The size of the largest datagram in a data stream: eight of them fill a train.
-pub const STREAM_LIMIT: usize = MAX_TRAIN_BYTES / 8;
+pub const MAX_STREAM_DATAGRAM_LEN: usize = MAX_TRAIN_BYTES / 8;
 /// The most unsent bytes that a data stream may queue in the kernel (`TCP_NOTSENT_LOWAT`).
 const MAX_UNSENT_IN_KERNEL: u32 = 256 * 1024;
 /// The most unsent bytes that a data stream queues in user space: one train, and some heartbeats. Frames are dropped
@@ -156,7 +156,7 @@ impl DataStream {
 
         let mut rest = buffer.get_mut(..unread.len() + len).unwrap_or_default();
         let mut records = Vec::new();
-        while let Some(RecordHeader { size, len }) = RecordHeader::of_complete(rest) {
+        while let Some(RecordHeader { size, len }) = RecordHeader::parse_complete(rest) {
             let (record, next) = rest.split_at_mut(RECORD_HEADER_LEN + usize::from(len));
             records.push((size.into(), record.split_at_mut(RECORD_HEADER_LEN).1));
             rest = next;

@@ -7,7 +7,9 @@ use std::time::Instant;
 use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::macs::table::Location;
-use weft_router::frames::offload::{Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header};
+use weft_router::frames::offload::{
+    Coalesced, Coalescer, PartialChecksum, Segmenter, checksum_position, super_frame_header,
+};
 use weft_router::frames::sources::Arrival;
 use weft_router::frames::switch::{self, Flooded, Received};
 use weft_wire::message::{FloodHeader, Message, UnicastHeader};
@@ -74,12 +76,12 @@ impl<'a> Delivery<'a> {
     ) -> Result<(), DropReason> {
         match message {
             Message::Unicast(header, frame) => {
-                forwarding.tunnels.check_bare(&header, from)?;
+                forwarding.tunnels.check_untunnelled(&header, from)?;
                 self.unicast(header, frame, forwarding)
             }
             Message::Tunnelled(header, sealed) => self.tunnelled(header, sealed, forwarding),
             Message::SuperFrame(header, size, frame) => {
-                forwarding.tunnels.check_bare(&header, from)?;
+                forwarding.tunnels.check_untunnelled(&header, from)?;
                 if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
                     self.injector.inject(header.network, frame, forwarding);
                 }
@@ -109,7 +111,7 @@ impl<'a> Delivery<'a> {
             self.release(held, forwarding);
             return self.message(message, from, forwarding);
         };
-        forwarding.tunnels.check_bare(&header, from)?;
+        forwarding.tunnels.check_untunnelled(&header, from)?;
         if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
             self.injector.hold(held, header.network, frame, forwarding);
         }
@@ -122,7 +124,7 @@ impl<'a> Delivery<'a> {
             Received::Drop(reason) => Err(reason),
             Received::Deliver => {
                 let unfinished = if header.unfinished {
-                    Some(checksum_place(bytes).ok_or(DropReason::MalformedFrame)?)
+                    Some(checksum_position(bytes).ok_or(DropReason::MalformedFrame)?)
                 } else {
                     None
                 };
@@ -194,7 +196,7 @@ impl<'a> Delivery<'a> {
         let view = forwarding.view();
         let now = Instant::now();
         let route_to_origin = forwarding.peer_routes.get(&header.origin);
-        let arrival = Arrival { from, way_back: route_to_origin.map(|route| route.egress.peer) };
+        let arrival = Arrival { from, next_hop_to_origin: route_to_origin.map(|route| route.egress.peer) };
 
         let decision = {
             let mut duplicates = self.shared.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
@@ -223,7 +225,7 @@ impl<'a> Delivery<'a> {
     fn deliver(
         &mut self,
         frame: &Frame<'_>,
-        unfinished: Option<Partial>,
+        unfinished: Option<PartialChecksum>,
         network: Network,
         source: PeerName,
         forwarding: &Forwarding,
@@ -252,7 +254,7 @@ impl<'a> Delivery<'a> {
         }
         let mac = frame.src();
         let at = Location::Peer(source);
-        if forwarding.macs.is_news(network, mac, at) {
+        if forwarding.macs.needs_learning(network, mac, at) {
             self.shared.report_mac(Sighting { network, mac, at });
         }
         Ok(())

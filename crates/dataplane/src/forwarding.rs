@@ -15,11 +15,11 @@ use weft_router::frames::macs::table::MacView;
 use weft_router::frames::session::SendSession;
 use weft_router::frames::switch::View;
 use weft_router::frames::tunnels::Tunnels;
-use weft_wire::resolution::Answer;
+use weft_wire::resolution::ResolutionReply;
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
 use super::activity::Activity;
-use super::{Carrier, DataStream};
+use super::{DataStream, Transport};
 
 /// A map keyed by peer name, with a fast hash because it is read for every frame.
 pub type ByPeer<T> = HashMap<PeerName, T, RandomState>;
@@ -31,7 +31,7 @@ pub type Taps = BTreeMap<Network, Arc<Tap>>;
 pub type Streams = BTreeMap<ConnId, Arc<DataStream>>;
 
 /// Interfaces of local containers, each with one of its addresses.
-pub type Destinations = HashSet<(Network, MacAddr, Ipv4Addr), RandomState>;
+pub type BigTcpDestinations = HashSet<(Network, MacAddr, Ipv4Addr), RandomState>;
 
 /// Everything needed to send to one neighbour.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ pub struct Egress {
     /// The session that seals the datagrams.
     pub session: Arc<SendSession>,
     /// The transport and address that the datagrams are sent by.
-    pub carrier: Carrier,
+    pub transport: Transport,
     /// The largest datagram for this path, in bytes.
     pub limit: usize,
     /// True if the neighbour reassembles packets from pieces and accepts super-frames.
@@ -60,7 +60,7 @@ impl Egress {
     /// Returns whether both values describe the same lane of the same connection. A new key or path replaces the
     /// `Egress`, but must not reorder the lane's frames.
     pub(super) fn is_same_lane(&self, other: &Self) -> bool {
-        self.conn == other.conn && self.carrier.lane() == other.carrier.lane()
+        self.conn == other.conn && self.transport.lane() == other.transport.lane()
     }
 
     /// Returns the `Egress` of the lane that the frame's flow hashes to, or `self` if that lane is not open.
@@ -112,7 +112,7 @@ pub struct Forwarding {
     pub streams: Arc<Streams>,
     /// The local destinations that accept TCP packets of more than 64 KiB. For any other destination the kernel would
     /// segment such packets again.
-    pub big_tcp: Destinations,
+    pub big_tcp: BigTcpDestinations,
 }
 
 /// A thread's handle to the forwarding snapshot. Each use checks for a newer one, which is nearly free.
@@ -135,7 +135,7 @@ impl Forwarding {
             sessions: HashMap::default(),
             taps: Arc::default(),
             streams: Arc::default(),
-            big_tcp: Destinations::default(),
+            big_tcp: BigTcpDestinations::default(),
         }
     }
 
@@ -145,7 +145,7 @@ impl Forwarding {
     }
 
     /// Returns the proxy reply, if any, to an ARP request or neighbour solicitation that would otherwise be flooded.
-    pub fn answer(&self, frame: &Frame<'_>, network: Network) -> Option<Answer> {
+    pub fn answer(&self, frame: &Frame<'_>, network: Network) -> Option<ResolutionReply> {
         answer(frame, network, &self.bindings, &self.view(), |peer| self.peer_routes.contains_key(&peer))
     }
 

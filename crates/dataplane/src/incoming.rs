@@ -90,8 +90,8 @@ impl Incoming {
     pub(super) fn open<'m>(&mut self, first: PieceHeader, datagrams: &'m mut [u8]) -> Result<&'m [u8], DropReason> {
         self.receiver.session.check(first.packet())?;
         if let Some(packets) = &mut self.packets {
-            packets.give_up_overtaken();
-            packets.note_later();
+            packets.discard_overtaken();
+            packets.count_later_message();
         }
         self.reports.record_packet();
         self.receiver.open(first, datagrams).inspect_err(|_| self.forged += 1)
@@ -100,7 +100,7 @@ impl Incoming {
     /// Adds one piece of a packet, and returns the packet's message once all pieces have arrived.
     pub(super) fn push(&mut self, piece: Piece, bytes: &[u8], now: Instant) -> Result<Option<&[u8]>, DropReason> {
         let packets = self.packets.get_or_insert_with(|| Reassembly::new(now).into());
-        packets.give_up_overtaken();
+        packets.discard_overtaken();
         let whole = match piece {
             Piece::Data(header) => {
                 self.receiver.session.check(header.packet())?;

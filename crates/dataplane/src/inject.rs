@@ -1,6 +1,6 @@
 //! Writes frames to the TAPs, and joins super-frames that arrive together into BIG TCP packets.
 
-use weft_linux::container::big_tcp::LIMIT;
+use weft_linux::container::big_tcp::BIG_TCP_LIMIT;
 use weft_linux::sockets::tap::Tap;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{BigPacket, Coalesced};
@@ -9,7 +9,7 @@ use weft_wire::Network;
 use super::forwarding::Forwarding;
 use super::{Shared, add};
 
-const _: () = assert!(BigPacket::MAX_LEN < LIMIT as usize);
+const _: () = assert!(BigPacket::MAX_LEN < BIG_TCP_LIMIT as usize);
 
 /// The most flows whose super-frames are joined at once.
 const MAX_BIG_TCP_FLOWS: usize = 4;

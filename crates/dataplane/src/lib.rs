@@ -70,13 +70,13 @@ use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
 use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, Traffic};
-pub use data_stream::{DataStream, Leftovers, STREAM_LIMIT};
-pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Streams, Taps};
+pub use data_stream::{DataStream, Leftovers, MAX_STREAM_DATAGRAM_LEN};
+pub use forwarding::{BigTcpDestinations, ByPeer, Egress, Forwarding, PeerRoute, Streams, Taps};
 pub use incoming::Receiver;
 use receivers::Receivers;
 use sources::Sources;
 use threads::{Phase, Threads};
-pub use transport::{Carrier, UdpSockets};
+pub use transport::{Transport, UdpSockets};
 
 /// Capacity of the report queue. Excess reports are dropped (a MAC is reported again with its next frame, and a
 /// heartbeat is resent by its sender).
@@ -154,7 +154,7 @@ pub struct Sighting {
 /// The next sequence numbers for frames. A handover passes them on, because neighbours drop a frame whose number they
 /// have seen recently.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Numbers {
+pub struct SequenceNumbers {
     /// The number of the next flooded frame.
     pub flood: u32,
     /// The number of the next fragmented frame.
@@ -284,7 +284,7 @@ impl DataPlane {
     }
 
     /// Starts forwarding, and numbers frames from `numbers` on.
-    pub fn start(&self, numbers: Numbers) {
+    pub fn start(&self, numbers: SequenceNumbers) {
         self.shared.floods.set(numbers.flood);
         self.shared.splits.store(numbers.split, Ordering::Relaxed);
         self.threads.start();
@@ -292,9 +292,9 @@ impl DataPlane {
 
     /// Stops the threads, once each has forwarded the frames that it has read. Later frames wait in the kernel for a
     /// successor.
-    pub fn halt(&mut self) -> Numbers {
+    pub fn halt(&mut self) -> SequenceNumbers {
         self.threads.halt();
-        Numbers { flood: self.shared.floods.next(), split: self.shared.splits.load(Ordering::Relaxed) }
+        SequenceNumbers { flood: self.shared.floods.next(), split: self.shared.splits.load(Ordering::Relaxed) }
     }
 
     /// Returns the default network's TAP.
@@ -346,17 +346,17 @@ impl DataPlane {
     }
 
     /// Marks a sighting as handled, so that it can be reported again.
-    pub fn heard(&self, sighting: &Sighting) {
+    pub fn mark_handled(&self, sighting: &Sighting) {
         self.shared.pending_sightings.remove(sighting);
     }
 
     /// Sends a heartbeat through a session.
-    pub fn send_heartbeat(&self, session: &SendSession, to: &Carrier, heartbeat: Heartbeat) {
+    pub fn send_heartbeat(&self, session: &SendSession, to: &Transport, heartbeat: Heartbeat) {
         self.shared.send_short(session, to, &heartbeat.emit());
     }
 
     /// Sends a segment of a control connection through a session.
-    pub fn send_segment(&self, session: &SendSession, to: &Carrier, header: SegmentHeader, payload: &[u8]) {
+    pub fn send_segment(&self, session: &SendSession, to: &Transport, header: SegmentHeader, payload: &[u8]) {
         let mut datagram = [&[0; HEADER_LEN][..], &header.emit(), payload, &[0; TAG_LEN]].concat();
         self.shared.seal_and_send(session, to, &mut datagram);
     }
@@ -368,7 +368,7 @@ impl DataPlane {
         if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + PROBE_LEN) {
             message.copy_from_slice(&probe.emit());
         }
-        let transport = Carrier::Udp(probe.lane, to);
+        let transport = Transport::Udp(probe.lane, to);
         self.shared.seal_and_send(session, &transport, &mut datagram).too_long == 0
     }
 

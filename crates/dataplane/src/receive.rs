@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_linux::sockets::datagrams::{Inbox, Received, UdpPath};
+use weft_linux::sockets::datagrams::{Inbox, ReceivedTrain, UdpPath};
 use weft_linux::sockets::wait::Wait;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
@@ -25,7 +25,7 @@ use super::forwarding::{Forwarding, Snapshot};
 use super::incoming::{Incoming, Piece};
 use super::inject::HeldSuperFrames;
 use super::receivers::{CachedTable, Lookup};
-use super::{Carrier, DataStream, Report, SHORT_FRAME_LEN, Shared, add};
+use super::{DataStream, Report, SHORT_FRAME_LEN, Shared, Transport, add};
 
 /// The interval at which incomplete reassemblies are checked for expiry.
 const REASSEMBLY_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -54,10 +54,10 @@ struct ArrivedTrain<'a, 'm> {
 
 impl Arrival<'_> {
     /// Returns the transport for a reply on the same path.
-    fn reply_transport(self) -> Carrier {
+    fn reply_transport(self) -> Transport {
         match self {
-            Self::Udp(from, to) => Carrier::Back(UdpPath { to: from, from: to }),
-            Self::Tcp(stream) => Carrier::Tcp(stream.clone()),
+            Self::Udp(from, to) => Transport::UdpReply(UdpPath { to: from, from: to }),
+            Self::Tcp(stream) => Transport::Tcp(stream.clone()),
         }
     }
 }
@@ -102,7 +102,7 @@ impl<'a> Reception<'a> {
         let is_alone = !self.is_waiting() && is_single_short_datagram(self.inbox.trains());
         let receivers = self.receivers.load();
         let mut held = HeldSuperFrames::default();
-        for (Received { size, from, to, .. }, datagrams) in self.inbox.trains() {
+        for (ReceivedTrain { size, from, to, .. }, datagrams) in self.inbox.trains() {
             let train = ArrivedTrain { arrival: Arrival::Udp(from, to), size, datagrams };
             self.opener.handle_train(train, receivers.lookup(), &mut held, forwarding, now);
         }
@@ -160,7 +160,7 @@ pub(super) fn run_streams(shared: &Shared) {
 }
 
 /// Returns whether the trains consist of exactly one datagram, which is shorter than [`SHORT_FRAME_LEN`].
-fn is_single_short_datagram<'a>(mut trains: impl ExactSizeIterator<Item = (Received, &'a mut [u8])>) -> bool {
+fn is_single_short_datagram<'a>(mut trains: impl ExactSizeIterator<Item = (ReceivedTrain, &'a mut [u8])>) -> bool {
     trains.len() == 1 && trains.next().is_some_and(|(train, _)| train.len < SHORT_FRAME_LEN && train.size == train.len)
 }
 
@@ -342,7 +342,7 @@ impl<'a> Opener<'a> {
     fn answer(&self, conn: ConnId, arrival: Option<Arrival<'_>>, answer: &[u8], forwarding: &Forwarding) {
         if let Some(egress) = forwarding.sessions.get(&conn) {
             let back = arrival.map(Arrival::reply_transport);
-            self.shared.send_short(&egress.session, back.as_ref().unwrap_or(&egress.carrier), answer);
+            self.shared.send_short(&egress.session, back.as_ref().unwrap_or(&egress.transport), answer);
         }
     }
 }
@@ -361,7 +361,7 @@ fn handle_losses(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwardi
         return;
     }
     if let Some(egress) = forwarding.sessions.get(&incoming.receiver.conn) {
-        shared.send_short(&egress.session, &egress.carrier, &LOSS_MESSAGE);
+        shared.send_short(&egress.session, &egress.transport, &LOSS_MESSAGE);
     }
 }
 

@@ -9,7 +9,7 @@ use weft_router::frames::pieces::Cut;
 use weft_router::frames::switch::{self, Captured};
 use weft_wire::message::{FloodHeader, HOP_LIMIT, UnicastHeader};
 use weft_wire::packet::{self, TAG_LEN};
-use weft_wire::resolution::Answer;
+use weft_wire::resolution::ResolutionReply;
 use weft_wire::{Frame, Network};
 
 use super::activity::SendMode;
@@ -54,7 +54,7 @@ impl<'a> Sender<'a> {
 
         let mac = frame.src();
         let at = Location::Local;
-        if forwarding.macs.is_news(network, mac, at) {
+        if forwarding.macs.needs_learning(network, mac, at) {
             self.shared.report_mac(Sighting { network, mac, at });
         }
 
@@ -111,7 +111,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Answers a container's ARP request or neighbour solicitation on the owner's behalf.
-    fn answer(&self, tap: &Tap, answer: &Answer) {
+    fn answer(&self, tap: &Tap, answer: &ResolutionReply) {
         let counters = &self.shared.counters;
         match tap.send(&NO_OFFLOAD, answer.bytes()) {
             Ok(()) => add(&counters.arp_replies, 1),

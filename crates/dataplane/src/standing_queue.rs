@@ -10,7 +10,7 @@
 //! Invariant: only TCP super-frames are dropped, and never those of a flow that is alone. Its socket buffer bounds its
 //! queue, and no other flow would use the capacity that it gives up.
 
-use weft_router::frames::offload::{Kind, VnetHeader};
+use weft_router::frames::offload::{SegmentKind, VnetHeader};
 
 /// The bytes read from a standing queue between two drops: more than twice the largest window that Linux gives a flow
 /// by default.
@@ -48,7 +48,7 @@ impl StandingQueue {
 
 /// Returns both ports of a TCP super-frame. Ports distinguish flows well enough: a collision only spares a frame.
 fn tcp_ports(header: VnetHeader, frame: &[u8]) -> Option<[u8; 4]> {
-    if !matches!(header.segments?.kind, Kind::Tcp4 | Kind::Tcp6) {
+    if !matches!(header.segments?.kind, SegmentKind::Tcp4 | SegmentKind::Tcp6) {
         return None;
     }
     let transport = frame.get(header.checksum?.start.into()..)?;
@@ -57,7 +57,7 @@ fn tcp_ports(header: VnetHeader, frame: &[u8]) -> Option<[u8; 4]> {
 
 #[cfg(test)]
 mod tests {
-    use weft_router::frames::offload::{Partial, Segments};
+    use weft_router::frames::offload::{PartialChecksum, Segments};
 
     use super::*;
 
@@ -65,9 +65,9 @@ mod tests {
     const LEN: usize = BYTES_BETWEEN_DROPS.div_ceil(100);
 
     /// Reads 250 frames of flows that take turns, and returns the numbers of those that are dropped.
-    fn dropped(kind: Option<Kind>, flows: usize, empty_after: usize) -> Vec<usize> {
+    fn dropped(kind: Option<SegmentKind>, flows: usize, empty_after: usize) -> Vec<usize> {
         let header = VnetHeader {
-            checksum: Some(Partial { start: 34, offset: 16 }),
+            checksum: Some(PartialChecksum { start: 34, offset: 16 }),
             segments: kind.map(|kind| Segments { kind, headers: 54, size: 1000 }),
         };
         let mut queue = StandingQueue::default();
@@ -89,12 +89,12 @@ mod tests {
     fn only_competing_tcp_flows_lose_frames_and_only_while_the_queue_stands() {
         const NEVER: usize = usize::MAX;
         for (kind, flows, empty_after, expected) in [
-            (Some(Kind::Tcp4), 2, NEVER, &[100, 200][..]),
-            (Some(Kind::Tcp6), 7, NEVER, &[100, 200]),
-            (Some(Kind::Tcp4), 2, 120, &[100, 220]),
-            (Some(Kind::Tcp4), 2, 99, &[]),
-            (Some(Kind::Tcp4), 1, NEVER, &[]),
-            (Some(Kind::Udp), 2, NEVER, &[]),
+            (Some(SegmentKind::Tcp4), 2, NEVER, &[100, 200][..]),
+            (Some(SegmentKind::Tcp6), 7, NEVER, &[100, 200]),
+            (Some(SegmentKind::Tcp4), 2, 120, &[100, 220]),
+            (Some(SegmentKind::Tcp4), 2, 99, &[]),
+            (Some(SegmentKind::Tcp4), 1, NEVER, &[]),
+            (Some(SegmentKind::Udp), 2, NEVER, &[]),
             (None, 2, NEVER, &[]),
         ] {
             let dropped = dropped(kind, flows, empty_after);

@@ -14,7 +14,7 @@ use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::super_frame_header;
 use weft_wire::{MacAddr, Network, PeerName};
 
-use super::{DataPlane, Forwarding, Numbers, Taps, UdpSockets};
+use super::{DataPlane, Forwarding, SequenceNumbers, Taps, UdpSockets};
 
 const FRAMES: u64 = 500;
 
@@ -29,7 +29,7 @@ fn sockets(socket: UdpSocket) -> UdpSockets {
 fn frames_are_captured_without_delay_on_older_kernels() {
     in_namespace(async |netlink| {
         let taps = ["weft-tap", "blue-tap"].map(|name| Tap::attach(name).unwrap());
-        let [tap, blue] = taps.map(|tap| tap.older_way().unwrap());
+        let [tap, blue] = taps.map(|tap| tap.with_polled_reads().unwrap());
         let senders = ["one", "two"].map(|name| Tap::attach(name).unwrap());
         bridge(&netlink, "weft", ["weft-tap", "one"]).await;
         bridge(&netlink, "blue", ["blue-tap", "two"]).await;
@@ -39,7 +39,7 @@ fn frames_are_captured_without_delay_on_older_kernels() {
         forwarding.taps = Taps::from([(number, blue.into())]).into();
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), forwarding).unwrap();
-        data.start(Numbers::default());
+        data.start(SequenceNumbers::default());
 
         for sender in senders {
             let before = frames_captured(&data);
@@ -80,7 +80,7 @@ fn two_flows_that_fill_the_queue_lose_one_super_frame() {
         let forwarding = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), forwarding).unwrap();
-        data.start(Numbers::default());
+        data.start(SequenceNumbers::default());
 
         let deadline = Instant::now() + Duration::from_secs(30);
         while frames_captured(&data) < (SUPER_FRAMES - 1) * SEGMENTS {

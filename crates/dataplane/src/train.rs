@@ -103,7 +103,7 @@ impl Train {
 pub(super) fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) {
     let counters = &shared.counters;
     let conn = egress.conn;
-    let sent = shared.transmit(&egress.carrier, train, size, false);
+    let sent = shared.transmit(&egress.transport, train, size, false);
     if sent.singly {
         add(&counters.gso_fallbacks, 1);
     }

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use weft_linux::sockets::datagrams::{Sent, UdpPath, send_train};
+use weft_linux::sockets::datagrams::{SendOutcome, UdpPath, send_train};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::session::SendSession;
 use weft_wire::lane::Lane;
@@ -15,21 +15,21 @@ use super::{Shared, add};
 
 /// The transport and the address by which datagrams reach a neighbour.
 #[derive(Debug, Clone)]
-pub enum Carrier {
+pub enum Transport {
     /// UDP from this lane's socket to this address.
     Udp(Lane, SocketAddr),
     /// UDP from the main socket with a given source and destination, to reply on the path that a request took.
-    Back(UdpPath),
+    UdpReply(UdpPath),
     /// A TCP data stream.
     Tcp(Arc<DataStream>),
 }
 
-impl Carrier {
+impl Transport {
     /// Returns the lane whose flows use this transport.
     pub(super) fn lane(&self) -> Lane {
         match self {
             Self::Udp(lane, _) => *lane,
-            Self::Back(_) | Self::Tcp(_) => Lane::MAIN,
+            Self::UdpReply(_) | Self::Tcp(_) => Lane::MAIN,
         }
     }
 }
@@ -46,18 +46,18 @@ pub struct UdpSockets {
 impl Shared {
     /// Sends consecutive datagrams of `size` bytes without blocking, and counts them. Datagrams that do not fit the
     /// send buffer are dropped.
-    pub(super) fn transmit(&self, transport: &Carrier, train: &[u8], size: usize, is_urgent: bool) -> Sent {
+    pub(super) fn transmit(&self, transport: &Transport, train: &[u8], size: usize, is_urgent: bool) -> SendOutcome {
         let count = train.len().div_ceil(size.max(1));
         let sent = match transport {
-            Carrier::Udp(lane, to) => self.send_on(*lane, train, size, self.sources.path_to(*to)),
-            Carrier::Back(path) => self.send_on(Lane::MAIN, train, size, *path),
-            Carrier::Tcp(stream) => {
+            Transport::Udp(lane, to) => self.send_on(*lane, train, size, self.sources.path_to(*to)),
+            Transport::UdpReply(path) => self.send_on(Lane::MAIN, train, size, *path),
+            Transport::Tcp(stream) => {
                 let written = stream.send(train, size, is_urgent);
                 if written == WriteOutcome::Partly {
                     self.streams_waker.wake();
                 }
                 let datagrams = if written == WriteOutcome::Dropped { 0 } else { count };
-                Sent { datagrams, ..Sent::default() }
+                SendOutcome { datagrams, ..SendOutcome::default() }
             }
         };
         add(&self.counters.datagrams_sent, sent.datagrams);
@@ -66,13 +66,13 @@ impl Shared {
         sent
     }
 
-    fn send_on(&self, lane: Lane, train: &[u8], size: usize, path: UdpPath) -> Sent {
+    fn send_on(&self, lane: Lane, train: &[u8], size: usize, path: UdpPath) -> SendOutcome {
         let socket = self.lanes.get(usize::from(lane.number()));
         socket.map(|socket| send_train(socket, train, size, path)).unwrap_or_default()
     }
 
     /// Seals and sends a message that is no longer than a heartbeat.
-    pub(super) fn send_short(&self, session: &SendSession, transport: &Carrier, message: &[u8]) {
+    pub(super) fn send_short(&self, session: &SendSession, transport: &Transport, message: &[u8]) {
         let mut buffer = [0; HEARTBEAT_LEN + OVERHEAD];
         let end = HEADER_LEN + message.len();
         if let Some(body) = buffer.get_mut(HEADER_LEN..end) {
@@ -84,12 +84,17 @@ impl Shared {
     }
 
     /// Seals a datagram laid out as header, message, tag, and sends it.
-    pub(super) fn seal_and_send(&self, session: &SendSession, transport: &Carrier, datagram: &mut [u8]) -> Sent {
+    pub(super) fn seal_and_send(
+        &self,
+        session: &SendSession,
+        transport: &Transport,
+        datagram: &mut [u8],
+    ) -> SendOutcome {
         match session.seal(datagram) {
             Ok(()) => self.transmit(transport, datagram, datagram.len(), true),
             Err(reason) => {
                 self.counters.drop(reason, 1);
-                Sent::default()
+                SendOutcome::default()
             }
         }
     }

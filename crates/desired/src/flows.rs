@@ -26,11 +26,11 @@ pub struct Flow {
     /// The source address of the flow's first packet.
     pub client: IpAddr,
     /// The destination of the flow's first packet, before translation.
-    pub asked: SocketAddr,
+    pub original_destination: SocketAddr,
     /// The flow's destination after translation.
     pub server: SocketAddr,
     /// The flow's source address after translation.
-    pub seen_as: IpAddr,
+    pub translated_source: IpAddr,
     /// The state of the connection, which decides whether the flow may be translated anew.
     pub stage: Stage,
 }
@@ -80,7 +80,7 @@ impl<'a> ServiceFlows<'a> {
         if flow.stage != Stage::Movable {
             return false;
         }
-        let Some(service) = self.by_address.get(&flow.asked.ip()).copied() else {
+        let Some(service) = self.by_address.get(&flow.original_destination.ip()).copied() else {
             // A balanced flow belongs to a service that has been removed.
             return self.is_balanced(flow);
         };
@@ -91,7 +91,9 @@ impl<'a> ServiceFlows<'a> {
     /// Returns whether a flow was translated from one address of the network to another. Services do that, so the flow
     /// belongs to a present or a removed service.
     pub fn is_balanced(&self, flow: &Flow) -> bool {
-        flow.asked != flow.server && self.is_in_ranges(flow.asked.ip()) && self.is_in_ranges(flow.server.ip())
+        flow.original_destination != flow.server
+            && self.is_in_ranges(flow.original_destination.ip())
+            && self.is_in_ranges(flow.server.ip())
     }
 
     fn is_in_ranges(&self, addr: IpAddr) -> bool {
@@ -105,8 +107,8 @@ impl<'a> ServiceFlows<'a> {
         entry_point: EntryPoint,
         port: Option<Port>,
     ) -> bool {
-        let ServiceRules { reached, lost, .. } = self.rules;
-        let ip = Ip::of(flow.asked.ip());
+        let ServiceRules { reachable: reached, lost, .. } = self.rules;
+        let ip = Ip::of(flow.original_destination.ip());
         let backends =
             self.backends.entry((&service.spec().name, ip, entry_point)).or_insert_with(|| match entry_point {
                 EntryPoint::Address => balance(service, reached, lost).for_clients(ip),
@@ -118,7 +120,7 @@ impl<'a> ServiceFlows<'a> {
 
 /// Returns the port, among these, to which a flow's first packet was sent.
 fn requested_port(flow: &Flow, mut ports: impl Iterator<Item = Port>) -> Option<Port> {
-    ports.find(|port| (port.protocol.number(), port.port) == (flow.protocol, flow.asked.port()))
+    ports.find(|port| (port.protocol.number(), port.port) == (flow.protocol, flow.original_destination.port()))
 }
 
 /// Everything by which a host translates addresses: services, gateways, masquerading and host ports.
@@ -151,7 +153,7 @@ impl HostFlows {
     }
 
     /// Returns a predicate that is true for the stale flows of a host whose addresses are `own`.
-    pub fn judge<'a>(&'a self, own: &'a BTreeSet<IpAddr>) -> impl FnMut(&Flow) -> bool + 'a {
+    pub fn stale_flow_filter<'a>(&'a self, own: &'a BTreeSet<IpAddr>) -> impl FnMut(&Flow) -> bool + 'a {
         let mut services = ServiceFlows::new(&self.services);
         let published: Vec<_> = self.services.host.iter().flat_map(|host| host.published_services()).collect();
         let users: Vec<BTreeSet<IpAddr>> =
@@ -161,15 +163,15 @@ impl HostFlows {
             if flow.stage != Stage::Movable {
                 // An untranslated connection through a gateway was bridged to the previous active host. It cannot leave
                 // through this one.
-                let is_untranslated = flow.seen_as == flow.client;
+                let is_untranslated = flow.translated_source == flow.client;
                 return is_untranslated && self.gateway(flow, &users, own).is_some_and(|(_, is_active)| *is_active);
             }
 
-            if own.contains(&flow.asked.ip()) {
+            if own.contains(&flow.original_destination.ip()) {
                 if let Some((PublishedService { service, ingress, .. }, port)) = published_port(flow, &published) {
                     let keeps_source = service.options().publish_local && !ingress.contains(flow.client);
                     let source = if keeps_source { flow.client } else { ingress.addr() };
-                    return flow.seen_as != source
+                    return flow.translated_source != source
                         || !services.leads_to_backend(flow, service, EntryPoint::PublishedPort, Some(port));
                 }
                 if self.has_wrong_target(flow) {
@@ -192,22 +194,23 @@ impl HostFlows {
 
     /// Returns whether a flow to a container was translated for a port that is no longer published.
     fn came_by_withdrawn_port(&self, flow: &Flow, published: &[PublishedService<'_>], own: &BTreeSet<IpAddr>) -> bool {
-        let is_translated = flow.seen_as != flow.client;
-        let is_from_ingress = published.iter().any(|service| service.ingress.addr() == flow.seen_as);
-        if is_translated && (is_from_ingress || !own.contains(&flow.seen_as)) {
+        let is_translated = flow.translated_source != flow.client;
+        let is_from_ingress = published.iter().any(|service| service.ingress.addr() == flow.translated_source);
+        if is_translated && (is_from_ingress || !own.contains(&flow.translated_source)) {
             return true;
         }
 
         // A port in the local mode keeps the source, so only the port's number identifies its flows.
-        flow.asked != flow.server
-            && self.local_ports.contains(&(flow.protocol, flow.asked.port()))
-            && !self.is_inside(flow.asked.ip())
+        flow.original_destination != flow.server
+            && self.local_ports.contains(&(flow.protocol, flow.original_destination.port()))
+            && !self.is_inside(flow.original_destination.ip())
     }
 
     /// Returns the host port that a flow to an address of the host was sent to.
     fn host_port(&self, flow: &Flow) -> Option<&HostPort> {
         self.ports.iter().flatten().find(|port| {
-            (port.protocol.number(), port.port) == (flow.protocol, flow.asked.port()) && port.is_at(flow.asked.ip())
+            (port.protocol.number(), port.port) == (flow.protocol, flow.original_destination.port())
+                && port.is_at(flow.original_destination.ip())
         })
     }
 
@@ -215,18 +218,23 @@ impl HostFlows {
     fn has_wrong_target(&self, flow: &Flow) -> bool {
         match self.host_port(flow) {
             Some(port) => flow.server != SocketAddr::new(port.target.addr(), port.target_port),
-            None => self.ports.is_some() && flow.asked != flow.server && self.is_inside(flow.server.ip()),
+            None => {
+                self.ports.is_some() && flow.original_destination != flow.server && self.is_inside(flow.server.ip())
+            }
         }
     }
 
     /// Returns whether a flow that leaves the network has the source address that a new flow would get.
     fn is_right_source(&self, flow: &Flow, gateway: Option<&(Arc<Gateway>, bool)>, own: &BTreeSet<IpAddr>) -> bool {
-        let is_floating = self.gateways.iter().any(|(gateway, _)| gateway.spec().address == Some(flow.seen_as));
-        let is_masqueraded = own.contains(&flow.seen_as) && !is_floating;
+        let is_floating =
+            self.gateways.iter().any(|(gateway, _)| gateway.spec().address == Some(flow.translated_source));
+        let is_masqueraded = own.contains(&flow.translated_source) && !is_floating;
         let exposed = self.exposed.iter().find(|(cidr, _)| cidr.contains(flow.client));
         match (gateway, exposed) {
-            (Some((gateway, true)), _) => gateway.spec().address.map_or(is_masqueraded, |addr| addr == flow.seen_as),
-            (Some((_, false)), _) | (None, None) => flow.seen_as == flow.client,
+            (Some((gateway, true)), _) => {
+                gateway.spec().address.map_or(is_masqueraded, |addr| addr == flow.translated_source)
+            }
+            (Some((_, false)), _) | (None, None) => flow.translated_source == flow.client,
             (None, Some((_, true))) => is_masqueraded,
             // The host does not masquerade this subnet, so the operator's own rules decide.
             (None, Some((_, false))) => true,
@@ -278,7 +286,7 @@ impl HostFlows {
 
 /// Returns the published service and port that a flow to an address of the host was sent to, if they admit its client.
 fn published_port<'a>(flow: &Flow, published: &[PublishedService<'a>]) -> Option<(PublishedService<'a>, Port)> {
-    let destination = flow.asked.ip();
+    let destination = flow.original_destination.ip();
     published
         .iter()
         .filter(|entry| entry.is_at(destination) && entry.service.admits(flow.client))
@@ -302,9 +310,9 @@ mod tests {
         Flow {
             protocol: UDP,
             client: words[0].parse().unwrap(),
-            asked: words[1].parse().unwrap(),
+            original_destination: words[1].parse().unwrap(),
             server: words[2].parse().unwrap(),
-            seen_as: words[3].parse().unwrap(),
+            translated_source: words[3].parse().unwrap(),
             stage: Stage::Movable,
         }
     }
@@ -328,7 +336,7 @@ mod tests {
             ("192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9", None, false),
         ] {
             let host = HostFlows { ports, ..host(false) };
-            assert_eq!(host.judge(&own)(&flow(text)), is_stale, "{text}");
+            assert_eq!(host.stale_flow_filter(&own)(&flow(text)), is_stale, "{text}");
         }
     }
 
@@ -350,7 +358,7 @@ mod tests {
             services: ServiceRules {
                 host: Some(Publishing { services: services.clone(), ingress }),
                 services,
-                reached: containers.clone(),
+                reachable: containers.clone(),
                 ranges: vec!["10.32.0.0/12".parse().unwrap()],
                 ..ServiceRules::default()
             },
@@ -384,9 +392,9 @@ mod tests {
         ] {
             let host = host(is_active);
             let flow = flow(text);
-            assert_eq!(host.judge(&own)(&flow), is_stale, "{why}");
+            assert_eq!(host.stale_flow_filter(&own)(&flow), is_stale, "{why}");
             let open = Flow { protocol: TCP, stage: Stage::Open, ..flow };
-            assert_eq!(host.judge(&own)(&open), why == "bridged to the previous active host", "{why}");
+            assert_eq!(host.stale_flow_filter(&own)(&open), why == "bridged to the previous active host", "{why}");
         }
     }
 }

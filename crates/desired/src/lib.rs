@@ -29,7 +29,10 @@ pub use flows::HostFlows;
 pub use gateway::GatewayRules;
 pub use parts::{ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement};
 pub use policy::PolicyRules;
-pub use report::{Applied, Cards, GatewayStatus, GatewayTrouble, OtherLink, Ports, Report, Subject, Tracker, Trouble};
+pub use report::{
+    Applied, GatewayFault, GatewayStatus, InterfaceAddresses, OtherLink, Ports, ReconcileFault, Report, Subject,
+    Tracker,
+};
 pub use service::ServiceRules;
 pub use tables::expose::{Exposed, Masqueraded};
 pub use tables::host_ports::HostPort;

@@ -20,7 +20,7 @@ pub enum Report {
     /// The host's addresses on all links.
     Addresses(Vec<Cidr>),
     /// The host's addresses, divided into underlay and overlay addresses.
-    Cards(Cards),
+    InterfaceAddresses(InterfaceAddresses),
     /// The host's ends of containers' interfaces.
     Ports(Ports),
     /// Containers' interfaces to networks that are not weft's, by the containers' ports.
@@ -37,7 +37,7 @@ pub enum Report {
 
 /// The host's addresses, divided by the kind of their interface. Addresses on engines' private bridges are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cards {
+pub struct InterfaceAddresses {
     /// The addresses at which other hosts may reach this one.
     pub underlay: Vec<IpAddr>,
     /// The addresses on weft's own bridges.
@@ -63,16 +63,16 @@ pub struct Applied {
     /// The version that was reconciled. Earlier ones may have been skipped.
     pub version: u64,
     /// The faults that remain; the driver keeps trying to correct them.
-    pub trouble: Vec<Trouble>,
+    pub faults: Vec<ReconcileFault>,
 }
 
 /// A difference between the kernel and the desired state that the driver could not correct.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Trouble {
+pub struct ReconcileFault {
     /// The thing that the fault concerns.
     pub subject: Subject,
     /// The message for the operator: the cause, and what to do about it.
-    pub why: String,
+    pub message: String,
 }
 
 /// The thing that a fault in reconciling concerns.
@@ -121,7 +121,7 @@ pub struct OtherLink {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayStatus {
     /// The reason why this host cannot or should not be active for the gateway, if there is one.
-    pub trouble: Option<GatewayTrouble>,
+    pub fault: Option<GatewayFault>,
     /// True if the host has the gateway's addresses.
     pub has_address: bool,
     /// True if another machine answers for the outer address too.
@@ -133,7 +133,7 @@ pub struct GatewayStatus {
 /// The text travels in gossip and in the handover, and the hosts of release 0.2.0 act on it, so it must not be
 /// reworded. Earlier releases take any such text as a reason not to be active for the gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum GatewayTrouble {
+pub enum GatewayFault {
     /// The host can be active, but any host with a specific route to the destination is preferred.
     #[error("{}", LAST_RESORT)]
     LastResort,
@@ -151,7 +151,7 @@ pub enum GatewayTrouble {
     Other(String),
 }
 
-impl GatewayTrouble {
+impl GatewayFault {
     /// Parses the text of a gateway's fault that another router has sent.
     pub fn from_wire(text: &str) -> Self {
         if text == LAST_RESORT {
@@ -172,7 +172,7 @@ impl GatewayTrouble {
     }
 }
 
-impl From<String> for GatewayTrouble {
+impl From<String> for GatewayFault {
     fn from(why: String) -> Self {
         Self::Other(why)
     }
@@ -190,15 +190,15 @@ mod tests {
     #[test]
     fn gateway_faults_keep_the_wire_texts_of_released_routers() {
         for (trouble, text) in [
-            (GatewayTrouble::LastResort, "only its default route leads to the destination"),
+            (GatewayFault::LastResort, "only its default route leads to the destination"),
             (
-                GatewayTrouble::AddressInUse { place: "192.0.2.9 on eth0".to_owned() },
+                GatewayFault::AddressInUse { place: "192.0.2.9 on eth0".to_owned() },
                 "another machine answers for 192.0.2.9 on eth0: choose a free address",
             ),
-            (GatewayTrouble::Other("eth0 is down".to_owned()), "eth0 is down"),
+            (GatewayFault::Other("eth0 is down".to_owned()), "eth0 is down"),
         ] {
             assert_eq!(trouble.to_string(), text);
-            assert_eq!(GatewayTrouble::from_wire(text), trouble);
+            assert_eq!(GatewayFault::from_wire(text), trouble);
         }
     }
 }

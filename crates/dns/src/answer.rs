@@ -29,7 +29,7 @@ pub struct View<'a> {
 
 /// The resolver's decision on how to handle a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum QueryAction {
     /// Send this reply to the client.
     Reply {
         /// The whole message, without the TCP length prefix.
@@ -68,25 +68,25 @@ pub fn answer(
     view: &View<'_>,
     is_elsewhere: impl Fn(IpAddr) -> bool,
     rng: &mut impl Rng,
-) -> Answer {
+) -> QueryAction {
     let query = match Query::parse(query) {
         Ok(query) => query,
-        Err(QueryError::NotAQuery) => return Answer::Ignore,
+        Err(QueryError::NotAQuery) => return QueryAction::Ignore,
         Err(QueryError::Operation(header)) => return rejection(header, Code::NotImp),
         Err(QueryError::Malformed(header)) => return rejection(header, Code::FormErr),
     };
     if must_wait(&query, view) {
-        return Answer::Wait;
+        return QueryAction::Wait;
     }
     let Some(lookup) = find(&query, view, is_elsewhere) else {
-        return if query.wants_own_names() { rejection(query.header, Code::Refused) } else { Answer::Forward };
+        return if query.wants_own_names() { rejection(query.header, Code::Refused) } else { QueryAction::Forward };
     };
     reply(&query, lookup, view, query.limit(transport), rng)
 }
 
 /// Adapts a reply that came over TCP for a client that asked over UDP. A reply that is too long is replaced by an
 /// empty, truncated one, so that the client asks again over TCP.
-pub fn over_udp(reply: Vec<u8>, query: &[u8]) -> Vec<u8> {
+pub fn truncate_for_udp(reply: Vec<u8>, query: &[u8]) -> Vec<u8> {
     match Query::parse(query) {
         Ok(query) if reply.len() > usize::from(query.udp_limit()) => {
             let mut empty = Reply::new(&query, Code::NoError, PLAIN_UDP);
@@ -98,7 +98,7 @@ pub fn over_udp(reply: Vec<u8>, query: &[u8]) -> Vec<u8> {
 }
 
 /// Builds the SERVFAIL reply to a query that no upstream server answered; returns `None` if it is not a query.
-pub fn failure(query: &[u8]) -> Option<Vec<u8>> {
+pub fn servfail_reply(query: &[u8]) -> Option<Vec<u8>> {
     match Query::parse(query) {
         Ok(query) => Some(Reply::new(&query, Code::ServFail, PLAIN_UDP).finish()),
         Err(QueryError::NotAQuery) => None,
@@ -236,7 +236,7 @@ fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Lookup {
     if found.is_empty() { Lookup::NoData } else { Lookup::Addresses(found) }
 }
 
-fn reply(query: &Query<'_>, lookup: Lookup, view: &View<'_>, limit: u16, rng: &mut impl Rng) -> Answer {
+fn reply(query: &Query<'_>, lookup: Lookup, view: &View<'_>, limit: u16, rng: &mut impl Rng) -> QueryAction {
     let (code, verdict) = match &lookup {
         Lookup::Addresses(_) | Lookup::Names(_) | Lookup::Authority | Lookup::Any => (Code::NoError, Verdict::Found),
         Lookup::NoData => (Code::NoError, Verdict::NoData),
@@ -278,11 +278,11 @@ fn reply(query: &Query<'_>, lookup: Lookup, view: &View<'_>, limit: u16, rng: &m
         }
         Lookup::Refused(_) => {}
     }
-    Answer::Reply { bytes: reply.finish(), verdict }
+    QueryAction::Reply { bytes: reply.finish(), verdict }
 }
 
-fn rejection(header: Header, code: Code) -> Answer {
-    Answer::Reply { bytes: Reply::bare(header, code), verdict: Verdict::Refused }
+fn rejection(header: Header, code: Code) -> QueryAction {
+    QueryAction::Reply { bytes: Reply::bare(header, code), verdict: Verdict::Refused }
 }
 
 /// Shuffles the values uniformly.
@@ -338,7 +338,7 @@ mod tests {
         for name in ["com.", "web."] {
             for kind in [RecordType::NS, RecordType::DS, RecordType::DNSKEY, RecordType::SOA, RecordType::TXT] {
                 let query = bytes(&question(name, kind));
-                assert_eq!(run(&query, Transport::Udp, 0), Answer::Forward, "{name}");
+                assert_eq!(run(&query, Transport::Udp, 0), QueryAction::Forward, "{name}");
             }
             for kind in [RecordType::A, RecordType::AAAA, RecordType::ANY] {
                 resolve(name, kind);
@@ -385,8 +385,10 @@ mod tests {
             let query = bytes(&question(text, RecordType::A));
             let mut rng = ChaCha20Rng::seed_from_u64(1);
             match answer(&query, Transport::Udp, &view, |_| false, &mut rng) {
-                Answer::Reply { bytes, verdict } => Some((verdict, addresses_in(&Message::from_vec(&bytes).unwrap()))),
-                Answer::Forward | Answer::Wait | Answer::Ignore => None,
+                QueryAction::Reply { bytes, verdict } => {
+                    Some((verdict, addresses_in(&Message::from_vec(&bytes).unwrap())))
+                }
+                QueryAction::Forward | QueryAction::Wait | QueryAction::Ignore => None,
             }
         };
         let db = std::sync::Arc::new(BTreeSet::from([name("db")]));
@@ -423,8 +425,8 @@ mod tests {
         let elsewhere: Vec<IpAddr> = elsewhere.iter().map(|a| a.parse().unwrap()).collect();
         let query = bytes(&question(name, kind));
         match run_with_networks(&query, Transport::Udp, 1, |addr| elsewhere.contains(&addr)) {
-            Answer::Reply { bytes, .. } => addresses_in(&Message::from_vec(&bytes).unwrap()),
-            Answer::Forward | Answer::Wait | Answer::Ignore => panic!("no reply"),
+            QueryAction::Reply { bytes, .. } => addresses_in(&Message::from_vec(&bytes).unwrap()),
+            QueryAction::Forward | QueryAction::Wait | QueryAction::Ignore => panic!("no reply"),
         }
     }
 
@@ -484,7 +486,7 @@ mod tests {
             ("1.0.0.0.ip6.arpa.", RecordType::PTR),
         ] {
             let query = bytes(&question(name, kind));
-            assert_eq!(run(&query, Transport::Udp, 0), Answer::Forward, "{name}");
+            assert_eq!(run(&query, Transport::Udp, 0), QueryAction::Forward, "{name}");
         }
     }
 
@@ -539,10 +541,10 @@ mod tests {
         let query = bytes(&question("web.weft.local.", RecordType::A));
         let mut response = query.clone();
         response[2] |= 0x80;
-        assert_eq!(run(&response, Transport::Udp, 0), Answer::Ignore);
-        assert_eq!(run(&query[..11], Transport::Udp, 0), Answer::Ignore);
-        assert_eq!(run(&[], Transport::Tcp, 0), Answer::Ignore);
-        assert_eq!(failure(&response), None);
+        assert_eq!(run(&response, Transport::Udp, 0), QueryAction::Ignore);
+        assert_eq!(run(&query[..11], Transport::Udp, 0), QueryAction::Ignore);
+        assert_eq!(run(&[], Transport::Tcp, 0), QueryAction::Ignore);
+        assert_eq!(servfail_reply(&response), None);
     }
 
     #[test]
@@ -567,7 +569,7 @@ mod tests {
         let query = bytes(&question("three.weft.local.", RecordType::A));
         let mut orders: BTreeMap<Vec<String>, u32> = BTreeMap::new();
         for seed in 0..600 {
-            let Answer::Reply { bytes, .. } = run(&query, Transport::Udp, seed) else { panic!("no reply") };
+            let QueryAction::Reply { bytes, .. } = run(&query, Transport::Udp, seed) else { panic!("no reply") };
             let reply = Message::from_vec(&bytes).unwrap();
             *orders.entry(reply.answers().iter().map(|r| r.data().to_string()).collect()).or_default() += 1;
         }
@@ -601,7 +603,9 @@ mod tests {
         let query = bytes(&question("many.weft.local.", RecordType::A));
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         for (transport, limit) in [(Transport::Tcp, 65_535), (Transport::Udp, 512)] {
-            let Answer::Reply { bytes, .. } = answer(&query, transport, &view, |_| false, &mut rng) else { panic!() };
+            let QueryAction::Reply { bytes, .. } = answer(&query, transport, &view, |_| false, &mut rng) else {
+                panic!()
+            };
             let reply = Message::from_vec(&bytes).unwrap();
             assert!(reply.truncated() && addresses_in(&reply).len() == reply.answers().len());
             assert!((limit - 40..=limit).contains(&bytes.len()), "{}", bytes.len());
@@ -619,7 +623,8 @@ mod tests {
         for (kind, answers) in [(RecordType::A, 1), (RecordType::AAAA, 0)] {
             let mut query = question(&longest.as_str().to_uppercase(), kind);
             query.set_edns(edns(512));
-            let Answer::Reply { bytes, .. } = answer(&bytes(&query), Transport::Udp, &view, |_| false, &mut rng) else {
+            let QueryAction::Reply { bytes, .. } = answer(&bytes(&query), Transport::Udp, &view, |_| false, &mut rng)
+            else {
                 panic!()
             };
             let reply = Message::from_vec(&bytes).unwrap();
@@ -633,17 +638,17 @@ mod tests {
         let mut query = question("example.com.", RecordType::A);
         let short = [bytes(&query), vec![0; 200]].concat();
         let long = [bytes(&query), vec![0; 1000]].concat();
-        assert_eq!(over_udp(short.clone(), &bytes(&query)), short);
-        let cut = Message::from_vec(&over_udp(long.clone(), &bytes(&query))).unwrap();
+        assert_eq!(truncate_for_udp(short.clone(), &bytes(&query)), short);
+        let cut = Message::from_vec(&truncate_for_udp(long.clone(), &bytes(&query))).unwrap();
         assert!(cut.truncated() && cut.id() == 7 && cut.queries() == query.queries());
         query.set_edns(edns(1232));
-        assert_eq!(over_udp(long.clone(), &bytes(&query)), long);
+        assert_eq!(truncate_for_udp(long.clone(), &bytes(&query)), long);
     }
 
     #[test]
     fn a_servfail_reply_repeats_the_question() {
         let query = bytes(&question("example.com.", RecordType::A));
-        let reply = Message::from_vec(&failure(&query).unwrap()).unwrap();
+        let reply = Message::from_vec(&servfail_reply(&query).unwrap()).unwrap();
         assert_eq!((reply.response_code(), reply.id()), (ResponseCode::ServFail, 7));
         assert_eq!(reply.queries()[0].name().to_string(), "example.com.");
         assert!(reply.recursion_available() && !reply.authoritative());
@@ -678,20 +683,20 @@ mod tests {
 
     fn check_reply(query: &[u8], over_tcp: bool, seed: u64) -> Result<(), TestCaseError> {
         let transport = if over_tcp { Transport::Tcp } else { Transport::Udp };
-        let failed = failure(query);
+        let failed = servfail_reply(query);
         match run(query, transport, seed) {
-            Answer::Reply { bytes, .. } => {
+            QueryAction::Reply { bytes, .. } => {
                 prop_assert_eq!(&bytes[..2], &query[..2]);
                 prop_assert!(over_tcp || bytes.len() <= 1232);
                 let reply = Message::from_vec(&bytes);
                 prop_assert!(reply.is_ok_and(|r| r.message_type() == MessageType::Response));
                 prop_assert!(failed.is_some());
             }
-            Answer::Forward => {
+            QueryAction::Forward => {
                 prop_assert!(failed.is_some_and(|bytes| Message::from_vec(&bytes).is_ok()))
             }
-            Answer::Wait => prop_assert!(false, "no client is pending"),
-            Answer::Ignore => prop_assert!(query.len() < 12 || query[2] & 0x80 != 0),
+            QueryAction::Wait => prop_assert!(false, "no client is pending"),
+            QueryAction::Ignore => prop_assert!(query.len() < 12 || query[2] & 0x80 != 0),
         }
         Ok(())
     }
@@ -706,12 +711,12 @@ mod tests {
 
     fn reply_to(query: &[u8], transport: Transport) -> Vec<u8> {
         match run(query, transport, 1) {
-            Answer::Reply { bytes, .. } => bytes,
-            Answer::Forward | Answer::Wait | Answer::Ignore => panic!("no reply"),
+            QueryAction::Reply { bytes, .. } => bytes,
+            QueryAction::Forward | QueryAction::Wait | QueryAction::Ignore => panic!("no reply"),
         }
     }
 
-    fn run(query: &[u8], transport: Transport, seed: u64) -> Answer {
+    fn run(query: &[u8], transport: Transport, seed: u64) -> QueryAction {
         run_with_networks(query, transport, seed, |_| false)
     }
 
@@ -720,7 +725,7 @@ mod tests {
         transport: Transport,
         seed: u64,
         is_elsewhere: impl Fn(IpAddr) -> bool,
-    ) -> Answer {
+    ) -> QueryAction {
         let mut table = NameTable::new(peer());
         for (text, addr) in [
             ("web", "10.32.0.1"),

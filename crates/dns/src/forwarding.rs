@@ -128,7 +128,7 @@ mod tests {
     use weft_wire::PeerName;
 
     use super::*;
-    use crate::{Answer, Client, Name, NameTable, View, answer};
+    use crate::{Client, Name, NameTable, QueryAction, View, answer};
 
     #[test]
     fn queries_are_classified_as_bare_in_domain_reverse_or_other() {
@@ -159,7 +159,7 @@ mod tests {
         ] {
             let query = for_own_names(&query(name, RecordType::A));
             let answer = answer(&query, Transport::Udp, &view, |_| false, &mut ChaCha20Rng::seed_from_u64(0));
-            assert!(matches!(&answer, Answer::Reply { bytes, .. } if Outcome::of(bytes) == expected), "{name}");
+            assert!(matches!(&answer, QueryAction::Reply { bytes, .. } if Outcome::of(bytes) == expected), "{name}");
         }
     }
 

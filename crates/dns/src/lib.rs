@@ -20,7 +20,7 @@ mod reply;
 mod shards;
 mod table;
 
-pub use answer::{Answer, Verdict, View, answer, failure, over_udp};
+pub use answer::{QueryAction, Verdict, View, answer, servfail_reply, truncate_for_udp};
 pub use client::Client;
 pub use fixed::{FixedName, FixedNames};
 pub use name::{Domain, Name, NameError, ParseDomainError, SyntaxError};

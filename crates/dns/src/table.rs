@@ -131,7 +131,7 @@ impl NameTable {
     }
 
     /// Replaces the fixed names, such as those of services.
-    pub fn fix(&mut self, names: Arc<FixedNames>) {
+    pub fn set_fixed_names(&mut self, names: Arc<FixedNames>) {
         self.fixed = names;
     }
 

@@ -35,13 +35,13 @@ pub use docker_client::DockerNames;
 pub use weft_api::endpoint::{AddressSpec, ParseAddressError};
 
 /// Returns a function that turns an I/O error into the error "cannot ACTION PATH: CAUSE".
-pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {
+pub(crate) fn io_error_context(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {
     let what = format!("cannot {action} {}", path.display());
     move |error| anyhow!("{what}: {error}")
 }
 
 /// Returns the path with a suffix added to its file name.
-pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_name_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(suffix);
     path.with_file_name(name)
@@ -49,7 +49,7 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
 
 /// Reads and parses a JSON file; returns `None` if either step fails.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&files::read(path, files::MAX_RECORDS).ok()?).ok()
+    serde_json::from_slice(&files::read(path, files::MAX_RECORDS_FILE_SIZE).ok()?).ok()
 }
 
 /// Takes the object under a key out of a JSON object. Anything else there, such as Go's `null`, counts as an empty one.

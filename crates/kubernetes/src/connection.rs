@@ -128,7 +128,7 @@ impl Client {
     /// Reads the service account's token, and returns it as the value of an `Authorization` header.
     fn token(&self) -> Result<HeaderValue, ApiError> {
         let file = self.0.files.join("token");
-        let token = files::read(&file, files::MAX_SETTINGS).map_err(|error| ApiError::file(&file, error))?;
+        let token = files::read(&file, files::MAX_SETTINGS_FILE_SIZE).map_err(|error| ApiError::file(&file, error))?;
         let mut header = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat())
             .map_err(|_| ApiError::file(&file, "it holds no token"))?;
         header.set_sensitive(true);
@@ -228,7 +228,7 @@ pub(crate) fn broken(error: hyper::Error) -> ApiError {
 /// Builds a TLS configuration that trusts only the certificate authorities in this file.
 fn tls_config(file: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&files::read(file, files::MAX_SETTINGS)?) {
+    for certificate in CertificateDer::pem_slice_iter(&files::read(file, files::MAX_SETTINGS_FILE_SIZE)?) {
         roots.add(certificate?)?;
     }
     if roots.is_empty() {

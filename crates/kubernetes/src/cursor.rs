@@ -125,7 +125,7 @@ impl Cursor {
         let Event { kind, object } = serde_json::from_slice(line).map_err(ApiError::unreadable)?;
         let update: fn(T) -> Update<T> = match kind.as_str() {
             "ADDED" | "MODIFIED" => Update::Set,
-            "DELETED" => Update::Gone,
+            "DELETED" => Update::Deleted,
             "ERROR" => {
                 let Status { message, code } = serde_json::from_value(object).unwrap_or_default();
                 return Err(ApiError::Refused { status: code, message });
@@ -216,7 +216,7 @@ mod tests {
         let update = handle_event(&mut cursor, "ADDED", namespace_at("6")).unwrap();
         assert!(matches!(update, Some(Update::Set(shop)) if shop.metadata.name == "shop"));
         let update = handle_event(&mut cursor, "DELETED", namespace_at("7")).unwrap();
-        assert!(matches!(update, Some(Update::Gone(_))));
+        assert!(matches!(update, Some(Update::Deleted(_))));
         let update = handle_event(&mut cursor, "BOOKMARK", namespace_at("9")).unwrap();
         assert!(update.is_none());
         assert_eq!(query(&cursor), "watch fieldSelector=a%3Db&resourceVersion=9");

@@ -21,5 +21,5 @@ pub use account::{Account, AccountError};
 pub use connection::Client;
 pub use error::ApiError;
 pub use objects::{ClusterNetworkPolicy, Metadata, Namespace, NetworkPolicy, Node, Object, Pod, Port, ServiceCidr};
-pub use reflector::{Times, reflect};
+pub use reflector::{WatchTimeouts, reflect};
 pub use update::Update;

@@ -208,7 +208,7 @@ impl Pod {
     }
 
     /// Returns whether this is the pod that the kubelet knows by this uid.
-    pub fn is(&self, uid: &str) -> bool {
+    pub fn has_uid(&self, uid: &str) -> bool {
         let mirrored = self.metadata.annotations.get(Self::MIRRORED);
         self.metadata.uid == uid || mirrored.is_some_and(|mirrored| mirrored == uid)
     }
@@ -343,6 +343,6 @@ mod tests {
         let pod: Pod = serde_json::from_value(pod).unwrap();
         let ports = pod.named_ports().map(|port| (port.name.as_str(), port.container_port, port.protocol.as_str()));
         assert_eq!(ports.collect::<Vec<_>>(), [("web", 8080, "TCP"), ("dns", 53, "UDP")]);
-        assert!(pod.is("1") && pod.is("2") && !pod.is("3"));
+        assert!(pod.has_uid("1") && pod.has_uid("2") && !pod.has_uid("3"));
     }
 }

@@ -23,14 +23,14 @@ const RETRY_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(250), Dur
 
 /// The timeouts of a watch on the API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Times {
+pub struct WatchTimeouts {
     /// The maximum duration of a watch, in whole seconds. Each watch is up to a third shorter, at random.
     pub watch: Duration,
     /// The extra time that the server has to end a watch, before the watch is abandoned.
     pub slack: Duration,
 }
 
-impl Times {
+impl WatchTimeouts {
     /// The default timeouts. A server that hangs is noticed within two minutes; the kernel notices one that is gone
     /// within 20 s.
     pub const DEFAULT: Self = Self { watch: Duration::from_secs(100), slack: Duration::from_secs(15) };
@@ -42,7 +42,12 @@ const WATCH_ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 
 /// Sends an update for every change to objects of a kind, until the receiver is dropped. `filter` is a URL query
 /// fragment that selects objects, or empty.
-pub async fn reflect<T: Object>(client: Client, filter: String, times: Times, updates: mpsc::Sender<Update<T>>) {
+pub async fn reflect<T: Object>(
+    client: Client,
+    filter: String,
+    times: WatchTimeouts,
+    updates: mpsc::Sender<Update<T>>,
+) {
     let mut reflector =
         Reflector { client, cursor: Cursor::new(&filter), times, updates, connection: None, is_live: false };
     let mut backoff = RETRY_BACKOFF;
@@ -70,7 +75,7 @@ pub async fn reflect<T: Object>(client: Client, filter: String, times: Times, up
 struct Reflector<T> {
     client: Client,
     cursor: Cursor,
-    times: Times,
+    times: WatchTimeouts,
     updates: mpsc::Sender<Update<T>>,
     /// The connection of the last response, if that was read to the end.
     connection: Option<Connection>,

@@ -10,7 +10,7 @@ pub enum Update<T> {
     /// An object was added or modified.
     Set(T),
     /// An object was deleted; this is its last state.
-    Gone(T),
+    Deleted(T),
     /// The watch is established: from now on changes are reported as they happen.
     Live,
     /// No changes are received at the moment, because of this error. The last known state holds until the next

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use support::{api_objects, api_server};
 use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::timeout;
-use weft_kubernetes::{Account, ApiError, Client, Object, Pod, Times, Update, reflect};
+use weft_kubernetes::{Account, ApiError, Client, Object, Pod, Update, WatchTimeouts, reflect};
 
 /// The timeout for each step of a test, far more than any step takes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ fn start(address: &str) -> Fixture {
     let client = Client::new(account);
     let (sender, updates) = mpsc::channel(16);
     let filter = "fieldSelector=spec.nodeName%3Dn1".to_owned();
-    let times = Times { watch: Duration::from_secs(3), slack: Duration::from_secs(1) };
+    let times = WatchTimeouts { watch: Duration::from_secs(3), slack: Duration::from_secs(1) };
     tokio::spawn(reflect(client.clone(), filter, times, sender));
     Fixture { folder, updates, client }
 }
@@ -51,7 +51,7 @@ impl Fixture {
                 format!("all {}", pods.iter().map(|pod| pod.metadata().name.as_str()).collect::<Vec<_>>().join(" "))
             }
             Update::Set(pod) => format!("set {}", pod.metadata().name),
-            Update::Gone(pod) => format!("gone {}", pod.metadata().name),
+            Update::Deleted(pod) => format!("gone {}", pod.metadata().name),
             Update::Live => "live".to_owned(),
             Update::Fault(error) => format!("fault {error}"),
         }

@@ -29,7 +29,7 @@ use crate::{Netlink, NetlinkError};
 ///
 /// # Errors
 /// [`BridgeError::PoolFamily`] for an IPv6 pool, or the kernel's error.
-pub async fn dns_address(
+pub async fn add_dns_address(
     netlink: &Netlink,
     bridges: &[&str],
     addr: Ipv4Addr,
@@ -184,7 +184,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
             for range in ["10.32.0.0/12", "10.32.0.0/12", "10.99.1.7/16"] {
-                dns_address(&netlink, &["weft"], DNS, &[pool(range)]).await.unwrap();
+                add_dns_address(&netlink, &["weft"], DNS, &[pool(range)]).await.unwrap();
                 assert_eq!(netlink.list_addresses("weft").await.unwrap(), [Cidr::of(DNS.into(), 32)]);
                 assert_eq!(dns_rules(&netlink).await.unwrap().len(), 1);
                 assert_eq!(netlink.list_routes(DNS_TABLE).await.unwrap().len(), 1);
@@ -208,7 +208,7 @@ mod tests {
             let first = pool("10.32.0.0/12");
             let second = pool("172.30.0.0/24");
             for pools in [&[first][..], &[first, second], &[second], &[]] {
-                dns_address(&netlink, &["weft"], DNS, pools).await.unwrap();
+                add_dns_address(&netlink, &["weft"], DNS, pools).await.unwrap();
                 let routes = netlink.list_routes(DNS_TABLE).await.unwrap();
                 let mut destinations: Vec<_> = routes.iter().map(destination_of).collect();
                 destinations.sort_unstable();
@@ -223,11 +223,11 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
             let range = &[pool("10.32.0.0/12")];
-            dns_address(&netlink, &["weft"], Ipv4Addr::new(169, 254, 1, 1), range).await.unwrap();
-            dns_address(&netlink, &["weft"], DNS, range).await.unwrap();
+            add_dns_address(&netlink, &["weft"], Ipv4Addr::new(169, 254, 1, 1), range).await.unwrap();
+            add_dns_address(&netlink, &["weft"], DNS, range).await.unwrap();
             let rules = dns_rules(&netlink).await.unwrap();
             assert_eq!(rules.iter().filter_map(source_of).collect::<Vec<_>>(), [Cidr::of(DNS.into(), 32)]);
-            let error = dns_address(&netlink, &["weft"], DNS, &[pool("fd00::/64")]).await.unwrap_err();
+            let error = add_dns_address(&netlink, &["weft"], DNS, &[pool("fd00::/64")]).await.unwrap_err();
             assert!(matches!(error, BridgeError::PoolFamily { .. }));
         });
     }

@@ -17,15 +17,15 @@ use weft_wire::PeerName;
 
 use crate::admission::Admission;
 use crate::io::Outcome;
-use crate::objects::selection::{self, ChosenAddress, Source};
+use crate::objects::selection::{self, AddressSource, ChosenAddress};
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::scope::Scope;
 use crate::survey::{Topic, announce_removal};
-use crate::trust::Founding;
+use crate::trust::ConversionContext;
 use crate::{
-    Answer, Cancellation, EndpointCommands, Failure, Goal, Now, Object, Origin, Peer, Pending, Ticket, convert,
-    gateways, passwords, services, trust,
+    Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData, Ticket,
+    convert, gateways, passwords, services, trust,
 };
 
 /// Commands for objects. A change spreads to the other hosts once it is on this host's disk.
@@ -39,7 +39,7 @@ impl Peer {
     /// by.
     pub fn try_policies(&mut self, policies: &[Policy], now: Now) -> Result<(), Failure> {
         self.objects.revise(policies, now.unix_seconds())?;
-        self.containers.wanted.ask(label_keys(policies.iter()), &mut self.mesh, now.instant);
+        self.containers.dry_run_labels.ask(label_keys(policies.iter()), &mut self.mesh, now.instant);
         Ok(())
     }
 
@@ -55,7 +55,11 @@ impl Peer {
         if others.is_empty() || !spec.addresses.is_empty() {
             return Ok(self.reply(Save::No, Enforce::No).with(()));
         }
-        self.containers.wanted.ask(spec.labels.keys().map(String::as_str).collect(), &mut self.mesh, now.instant);
+        self.containers.dry_run_labels.ask(
+            spec.labels.keys().map(String::as_str).collect(),
+            &mut self.mesh,
+            now.instant,
+        );
         self.wait_for(Goal::Labels, now)
     }
 
@@ -76,11 +80,11 @@ impl Peer {
     /// Obtains an address for a gateway or a service, which the reply carries.
     pub fn reserve(&mut self, address: ChosenAddress, now: Now) -> Outcome<()> {
         match address.source {
-            Source::Allocate(subnet) => self.endpoints(now).allocate(&address.holder, Some(subnet)),
-            Source::Claim(cidr) => self.endpoints(now).claim(&address.holder, cidr),
-            Source::Keep(cidr) => {
+            AddressSource::Allocate(subnet) => self.endpoints(now).allocate(&address.holder, Some(subnet)),
+            AddressSource::Claim(cidr) => self.endpoints(now).claim(&address.holder, cidr),
+            AddressSource::Keep(cidr) => {
                 let ticket = self.outbox.ticket();
-                self.outbox.hold(ticket, Answer::Address(cidr), Save::No, Enforce::No);
+                self.outbox.hold(ticket, ReplyData::Address(cidr), Save::No, Enforce::No);
                 Ok(ticket.with(()))
             }
         }
@@ -165,7 +169,7 @@ impl Peer {
     fn stage(&mut self, edits: Vec<Edit>, now: Now) -> Ticket {
         let ticket = self.outbox.ticket();
         if !self.objects.stage(Some(ticket), edits, now) {
-            self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No);
+            self.outbox.hold(ticket, ReplyData::Done, Save::No, Enforce::No);
         }
         ticket
     }
@@ -174,12 +178,12 @@ impl Peer {
 /// Commands for passwords and certificates.
 impl Peer {
     /// Adds another password that peers may connect with.
-    pub fn add_password(&mut self, psk: Psk, origin: Origin, now: Now) -> Outcome<api::AddedPassword> {
+    pub fn add_password(&mut self, psk: Psk, origin: PasswordOrigin, now: Now) -> Outcome<api::AddedPassword> {
         let added = api::AddedPassword { id: psk.id().to_string() };
         let ticket = self.outbox.ticket();
         let admission = self.staged_admission();
         if !self.passwords.add(ticket, psk, origin, admission, &self.mesh, now)? {
-            self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No);
+            self.outbox.hold(ticket, ReplyData::Done, Save::No, Enforce::No);
         }
         Ok(ticket.with(added))
     }
@@ -232,8 +236,11 @@ impl Peer {
     /// Starts the conversion to certificates. The two `secrets` are random: the network key, and the key of handshakes
     /// if there is no password. While a conversion is under way, `force` leaves out the hosts that it waits for.
     pub fn convert(&mut self, force: bool, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
-        let from =
-            Founding { admission: self.admission(), passwords: &self.passwords, is_node: self.cluster.is_node() };
+        let from = ConversionContext {
+            admission: self.admission(),
+            passwords: &self.passwords,
+            is_node: self.cluster.is_node(),
+        };
         let edit = self.trust.convert(force, secrets, from, &self.objects, &self.mesh)?;
         Ok(self.stage(vec![edit], now).with(()))
     }
@@ -450,7 +457,7 @@ impl Peer {
         Ok(self.reply_when_saved(()))
     }
 
-    /// Waits for other hosts. The reply carries [`Answer::Findings`].
+    /// Waits for other hosts. The reply carries [`ReplyData::Findings`].
     pub fn wait_for(&mut self, goal: Goal, now: Now) -> Outcome<()> {
         let ticket = self.outbox.ticket();
         let mut waits = std::mem::take(&mut self.waits);
@@ -498,7 +505,7 @@ impl Peer {
 
     /// Withdraws all of this peer's gossip entries. This is the second step for a host that is leaving; give the
     /// connections a moment to deliver the withdrawal.
-    pub fn say_farewell(&mut self, now: Now) {
+    pub fn withdraw_from_gossip(&mut self, now: Now) {
         self.mesh.withdraw_all(now.instant);
     }
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use weft_api::Cidr;
 use weft_dns::{Domain, Name};
 use weft_gossip::{DefaultRange, PeerInfo};
-use weft_ipam::{Init, Rules, Subnet, Times};
+use weft_ipam::{BootstrapMode, LeaseTimes, SafetyRules, Subnet};
 use weft_router::{Identity, NetworkSettings, Psk, Target};
 use weft_trust::{Subject, Verify};
 use weft_wire::control::{PathOptions, Suite};
@@ -39,11 +39,11 @@ pub struct Config {
     pub copied_state: Option<String>,
     /// The names of the [`NetworkSettings`] that the operator did not set. The host adopts them from its targets while
     /// it has given out no address.
-    pub untold: BTreeSet<String>,
+    pub unset_network_settings: BTreeSet<String>,
     /// The function that verifies signatures.
     pub verify: Verify,
     /// The rule that is switched off. Only the simulation does that, to prove that its checks notice.
-    pub broken: Option<Rule>,
+    pub disabled_rule: Option<Rule>,
 }
 
 /// Connection settings.
@@ -109,13 +109,13 @@ pub struct IpamConfig {
     /// The subnets from which containers get addresses by default: one for each family that has a pool, IPv4 first.
     pub default_subnets: Vec<Subnet>,
     /// The method by which the first ring is created.
-    pub init: Init,
+    pub init: BootstrapMode,
     /// True if another system gives out addresses of the pools too.
     pub shared: bool,
     /// The durations of leases and takeovers.
-    pub times: Times,
+    pub times: LeaseTimes,
     /// The allocator's safety rules, which only the simulation switches off.
-    pub rules: Rules,
+    pub rules: SafetyRules,
 }
 
 /// The resolver's settings, as far as the peer needs them.
@@ -194,8 +194,8 @@ pub enum Rule {
 
 impl Config {
     /// Returns whether a safety rule is switched on.
-    pub(crate) fn keeps(&self, rule: Rule) -> bool {
-        self.broken != Some(rule)
+    pub(crate) fn is_rule_enabled(&self, rule: Rule) -> bool {
+        self.disabled_rule != Some(rule)
     }
 
     /// Parses a name in the domain of containers.
@@ -236,7 +236,7 @@ impl Config {
         }
 
         let adoptable = if is_new {
-            self.untold.iter().filter(|name| values.contains_key(*name)).cloned().collect()
+            self.unset_network_settings.iter().filter(|name| values.contains_key(*name)).cloned().collect()
         } else {
             BTreeSet::new()
         };
@@ -254,7 +254,7 @@ impl Config {
             uid: self.uid,
             port: self.mesh.port,
             addresses: self.mesh.advertised.clone(),
-            cards: Some(Vec::new()),
+            interface_addresses: Some(Vec::new()),
             mtu: self.mesh.mtu,
             version: self.version.to_owned(),
             started,

@@ -10,7 +10,7 @@ use weft_api::codes::WithCodes;
 use weft_api::survey::Host;
 use weft_desired::Report;
 use weft_gossip::{Entry, Kind, PeerInfo};
-use weft_ipam::{Answer as Allocation, Event as IpamEvent, RequestError};
+use weft_ipam::{Event as IpamEvent, RequestError, RequestOutcome as Allocation};
 use weft_router::frames::macs::local::Port;
 use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
@@ -18,17 +18,17 @@ use weft_wire::resolution::announcement;
 use weft_wire::{Nickname, PeerName};
 
 use crate::admission::Admission;
-use crate::host_message::{self, QUESTION, REMOVED, REVOCATION, STANDING};
-use crate::mesh::{Event, Key, Trouble};
+use crate::host_message::{self, PASSWORD_SUMMARY, QUESTION, REMOVED, REVOCATION};
+use crate::mesh::{Event, Key, MeshError};
 use crate::objects::addresses::is_holder;
 use crate::outbox::{Enforce, Save};
-use crate::passwords::Membership;
+use crate::passwords::RevocationContext;
 use crate::staging::Committed;
 use crate::survey::{self, Topic};
 use crate::warning::Warning;
 use crate::{
-    AddressMessage, Answer, Details, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
-    REFRESH_INTERVAL, Rule, Setting, SurveyRequester, Ticket, convert, neighbours, time,
+    AddressMessage, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer, REFRESH_INTERVAL, ReplyData,
+    Rule, Setting, SurveyDetails, SurveyRequester, Ticket, convert, neighbours, time,
 };
 
 impl Peer {
@@ -56,7 +56,7 @@ impl Peer {
             Input::RekeyDue(conn) => router.handle_rekey_due(conn, at),
             Input::Traffic(conn, usage) => router.handle_traffic(conn, usage, at),
             Input::Demand(peer) => router.handle_demand(peer, at),
-            Input::Entropy(bytes) => router.stir(bytes),
+            Input::Entropy(bytes) => router.reseed(bytes),
             Input::Send(AddressMessage { to, bytes }) => {
                 if let Err(error) = router.send(to, bytes, at) {
                     debug!(peer = %to, %error, "address message not sent");
@@ -70,7 +70,7 @@ impl Peer {
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
             Input::Inspected(requester, inspection) => {
-                self.answer(requester, Details { inspection, ..Details::default() }, now)
+                self.answer(requester, SurveyDetails { inspection, ..SurveyDetails::default() }, now)
             }
             Input::Warning(warning) => self.warnings.add(Warning::Host(warning)),
             Input::WarningOver(warning) => self.warnings.remove(&Warning::Host(warning)),
@@ -103,7 +103,7 @@ impl Peer {
         if self.trust.expire(at) {
             self.derive_trust(now);
         }
-        self.containers.wanted.expire(&mut self.mesh, at);
+        self.containers.dry_run_labels.expire(&mut self.mesh, at);
         self.endpoints(now).expire_attaches();
 
         if self.needs_refresh() && self.upkeep.next_refresh <= at {
@@ -124,7 +124,7 @@ impl Peer {
     /// Returns whether anything depends on the periodic refresh: gateways, the resolver's clients or the fast datapath.
     pub(crate) fn needs_refresh(&self) -> bool {
         !self.derived.all_gateways.is_empty()
-            || self.containers.have_clients_timers()
+            || self.containers.has_client_timers()
             || self.datapaths.kernel_peers().next().is_some()
     }
 
@@ -149,7 +149,7 @@ impl Peer {
         let attached = self.containers.endpoints.interfaces().flat_map(|interface| &interface.addresses);
         self.cluster.maintain(mesh, attached.copied(), &self.config, at);
         self.objects.withdraw_evicted(mesh, at);
-        self.upkeep.reservations.review(
+        self.upkeep.reservations.reconcile(
             self.objects.addresses().chain(service_addresses),
             &mut mesh.ipam,
             &mut self.outbox,
@@ -158,7 +158,7 @@ impl Peer {
 
         self.update_neighbours(at);
         self.warnings.find_duplicate_macs(&self.mesh);
-        self.mesh.set_latest(time::max_run_number(now.unix_seconds()));
+        self.mesh.set_max_generation(time::max_run_number(now.unix_seconds()));
         self.mesh.maintain(at);
     }
 
@@ -168,8 +168,8 @@ impl Peer {
                 continue;
             }
             match result {
-                Ok(Some(Kind::Policy)) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::SharedPolicies),
-                Ok(_) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No),
+                Ok(Some(Kind::Policy)) => self.outbox.hold(ticket, ReplyData::Done, Save::No, Enforce::SharedPolicies),
+                Ok(_) => self.outbox.hold(ticket, ReplyData::Done, Save::No, Enforce::No),
                 Err(failure) => self.effects.push_back(Effect::Reply(ticket, Err(failure))),
             }
         }
@@ -184,7 +184,7 @@ impl Peer {
                 match links {
                     Ok(_) => {
                         for ticket in tickets {
-                            self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
+                            self.outbox.hold(ticket, ReplyData::Done, Save::Required, Enforce::No);
                         }
                     }
                     Err(why) if tickets.is_empty() => self.warnings.add(Warning::Kernel { why }),
@@ -200,12 +200,14 @@ impl Peer {
                 if self.containers.endpoints.set_ports(ports) {
                     self.effects.push_back(Effect::Forwarding);
                 }
-                self.endpoints(now).follow_ports();
+                self.endpoints(now).reconcile_ports();
             }
             Report::Tracking(tracker, percent) => {
                 self.kernel.tracking.insert(tracker, percent);
             }
-            Report::Cards(cards) => self.mesh.set_cards(cards, self.config.mesh.listens_at, at),
+            Report::InterfaceAddresses(cards) => {
+                self.mesh.set_network_interfaces(cards, self.config.mesh.listens_at, at)
+            }
             Report::OtherLinks(links) => self.containers.set_other_links(links),
             Report::Gateways(status) => self.gateways.set_status(status),
             Report::Learned(network, mac, port) => {
@@ -274,8 +276,8 @@ impl Peer {
         match event {
             Event::Router(event) => self.on_router(event, now),
             Event::Ipam(event) => self.on_ipam(*event, now),
-            Event::Place(key) => self.place(key),
-            Event::Moved((network, mac), addr) => {
+            Event::MacMoved(key) => self.place(key),
+            Event::AddressMoved((network, mac), addr) => {
                 self.effects.push_back(Effect::Deliver(network, announcement(mac, addr)))
             }
             Event::FindPorts(keys) => {
@@ -304,12 +306,12 @@ impl Peer {
                 self.gateways.forget(peer);
                 self.services.forget(peer);
                 self.datapaths.forget(peer);
-                self.containers.wanted.set(peer, None);
+                self.containers.dry_run_labels.set(peer, None);
             }
-            Event::Trouble(trouble) => {
+            Event::Error(trouble) => {
                 self.upkeep.mesh_errors += 1;
                 match (&trouble, trouble.source()) {
-                    (Trouble::MacTableFull, _) => self.warnings.add(Warning::MacTableFull),
+                    (MeshError::MacTableFull, _) => self.warnings.add(Warning::MacTableFull),
                     (_, Some(cause)) => warn!("{trouble}: {cause}"),
                     (_, None) => warn!("{trouble}"),
                 }
@@ -344,12 +346,12 @@ impl Peer {
                 self.passwords.rejoining.last_change = Some(now.instant);
             }
             Entry::Container(id, entry) => self.containers.set_remote(peer, id, Some(entry)),
-            Entry::Carrier(gateway, entry) => self.gateways.set_remote(peer, gateway, Some(entry)),
+            Entry::Gateway(gateway, entry) => self.gateways.set_remote(peer, gateway, Some(entry)),
             Entry::Declared(service, record) => {
                 self.containers.declared.records.set_remote(peer, service, Some(&record))
             }
             Entry::Ingress(addr) => self.services.add_remote_ingress(peer, addr),
-            Entry::WantedLabels(keys) => self.containers.wanted.set(peer, Some(keys)),
+            Entry::WantedLabels(keys) => self.containers.dry_run_labels.set(peer, Some(keys)),
             // Passwords are ignored unless the network admits hosts by password. The mesh handles the rest itself.
             Entry::Password(..)
             | Entry::Certificate(_)
@@ -369,10 +371,10 @@ impl Peer {
             Entry::Password(id, _) => self.passwords.handle_withdrawn(peer, &id),
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
             Entry::Container(id, _) => self.containers.set_remote(peer, id, None),
-            Entry::Carrier(gateway, _) => self.gateways.set_remote(peer, gateway, None),
+            Entry::Gateway(gateway, _) => self.gateways.set_remote(peer, gateway, None),
             Entry::Declared(service, _) => self.containers.declared.records.set_remote(peer, service, None),
             Entry::Ingress(addr) => self.services.remove_remote_ingress(peer, addr),
-            Entry::WantedLabels(_) => self.containers.wanted.set(peer, None),
+            Entry::WantedLabels(_) => self.containers.dry_run_labels.set(peer, None),
             Entry::Peer(_)
             | Entry::Certificate(_)
             | Entry::RelayKeys(_)
@@ -390,9 +392,9 @@ impl Peer {
             RouterEvent::Connected { peer, hello, .. } => {
                 info!(%peer, nickname = %hello.nickname, "connected");
                 if self.admission() == Admission::Password {
-                    self.membership(now).greet(peer, &hello.version);
+                    self.membership(now).handle_new_neighbour(peer, &hello.version);
                 }
-                if !self.config.keeps(Rule::Barrier) {
+                if !self.config.is_rule_enabled(Rule::Barrier) {
                     self.mesh.router.set_synced(peer, now.instant);
                 }
             }
@@ -421,7 +423,7 @@ impl Peer {
             RouterEvent::Refused { remote, reason, text, by_peer } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
             }
-            RouterEvent::Carrier { peer, stream, .. } => {
+            RouterEvent::Transport { peer, stream, .. } => {
                 match stream {
                     Some(_) => info!(%peer, "frames take TCP"),
                     None => info!(%peer, "frames no longer take TCP"),
@@ -469,9 +471,9 @@ impl Peer {
                 Ok(removed) => self.mesh.dismiss(removed),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
             },
-            REVOCATION | STANDING if self.admission() != Admission::Password => {}
+            REVOCATION | PASSWORD_SUMMARY if self.admission() != Admission::Password => {}
             REVOCATION => self.membership(now).handle_revocation(from, text),
-            STANDING => self.membership(now).handle_standing(from, text),
+            PASSWORD_SUMMARY => self.membership(now).handle_password_summary(from, text),
             _ => self.surveys.handle_answer(from, number, text, now),
         }
     }
@@ -484,23 +486,27 @@ impl Peer {
         }
         let status = self.status();
         let details = match serde_json::from_slice(text) {
-            Ok(Topic::Inspection(request)) => match status.site(request.container) {
+            Ok(Topic::Inspection(request)) => match status.attach_point(request.container) {
                 Some(site) => {
                     self.effects.push_back(Effect::Inspect(requester, site, request));
                     return;
                 }
-                None => Details::default(),
+                None => SurveyDetails::default(),
             },
-            Ok(Topic::Containers) => Details { containers: Some(status.containers_for_peers()), ..Details::default() },
-            // The question has no topic, or one that only a later release knows.
-            Err(_) => {
-                Details { followed: Some(status.followed()), taken_ports: status.taken_ports(), ..Details::default() }
+            Ok(Topic::Containers) => {
+                SurveyDetails { containers: Some(status.containers_for_peers()), ..SurveyDetails::default() }
             }
+            // The question has no topic, or one that only a later release knows.
+            Err(_) => SurveyDetails {
+                followed: Some(status.drain_progress()),
+                taken_ports: status.taken_ports(),
+                ..SurveyDetails::default()
+            },
         };
         self.answer(requester, details, now);
     }
 
-    fn answer(&mut self, requester: SurveyRequester, details: Details, now: Now) {
+    fn answer(&mut self, requester: SurveyRequester, details: SurveyDetails, now: Now) {
         let host = self.describe(now);
         survey::answer(requester, host, details, &mut self.mesh, now);
     }
@@ -527,8 +533,8 @@ impl Peer {
         self.surveys.cache_description(host, now)
     }
 
-    pub(crate) fn membership(&mut self, now: Now) -> Membership<'_> {
-        self.passwords.membership(&mut self.mesh, &mut self.objects, &mut self.outbox, &self.config, now)
+    pub(crate) fn membership(&mut self, now: Now) -> RevocationContext<'_> {
+        self.passwords.revocation_context(&mut self.mesh, &mut self.objects, &mut self.outbox, &self.config, now)
     }
 
     fn on_ipam(&mut self, event: IpamEvent, now: Now) {
@@ -569,7 +575,7 @@ impl Peer {
         };
         let cidr = request.as_ref().and_then(|request| request.claimed).or(allocated);
         let (Some(request), Some(cidr)) = (request, cidr) else {
-            self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
+            self.outbox.hold(ticket, ReplyData::Done, Save::Required, Enforce::No);
             return;
         };
 
@@ -579,7 +585,7 @@ impl Peer {
         } else {
             Save::Address(request.container)
         };
-        self.outbox.hold(ticket, Answer::Address(cidr), save, Enforce::No);
+        self.outbox.hold(ticket, ReplyData::Address(cidr), save, Enforce::No);
     }
 }
 

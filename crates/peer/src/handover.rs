@@ -53,7 +53,7 @@ impl Handover {
     ///
     /// # Errors
     /// Returns [`StartError::OtherPeer`] if `name` is not the predecessor's.
-    pub fn ensure_of(&self, name: PeerName) -> Result<(), StartError> {
+    pub fn ensure_same_peer(&self, name: PeerName) -> Result<(), StartError> {
         if name == self.name { Ok(()) } else { Err(StartError::OtherPeer(self.name)) }
     }
 

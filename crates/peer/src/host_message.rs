@@ -13,7 +13,7 @@ pub(crate) const HOST_MESSAGE: u8 = b'?';
 pub(crate) const QUESTION: u8 = 0;
 pub(crate) const ANSWER: u8 = 1;
 pub(crate) const REVOCATION: u8 = 2;
-pub(crate) const STANDING: u8 = 3;
+pub(crate) const PASSWORD_SUMMARY: u8 = 3;
 pub(crate) const REMOVED: u8 = 16;
 
 /// The major and minor version of the first release that understands host messages.

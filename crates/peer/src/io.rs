@@ -93,7 +93,7 @@ pub enum Effect {
     /// message is lost instead.
     Release(AddressMessage),
     /// A command is done.
-    Reply(Ticket, Result<Answer, Failure>),
+    Reply(Ticket, Result<ReplyData, Failure>),
     /// [`crate::Peer::desired`] has changed.
     Reconcile,
     /// Update a bridge's entry for a MAC.
@@ -107,7 +107,7 @@ pub enum Effect {
     /// Find out which of these processes and namespaces have ended.
     FindEnded(Vec<ContainerId>),
     /// Inspect a local container for another peer, and answer with [`Input::Inspected`].
-    Inspect(SurveyRequester, Site, Inspect),
+    Inspect(SurveyRequester, AttachPoint, Inspect),
     /// Routes, MACs or addresses have changed: replace the data plane's snapshot.
     Forwarding,
     /// [`crate::Status::resolvable_names`] or [`crate::Status::awaits_names`] has changed.
@@ -145,7 +145,7 @@ pub struct SurveyRequester {
 
 /// The bridge, port and MAC by which a local container is attached.
 #[derive(Debug, Clone)]
-pub struct Site {
+pub struct AttachPoint {
     /// The bridge of the container's network.
     pub bridge: String,
     /// The host's end of the container's interface.
@@ -176,15 +176,15 @@ impl Ticket {
 
 /// The data in a command's reply, which was not yet known when the command returned.
 #[derive(Debug)]
-pub enum Answer {
+pub enum ReplyData {
     /// The command has succeeded, and the reply has no data.
     Done,
     /// The address that a container holds.
     Address(Cidr),
     /// The addresses and names that an attach has given a container.
-    Attached(Registered),
+    Attached(AttachResult),
     /// The description of each host, and the further details that the other hosts sent.
-    Survey(SurveyWithCodes, BTreeMap<PeerName, Details>),
+    Survey(SurveyWithCodes, BTreeMap<PeerName, SurveyDetails>),
     /// The findings of a wait; its [`crate::Goal`] says what they mean.
     Findings(Vec<String>),
 }
@@ -192,7 +192,7 @@ pub enum Answer {
 /// The optional parts of a host's survey answer, present if the question asked for them and the host's release has
 /// them.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
-pub struct Details {
+pub struct SurveyDetails {
     /// The host's progress in applying drains.
     #[serde(default)]
     pub followed: Option<DrainProgress>,
@@ -218,7 +218,7 @@ pub struct DrainProgress {
 
 /// The addresses and names that an attach has registered for a container.
 #[derive(Debug, Default)]
-pub struct Registered {
+pub struct AttachResult {
     /// The addresses in the order of the request, without repetition.
     pub addresses: Vec<Cidr>,
     /// The names that were registered.

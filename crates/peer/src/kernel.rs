@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_desired::{Applied, Desired, Part, Subject, Tracker, Trouble};
+use weft_desired::{Applied, Desired, Part, ReconcileFault, Subject, Tracker};
 
 /// The desired state of the kernel, and the reports of the driver that applies it.
 #[derive(Debug, Default)]
@@ -42,14 +42,14 @@ impl Kernel {
     }
 
     /// Returns all errors that the driver has reported for a part.
-    pub(crate) fn errors(&self, part: Part) -> &[Trouble] {
-        self.applied.get(&part).map_or(&[], |applied| &applied.trouble)
+    pub(crate) fn errors(&self, part: Part) -> &[ReconcileFault] {
+        self.applied.get(&part).map_or(&[], |applied| &applied.faults)
     }
 
     /// Returns the name and the error of each policy, service or gateway that could not be applied in a part.
     pub(crate) fn object_errors(&self, part: Part) -> impl Iterator<Item = (&str, &str)> {
         self.errors(part).iter().filter_map(|error| match &error.subject {
-            Subject::Object(name) => Some((name.as_str(), error.why.as_str())),
+            Subject::Object(name) => Some((name.as_str(), error.message.as_str())),
             Subject::Host | Subject::Exposed | Subject::Tracking | Subject::Routes(_) | Subject::Services(_) => None,
         })
     }
@@ -57,6 +57,6 @@ impl Kernel {
     /// Returns the error that the driver has reported for a subject in a part, if any.
     pub(crate) fn error(&self, part: Part, subject: &Subject) -> Option<&str> {
         let error = self.errors(part).iter().find(|error| error.subject == *subject)?;
-        Some(&error.why)
+        Some(&error.message)
     }
 }

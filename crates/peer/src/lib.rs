@@ -69,15 +69,15 @@ pub use self::endpoints::{EndpointCommands, check_labels};
 pub use self::failure::{Failure, FailureKind};
 pub use self::handover::Handover;
 pub use self::io::{
-    AddressMessage, Answer, Details, DrainProgress, Effect, Input, Pending, Registered, Setting, Site, SurveyRequester,
-    Ticket,
+    AddressMessage, AttachPoint, AttachResult, DrainProgress, Effect, Input, Pending, ReplyData, Setting,
+    SurveyDetails, SurveyRequester, Ticket,
 };
 pub use self::kubernetes::{ClusterPolicy, ClusterView, RunningPods};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
-pub use self::passwords::Origin;
+pub use self::passwords::PasswordOrigin;
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
@@ -102,7 +102,7 @@ use self::objects::Objects;
 use self::objects::addresses::Reservations;
 use self::outbox::{Disk, Outbox};
 use self::passwords::Passwords;
-use self::remembered_warnings::Warnings;
+use self::remembered_warnings::RememberedWarnings;
 use self::state::{Neighbours, State};
 use self::survey::Surveys;
 use self::trust::{Registrar, Trust};
@@ -179,7 +179,7 @@ pub struct Peer {
     allocations: BTreeMap<Ticket, Option<AddressRequest>>,
     attaches: Attaches,
     upkeep: Upkeep,
-    warnings: Warnings,
+    warnings: RememberedWarnings,
     derived: Derived,
     kernel: Kernel,
     outbox: Outbox,
@@ -216,7 +216,7 @@ impl Peer {
     pub fn new(mut config: Config, mut start: Start, now: Now) -> Result<Self, StartError> {
         let mut handover = start.handover.take();
         if let Some(handover) = &handover {
-            handover.ensure_of(config.name)?;
+            handover.ensure_same_peer(config.name)?;
             // A start after a crash never picks this run number, so the number need not be on the disk before it is
             // used.
             config.generation = handover.generation.saturating_add(1);
@@ -230,9 +230,9 @@ impl Peer {
                 return Err(StartError::OtherSubject(subject.name));
             }
             start.password = None;
-            if trust.is_ephemeral() && config.keeps(Rule::Observers) {
+            if trust.is_ephemeral() && config.is_rule_enabled(Rule::Observers) {
                 // The electors must not lose their majority when a group shrinks.
-                config.ipam.init = weft_ipam::Init::Observer;
+                config.ipam.init = weft_ipam::BootstrapMode::Observer;
             }
         }
 
@@ -243,8 +243,8 @@ impl Peer {
         let psks = sections.trust.as_ref().map_or_else(|| passwords.keys(), trust::psks);
         let mut mesh = start_mesh(&config, &start, handover.as_mut(), psks, now)?;
         passwords.publish(&mut mesh, at);
-        let mut warnings = Warnings::default();
-        if let Some(objection) = passwords.objection(password.as_ref()) {
+        let mut warnings = RememberedWarnings::default();
+        if let Some(objection) = passwords.warning_if_removed(password.as_ref()) {
             warnings.add(objection);
         }
 
@@ -282,7 +282,12 @@ impl Peer {
             warnings,
             derived: Derived::new(!sections.bindings.is_empty(), at),
             kernel: Kernel::default(),
-            outbox: Outbox::new(Disk::new(state, start.disk_failure.clone(), config.keeps(Rule::SaveFirst), now)),
+            outbox: Outbox::new(Disk::new(
+                state,
+                start.disk_failure.clone(),
+                config.is_rule_enabled(Rule::SaveFirst),
+                now,
+            )),
             effects: VecDeque::new(),
             mesh,
             config,
@@ -375,7 +380,7 @@ impl Peer {
             (self.surveys.poll_timeout(), "survey"),
             (self.waits.poll_timeout(), "other hosts"),
             (self.trust.poll_timeout(), "unlocked key or departure"),
-            (self.containers.wanted.poll_timeout(), "dry run"),
+            (self.containers.dry_run_labels.poll_timeout(), "dry run"),
             (self.attaches.poll_timeout(), "attach"),
         ];
         timers
@@ -559,7 +564,7 @@ fn start_mesh(
         generation: config.generation,
     };
     let mut mesh = Mesh::new(settings, router, ipam, mesh::Names::new(names, domain), now.instant)?;
-    mesh.set_latest(time::max_run_number(now.unix_seconds()));
+    mesh.set_max_generation(time::max_run_number(now.unix_seconds()));
     if let Some(handover) = resumed {
         mesh.resume_gossip(&handover.gossip, now.instant);
         mesh.ipam.resume_leases(&handover.leases, now.instant);

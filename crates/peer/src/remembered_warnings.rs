@@ -13,7 +13,7 @@ const MAX_REMEMBERED_WARNINGS: usize = 1000;
 
 /// The warnings that cannot be derived from the present state at little cost.
 #[derive(Debug, Default)]
-pub(crate) struct Warnings {
+pub(crate) struct RememberedWarnings {
     /// The warnings that stay until they are removed or the router stops.
     pub(crate) lasting: Vec<Warning>,
     pub(crate) duplicate_macs: BTreeSet<Warning>,
@@ -21,7 +21,7 @@ pub(crate) struct Warnings {
     refused_names: BTreeSet<String>,
 }
 
-impl Warnings {
+impl RememberedWarnings {
     /// Logs a warning, once, and shows it in the status from now on.
     pub(crate) fn add(&mut self, warning: Warning) {
         if !self.lasting.contains(&warning) && self.lasting.len() < MAX_REMEMBERED_WARNINGS {
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn refused_names_and_lasting_warnings_are_bounded() {
-        let mut warnings = Warnings::default();
+        let mut warnings = RememberedWarnings::default();
         let container = ContainerId::new("c1").unwrap();
         for number in 0..3 * MAX_REMEMBERED_WARNINGS {
             warnings.log_refused_name(&container, &number.to_string(), &Failure::bad("too long"));

@@ -109,12 +109,12 @@ impl Scopes {
     /// Returns the nickname imposed on a scoped host, whatever it calls itself; `None` if the host has no scope.
     pub(crate) fn nickname(&self, host: PeerName) -> Option<Nickname> {
         self.of(host)?;
-        Some(self.scoped.get(&host).map_or_else(|| nameless(host), |(_, nickname)| nickname.clone()))
+        Some(self.scoped.get(&host).map_or_else(|| fallback_nickname(host), |(_, nickname)| nickname.clone()))
     }
 }
 
 /// Returns the nickname of a scoped host that has none of its own: its peer name.
-pub(crate) fn nameless(host: PeerName) -> Nickname {
+pub(crate) fn fallback_nickname(host: PeerName) -> Nickname {
     Nickname::new(&host.to_string())
 }
 

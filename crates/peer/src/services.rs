@@ -68,11 +68,11 @@ impl Services {
         };
         if !rules.services.is_empty() {
             let registered = mesh.macs().bindings().view();
-            rules.elsewhere = registered.networks().filter(|(_, network)| *network != Network::DEFAULT).collect();
-            rules.reached.extend(containers.local().cloned());
+            rules.other_networks = registered.networks().filter(|(_, network)| *network != Network::DEFAULT).collect();
+            rules.reachable.extend(containers.local().cloned());
             for (peer, container) in containers.remote() {
                 match self.lost.get(&peer) {
-                    None => rules.reached.push(container.clone()),
+                    None => rules.reachable.push(container.clone()),
                     Some(Some(_)) => rules.lost.push(container.clone()),
                     Some(None) => {}
                 }
@@ -127,7 +127,7 @@ impl Services {
                 || object_addresses.get(&addr).is_some_and(|id| holder(Kind::Service, name).is_ok_and(|own| own != *id))
         });
         let running = containers.find_running_services(us, is_added, &mut allocator);
-        containers.review_declared(running, is_added, allocator.knows_others, allocator.mesh, now);
+        containers.update_declared(running, is_added, allocator.knows_others, allocator.mesh, now);
 
         let published = objects.all::<Service>().filter(|service| {
             service.publication().is_some_and(|publication| allocator.mesh.rank(&publication.hosts, us).is_some())
@@ -249,7 +249,7 @@ impl Services {
             ingress: self.ingress.iter().copied().filter(|cidr| gateways.is_active(&Gateway::ingress(*cidr))).collect(),
         };
         let mut rules = if is_exposed || !publishing.services.is_empty() {
-            all.on(&[Network::DEFAULT].into())
+            all.for_networks(&[Network::DEFAULT].into())
         } else {
             ServiceRules { ranges: all.ranges.clone(), is_complete: all.is_complete, ..ServiceRules::default() }
         };

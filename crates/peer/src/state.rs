@@ -13,7 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_dns::NameTable;
-use weft_ipam::{Saved, Subnet};
+use weft_ipam::{SavedPool, Subnet};
 use weft_router::Psk;
 use weft_trust::{AdminSignature, Certificate, Fingerprint, PublicKey, Role, SigningKey, Succession};
 use weft_wire::hex::unhex;
@@ -21,8 +21,8 @@ use weft_wire::{NetworkKey, PeerName};
 use zeroize::Zeroizing;
 
 pub use self::service_record::ServiceRecord;
-pub use machine::{Machine, Verdict};
-pub use pool::{Form, PoolState, RingError};
+pub use machine::{Machine, MachineMatch};
+pub use pool::{PoolForm, PoolState, RingError};
 pub use readable::{Pool, Promises, ReadablePoolError};
 pub use sections::{FORMAT, Sections};
 
@@ -30,7 +30,7 @@ pub use sections::{FORMAT, Sections};
 #[derive(Debug, Clone, Default)]
 pub struct State {
     /// Ring and allocations of each address pool.
-    pub pools: Vec<Saved>,
+    pub pools: Vec<SavedPool>,
     /// The DNS names of the peer's containers.
     pub names: Vec<NameState>,
     /// The other sections of the state file; see [`Sections::sections`].
@@ -49,7 +49,7 @@ pub type Neighbours = BTreeMap<PeerName, SocketAddr>;
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The ring and allocations of each changed pool; `None` for a pool that was removed.
-    pub pools: BTreeMap<Subnet, Option<Saved>>,
+    pub pools: BTreeMap<Subnet, Option<SavedPool>>,
     /// The name table, of which this host's own names are saved.
     pub names: Option<NameTable>,
     /// The other sections, for [`Sections::set_sections`].
@@ -288,12 +288,12 @@ pub struct PasswordHistory {
     /// The ids of the passwords that this host had while it was connected to a peer, the latest last.
     pub used: Vec<String>,
     /// The passwords that were displaced by a launch with another password, the latest last.
-    pub displaced: Vec<Displaced>,
+    pub displaced: Vec<DisplacedPasswords>,
 }
 
 /// The passwords of a network, set aside in case the launch that displaced them was a mistake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Displaced {
+pub struct DisplacedPasswords {
     /// The displaced passwords, by id.
     pub passwords: BTreeMap<String, PasswordState>,
     /// True if the host has had a peer since the passwords were displaced, which may have been of another network.

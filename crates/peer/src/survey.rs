@@ -19,7 +19,7 @@ use weft_wire::PeerName;
 
 use crate::host_message::{ANSWER, QUESTION, REMOVED, header, is_understood_by};
 use crate::mesh::Mesh;
-use crate::{Answer, Details, Effect, Now, SurveyRequester, Ticket};
+use crate::{Effect, Now, ReplyData, SurveyDetails, SurveyRequester, Ticket};
 
 /// The time that hosts have to answer a survey.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,13 +53,13 @@ struct SurveyAnswer {
     #[serde(flatten)]
     host: WithCodes<Host>,
     #[serde(flatten)]
-    details: Details,
+    details: SurveyDetails,
 }
 
 /// A survey that is waiting for answers.
 #[derive(Debug)]
 struct OpenSurvey {
-    details: BTreeMap<PeerName, Details>,
+    details: BTreeMap<PeerName, SurveyDetails>,
     started: Instant,
     /// The hosts that have yet to answer, with their nicknames.
     awaited: BTreeMap<PeerName, String>,
@@ -154,7 +154,7 @@ impl Surveys {
         let OpenSurvey { awaited, mut survey, details, .. } = self.open.remove(&ticket)?;
         let silent = awaited.into_iter().map(|(name, nickname)| Silent { name, nickname, why: Silence::NoAnswer });
         survey.silent.extend(silent);
-        Some(Effect::Reply(ticket, Ok(Answer::Survey(survey, details))))
+        Some(Effect::Reply(ticket, Ok(ReplyData::Survey(survey, details))))
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
@@ -178,7 +178,7 @@ fn send_question(host: PeerName, question: &[u8], mesh: &mut Mesh, now: Now) -> 
 pub(crate) fn answer(
     requester: SurveyRequester,
     mut host: WithCodes<Host>,
-    details: Details,
+    details: SurveyDetails,
     mesh: &mut Mesh,
     now: Now,
 ) {

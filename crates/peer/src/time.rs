@@ -62,12 +62,12 @@ pub(crate) fn started(number: u64) -> u64 {
 /// Returns the highest valid run number at this time. It grows faster than runs start, so an accepted number can always
 /// be superseded.
 pub(crate) fn max_run_number(now: u64) -> u64 {
-    horizon(now) << RUN_RANDOM_BITS
+    max_peer_timestamp(now) << RUN_RANDOM_BITS
 }
 
 /// Returns the latest timestamp that is accepted from a peer, in Unix seconds, allowing for wrong clocks. A later one
 /// was forged by a member: nothing could supersede it.
-pub(crate) fn horizon(now: u64) -> u64 {
+pub(crate) fn max_peer_timestamp(now: u64) -> u64 {
     now.max(MIN_UNIX_TIME) + MAX_CLOCK_SKEW
 }
 

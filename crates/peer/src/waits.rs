@@ -16,7 +16,7 @@ use weft_desired::gateway::Gateway;
 use weft_wire::PeerName;
 
 use crate::status::Status;
-use crate::{Answer, Details, DrainProgress, Effect, Ticket};
+use crate::{DrainProgress, Effect, ReplyData, SurveyDetails, Ticket};
 
 /// The time to wait for a host to become active for a new gateway or floating address.
 const GATEWAY_ACTIVATION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -116,7 +116,7 @@ impl Waits {
                 wait.start_phase(status, now);
             }
             if wait.phases.is_empty() {
-                replies.push(Effect::Reply(*ticket, Ok(Answer::Findings(Vec::new()))));
+                replies.push(Effect::Reply(*ticket, Ok(ReplyData::Findings(Vec::new()))));
             }
             !wait.phases.is_empty()
         });
@@ -135,7 +135,7 @@ impl Waits {
     /// Handles the `reply` to a survey. Returns it unchanged if no wait started the survey; otherwise returns the reply
     /// to the waiting command, or `None` if the wait continues.
     pub(crate) fn handle_survey(&mut self, reply: Effect, status: &Status<'_>, now: Instant) -> Option<Effect> {
-        let Effect::Reply(answered, Ok(Answer::Survey(survey, details))) = &reply else {
+        let Effect::Reply(answered, Ok(ReplyData::Survey(survey, details))) = &reply else {
             return Some(reply);
         };
         let Some((&ticket, wait)) = self.0.iter_mut().find(|(_, wait)| wait.survey == Some(*answered)) else {
@@ -143,10 +143,10 @@ impl Waits {
         };
         wait.survey = None;
         wait.due = now + SURVEY_PAUSE;
-        let results = SurveyResults { survey, details, us: status.mesh.name(), own: status.followed() };
+        let results = SurveyResults { survey, details, us: status.mesh.name(), own: status.drain_progress() };
         let findings = results.findings(wait.phases.front()?, now.saturating_duration_since(wait.started))?;
         self.0.remove(&ticket);
-        Some(Effect::Reply(ticket, Ok(Answer::Findings(findings))))
+        Some(Effect::Reply(ticket, Ok(ReplyData::Findings(findings))))
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
@@ -230,7 +230,7 @@ impl Wait {
 /// The answers of all hosts to one survey, and this host's own drain progress.
 struct SurveyResults<'a> {
     survey: &'a SurveyWithCodes,
-    details: &'a BTreeMap<PeerName, Details>,
+    details: &'a BTreeMap<PeerName, SurveyDetails>,
     us: PeerName,
     own: DrainProgress,
 }

@@ -25,7 +25,7 @@ use crate::value::Source;
 /// The variable with the file's path; an empty value disables the file.
 const CONFIG_PATH_VARIABLE: &str = "WEFT_CONFIG";
 /// The path of the configuration file, unless `WEFT_CONFIG` names another.
-pub const USUAL: &str = "/etc/weft/weft.toml";
+pub const DEFAULT_CONFIG_PATH: &str = "/etc/weft/weft.toml";
 /// The maximum nesting depth of the file. Settings need a depth of one; the margin lets an ordinary mistake get the
 /// more helpful error that names its key.
 const MAX_NESTING_DEPTH: usize = 16;
@@ -48,14 +48,14 @@ impl ConfigFile {
         match std::env::var_os(CONFIG_PATH_VARIABLE) {
             Some(path) if path.is_empty() => Ok(Self::default()),
             Some(path) => Self::open(Path::new(&path)),
-            None if is_missing(Path::new(USUAL)) => Ok(Self::default()),
-            None => Self::open(Path::new(USUAL)),
+            None if is_missing(Path::new(DEFAULT_CONFIG_PATH)) => Ok(Self::default()),
+            None => Self::open(Path::new(DEFAULT_CONFIG_PATH)),
         }
     }
 
     fn open(path: &Path) -> anyhow::Result<Self> {
-        let bytes =
-            files::read(path, files::MAX_SETTINGS).with_context(|| format!("cannot read {}", path.display()))?;
+        let bytes = files::read(path, files::MAX_SETTINGS_FILE_SIZE)
+            .with_context(|| format!("cannot read {}", path.display()))?;
         Self::parse(path, &weft_api::values::decoded(&bytes))
     }
 
@@ -128,7 +128,7 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
         }
     }
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    ConfigFile::parse(Path::new(USUAL), &text)?;
+    ConfigFile::parse(Path::new(DEFAULT_CONFIG_PATH), &text)?;
     Ok(text)
 }
 

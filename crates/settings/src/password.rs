@@ -14,7 +14,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 /// The file cannot be read, or holds no password.
 pub fn read_password(path: &Path) -> anyhow::Result<Password> {
     let file = path.display();
-    let bytes = files::read(path, files::MAX_SETTINGS)
+    let bytes = files::read(path, files::MAX_SETTINGS_FILE_SIZE)
         .map(Zeroizing::new)
         .with_context(|| format!("cannot read the password file {file}"))?;
     let text = Zeroizing::new(decoded(&bytes));
@@ -47,19 +47,19 @@ impl From<&str> for Password {
     }
 }
 
-/// Generates a password of 120 random bits that [`is_of_revocation`] recognises.
+/// Generates a password of 120 random bits that [`is_revocation_password`] recognises.
 ///
 /// # Errors
 /// The system provides no random numbers.
-pub fn fresh_revocation_password() -> anyhow::Result<String> {
-    let mut password = fresh_password()?;
+pub fn generate_revocation_password() -> anyhow::Result<String> {
+    let mut password = generate_password()?;
     password.replace_range(..REVOCATION_PREFIX.len(), REVOCATION_PREFIX);
     Ok(password)
 }
 
 /// Returns whether `weft revoke` generated this password. A host that does not know such a password has missed that
 /// revocation.
-pub fn is_of_revocation(password: &str) -> bool {
+pub fn is_revocation_password(password: &str) -> bool {
     password.len() == GENERATED_PASSWORD_LENGTH
         && password.starts_with(REVOCATION_PREFIX)
         && password.bytes().all(|byte| ALPHABET.contains(&byte))
@@ -69,7 +69,7 @@ pub fn is_of_revocation(password: &str) -> bool {
 ///
 /// # Errors
 /// The system provides no random numbers.
-pub fn fresh_password() -> anyhow::Result<String> {
+pub fn generate_password() -> anyhow::Result<String> {
     let mut bits = [0; 16];
     getrandom::fill(&mut bits).map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;
     Ok(encode_base32(u128::from_be_bytes(bits)))
@@ -106,9 +106,9 @@ mod tests {
 
     #[test]
     fn ordinary_passwords_are_not_mistaken_for_revocation_passwords() {
-        assert!(is_of_revocation(&fresh_revocation_password().unwrap()));
+        assert!(is_revocation_password(&generate_revocation_password().unwrap()));
         for other in [&encode_base32(u128::MAX), "rv", "rv is what my password is."] {
-            assert!(!is_of_revocation(other), "{other}");
+            assert!(!is_revocation_password(other), "{other}");
         }
     }
 }

@@ -41,7 +41,7 @@ pub enum Rank {
 
 /// The reason why a certificate or signature is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum Distrust {
+pub enum TrustError {
     /// The chain of signatures leads to an unknown network key.
     #[error("it is of another network, or one of the two hosts has missed the replacement of the network key")]
     OtherNetwork,
@@ -72,30 +72,35 @@ impl Authority {
     ///
     /// # Errors
     /// The signer is not a current admin of this network, or the signature is wrong.
-    pub fn check_signature(&self, signed: &AdminSignature, digest: &Digest, verify: Verify) -> Result<Rank, Distrust> {
+    pub fn check_signature(
+        &self,
+        signed: &AdminSignature,
+        digest: &Digest,
+        verify: Verify,
+    ) -> Result<Rank, TrustError> {
         let (key, rank) = match &signed.signer {
             Signer::NetworkKey(key) if self.network_keys.contains(key) => (key, Rank::NetworkKey),
-            Signer::NetworkKey(_) => return Err(Distrust::OtherNetwork),
+            Signer::NetworkKey(_) => return Err(TrustError::OtherNetwork),
             Signer::Host(host) if self.revoked.contains(&host.subject.name) => {
-                return Err(Distrust::SignerRevoked(host.subject.name));
+                return Err(TrustError::SignerRevoked(host.subject.name));
             }
             Signer::Host(host) if host.role == Role::Admin && self.current(host).role == Role::Admin => {
                 self.check_chain(host, verify)?;
                 (&host.subject.signing_key, Rank::Host)
             }
-            Signer::Host(host) => return Err(Distrust::NoRight(host.subject.name)),
+            Signer::Host(host) => return Err(TrustError::NoRight(host.subject.name)),
         };
-        if verify(key, digest, &signed.signature) { Ok(rank) } else { Err(Distrust::Forged) }
+        if verify(key, digest, &signed.signature) { Ok(rank) } else { Err(TrustError::Forged) }
     }
 
     /// Checks that a certificate's host belongs to the network.
     ///
     /// # Errors
     /// The host is revoked, or is neither listed in the roster nor certified by an admin.
-    pub fn check(&self, presented: &Certificate, verify: Verify) -> Result<(), Distrust> {
+    pub fn check(&self, presented: &Certificate, verify: Verify) -> Result<(), TrustError> {
         let name = presented.subject.name;
         if self.is_revoked(name) {
-            return Err(Distrust::Revoked);
+            return Err(TrustError::Revoked);
         }
         if self.listed.get(&name) == Some(&presented.subject) {
             return Ok(());
@@ -107,11 +112,11 @@ impl Authority {
     ///
     /// # Errors
     /// The certificate is ephemeral, its signer may not issue it, or its signature is wrong.
-    pub fn check_chain(&self, certificate: &Certificate, verify: Verify) -> Result<(), Distrust> {
+    pub fn check_chain(&self, certificate: &Certificate, verify: Verify) -> Result<(), TrustError> {
         let Certificate { subject, role, signature } = certificate;
         match (role, signature.signer.host()) {
-            (Role::Ephemeral, _) => Err(Distrust::Unlisted),
-            (Role::Admin, Some(host)) => Err(Distrust::NoRight(host)),
+            (Role::Ephemeral, _) => Err(TrustError::Unlisted),
+            (Role::Admin, Some(host)) => Err(TrustError::NoRight(host)),
             (Role::Admin | Role::Member, _) => {
                 self.check_signature(signature, &certificate::digest(subject, *role), verify)?;
                 Ok(())
@@ -196,10 +201,10 @@ mod tests {
         let check = |by: &Admin, role| authority.check(&by.certify(subject(9), role), verify);
         assert_eq!(check(&root, Role::Admin), Ok(()));
         assert_eq!(check(&admin, Role::Member), Ok(()));
-        assert_eq!(check(&admin, Role::Admin), Err(Distrust::NoRight(subject(1).name)));
-        assert_eq!(check(&member, Role::Member), Err(Distrust::NoRight(subject(2).name)));
-        assert_eq!(check(&promoted_by_host, Role::Member), Err(Distrust::NoRight(subject(1).name)));
-        assert_eq!(check(&other_network_key, Role::Member), Err(Distrust::OtherNetwork));
+        assert_eq!(check(&admin, Role::Admin), Err(TrustError::NoRight(subject(1).name)));
+        assert_eq!(check(&member, Role::Member), Err(TrustError::NoRight(subject(2).name)));
+        assert_eq!(check(&promoted_by_host, Role::Member), Err(TrustError::NoRight(subject(1).name)));
+        assert_eq!(check(&other_network_key, Role::Member), Err(TrustError::OtherNetwork));
     }
 
     #[test]
@@ -209,7 +214,7 @@ mod tests {
         let impostor = admin.certify(Subject { name: subject(2).name, ..subject(4) }, Role::Member);
         authority.revoked.insert(subject(1).name);
         authority.reissued.insert(subject(2).name, root.certify(subject(2), Role::Member));
-        let rejected = Err(Distrust::SignerRevoked(subject(1).name));
+        let rejected = Err(TrustError::SignerRevoked(subject(1).name));
         assert_eq!(
             [kept, dropped, impostor].map(|certificate| authority.check(&certificate, verify)),
             [Ok(()), rejected, rejected]
@@ -223,7 +228,7 @@ mod tests {
         authority.reissued.insert(subject(2).name, root.certify(subject(2), Role::Admin));
         authority.revoked_members = [subject(2).name, subject(3).name].into();
         assert_eq!(authority.check(&promoted, verify), Ok(()));
-        assert_eq!(authority.check(&plain, verify), Err(Distrust::Revoked));
+        assert_eq!(authority.check(&plain, verify), Err(TrustError::Revoked));
         assert_eq!(authority.all_revoked(), [subject(3).name].into());
     }
 
@@ -233,11 +238,11 @@ mod tests {
         let member = admin.certify(subject(2), Role::Member);
         let ephemeral = admin.certify(subject(3), Role::Ephemeral);
         let impostor = admin.certify(Subject { name: subject(3).name, ..subject(4) }, Role::Ephemeral);
-        assert_eq!(authority.check(&ephemeral, verify), Err(Distrust::Unlisted));
+        assert_eq!(authority.check(&ephemeral, verify), Err(TrustError::Unlisted));
         authority.listed = [2, 3].map(|n| (subject(n).name, subject(n))).into();
         authority.network_keys = [key(9).public()].into();
         let checked = [member, ephemeral, impostor].map(|certificate| authority.check(&certificate, verify));
-        assert_eq!(checked, [Ok(()), Ok(()), Err(Distrust::Unlisted)]);
+        assert_eq!(checked, [Ok(()), Ok(()), Err(TrustError::Unlisted)]);
     }
 
     #[test]
@@ -246,7 +251,7 @@ mod tests {
         authority.listed.insert(subject(2).name, subject(2));
         authority.revoked_members.insert(subject(2).name);
         let forged = Admin::network_key(key(2)).certify(subject(2), Role::Admin);
-        assert_eq!(authority.check(&forged, verify), Err(Distrust::Revoked));
+        assert_eq!(authority.check(&forged, verify), Err(TrustError::Revoked));
     }
 
     #[test]
@@ -254,7 +259,7 @@ mod tests {
         let (mut authority, root, admin) = network();
         authority.reissued.insert(subject(1).name, root.certify(subject(1), Role::Member));
         let admitted = admin.certify(subject(2), Role::Member);
-        assert_eq!(authority.check(&admitted, verify), Err(Distrust::NoRight(subject(1).name)));
+        assert_eq!(authority.check(&admitted, verify), Err(TrustError::NoRight(subject(1).name)));
     }
 
     proptest! {

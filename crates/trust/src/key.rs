@@ -100,7 +100,7 @@ pub fn verify(key: &PublicKey, digest: &Digest, signature: &Signature) -> bool {
 
 /// Accepts any signature. Pass this in place of [`verify`] for signatures that were verified before, so that only their
 /// signers' rights are checked again.
-pub fn assume(_: &PublicKey, _: &Digest, _: &Signature) -> bool {
+pub fn assume_verified(_: &PublicKey, _: &Digest, _: &Signature) -> bool {
     true
 }
 

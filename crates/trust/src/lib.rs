@@ -18,9 +18,11 @@ mod succession;
 mod text;
 mod token;
 
-pub use authority::{Authority, Distrust, Member, Rank};
+pub use authority::{Authority, Member, Rank, TrustError};
 pub use certificate::{Admin, AdminSignature, Certificate, Role, Signer, Subject};
-pub use key::{Digest, Fingerprint, Hasher, PublicKey, Purpose, Signature, SigningKey, Verify, assume, verify};
+pub use key::{
+    Digest, Fingerprint, Hasher, PublicKey, Purpose, Signature, SigningKey, Verify, assume_verified, verify,
+};
 pub use succession::Succession;
 pub use text::Binary;
 pub use token::{InvitationId, Token, TokenError};

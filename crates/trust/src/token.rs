@@ -55,7 +55,7 @@ pub enum TokenError {
 
 impl Token {
     /// Returns whether a word starts with the token prefix.
-    pub fn is_begun_by(word: &str) -> bool {
+    pub fn has_prefix(word: &str) -> bool {
         word.starts_with(PREFIX)
     }
 

@@ -167,7 +167,7 @@ impl Writer {
 
     /// Appends text with a 16-bit length prefix, truncated at a character boundary if it is too long.
     pub fn text(&mut self, text: &str) -> &mut Self {
-        self.bytes16(cut(text, u16::MAX.into()).as_bytes())
+        self.bytes16(truncate_text(text, u16::MAX.into()).as_bytes())
     }
 
     /// Returns the bytes that were written.
@@ -177,7 +177,7 @@ impl Writer {
 }
 
 /// Truncates a text to at most `max` bytes, at a character boundary.
-pub fn cut(text: &str, max: usize) -> &str {
+pub fn truncate_text(text: &str, max: usize) -> &str {
     let mut end = text.len().min(max);
     while !text.is_char_boundary(end) {
         end -= 1;

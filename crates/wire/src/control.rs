@@ -17,7 +17,7 @@ use std::fmt;
 
 use thiserror::Error;
 
-use crate::codec::{Reader, Writer, cut};
+use crate::codec::{Reader, Writer, truncate_text};
 use crate::data_stream::Ticket;
 use crate::fast_datapath::FastDatapathMessage;
 use crate::packet::ReceiverIndex;
@@ -132,7 +132,7 @@ crate::labelled! {
 
 impl RefusalReason {
     /// Returns a short description of the refusal reason, for users.
-    pub const fn words(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::WrongPassword => "wrong password",
             Self::PasswordOnOneSide => "password on one side only",
@@ -178,7 +178,7 @@ pub struct Refusal {
 impl Refusal {
     /// Creates a refusal, truncating the text to the maximum length.
     pub fn new(reason: RefusalReason, text: impl Into<String>) -> Self {
-        let text = cut(&text.into(), MAX_TEXT).to_owned();
+        let text = truncate_text(&text.into(), MAX_TEXT).to_owned();
         Self { reason, text }
     }
 

@@ -23,7 +23,7 @@ impl Ticket {
     }
 
     /// Parses the ticket in the first bytes of a connection. Returns `None` if the connection is not a data stream.
-    pub fn of_opening(bytes: &[u8]) -> Option<Self> {
+    pub fn parse_opening(bytes: &[u8]) -> Option<Self> {
         let ticket = bytes.strip_prefix(&MAGIC)?.try_into().ok()?;
         Some(Self(u64::from_be_bytes(ticket)))
     }
@@ -47,7 +47,7 @@ impl RecordHeader {
     }
 
     /// Parses the record header at the start of `bytes`. Returns `None` unless the whole record is there.
-    pub fn of_complete(bytes: &[u8]) -> Option<Self> {
+    pub fn parse_complete(bytes: &[u8]) -> Option<Self> {
         let (&[s0, s1, l0, l1], rest) = bytes.split_first_chunk()?;
         let size = u16::from_be_bytes([s0, s1]);
         let len = u16::from_be_bytes([l0, l1]);

@@ -12,18 +12,18 @@ use crate::{Frame, MacAddr};
 
 /// The addresses of an IP packet or an ARP message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ends {
+pub struct PacketAddresses {
     /// The packet's source, or the sender of an ARP message.
     pub source: IpAddr,
     /// The packet's destination, or the target of an ARP message.
     pub destination: IpAddr,
     /// The kind of packet: data or address resolution.
-    pub content: Content,
+    pub content: PacketKind,
 }
 
 /// The kind of a packet: data or address resolution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Content {
+pub enum PacketKind {
     /// An IP packet other than neighbour discovery.
     Data {
         /// The packet's TTL or hop limit.
@@ -38,14 +38,14 @@ pub enum Content {
     },
 }
 
-impl Ends {
+impl PacketAddresses {
     /// Parses the addresses in a frame. Returns `None` unless the frame holds IPv4, IPv6 or ARP for IPv4.
     pub fn parse(frame: &Frame<'_>) -> Option<Self> {
         let (kind, packet) = frame.packet()?;
         match kind {
             EtherType::IPV4 => {
                 let header = Ipv4HeaderSlice::from_slice(packet).ok()?;
-                let content = Content::Data { hop_limit: header.ttl() };
+                let content = PacketKind::Data { hop_limit: header.ttl() };
                 Some(Self {
                     source: header.source_addr().into(),
                     destination: header.destination_addr().into(),
@@ -56,7 +56,7 @@ impl Ends {
                 let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
                 let source = header.source_addr();
                 let discovery = icmp(header.next_header(), packet).and_then(|message| parse_discovery(source, message));
-                let content = discovery.unwrap_or(Content::Data { hop_limit: header.hop_limit() });
+                let content = discovery.unwrap_or(PacketKind::Data { hop_limit: header.hop_limit() });
                 Some(Self { source: source.into(), destination: header.destination_addr().into(), content })
             }
             EtherType::ARP => {
@@ -64,7 +64,7 @@ impl Ends {
                 let source = IpAddr::V4(parse_ipv4(arp.sender_protocol_addr())?);
                 let destination = IpAddr::V4(parse_ipv4(arp.target_protocol_addr())?);
                 let mac = arp.sender_hw_addr().try_into().ok().map(MacAddr::from_bytes);
-                let content = Content::Resolution { address: source, mac };
+                let content = PacketKind::Resolution { address: source, mac };
                 Some(Self { source, destination, content })
             }
             _ => None,
@@ -74,8 +74,8 @@ impl Ends {
     /// Returns the address that the sender claims to have: the one that it advertises, or else its source.
     pub const fn claimed(&self) -> IpAddr {
         match self.content {
-            Content::Data { .. } => self.source,
-            Content::Resolution { address, .. } => address,
+            PacketKind::Data { .. } => self.source,
+            PacketKind::Resolution { address, .. } => address,
         }
     }
 }
@@ -83,7 +83,7 @@ impl Ends {
 impl Frame<'_> {
     /// Returns the IP address that the frame's sender claims to have, or `None` unless the frame holds IP or ARP.
     pub fn sender(&self) -> Option<IpAddr> {
-        Ends::parse(self).map(|ends| ends.claimed())
+        PacketAddresses::parse(self).map(|ends| ends.claimed())
     }
 }
 
@@ -100,7 +100,7 @@ fn icmp(mut next: IpNumber, packet: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the address and MAC that a neighbour discovery message claims (RFC 4861 §4), or `None` for other ICMPv6.
-fn parse_discovery(source: Ipv6Addr, message: &[u8]) -> Option<Content> {
+fn parse_discovery(source: Ipv6Addr, message: &[u8]) -> Option<PacketKind> {
     let (options_offset, option) = match *message.first()? {
         ROUTER_SOLICITATION => (8, SOURCE_MAC),
         ROUTER_ADVERTISEMENT => (16, SOURCE_MAC),
@@ -110,7 +110,7 @@ fn parse_discovery(source: Ipv6Addr, message: &[u8]) -> Option<Content> {
         _ => return None,
     };
     let address = if option == TARGET_MAC { Ipv6Addr::from(*message.get(8..)?.first_chunk::<16>()?) } else { source };
-    Some(Content::Resolution { address: address.into(), mac: find_mac(message.get(options_offset..)?, option) })
+    Some(PacketKind::Resolution { address: address.into(), mac: find_mac(message.get(options_offset..)?, option) })
 }
 
 /// Returns the MAC in the first neighbour discovery option of the type `wanted`.
@@ -168,15 +168,15 @@ mod tests {
             bytes.extend(TARGET.octets());
             bytes.extend([SOURCE_MAC, 1, 9, 9, 9, 9, 9, 9].repeat(options));
             bytes.extend([TARGET_MAC, 1].into_iter().chain(MAC));
-            let ends = Ends::parse(&Frame::new_checked(&bytes).unwrap()).unwrap();
-            let claim = Content::Resolution { address: TARGET.into(), mac: Some(MacAddr::from_bytes(MAC)) };
+            let ends = PacketAddresses::parse(&Frame::new_checked(&bytes).unwrap()).unwrap();
+            let claim = PacketKind::Resolution { address: TARGET.into(), mac: Some(MacAddr::from_bytes(MAC)) };
             prop_assert_eq!(ends.content, claim);
         }
 
         #[test]
         fn any_bytes_are_read_without_a_panic(next in prop::sample::select(&[0_u8, 43, 58, 60][..]), rest: Vec<u8>) {
             let bytes = [vec![2; 12], vec![0x86, 0xdd, 0x60, 0, 0, 0, 0, 0, next, 255], vec![1; 32], rest].concat();
-            prop_assert!(Ends::parse(&Frame::new_checked(&bytes).unwrap()).is_some());
+            prop_assert!(PacketAddresses::parse(&Frame::new_checked(&bytes).unwrap()).is_some());
         }
     }
 }

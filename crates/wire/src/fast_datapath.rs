@@ -15,7 +15,7 @@
 
 use std::fmt;
 
-use crate::codec::{Reader, Writer, cut};
+use crate::codec::{Reader, Writer, truncate_text};
 use crate::frame::ETHERNET_HEADER;
 use crate::{Malformed, PeerName};
 
@@ -52,7 +52,7 @@ impl FastDatapathMessage {
     pub(crate) fn write(&self, writer: &mut Writer) {
         match self {
             Self::Open { port, key } => writer.u8(OPEN).u16(*port).raw(key),
-            Self::Closed(reason) => writer.u8(CLOSED).text(cut(reason, MAX_TEXT)),
+            Self::Closed(reason) => writer.u8(CLOSED).text(truncate_text(reason, MAX_TEXT)),
             Self::ProbeAck(number) => writer.u8(PROBE_ACK).u64(*number),
         };
     }

@@ -39,7 +39,7 @@ impl Lanes {
     /// The empty set of lanes.
     pub const NONE: Self = Self(0);
     /// The set of all lanes except the main lane.
-    pub const FURTHER: Self = Self(!1);
+    pub const ALL_BUT_MAIN: Self = Self(!1);
 
     /// Returns whether the set contains this lane.
     pub const fn contains(self, lane: Lane) -> bool {

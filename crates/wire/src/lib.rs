@@ -51,4 +51,4 @@ pub use mask::{masked, masked_v4, masked_v6};
 pub use network::{Label, NetworkKey, NetworkKeyError};
 pub use peer::{Nickname, ParsePeerNameError, PeerName, PeerUid};
 pub use protocol::Protocol;
-pub use subnet::{PrefixFault, Subnet, SubnetError, Unfit};
+pub use subnet::{PrefixFault, Subnet, SubnetError, UnfitRange};

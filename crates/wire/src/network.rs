@@ -61,7 +61,7 @@ impl NetworkKey {
     ///
     /// # Errors
     /// The text is neither a key nor a valid name.
-    pub fn typed(text: &str) -> Result<Self, NetworkKeyError> {
+    pub fn from_user_input(text: &str) -> Result<Self, NetworkKeyError> {
         if text == DEFAULT || text.contains(':') { text.parse() } else { Self::named(text) }
     }
 
@@ -169,10 +169,10 @@ mod tests {
 
     #[test]
     fn user_input_may_be_a_bare_network_name() {
-        assert_eq!(NetworkKey::typed("blue"), NetworkKey::named("blue"));
-        assert_eq!(NetworkKey::typed("default"), Ok(NetworkKey::Default));
-        assert_eq!(NetworkKey::typed("swarm:a1"), "swarm:a1".parse());
-        assert!(NetworkKey::typed("color:blue").is_err());
+        assert_eq!(NetworkKey::from_user_input("blue"), NetworkKey::named("blue"));
+        assert_eq!(NetworkKey::from_user_input("default"), Ok(NetworkKey::Default));
+        assert_eq!(NetworkKey::from_user_input("swarm:a1"), "swarm:a1".parse());
+        assert!(NetworkKey::from_user_input("color:blue").is_err());
     }
 
     #[test]

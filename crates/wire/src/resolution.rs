@@ -2,11 +2,11 @@
 //! for IPv6 (RFC 4861).
 //!
 //! Only the plain request is parsed, which a host sends to all others to resolve an unknown
-//! address. A frame that differs in any field is not a [`Question`] and is forwarded as usual:
+//! address. A frame that differs in any field is not a [`ResolutionRequest`] and is forwarded as usual:
 //! announcements (gratuitous ARP, RFC 5227 §3), probes whether an address is free (ARP from
 //! 0.0.0.0, solicitations from ::), probes of one host (unicast), requests with unusual options.
 //!
-//! Invariant: [`Question::answer`] returns a complete frame with correct checksums, addressed to
+//! Invariant: [`ResolutionRequest::answer`] returns a complete frame with correct checksums, addressed to
 //! the requester only.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -22,7 +22,7 @@ use crate::{Frame, MacAddr};
 
 /// A broadcast or multicast request to resolve an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Question {
+pub struct ResolutionRequest {
     asker: MacAddr,
     addresses: Addresses,
 }
@@ -34,7 +34,7 @@ enum Addresses {
     Ipv6 { asker: Ipv6Addr, target: Ipv6Addr },
 }
 
-impl Question {
+impl ResolutionRequest {
     /// Parses a plain ARP request or neighbour solicitation. Returns `None` for every other frame.
     pub fn parse(frame: &Frame<'_>) -> Option<Self> {
         let addresses = match EtherType(frame.ethertype()) {
@@ -66,8 +66,8 @@ impl Question {
     ///
     /// For IPv6 the reply does not override the requester's cache, as is proper for a proxy (RFC
     /// 4861 §7.2.8): a different reply from the owner takes precedence.
-    pub fn answer(&self, owner: MacAddr) -> Answer {
-        let mut answer = Answer { bytes: [0; MAX_REPLY_LEN], len: 0 };
+    pub fn answer(&self, owner: MacAddr) -> ResolutionReply {
+        let mut answer = ResolutionReply { bytes: [0; MAX_REPLY_LEN], len: 0 };
         let frame = PacketBuilder::ethernet2(owner.to_bytes(), self.asker.to_bytes());
         // Both replies fit `MAX_REPLY_LEN` bytes, so writing cannot fail. If it did, the reply would be empty.
         let written = match self.addresses {
@@ -95,12 +95,12 @@ impl Question {
 
 /// An ARP reply or neighbour advertisement, as a complete Ethernet frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Answer {
+pub struct ResolutionReply {
     bytes: [u8; MAX_REPLY_LEN],
     len: usize,
 }
 
-impl Answer {
+impl ResolutionReply {
     /// Returns the reply's Ethernet frame.
     pub fn bytes(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or_default()
@@ -334,8 +334,8 @@ mod tests {
         }
     }
 
-    fn parse(bytes: &[u8]) -> Option<Question> {
-        Question::parse(&Frame::new_checked(bytes).unwrap())
+    fn parse(bytes: &[u8]) -> Option<ResolutionRequest> {
+        ResolutionRequest::parse(&Frame::new_checked(bytes).unwrap())
     }
 
     fn arp_request() -> Vec<u8> {

@@ -68,7 +68,7 @@ impl fmt::Display for PrefixFault {
 
 /// The reason why a range cannot be used for container addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum Unfit {
+pub enum UnfitRange {
     /// The range has too few addresses for two containers.
     #[error("it has fewer than {} addresses", Subnet::MIN_SUBNET)]
     TooSmall,
@@ -172,9 +172,9 @@ impl Subnet {
     }
 
     /// Returns the reason why the subnet cannot be an address pool, or `None` if it can.
-    pub fn unfit(self) -> Option<Unfit> {
+    pub fn unfit(self) -> Option<UnfitRange> {
         if self.size() < Self::MIN_SUBNET {
-            return Some(Unfit::TooSmall);
+            return Some(UnfitRange::TooSmall);
         }
         if let Some(first) = self.first.to_v4() {
             let reserved_prefix = match first.octets() {
@@ -182,23 +182,23 @@ impl Subnet {
                 [224..=239, ..] => 4,
                 _ => return None,
             };
-            return if self.prefix >= reserved_prefix { Some(Unfit::Reserved) } else { None };
+            return if self.prefix >= reserved_prefix { Some(UnfitRange::Reserved) } else { None };
         }
 
         if self.prefix < Self::MIN_PREFIX {
-            return Some(Unfit::TooLarge);
+            return Some(UnfitRange::TooLarge);
         }
         let first_group = self.first.to_bits() >> 112;
         match first_group >> 8 {
-            0 => return Some(Unfit::Special),
-            0xff => return Some(Unfit::Multicast),
+            0 => return Some(UnfitRange::Special),
+            0xff => return Some(UnfitRange::Multicast),
             _ => {}
         }
 
         // The subnet overlaps fe80::/10 if the two agree in all bits of the shorter prefix.
         let shared_bits = self.prefix.min(10);
         let is_link_local = (first_group ^ 0xfe80) >> (16 - shared_bits) == 0;
-        if is_link_local { Some(Unfit::LinkLocal) } else { None }
+        if is_link_local { Some(UnfitRange::LinkLocal) } else { None }
     }
 }
 
@@ -275,16 +275,16 @@ mod tests {
     #[test]
     fn reserved_and_wrongly_sized_ranges_cannot_be_pools() {
         for (text, why) in [
-            ("10.0.0.0/31", Some(Unfit::TooSmall)),
-            ("fd57::/127", Some(Unfit::TooSmall)),
-            ("f000::/4", Some(Unfit::TooLarge)),
-            ("::/112", Some(Unfit::Special)),
-            ("64:ff9b::/96", Some(Unfit::Special)),
-            ("fe80::/64", Some(Unfit::LinkLocal)),
-            ("febf:1::/64", Some(Unfit::LinkLocal)),
-            ("fe00::/8", Some(Unfit::LinkLocal)),
-            ("ff02::/16", Some(Unfit::Multicast)),
-            ("ff00::/8", Some(Unfit::Multicast)),
+            ("10.0.0.0/31", Some(UnfitRange::TooSmall)),
+            ("fd57::/127", Some(UnfitRange::TooSmall)),
+            ("f000::/4", Some(UnfitRange::TooLarge)),
+            ("::/112", Some(UnfitRange::Special)),
+            ("64:ff9b::/96", Some(UnfitRange::Special)),
+            ("fe80::/64", Some(UnfitRange::LinkLocal)),
+            ("febf:1::/64", Some(UnfitRange::LinkLocal)),
+            ("fe00::/8", Some(UnfitRange::LinkLocal)),
+            ("ff02::/16", Some(UnfitRange::Multicast)),
+            ("ff00::/8", Some(UnfitRange::Multicast)),
             ("fec0::/10", None),
             ("fe00::/9", None),
             ("fd00::/8", None),
@@ -292,10 +292,10 @@ mod tests {
             ("2001:db8::/32", None),
             ("0.0.0.0/0", None),
             ("10.0.0.0/30", None),
-            ("0.0.0.0/8", Some(Unfit::Reserved)),
-            ("127.1.0.0/16", Some(Unfit::Reserved)),
-            ("224.0.0.0/4", Some(Unfit::Reserved)),
-            ("239.1.0.0/16", Some(Unfit::Reserved)),
+            ("0.0.0.0/8", Some(UnfitRange::Reserved)),
+            ("127.1.0.0/16", Some(UnfitRange::Reserved)),
+            ("224.0.0.0/4", Some(UnfitRange::Reserved)),
+            ("239.1.0.0/16", Some(UnfitRange::Reserved)),
             ("240.0.0.0/4", None),
         ] {
             assert_eq!(subnet_of(text).unfit(), why, "{text}");
@@ -347,7 +347,7 @@ mod tests {
         assert!(all.contains("2001:db8::1".parse().unwrap()));
         assert!(!all.contains("10.0.0.1".parse().unwrap()));
         assert!(!all.overlaps(subnet_of("10.0.0.0/8")));
-        assert_eq!(all.unfit(), Some(Unfit::TooLarge));
+        assert_eq!(all.unfit(), Some(UnfitRange::TooLarge));
     }
 
     proptest! {

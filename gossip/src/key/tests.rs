@@ -135,7 +135,7 @@ pub(crate) fn info(uid: u64) -> PeerInfo {
         uid: PeerUid(uid),
         port: 6783,
         addresses: vec![([192, 0, 2, 1], 6783).into()],
-        cards: None,
+        interface_addresses: None,
         mtu: 1376,
         version: "0.1.0".into(),
         started: 1_700_000_000,
@@ -157,12 +157,12 @@ prop_compose! {
     fn peer_info()(
         nickname: String, uid: u64, port: u16, mtu: u16, started: u64,
         addresses in vec(address(), 0..5), version in "[^\\p{Cc}]{0,12}",
-        cards in proptest::option::of(vec(any::<IpAddr>(), 0..=PeerInfo::MAX_CARDS)),
+        interface_addresses in proptest::option::of(vec(any::<IpAddr>(), 0..=PeerInfo::MAX_INTERFACE_ADDRESSES)),
         node in proptest::option::of("\\PC{0,40}"), ranges in vec(any::<(IpAddr, u8)>(), 0..=2),
     ) -> PeerInfo {
         let ranges = ranges.into_iter().map(|(first, prefix)| DefaultRange { first, prefix }).collect();
         let nickname = Nickname::new(&nickname);
-        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, cards, mtu, version, started, node, ranges, subject: None }
+        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, interface_addresses, mtu, version, started, node, ranges, subject: None }
     }
 }
 
@@ -220,8 +220,8 @@ fn entry() -> impl Strategy<Value = Entry> {
         ("\\PC{1,40}", btree_map("[^=]{0,9}", "\\PC{0,9}", 0..4), vec(any::<IpAddr>(), 0..5))
             .prop_map(|(id, labels, addresses)| { Entry::Container(id, ContainerEntry { labels, addresses }) }),
         ("\\PC{1,40}", any::<[bool; 2]>(), any::<u64>(), proptest::option::of("\\PC{0,40}")).prop_map(
-            |(gateway, [ready, carries], since, trouble)| {
-                Entry::Carrier(gateway, CarrierEntry { ready, carries, since, trouble })
+            |(gateway, [ready, is_active], since, error)| {
+                Entry::Gateway(gateway, GatewayEntry { ready, is_active, since, error })
             }
         ),
     ]

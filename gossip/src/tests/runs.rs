@@ -71,8 +71,8 @@ fn a_newer_run_with_our_name_that_has_left_is_reported_once() {
     switch.connect(1, 2);
     switch.run_secs(20);
     let changes = switch.take_changes(1);
-    let outrun: Vec<_> = changes.iter().filter(|change| matches!(change, Change::Outrun { .. })).collect();
-    assert_eq!(outrun, [&Change::Outrun { generation: 5 }]);
+    let outrun: Vec<_> = changes.iter().filter(|change| matches!(change, Change::Superseded { .. })).collect();
+    assert_eq!(outrun, [&Change::Superseded { generation: 5 }]);
     assert!(!switch.knows(2, 1, &record("c1", 1)));
     // A run with a higher generation is accepted.
     switch.kill(1);
@@ -87,7 +87,7 @@ fn a_run_with_a_generation_in_the_future_is_ignored() {
     let mut switch = Switch::new();
     for n in 1..=3 {
         switch.start(n, 5, vec![record(&format!("c{n}"), n as u8)]);
-        switch.peer(n).gossip.set_latest(1_000);
+        switch.peer(n).gossip.set_max_generation(1_000);
     }
     switch.connect(1, 2);
     switch.connect(2, 3);

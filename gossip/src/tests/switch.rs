@@ -353,7 +353,7 @@ impl Table {
                 let entries = self.peers.get_mut(&peer).expect("the peer should be live");
                 assert_eq!(entries.remove(&entry.topic()), Some(entry));
             }
-            Change::Duplicate { .. } | Change::Outrun { .. } => {}
+            Change::Duplicate { .. } | Change::Superseded { .. } => {}
             Change::Dead { peer } => {
                 let left = self.peers.remove(&peer).expect("the peer should have been live");
                 assert!(left.is_empty(), "not withdrawn: {left:?}");

@@ -10,7 +10,7 @@ use crate::addr::{Addr, Span, Subnet};
 use crate::allocations::{HoldStatus, Holding};
 use crate::allocator::Allocator;
 use crate::message::{Denial, MAX_ADDRS_PER_MESSAGE, Message};
-use crate::requests::{AddressRequest, Answer, MAX_PENDING, Pending, RequestError, RequestId};
+use crate::requests::{AddressRequest, MAX_PENDING, Pending, RequestError, RequestId, RequestOutcome};
 use crate::ring::Ring;
 use crate::space_requests::{Shortage, SpaceRequest, choose_donor};
 
@@ -73,7 +73,7 @@ impl Allocator {
         &mut self,
         request: &AddressRequest,
         pass: &mut AllocationPass,
-    ) -> Option<Result<Answer, RequestError>> {
+    ) -> Option<Result<RequestOutcome, RequestError>> {
         match request {
             AddressRequest::Allocate { container, subnet } => self.try_allocate(container, *subnet, pass).map(Ok),
             AddressRequest::Claim { container, addr, prefix } => {
@@ -81,15 +81,20 @@ impl Allocator {
                     return Some(Err(error));
                 }
                 self.give(container, *addr, *prefix);
-                Some(Ok(Answer::Claimed))
+                Some(Ok(RequestOutcome::Claimed))
             }
-            AddressRequest::Prime if self.replica.ring.is_some() => Some(Ok(Answer::Primed)),
+            AddressRequest::Prime if self.replica.ring.is_some() => Some(Ok(RequestOutcome::Primed)),
             AddressRequest::Prime => None,
         }
     }
 
     /// Gives a container an address of a subnet. Returns `None` if the request must keep waiting.
-    fn try_allocate(&mut self, container: &ContainerId, subnet: Subnet, pass: &mut AllocationPass) -> Option<Answer> {
+    fn try_allocate(
+        &mut self,
+        container: &ContainerId,
+        subnet: Subnet,
+        pass: &mut AllocationPass,
+    ) -> Option<RequestOutcome> {
         if let Some((addr, holding)) = self.held_in(container, subnet) {
             // The container gets the address that it already holds, as soon as that is settled.
             if holding.hold != HoldStatus::Settled {
@@ -162,14 +167,14 @@ impl Allocator {
     }
 
     /// Records that a container holds a settled address, and returns the answer for it.
-    fn give(&mut self, container: &ContainerId, addr: Addr, prefix: u8) -> Answer {
+    fn give(&mut self, container: &ContainerId, addr: Addr, prefix: u8) -> RequestOutcome {
         let holding = Holding { prefix, hold: HoldStatus::Settled };
         self.released.remove(addr);
         if self.replica.allocations.get(container, addr) != Some(holding) {
             self.replica.allocations.hold(container, addr, holding);
             self.replica.mark_dirty();
         }
-        Answer::Address { addr, prefix }
+        RequestOutcome::Address { addr, prefix }
     }
 
     /// Refuses the claims to an address that its owner keeps.

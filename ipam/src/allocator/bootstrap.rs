@@ -14,7 +14,7 @@ use weft_wire::PeerName;
 use crate::addr::Subnet;
 use crate::allocator::replica::Replica;
 use crate::decision::Decree;
-use crate::event::Init;
+use crate::event::BootstrapMode;
 use crate::message::Message;
 use crate::paxos::{Acceptor, Ballot};
 use crate::requests::Pending;
@@ -65,19 +65,19 @@ impl Bootstrap {
         }
         let live = replica.live_peers();
         match replica.config.init {
-            Init::Seed(_) => seeded_ring(replica),
-            Init::Observer => {
+            BootstrapMode::Seed(_) => seeded_ring(replica),
+            BootstrapMode::Observer => {
                 if self.ask_again_at.is_none_or(|at| at <= now) {
                     self.ask_again_at = Some(now + OBSERVER_RING_REQUEST_INTERVAL);
                     replica.send_all(&Message::Start);
                 }
                 None
             }
-            Init::Consensus(None) if self.targets == 0 && live.is_empty() => {
+            BootstrapMode::Consensus(None) if self.targets == 0 && live.is_empty() => {
                 let id = RingId { kind: RingKind::Standalone, bits: random_bits(&mut replica.rng) };
                 Some(Ring::bootstrap(replica.config.pool, id, &BTreeSet::from([replica.config.us])))
             }
-            Init::Consensus(_) => self.elect(replica, &live, now),
+            BootstrapMode::Consensus(_) => self.elect(replica, &live, now),
         }
     }
 
@@ -93,17 +93,17 @@ impl Bootstrap {
             return None;
         }
         match &replica.config.init {
-            Init::Seed(_) => None,
-            Init::Observer => self.ask_again_at,
-            Init::Consensus(_) => self.election.proposer.deadline(),
+            BootstrapMode::Seed(_) => None,
+            BootstrapMode::Observer => self.ask_again_at,
+            BootstrapMode::Consensus(_) => self.election.proposer.deadline(),
         }
     }
 
     /// Returns the number of peers that must agree on the first ring.
     pub(crate) fn quorum(&self, replica: &Replica) -> usize {
         let expected = match &replica.config.init {
-            Init::Consensus(Some(given)) => *given,
-            Init::Consensus(None) | Init::Seed(_) | Init::Observer => {
+            BootstrapMode::Consensus(Some(given)) => *given,
+            BootstrapMode::Consensus(None) | BootstrapMode::Seed(_) | BootstrapMode::Observer => {
                 let live = replica.live_peers();
                 let voters = live.difference(&self.election.abstained).count();
                 1 + self.targets.max(voters)
@@ -116,8 +116,8 @@ impl Bootstrap {
     pub(crate) fn handle_start(&mut self, replica: &mut Replica, from: PeerName) {
         match (&replica.ring, &replica.config.init) {
             (Some(_), _) => replica.send_ring(from, 0),
-            (None, Init::Seed(_) | Init::Consensus(_)) => self.ring_requested = true,
-            (None, Init::Observer) => {}
+            (None, BootstrapMode::Seed(_) | BootstrapMode::Consensus(_)) => self.ring_requested = true,
+            (None, BootstrapMode::Observer) => {}
         }
     }
 
@@ -164,8 +164,8 @@ impl Bootstrap {
 /// Returns the ring for the operator's seed list, if there is such a list and no ring yet.
 pub(crate) fn seeded_ring(replica: &Replica) -> Option<Ring> {
     match (&replica.ring, &replica.config.init) {
-        (None, Init::Seed(names)) => Some(Ring::seeded(replica.config.pool, &names.iter().copied().collect())),
-        (Some(_), _) | (None, Init::Consensus(_) | Init::Observer) => None,
+        (None, BootstrapMode::Seed(names)) => Some(Ring::seeded(replica.config.pool, &names.iter().copied().collect())),
+        (Some(_), _) | (None, BootstrapMode::Consensus(_) | BootstrapMode::Observer) => None,
     }
 }
 
@@ -176,9 +176,9 @@ fn decreed_ring(pool: Subnet, decree: &Decree) -> Ring {
 /// Returns whether this peer votes on the first ring. If it does not, it sends the proposer an abstention or its ring.
 fn may_vote(replica: &mut Replica, proposer: PeerName) -> bool {
     match (&replica.ring, &replica.config.init) {
-        (None, Init::Consensus(_)) => return true,
-        (None, Init::Observer) => replica.send(proposer, &Message::Abstain),
-        (Some(_), _) | (None, Init::Seed(_)) => replica.send_ring(proposer, 0),
+        (None, BootstrapMode::Consensus(_)) => return true,
+        (None, BootstrapMode::Observer) => replica.send(proposer, &Message::Abstain),
+        (Some(_), _) | (None, BootstrapMode::Seed(_)) => replica.send_ring(proposer, 0),
     }
     false
 }

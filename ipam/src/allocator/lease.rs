@@ -22,8 +22,8 @@ use crate::allocator::reuse_without_lease::ReleasedAddresses;
 use crate::allocator::takeover::TakeoverConsensus;
 use crate::decision::Decision;
 use crate::digest::{Digest, Fnv};
-use crate::event::Init;
-use crate::lease_rules::{Rule, Times};
+use crate::event::BootstrapMode;
+use crate::lease_rules::{LeaseTimes, Rule};
 use crate::message::{ElectorMessage, MAX_ADDRS_PER_MESSAGE, Message, RenewLease};
 use crate::ring::{Ring, blocking};
 use crate::sync::REPLY_TIMEOUT;
@@ -215,7 +215,7 @@ impl Lease {
             return;
         }
 
-        let willing = !matches!(replica.config.init, Init::Observer);
+        let willing = !matches!(replica.config.init, BootstrapMode::Observer);
         let urgent = !self.is_leased(replica, takeover, now);
         let mark = address_hash(&reported(released.in_use(replica)));
         for elector in others {
@@ -327,7 +327,7 @@ impl Lease {
 }
 
 /// Returns the interval between renewals with an elector while we have a lease.
-fn renewal_interval(times: Times, ring: &Ring, is_metered: bool) -> Duration {
+fn renewal_interval(times: LeaseTimes, ring: &Ring, is_metered: bool) -> Duration {
     let owners = u32::try_from(ring.owners().len()).unwrap_or(u32::MAX);
     let minimum = if is_metered { times.ack.saturating_mul(METERED_RENEWAL_SLOWDOWN) } else { times.ack };
     let interval = minimum.max(times.ack.saturating_mul(owners) / MAX_OWNERS_AT_FULL_RENEWAL_RATE);

@@ -17,10 +17,10 @@ use crate::digest::Digest;
 use crate::event::{Config, Event};
 use crate::lease_rules::{Clock, Rule};
 use crate::message::Message;
-use crate::node_listing::Listing;
-use crate::requests::{Answer, RequestError, RequestId};
+use crate::node_listing::NodeListing;
+use crate::requests::{RequestError, RequestId, RequestOutcome};
 use crate::ring::{Ring, RingId, majority};
-use crate::state::Saved;
+use crate::state::SavedPool;
 use crate::sync::RingSync;
 
 /// This peer's replica of one pool.
@@ -37,7 +37,7 @@ pub(crate) struct Replica {
     pub(crate) reachable: BTreeSet<PeerName>,
     /// The neighbours that are behind metered links.
     pub(crate) metered: BTreeSet<PeerName>,
-    pub(crate) listing: Listing,
+    pub(crate) listing: NodeListing,
     out: EventQueue,
 }
 
@@ -60,7 +60,7 @@ impl Replica {
             clock: Clock::new(config.uptime, now),
             reachable: BTreeSet::new(),
             metered: BTreeSet::new(),
-            listing: Listing::default(),
+            listing: NodeListing::default(),
             out: EventQueue::default(),
             config,
         }
@@ -72,7 +72,7 @@ impl Replica {
     }
 
     /// Releases the events that were held back, after an event that saves the changed state if there is one.
-    pub(crate) fn flush(&mut self, changed: Option<Saved>) {
+    pub(crate) fn flush(&mut self, changed: Option<SavedPool>) {
         self.out.is_dirty = false;
         self.out.events.extend(changed.map(Event::Persist));
         self.out.events.extend(self.out.held_back.drain(..));
@@ -97,7 +97,7 @@ impl Replica {
         self.emit(Event::Announce { pool: self.config.pool, digest: self.digest });
     }
 
-    pub(crate) fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
+    pub(crate) fn answer(&mut self, id: RequestId, result: Result<RequestOutcome, RequestError>) {
         self.emit(Event::Answer { id, result });
     }
 

@@ -100,14 +100,17 @@ mod tests {
     use weft_wire::PeerName;
 
     use super::*;
-    use crate::{Allocator, Answer, Config, ContainerId, Event, Init, RequestId, Rules, Saved, Times};
+    use crate::{
+        Allocator, BootstrapMode, Config, ContainerId, Event, LeaseTimes, RequestId, RequestOutcome, SafetyRules,
+        SavedPool,
+    };
 
     /// One of three electors, started from its saved state with no other peer reachable.
     struct Host {
         allocator: Allocator,
         now: Instant,
         requests: u64,
-        disk: Option<Saved>,
+        disk: Option<SavedPool>,
     }
 
     impl Host {
@@ -115,13 +118,13 @@ mod tests {
             clippy::disallowed_methods,
             reason = "an Instant can only be had from the clock; all others are counted from it"
         )]
-        fn start(disk: Option<Saved>) -> Self {
+        fn start(disk: Option<SavedPool>) -> Self {
             let now = Instant::now();
             let allocator = Allocator::new(config(), disk.clone(), [1; 32], now).unwrap();
             Self { allocator, now, requests: 0, disk }
         }
 
-        fn answer(&mut self) -> Option<Answer> {
+        fn answer(&mut self) -> Option<RequestOutcome> {
             let mut answer = None;
             while let Some(event) = self.allocator.poll_event() {
                 match event {
@@ -146,8 +149,10 @@ mod tests {
             let answer = self.answer();
             self.allocator.cancel(id);
             match answer? {
-                Answer::Address { addr, .. } => Some(addr),
-                other @ (Answer::Claimed | Answer::Primed | Answer::Removed) => panic!("{other:?}"),
+                RequestOutcome::Address { addr, .. } => Some(addr),
+                other @ (RequestOutcome::Claimed | RequestOutcome::Primed | RequestOutcome::Removed) => {
+                    panic!("{other:?}")
+                }
             }
         }
 
@@ -181,11 +186,11 @@ mod tests {
             us: peer(1),
             pool,
             default_subnet: pool,
-            init: Init::Seed((1..=3).map(peer).collect()),
+            init: BootstrapMode::Seed((1..=3).map(peer).collect()),
             targets: 2,
             shared: false,
-            times: Times::DEFAULT,
-            rules: Rules::KEPT,
+            times: LeaseTimes::DEFAULT,
+            rules: SafetyRules::ALL,
             uptime: Duration::ZERO,
         }
     }
@@ -193,7 +198,7 @@ mod tests {
     /// Returns a host that has restarted after a power cut, and the addresses that its containers `a` and `b` held.
     fn power_cut() -> (Host, [Addr; 2]) {
         let mut alone = config();
-        alone.rules = Rules::breaking(crate::Rule::Lease);
+        alone.rules = SafetyRules::breaking(crate::Rule::Lease);
         let mut before = Host::start(None);
         before.allocator = Allocator::new(alone, None, [1; 32], before.now).unwrap();
         let held = ["a", "b"].map(|container| before.allocate(container).unwrap());

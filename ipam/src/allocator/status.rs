@@ -12,7 +12,7 @@ use crate::ContainerId;
 use crate::addr::{Addr, Span, Subnet};
 use crate::allocations::HoldStatus;
 use crate::allocator::Allocator;
-use crate::event::Init;
+use crate::event::BootstrapMode;
 use crate::requests::{AddressRequest, RequestId};
 use crate::ring::{Ring, RingId, blocking};
 use crate::space_requests::{Shortage, SpaceRequest};
@@ -203,7 +203,7 @@ impl Allocator {
             ranges: ring.map_or(0, |ring| ring.entries().len()),
             reachable: self.replica.live_peers().into_iter().collect(),
             pending: self.pending_requests(),
-            unsettled: self.unsettled_list(),
+            unsettled: self.unsettled_addresses(),
             conflicts: self.conflicts(),
             electors: self.elector_list(),
             leased: self.is_leased(self.replica.clock.read_at()),
@@ -218,8 +218,8 @@ impl Allocator {
                 return State::Idle;
             }
             return match &self.replica.config.init {
-                Init::Observer => State::Priming,
-                Init::Consensus(_) | Init::Seed(_) => State::AwaitingConsensus {
+                BootstrapMode::Observer => State::Priming,
+                BootstrapMode::Consensus(_) | BootstrapMode::Seed(_) => State::AwaitingConsensus {
                     quorum: self.bootstrap.quorum(&self.replica),
                     known: 1 + self.replica.live_peers().len(),
                 },
@@ -310,7 +310,7 @@ impl Allocator {
     }
 
     /// Returns the addresses held here that are being claimed from their owner.
-    pub fn unsettled_list(&self) -> Vec<Unsettled> {
+    pub fn unsettled_addresses(&self) -> Vec<Unsettled> {
         self.replica
             .unsettled()
             .map(|(container, addr, owner)| Unsettled {
@@ -387,7 +387,7 @@ impl Allocator {
 
     fn waits_for_bootstrap(&self) -> WaitReason {
         let live = self.replica.live_peers();
-        if matches!(self.replica.config.init, Init::Observer) {
+        if matches!(self.replica.config.init, BootstrapMode::Observer) {
             return WaitReason::Others { from: live.into_iter().collect() };
         }
         let agreed = self.bootstrap.election.proposer.agreed();
@@ -545,7 +545,7 @@ mod tests {
     const POOL: &str = "10.32.0.0/24";
 
     #[expect(clippy::disallowed_methods, reason = "an Instant can only be had from the clock")]
-    fn allocator_with_request(init: Init, targets: usize, neighbours: &[usize]) -> Allocator {
+    fn allocator_with_request(init: BootstrapMode, targets: usize, neighbours: &[usize]) -> Allocator {
         let now = std::time::Instant::now();
         let config = config(0, POOL.parse().unwrap(), init, targets);
         let mut allocator = Allocator::new(config, None, [1; 32], now).unwrap();
@@ -574,7 +574,7 @@ mod tests {
 
     #[test]
     fn the_bootstrap_status_counts_missing_peers_and_names_those_that_have_not_agreed() {
-        let mut allocator = allocator_with_request(Init::Consensus(Some(5)), 4, &[1]);
+        let mut allocator = allocator_with_request(BootstrapMode::Consensus(Some(5)), 4, &[1]);
         assert_eq!(
             wait_reason(&allocator),
             "waiting for 3 peers to divide the pool: 1 more must be within reach, \
@@ -593,9 +593,9 @@ mod tests {
 
     #[test]
     fn an_observers_status_names_the_peers_asked_for_a_ring() {
-        let alone = allocator_with_request(Init::Observer, 0, &[]);
+        let alone = allocator_with_request(BootstrapMode::Observer, 0, &[]);
         assert!(wait_reason(&alone).contains("nobody else is within reach"));
-        let two = allocator_with_request(Init::Observer, 0, &[1, 2]);
+        let two = allocator_with_request(BootstrapMode::Observer, 0, &[1, 2]);
         assert_eq!(
             wait_reason(&two),
             "waiting for the pool to be divided, which was asked of 02:00:00:00:00:02, 02:00:00:00:00:03"

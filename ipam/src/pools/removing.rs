@@ -8,7 +8,7 @@ use super::{MAX_POOLS, Pools};
 use crate::addr::Subnet;
 use crate::allocator::pool_removal::{UnknownPoolAction, is_objection, unknown_pool_action};
 use crate::event::Event;
-use crate::requests::{Answer, RemovePoolError, RequestError, RequestId};
+use crate::requests::{RemovePoolError, RequestError, RequestId, RequestOutcome};
 
 /// The time after a pool's removal in which messages do not make this peer join it again, unless they object to the
 /// removal. Messages that peers sent before they removed the pool may still arrive for that long.
@@ -50,9 +50,9 @@ impl Pools {
     }
 
     /// Returns the outcome of the request to remove a pool, or `None` while the peers are still deciding.
-    fn removal_outcome(&self, pool: Subnet) -> Option<Result<Answer, RemovePoolError>> {
+    fn removal_outcome(&self, pool: Subnet) -> Option<Result<RequestOutcome, RemovePoolError>> {
         let Some(allocator) = self.allocators.get(&pool) else {
-            return Some(Ok(Answer::Removed));
+            return Some(Ok(RequestOutcome::Removed));
         };
         if allocator.removal.is_under_way() {
             return None;

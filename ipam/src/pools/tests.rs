@@ -24,11 +24,11 @@ fn config(pools: &[&str]) -> PoolsConfig {
         us: peer(1),
         pools: pools.iter().map(|pool| pool.parse().unwrap()).collect(),
         default_subnets: Vec::new(),
-        init: Init::Consensus(None),
+        init: BootstrapMode::Consensus(None),
         targets: 0,
         shared: false,
-        times: crate::Times::DEFAULT,
-        rules: crate::Rules::KEPT,
+        times: crate::LeaseTimes::DEFAULT,
+        rules: crate::SafetyRules::ALL,
         uptime: std::time::Duration::ZERO,
     }
 }
@@ -38,7 +38,7 @@ fn pools(configured: &[&str]) -> Pools {
 }
 
 /// Returns the saved state of a pool in which one container holds an address.
-fn saved_with_container(pool: &str, container: &str, now: Instant) -> Saved {
+fn saved_with_container(pool: &str, container: &str, now: Instant) -> SavedPool {
     let mut pools = pools(&[pool]);
     pools.allocate(RequestId(1), ContainerId::new(container).unwrap(), None, now);
     let mut last = None;
@@ -50,7 +50,7 @@ fn saved_with_container(pool: &str, container: &str, now: Instant) -> Saved {
     last.unwrap()
 }
 
-fn answers(pools: &mut Pools) -> Vec<Result<Answer, RequestError>> {
+fn answers(pools: &mut Pools) -> Vec<Result<RequestOutcome, RequestError>> {
     let mut answers = Vec::new();
     while let Some(event) = pools.poll_event() {
         if let Event::Answer { result, .. } = event {
@@ -77,7 +77,7 @@ fn ranges_that_overlap_are_refused_at_the_start_and_later() {
 fn priming_creates_a_ring_for_each_familys_default_pool_and_is_answered_once() {
     let mut pools = pools(&["10.32.0.0/12", "172.30.0.0/16", "fd57:1::/64", "fd57:2::/64"]);
     pools.prime(RequestId(1), start());
-    assert_eq!(answers(&mut pools), [Ok(Answer::Primed)]);
+    assert_eq!(answers(&mut pools), [Ok(RequestOutcome::Primed)]);
     let with_ring: Vec<_> = pools
         .iter()
         .filter(|allocator| allocator.digest() != Digest::NONE)
@@ -145,7 +145,7 @@ fn without_a_pool_allocation_fails_but_a_claim_succeeds() {
     pools.allocate(RequestId(1), container.clone(), None, now);
     pools.prime(RequestId(2), now);
     pools.claim(RequestId(3), container.clone(), "10.0.0.1".parse().unwrap(), 8, now);
-    let expected = [Err(RequestError::NoPool), Err(RequestError::NoPool), Ok(Answer::Claimed)];
+    let expected = [Err(RequestError::NoPool), Err(RequestError::NoPool), Ok(RequestOutcome::Claimed)];
     assert_eq!(answers(&mut pools), expected);
 }
 
@@ -200,13 +200,13 @@ fn conflicting_pools_beyond_the_limit_are_counted_but_not_recorded() {
     for n in 0..limit + 3 {
         pools.handle_digest(name(n), around, Digest::NONE, now);
     }
-    assert_eq!((pools.conflicting.len(), pools.left_out()), (MAX_CONFLICTING, 3));
+    assert_eq!((pools.conflicting.len(), pools.unrecorded_conflicts()), (MAX_CONFLICTING, 3));
     // Repeating a recorded announcement does not count as an overflow.
     pools.handle_digest(name(0), around, Digest::NONE, now);
-    assert_eq!(pools.left_out(), 3);
+    assert_eq!(pools.unrecorded_conflicts(), 3);
     pools.handle_digest_gone(name(0), around);
     pools.handle_digest(name(limit), around, Digest::NONE, now);
-    assert_eq!(pools.left_out(), 3);
+    assert_eq!(pools.unrecorded_conflicts(), 3);
 }
 
 #[test]

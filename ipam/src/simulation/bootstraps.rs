@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::cluster::{Cluster, config, name};
-use crate::{Addr, Answer, ContainerId, Digest, Init, RequestError, RingKind, State, Subnet};
+use crate::{Addr, BootstrapMode, ContainerId, Digest, RequestError, RequestOutcome, RingKind, State, Subnet};
 
 const POOL: &str = "10.32.0.0/24";
 
@@ -22,7 +22,7 @@ pub(super) fn ring_kind(cluster: &mut Cluster, n: usize) -> RingKind {
 
 #[test]
 fn no_ring_is_created_before_the_first_request() {
-    for init in [Init::Consensus(None), Init::Observer, Init::Seed(vec![name(0)])] {
+    for init in [BootstrapMode::Consensus(None), BootstrapMode::Observer, BootstrapMode::Seed(vec![name(0)])] {
         let mut cluster = Cluster::meshed(1, POOL, 3, &init);
         cluster.run(30);
         for n in 0..3 {
@@ -35,16 +35,16 @@ fn no_ring_is_created_before_the_first_request() {
 
 #[test]
 fn a_standalone_peer_creates_a_ring_at_once() {
-    let mut cluster = Cluster::new(1, vec![config(0, pool(), Init::Consensus(None), 0)]);
+    let mut cluster = Cluster::new(1, vec![config(0, pool(), BootstrapMode::Consensus(None), 0)]);
     let id = cluster.allocate(0, "a", None);
-    assert!(matches!(cluster.answers[&id], Ok(Answer::Address { prefix: 24, .. })));
+    assert!(matches!(cluster.answers[&id], Ok(RequestOutcome::Address { prefix: 24, .. })));
     assert_eq!(ring_kind(&mut cluster, 0), RingKind::Standalone);
     assert_eq!(cluster.allocator(0).status().state, State::Ready);
 }
 
 #[test]
 fn the_bootstrap_waits_for_an_unreachable_target() {
-    let init = Init::Consensus(None);
+    let init = BootstrapMode::Consensus(None);
     let configs = vec![config(0, pool(), init.clone(), 1), config(1, pool(), init, 0)];
     let mut cluster = Cluster::new(1, configs);
     let id = cluster.allocate(0, "a", None);
@@ -63,7 +63,7 @@ fn the_bootstrap_waits_for_an_unreachable_target() {
 #[test]
 fn three_peers_agree_on_one_ring_of_three_parts_even_if_all_ask_at_once() {
     for seed in 0..20 {
-        let mut cluster = Cluster::meshed(seed, POOL, 3, &Init::Consensus(None));
+        let mut cluster = Cluster::meshed(seed, POOL, 3, &BootstrapMode::Consensus(None));
         cluster.faults.delay = 100;
         let ids = [0, 1, 2].map(|n| cluster.allocate(n, "c", None));
         let given: BTreeSet<_> = ids.into_iter().map(|id| cluster.address(id)).collect();
@@ -77,7 +77,7 @@ fn three_peers_agree_on_one_ring_of_three_parts_even_if_all_ask_at_once() {
 
 #[test]
 fn a_minority_makes_no_ring() {
-    let mut cluster = Cluster::meshed(1, POOL, 3, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, POOL, 3, &BootstrapMode::Consensus(None));
     cluster.stop(1);
     cluster.stop(2);
     let id = cluster.allocate(0, "a", None);
@@ -89,7 +89,7 @@ fn a_minority_makes_no_ring() {
 
 #[test]
 fn a_majority_creates_a_ring_while_the_other_peers_are_down() {
-    let mut cluster = Cluster::meshed(1, POOL, 3, &Init::Consensus(Some(3)));
+    let mut cluster = Cluster::meshed(1, POOL, 3, &BootstrapMode::Consensus(Some(3)));
     cluster.stop(2);
     let id = cluster.allocate(0, "a", None);
     cluster.address(id);
@@ -104,7 +104,7 @@ fn a_majority_creates_a_ring_while_the_other_peers_are_down() {
 fn an_acceptor_keeps_its_promise_across_a_restart() {
     // Only peer 1 accepts the decree of peer 0. Peer 1 restarts, and peer 0 stays away.
     for seed in 0..20 {
-        let mut cluster = Cluster::meshed(seed, POOL, 3, &Init::Consensus(Some(3)));
+        let mut cluster = Cluster::meshed(seed, POOL, 3, &BootstrapMode::Consensus(Some(3)));
         cluster.faults.crash = 20;
         cluster.faults.delay = 400;
         let _ = cluster.allocate(0, "a", None);
@@ -123,7 +123,7 @@ fn an_acceptor_keeps_its_promise_across_a_restart() {
 
 #[test]
 fn seeded_peers_allocate_without_contacting_other_peers() {
-    let init = Init::Seed(vec![name(1), name(0)]);
+    let init = BootstrapMode::Seed(vec![name(1), name(0)]);
     let configs = (0..3).map(|n| config(n, pool(), init.clone(), 2)).collect();
     let mut cluster = Cluster::new(1, configs);
     for n in 0..2 {
@@ -145,8 +145,8 @@ fn seeded_peers_allocate_without_contacting_other_peers() {
 
 #[test]
 fn an_observer_triggers_the_bootstrap_but_does_not_vote() {
-    let mut configs: Vec<_> = (0..3).map(|n| config(n, pool(), Init::Consensus(None), 1)).collect();
-    configs[2].init = Init::Observer;
+    let mut configs: Vec<_> = (0..3).map(|n| config(n, pool(), BootstrapMode::Consensus(None), 1)).collect();
+    configs[2].init = BootstrapMode::Observer;
     let mut cluster = Cluster::new(1, configs);
     let id = cluster.allocate(2, "a", None);
     cluster.run(20);
@@ -161,8 +161,8 @@ fn an_observer_triggers_the_bootstrap_but_does_not_vote() {
 
 #[test]
 fn observers_do_not_count_towards_the_quorum_of_a_peer_without_targets() {
-    let mut configs: Vec<_> = (0..6).map(|n| config(n, pool(), Init::Observer, 1)).collect();
-    configs[0] = config(0, pool(), Init::Consensus(None), 0);
+    let mut configs: Vec<_> = (0..6).map(|n| config(n, pool(), BootstrapMode::Observer, 1)).collect();
+    configs[0] = config(0, pool(), BootstrapMode::Consensus(None), 0);
     let mut cluster = Cluster::new(1, configs);
     cluster.link_all(&[0, 1, 2, 3, 4, 5]);
     let id = cluster.allocate(0, "a", None);
@@ -173,17 +173,17 @@ fn observers_do_not_count_towards_the_quorum_of_a_peer_without_targets() {
 
 #[test]
 fn priming_waits_for_a_ring_and_succeeds_at_once_if_one_exists() {
-    let mut cluster = Cluster::meshed(1, POOL, 2, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, POOL, 2, &BootstrapMode::Consensus(None));
     let id = cluster.prime(0);
-    assert_eq!(cluster.outcome(id), Some(Ok(Answer::Primed)));
+    assert_eq!(cluster.outcome(id), Some(Ok(RequestOutcome::Primed)));
     cluster.run(5);
     let id = cluster.prime(1);
-    assert_eq!(cluster.answers[&id], Ok(Answer::Primed));
+    assert_eq!(cluster.answers[&id], Ok(RequestOutcome::Primed));
 }
 
 #[test]
 fn a_repeated_request_gets_the_same_address_and_a_named_subnet_is_respected() {
-    let mut cluster = Cluster::meshed(1, POOL, 1, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, POOL, 1, &BootstrapMode::Consensus(None));
     let first = cluster.allocate(0, "a", None);
     let again = cluster.allocate(0, "a", None);
     let first = cluster.address(first);
@@ -195,7 +195,7 @@ fn a_repeated_request_gets_the_same_address_and_a_named_subnet_is_respected() {
 
 #[test]
 fn a_peer_is_granted_space_until_the_pool_is_full_and_then_waits() {
-    let mut cluster = Cluster::meshed(1, "10.32.0.0/28", 3, &Init::Seed(vec![name(0)]));
+    let mut cluster = Cluster::meshed(1, "10.32.0.0/28", 3, &BootstrapMode::Seed(vec![name(0)]));
     let mut given = BTreeSet::new();
     for n in 0..14 {
         let id = cluster.allocate(n % 3, &format!("c{n}"), None);
@@ -222,7 +222,7 @@ fn a_peer_is_granted_space_until_the_pool_is_full_and_then_waits() {
 
 #[test]
 fn a_cancelled_request_is_not_answered_and_takes_no_address() {
-    let mut cluster = Cluster::meshed(1, POOL, 2, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, POOL, 2, &BootstrapMode::Consensus(None));
     let id = cluster.allocate(0, "a", None);
     cluster.allocator(0).cancel(id);
     cluster.run(30);
@@ -232,10 +232,10 @@ fn a_cancelled_request_is_not_answered_and_takes_no_address() {
 
 #[test]
 fn an_address_of_another_peer_is_claimed_from_it() {
-    let mut cluster = Cluster::meshed(1, POOL, 3, &Init::Seed(vec![name(0), name(1), name(2)]));
+    let mut cluster = Cluster::meshed(1, POOL, 3, &BootstrapMode::Seed(vec![name(0), name(1), name(2)]));
     let remote_addr: Addr = "10.32.0.200".parse().unwrap();
     let id = cluster.claim(0, "a", remote_addr);
-    assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
+    assert_eq!(cluster.outcome(id), Some(Ok(RequestOutcome::Claimed)));
     cluster.run(5);
     let owner = cluster.allocator(1).replica.ring.as_ref().unwrap().owner_of(remote_addr);
     assert_eq!(owner, Some(name(0)));
@@ -243,7 +243,7 @@ fn an_address_of_another_peer_is_claimed_from_it() {
     assert_eq!(cluster.outcome(id), Some(Err(RequestError::InUse { addr: remote_addr, peer: name(0) })));
     // The holder can claim the address again, but another container on the same host cannot.
     let id = cluster.claim(0, "a", remote_addr);
-    assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
+    assert_eq!(cluster.outcome(id), Some(Ok(RequestOutcome::Claimed)));
     let id = cluster.claim(0, "c", remote_addr);
     let by = ContainerId::new("a").unwrap();
     assert_eq!(cluster.outcome(id), Some(Err(RequestError::Held { addr: remote_addr, by })));
@@ -253,11 +253,11 @@ fn an_address_of_another_peer_is_claimed_from_it() {
 
 #[test]
 fn a_claim_outside_of_the_pool_is_only_recorded() {
-    let mut cluster = Cluster::meshed(1, POOL, 2, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, POOL, 2, &BootstrapMode::Consensus(None));
     let outside: Addr = "192.168.0.7".parse().unwrap();
     for (n, container) in [(0, "a"), (0, "b"), (1, "c")] {
         let id = cluster.claim(n, container, outside);
-        assert_eq!(cluster.answers[&id], Ok(Answer::Claimed));
+        assert_eq!(cluster.answers[&id], Ok(RequestOutcome::Claimed));
     }
     cluster.running.clear();
     assert_eq!(cluster.allocator(0).digest(), Digest::NONE);
@@ -266,7 +266,7 @@ fn a_claim_outside_of_the_pool_is_only_recorded() {
 
 #[test]
 fn requests_that_cannot_be_met_are_refused_with_the_reason() {
-    let config = config(0, pool(), Init::Consensus(None), 0);
+    let config = config(0, pool(), BootstrapMode::Consensus(None), 0);
     let mut cluster = Cluster::new(1, vec![config]);
     let id = cluster.allocate(0, "a", Some("10.33.0.0/24"));
     assert_eq!(take_error(&mut cluster, id), "range 10.33.0.0/24 out of bounds: 10.32.0.0/24");
@@ -283,9 +283,9 @@ fn requests_that_cannot_be_met_are_refused_with_the_reason() {
 #[test]
 fn ipv6_claims_accept_the_last_address_but_refuse_the_first_and_invalid_prefixes() {
     let pool = "fd57:1::/64".parse().unwrap();
-    let mut cluster = Cluster::new(1, vec![config(0, pool, Init::Consensus(None), 0)]);
+    let mut cluster = Cluster::new(1, vec![config(0, pool, BootstrapMode::Consensus(None), 0)]);
     let id = cluster.claim(0, "a", "fd57:1::ffff:ffff:ffff:ffff".parse().unwrap());
-    assert_eq!(cluster.answers[&id], Ok(crate::Answer::Claimed));
+    assert_eq!(cluster.answers[&id], Ok(crate::RequestOutcome::Claimed));
     for (addr, prefix, text) in [
         ("fd57:1::", 64, "stands for the routers"),
         ("fd57:1::7", 129, "prefix length 129 of fd57:1::7 is above 128"),
@@ -309,7 +309,7 @@ fn ipv6_claims_accept_the_last_address_but_refuse_the_first_and_invalid_prefixes
 
 #[test]
 fn too_many_waiting_requests_are_refused() {
-    let mut cluster = Cluster::new(1, vec![config(0, pool(), Init::Observer, 1)]);
+    let mut cluster = Cluster::new(1, vec![config(0, pool(), BootstrapMode::Observer, 1)]);
     for _ in 0..crate::MAX_PENDING {
         cluster.prime(0);
     }
@@ -319,7 +319,7 @@ fn too_many_waiting_requests_are_refused() {
 
 #[test]
 fn freeing_a_container_frees_its_addresses_and_cancels_its_requests() {
-    let mut cluster = Cluster::meshed(1, POOL, 1, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, POOL, 1, &BootstrapMode::Consensus(None));
     let a = ContainerId::new("a").unwrap();
     let first = cluster.allocate(0, "a", None);
     let first = cluster.address(first);
@@ -331,7 +331,7 @@ fn freeing_a_container_frees_its_addresses_and_cancels_its_requests() {
     assert!(cluster.with(0, |allocator| allocator.free(&a, first, now)).is_err());
     assert_eq!(cluster.with(0, |allocator| allocator.free_all(&a, now)), []);
 
-    let mut cluster = Cluster::new(1, vec![config(0, pool(), Init::Observer, 1)]);
+    let mut cluster = Cluster::new(1, vec![config(0, pool(), BootstrapMode::Observer, 1)]);
     let id = cluster.allocate(0, "a", None);
     let now = cluster.now;
     cluster.with(0, |allocator| allocator.free_all(&a, now));

@@ -12,8 +12,8 @@ use weft_wire::PeerName;
 use crate::addr::Span;
 use crate::message::{ElectorMessage, Message};
 use crate::{
-    Addr, Allocator, Answer, Config, ContainerId, Digest, Event, Init, RequestError, RequestId, Rules, Saved, Subnet,
-    Times,
+    Addr, Allocator, BootstrapMode, Config, ContainerId, Digest, Event, LeaseTimes, RequestError, RequestId,
+    RequestOutcome, SafetyRules, SavedPool, Subnet,
 };
 
 const STEP: Duration = Duration::from_millis(50);
@@ -34,7 +34,7 @@ pub(super) struct Faults {
 pub(super) struct Peer {
     pub(super) config: Config,
     pub(super) allocator: Option<Allocator>,
-    pub(super) disk: Option<Saved>,
+    pub(super) disk: Option<SavedPool>,
     /// The speed of the peer's uptime clock, in per mille of real time.
     pub(super) rate: u32,
     announced: Digest,
@@ -71,7 +71,7 @@ pub(super) struct Cluster {
     pub(super) running: BTreeMap<(usize, ContainerId), Addr>,
     /// The unanswered requests, each with its container and, for a claim, its address.
     asked: BTreeMap<(usize, RequestId), (ContainerId, Option<Addr>)>,
-    pub(super) answers: BTreeMap<RequestId, Result<Answer, RequestError>>,
+    pub(super) answers: BTreeMap<RequestId, Result<RequestOutcome, RequestError>>,
     pub(super) conflicts: Vec<(usize, ContainerId, Addr, PeerName)>,
     pub(super) synced: Vec<(usize, usize)>,
     /// True if each step checks that no address has two owners.
@@ -90,7 +90,7 @@ pub(crate) fn name(n: usize) -> PeerName {
     PeerName::from_bytes([2, 0, 0, 0, 0, u8::try_from(n).unwrap() + 1])
 }
 
-pub(crate) fn config(n: usize, pool: Subnet, init: Init, targets: usize) -> Config {
+pub(crate) fn config(n: usize, pool: Subnet, init: BootstrapMode, targets: usize) -> Config {
     Config {
         us: name(n),
         pool,
@@ -98,8 +98,8 @@ pub(crate) fn config(n: usize, pool: Subnet, init: Init, targets: usize) -> Conf
         init,
         targets,
         shared: false,
-        times: Times::DEFAULT,
-        rules: Rules::KEPT,
+        times: LeaseTimes::DEFAULT,
+        rules: SafetyRules::ALL,
         uptime: Duration::ZERO,
     }
 }
@@ -150,7 +150,7 @@ impl Cluster {
     }
 
     /// Creates a fully linked cluster of peers with the same settings.
-    pub(super) fn meshed(seed: u64, pool: &str, count: usize, init: &Init) -> Self {
+    pub(super) fn meshed(seed: u64, pool: &str, count: usize, init: &BootstrapMode) -> Self {
         let pool = pool.parse().unwrap();
         let configs = (0..count).map(|n| config(n, pool, init.clone(), count - 1)).collect();
         let mut cluster = Self::new(seed, configs);
@@ -269,13 +269,13 @@ impl Cluster {
     /// Runs the cluster until a request is answered, and returns the allocated address.
     pub(super) fn address(&mut self, id: RequestId) -> Addr {
         match self.outcome(id) {
-            Some(Ok(Answer::Address { addr, .. })) => addr,
+            Some(Ok(RequestOutcome::Address { addr, .. })) => addr,
             other => panic!("no address: {other:?}"),
         }
     }
 
     /// Runs the cluster for up to a minute until a request is answered, and returns the answer.
-    pub(super) fn outcome(&mut self, id: RequestId) -> Option<Result<Answer, RequestError>> {
+    pub(super) fn outcome(&mut self, id: RequestId) -> Option<Result<RequestOutcome, RequestError>> {
         for _ in 0..20 * 60 {
             if let Some(answer) = self.answers.get(&id) {
                 return Some(answer.clone());
@@ -408,7 +408,7 @@ impl Cluster {
             let uptime = self.uptime(n);
             let peer = &mut self.peers[n];
             if peer.allocator.is_none() && peer.back_at <= self.now {
-                let saved = peer.disk.as_ref().map(|saved| Saved::parse(&saved.emit()).unwrap());
+                let saved = peer.disk.as_ref().map(|saved| SavedPool::parse(&saved.emit()).unwrap());
                 let config = Config { uptime, ..peer.config.clone() };
                 let allocator = Allocator::new(config, saved.clone(), seed, self.now).unwrap();
                 if let Some(saved) = saved {
@@ -422,7 +422,7 @@ impl Cluster {
     }
 
     /// Restarts a peer from an earlier state of its disk.
-    pub(super) fn restore(&mut self, n: usize, disk: Option<Saved>) {
+    pub(super) fn restore(&mut self, n: usize, disk: Option<SavedPool>) {
         self.crash(n, Duration::ZERO);
         self.peers[n].disk = disk;
         // The peer's containers now hold only the addresses on the old disk.
@@ -668,14 +668,14 @@ impl Cluster {
         }
     }
 
-    fn record_answer(&mut self, n: usize, id: RequestId, result: Result<Answer, RequestError>) {
+    fn record_answer(&mut self, n: usize, id: RequestId, result: Result<RequestOutcome, RequestError>) {
         let Some((container, claimed)) = self.asked.remove(&(n, id)) else {
             panic!("the request is unknown or was already answered");
         };
         let addr = match &result {
-            Ok(Answer::Address { addr, .. }) => Some(*addr),
-            Ok(Answer::Claimed) => claimed,
-            Ok(Answer::Primed | Answer::Removed) | Err(_) => None,
+            Ok(RequestOutcome::Address { addr, .. }) => Some(*addr),
+            Ok(RequestOutcome::Claimed) => claimed,
+            Ok(RequestOutcome::Primed | RequestOutcome::Removed) | Err(_) => None,
         };
         if let Some(addr) = addr {
             // An answer must be on the disk before the container gets it.

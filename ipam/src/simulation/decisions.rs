@@ -7,16 +7,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::cluster::{Cluster, config, name};
 use super::reclaim::{POOL, TIMES};
-use crate::{Init, Rule, Rules};
+use crate::{BootstrapMode, Rule, SafetyRules};
 
 /// Returns a fully linked cluster of electors and one observer that owns a range, with clocks of the given rates. The
 /// last rate is that of the observer.
-fn with_clocks(seed: u64, rules: Rules, rates: &[u32]) -> Cluster {
+fn with_clocks(seed: u64, rules: SafetyRules, rates: &[u32]) -> Cluster {
     let electors = rates.len() - 1;
     let pool = POOL.parse().unwrap();
-    let seeds = Init::Seed((0..electors).map(name).collect());
+    let seeds = BootstrapMode::Seed((0..electors).map(name).collect());
     let configs = (0..=electors).map(|n| {
-        let init = if n < electors { seeds.clone() } else { Init::Observer };
+        let init = if n < electors { seeds.clone() } else { BootstrapMode::Observer };
         crate::Config { times: TIMES, rules, ..config(n, pool, init, electors) }
     });
     let mut cluster = Cluster::new(seed, configs.collect());
@@ -57,7 +57,7 @@ fn heal_and_converge(cluster: &mut Cluster) {
 
 /// Runs a scenario in which three of five electors take the other two over. Two of the three have long had no renewal
 /// from the observer, and the third has acknowledged one.
-fn electors_changed(seed: u64, rules: Rules) {
+fn electors_changed(seed: u64, rules: SafetyRules) {
     let mut cluster = with_clocks(seed, rules, &[1000, 1000, 1000, 1000, 1000, 700]);
     cluster.partition(&[&[0, 1, 2, 5], &[3, 4]]);
     cluster.run(5);
@@ -72,7 +72,7 @@ fn electors_changed(seed: u64, rules: Rules) {
 }
 
 /// Runs a scenario in which all electors restart, and so forget which peers they have acknowledged.
-fn electors_restarted(seed: u64, rules: Rules) {
+fn electors_restarted(seed: u64, rules: SafetyRules) {
     let mut cluster = with_clocks(seed, rules, &[1000; 4]);
     cluster.run(30);
     cluster.partition(&[&[0, 1, 2], &[3]]);
@@ -85,10 +85,10 @@ fn electors_restarted(seed: u64, rules: Rules) {
 }
 
 /// Asserts that a scenario passes with all rules, and ends with two owners of an address if `rule` is broken.
-fn assert_rule_is_needed(rule: Rule, scenario: impl Fn(u64, Rules)) {
+fn assert_rule_is_needed(rule: Rule, scenario: impl Fn(u64, SafetyRules)) {
     for seed in 0..4 {
-        scenario(seed, Rules::KEPT);
-        let payload = catch_unwind(AssertUnwindSafe(|| scenario(seed, Rules::breaking(rule))))
+        scenario(seed, SafetyRules::ALL);
+        let payload = catch_unwind(AssertUnwindSafe(|| scenario(seed, SafetyRules::breaking(rule))))
             .expect_err("the broken rule went unnoticed");
         let message = payload.downcast_ref::<String>().cloned().unwrap_or_default();
         assert!(message.contains("has two owners"), "seed {seed}: {message}");

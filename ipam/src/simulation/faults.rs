@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rand_core::Rng;
 
 use super::cluster::{Cluster, Faults, name, pool_of};
-use crate::{Addr, ContainerId, Init, RingKind};
+use crate::{Addr, BootstrapMode, ContainerId, RingKind};
 
 pub(super) const FAULTS: Faults = Faults { loss: 100, repeat: 100, crash: 3, delay: 400 };
 
@@ -65,7 +65,7 @@ pub(super) fn end_of_faults(cluster: &mut Cluster) {
     cluster.run(30);
 }
 
-fn one_ring_under_faults(seed: u64, init: &Init, peers: usize) {
+fn one_ring_under_faults(seed: u64, init: &BootstrapMode, peers: usize) {
     // The pool is either small, so that it runs short of addresses, or as large as pools are in practice.
     let pool = match seed % 6 {
         5 => "fd57:1::/64".to_owned(),
@@ -99,21 +99,21 @@ fn one_ring_under_faults(seed: u64, init: &Init, peers: usize) {
 #[test]
 fn no_address_is_allocated_twice_within_a_ring_under_random_faults() {
     for seed in 0..12 {
-        one_ring_under_faults(seed, &Init::Consensus(None), 4);
+        one_ring_under_faults(seed, &BootstrapMode::Consensus(None), 4);
     }
 }
 
 #[test]
 fn no_address_is_given_twice_when_one_peer_owned_all_at_first() {
     for seed in 0..12 {
-        one_ring_under_faults(seed, &Init::Seed(vec![name(0)]), 4);
+        one_ring_under_faults(seed, &BootstrapMode::Seed(vec![name(0)]), 4);
     }
 }
 
 #[test]
 fn a_bootstrap_under_faults_ends_in_one_ring_and_no_address_reachable_twice() {
     for seed in 0..25 {
-        let mut cluster = Cluster::meshed(seed, &pool_of(seed, 6), 4, &Init::Consensus(Some(4)));
+        let mut cluster = Cluster::meshed(seed, &pool_of(seed, 6), 4, &BootstrapMode::Consensus(Some(4)));
         cluster.faults = FAULTS;
         let mut containers = 0;
         for step in 0..800 {
@@ -139,7 +139,7 @@ fn a_bootstrap_under_faults_ends_in_one_ring_and_no_address_reachable_twice() {
 #[test]
 fn all_free_addresses_can_be_allocated_after_the_faults_stop() {
     for seed in 0..5 {
-        let mut cluster = Cluster::meshed(seed, &pool_of(seed, 5), 3, &Init::Consensus(None));
+        let mut cluster = Cluster::meshed(seed, &pool_of(seed, 5), 3, &BootstrapMode::Consensus(None));
         cluster.faults = FAULTS;
         let mut containers = 0;
         for step in 0..600 {
@@ -164,7 +164,7 @@ fn all_free_addresses_can_be_allocated_after_the_faults_stop() {
 
 #[test]
 fn an_operator_can_take_over_only_an_unreachable_peers_space() {
-    let mut cluster = Cluster::meshed(1, "10.32.0.0/26", 3, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, "10.32.0.0/26", 3, &BootstrapMode::Consensus(None));
     let id = cluster.prime(0);
     cluster.outcome(id).unwrap().unwrap();
     cluster.run(5);
@@ -181,7 +181,7 @@ fn an_operator_can_take_over_only_an_unreachable_peers_space() {
 
 #[test]
 fn a_peer_taken_over_by_mistake_regains_its_addresses_unless_they_were_reallocated() {
-    let mut cluster = Cluster::meshed(3, "10.32.0.0/28", 2, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(3, "10.32.0.0/28", 2, &BootstrapMode::Consensus(None));
     let ids = ["a", "b", "c"].map(|container| cluster.allocate(1, container, None));
     let held = ids.map(|id| cluster.address(id));
     cluster.run(5);
@@ -202,7 +202,7 @@ fn a_peer_taken_over_by_mistake_regains_its_addresses_unless_they_were_reallocat
 
 #[test]
 fn a_peer_that_leaves_gives_its_space_to_one_that_stays() {
-    let mut cluster = Cluster::meshed(1, "10.32.0.0/26", 3, &Init::Consensus(None));
+    let mut cluster = Cluster::meshed(1, "10.32.0.0/26", 3, &BootstrapMode::Consensus(None));
     let id = cluster.allocate(1, "a", None);
     cluster.address(id);
     cluster.run(5);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, config, name};
 use super::reclaim::TIMES;
-use crate::{Addr, Init, RequestError, RequestId, Times};
+use crate::{Addr, BootstrapMode, LeaseTimes, RequestError, RequestId};
 
 /// The time within which the first addresses must be allocated. Docker's plugin waits for five seconds in all.
 const FIRST_ADDRESS_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -19,10 +19,10 @@ fn addr(host: u128) -> Addr {
 }
 
 /// Returns a fully linked cluster with message delays: first the founders, then the observers.
-fn linked(seed: u64, founders: usize, observers: usize, times: Times) -> Cluster {
+fn linked(seed: u64, founders: usize, observers: usize, times: LeaseTimes) -> Cluster {
     let count = founders + observers;
     let configs = (0..count).map(|n| {
-        let init = if n < founders { Init::Consensus(Some(founders)) } else { Init::Observer };
+        let init = if n < founders { BootstrapMode::Consensus(Some(founders)) } else { BootstrapMode::Observer };
         let config = config(n, pool(), init, count - 1);
         crate::Config { times, ..config }
     });
@@ -55,7 +55,7 @@ fn every_peer_gets_its_first_addresses_promptly_after_the_bootstrap() {
             2 => (5, 3),
             _ => (8, 8),
         };
-        let mut cluster = linked(seed, founders, observers, Times::DEFAULT);
+        let mut cluster = linked(seed, founders, observers, LeaseTimes::DEFAULT);
         cluster.run(1);
         let count = u32::try_from(founders + observers).unwrap();
         let mut ids = Vec::new();

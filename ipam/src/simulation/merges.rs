@@ -7,12 +7,12 @@ use rand_core::Rng;
 use super::bootstraps::ring_kind;
 use super::cluster::{Cluster, Faults, config, name, pool_of};
 use super::faults::{FAULTS, cut_or_heal, end_of_faults, random_operation};
-use crate::{Addr, Answer, ContainerId, Init, RequestError, RingKind, State};
+use crate::{Addr, BootstrapMode, ContainerId, RequestError, RequestOutcome, RingKind, State};
 
 /// Returns a cluster of unlinked peers, each with a ring of its own and some containers.
 fn independent_rings(seed: u64, pool: &str, peers: usize, containers: usize) -> Cluster {
     let pool = pool.parse().unwrap();
-    let configs = (0..peers).map(|n| config(n, pool, Init::Consensus(None), 0)).collect();
+    let configs = (0..peers).map(|n| config(n, pool, BootstrapMode::Consensus(None), 0)).collect();
     let mut cluster = Cluster::new(seed, configs);
     for n in 0..peers {
         for c in 0..containers {
@@ -95,7 +95,8 @@ fn distant_peers_settle_their_addresses_before_frames_flow_between_two_rings() {
     // cluster checks at each step that no address is used twice.
     for seed in 0..30 {
         let pool = pool_of(seed, 5).parse().unwrap();
-        let mut cluster = Cluster::new(seed, (0..5).map(|n| config(n, pool, Init::Consensus(None), 0)).collect());
+        let mut cluster =
+            Cluster::new(seed, (0..5).map(|n| config(n, pool, BootstrapMode::Consensus(None), 0)).collect());
         cluster.faults.delay = 300;
         cluster.link(0, 1);
         cluster.link(1, 2);
@@ -173,9 +174,9 @@ fn random_merges_and_partitions_never_connect_two_holders_of_an_address() {
 fn a_seeded_ring_wins_over_a_consensus_ring_which_wins_over_a_standalone_ring() {
     let pool = "10.32.0.0/24".parse().unwrap();
     let configs = vec![
-        config(0, pool, Init::Consensus(None), 0),
-        config(1, pool, Init::Consensus(Some(1)), 0),
-        config(2, pool, Init::Seed(vec![name(2)]), 0),
+        config(0, pool, BootstrapMode::Consensus(None), 0),
+        config(1, pool, BootstrapMode::Consensus(Some(1)), 0),
+        config(2, pool, BootstrapMode::Seed(vec![name(2)]), 0),
     ];
     let mut cluster = Cluster::new(1, configs);
     for n in 0..3 {
@@ -194,7 +195,8 @@ fn a_seeded_ring_wins_over_a_consensus_ring_which_wins_over_a_standalone_ring() 
 #[test]
 fn a_peer_awaiting_consensus_adopts_a_neighbours_existing_ring() {
     let pool = "10.32.0.0/24".parse().unwrap();
-    let configs = vec![config(0, pool, Init::Consensus(None), 0), config(1, pool, Init::Consensus(None), 2)];
+    let configs =
+        vec![config(0, pool, BootstrapMode::Consensus(None), 0), config(1, pool, BootstrapMode::Consensus(None), 2)];
     let mut cluster = Cluster::new(1, configs);
     let id = cluster.allocate(0, "a", None);
     cluster.address(id);
@@ -213,15 +215,15 @@ fn an_unreachable_owner_delays_a_barrier_only_briefly() {
     for seed in 0..10 {
         let pool = "10.32.0.0/24".parse().unwrap();
         let configs = vec![
-            config(0, pool, Init::Seed(vec![name(0), name(1)]), 0),
-            config(1, pool, Init::Seed(vec![name(0), name(1)]), 0),
-            config(2, pool, Init::Consensus(None), 0),
+            config(0, pool, BootstrapMode::Seed(vec![name(0), name(1)]), 0),
+            config(1, pool, BootstrapMode::Seed(vec![name(0), name(1)]), 0),
+            config(2, pool, BootstrapMode::Consensus(None), 0),
         ];
         let mut cluster = Cluster::new(seed, configs);
         let contended: Addr = "10.32.0.200".parse().unwrap();
         for (n, container) in [(1, "owner's"), (2, "claimant's")] {
             let id = cluster.claim(n, container, contended);
-            assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
+            assert_eq!(cluster.outcome(id), Some(Ok(RequestOutcome::Claimed)));
         }
         let id = cluster.allocate(0, "a", None);
         cluster.address(id);
@@ -274,17 +276,17 @@ fn nobody_gets_a_new_address_while_addresses_are_being_settled() {
 fn an_owner_not_yet_known_to_be_reachable_is_waited_for() {
     for seed in 0..10 {
         let pool = "10.32.0.0/24".parse().unwrap();
-        let seeds = Init::Seed(vec![name(0), name(1)]);
+        let seeds = BootstrapMode::Seed(vec![name(0), name(1)]);
         let configs = vec![
             config(0, pool, seeds.clone(), 0),
             config(1, pool, seeds, 0),
-            config(2, pool, Init::Consensus(None), 0),
+            config(2, pool, BootstrapMode::Consensus(None), 0),
         ];
         let mut cluster = Cluster::new(seed, configs);
         let contended: Addr = "10.32.0.200".parse().unwrap();
         for (n, container) in [(1, "owner's"), (2, "claimant's")] {
             let id = cluster.claim(n, container, contended);
-            assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
+            assert_eq!(cluster.outcome(id), Some(Ok(RequestOutcome::Claimed)));
         }
         cluster.link(0, 1);
         cluster.run(5);
@@ -302,11 +304,11 @@ fn an_owner_not_yet_known_to_be_reachable_is_waited_for() {
 /// 3 and 4 have the owner's ring.
 fn two_claimants(seed: u64, owner_holds_it: bool) -> (Cluster, Addr) {
     let pool = "10.32.0.0/24".parse().unwrap();
-    let seeds = Init::Seed(vec![name(0), name(3)]);
+    let seeds = BootstrapMode::Seed(vec![name(0), name(3)]);
     let configs = vec![
         config(0, pool, seeds.clone(), 0),
-        config(1, pool, Init::Consensus(None), 0),
-        config(2, pool, Init::Consensus(None), 0),
+        config(1, pool, BootstrapMode::Consensus(None), 0),
+        config(2, pool, BootstrapMode::Consensus(None), 0),
         config(3, pool, seeds.clone(), 0),
         config(4, pool, seeds.clone(), 0),
     ];
@@ -315,7 +317,7 @@ fn two_claimants(seed: u64, owner_holds_it: bool) -> (Cluster, Addr) {
     for (n, container) in [(0, "owner's"), (1, "first"), (2, "second")] {
         if n != 0 || owner_holds_it {
             let id = cluster.claim(n, container, contended);
-            assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
+            assert_eq!(cluster.outcome(id), Some(Ok(RequestOutcome::Claimed)));
         }
     }
     for n in [3, 4] {
@@ -372,7 +374,7 @@ fn an_owner_that_comes_back_with_a_claimed_address_waits_until_the_claimant_lost
 #[test]
 fn concurrent_takeovers_of_a_dead_peer_converge_to_one_owner() {
     for seed in 0..10 {
-        let mut cluster = Cluster::meshed(seed, "10.32.0.0/26", 3, &Init::Seed((0..3).map(name).collect()));
+        let mut cluster = Cluster::meshed(seed, "10.32.0.0/26", 3, &BootstrapMode::Seed((0..3).map(name).collect()));
         for n in 0..3 {
             let id = cluster.prime(n);
             cluster.outcome(id);

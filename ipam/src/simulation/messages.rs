@@ -10,7 +10,7 @@ use crate::addr::Span;
 use crate::message::{Denial, Message};
 use crate::requests::RequestError;
 use crate::ring::{MAX_ENTRIES, Ring, RingId, RingKind, SavedRing, Takeover};
-use crate::{Addr, Allocator, Answer, ContainerId, Digest, Event, Init, RequestId, Subnet};
+use crate::{Addr, Allocator, BootstrapMode, ContainerId, Digest, Event, RequestId, RequestOutcome, Subnet};
 
 /// An address that peer 1 owns.
 const REMOTE_ADDR: &str = "10.0.0.200";
@@ -37,7 +37,7 @@ fn pool() -> Subnet {
 
 /// Returns the allocator of peer 0, in a ring that peers 0 and 1 founded. Peers 1 and 2 are reachable.
 fn allocator() -> Allocator {
-    let config = config(0, pool(), Init::Seed(vec![name(0), name(1)]), 1);
+    let config = config(0, pool(), BootstrapMode::Seed(vec![name(0), name(1)]), 1);
     let mut allocator = Allocator::new(config, None, [0; 32], start()).unwrap();
     allocator.set_reachable(BTreeSet::from([name(1), name(2)]), start());
     allocator.prime(RequestId(1), start());
@@ -89,7 +89,7 @@ fn opened(events: &[Event]) -> Vec<PeerName> {
     neighbours
 }
 
-fn outcome(events: &[Event]) -> Option<Result<Answer, RequestError>> {
+fn outcome(events: &[Event]) -> Option<Result<RequestOutcome, RequestError>> {
     for event in events {
         if let Event::Answer { result, .. } = event {
             return Some(result.clone());
@@ -231,9 +231,13 @@ fn malformed_messages_and_our_own_are_counted_and_change_nothing() {
 
 #[test]
 fn a_merge_that_exceeds_the_entry_limit_is_refused() {
-    let mut allocator =
-        Allocator::new(config(0, "10.0.0.0/8".parse().unwrap(), Init::Seed(vec![name(0)]), 1), None, [0; 32], start())
-            .unwrap();
+    let mut allocator = Allocator::new(
+        config(0, "10.0.0.0/8".parse().unwrap(), BootstrapMode::Seed(vec![name(0)]), 1),
+        None,
+        [0; 32],
+        start(),
+    )
+    .unwrap();
     allocator.prime(RequestId(1), start());
     let pool = allocator.replica.config.pool;
     let ours = allocator.replica.ring.clone().unwrap();
@@ -255,7 +259,7 @@ fn a_merge_that_exceeds_the_entry_limit_is_refused() {
 #[test]
 fn an_awaited_peer_is_settled_only_once_its_ring_is_merged() {
     // A standalone ring is replaced by that of peers 0 and 1, which peer 1 sends.
-    let config = config(5, pool(), Init::Consensus(None), 0);
+    let config = config(5, pool(), BootstrapMode::Consensus(None), 0);
     let mut loser = Allocator::new(config, None, [0; 32], start()).unwrap();
     loser.prime(RequestId(1), start());
     loser.set_reachable(BTreeSet::from([name(2)]), start());
@@ -333,7 +337,7 @@ fn an_owned_address_that_a_reachable_peer_claims_is_not_allocated() {
     deliver_ring(&mut allocator, 2, &ring);
     let wanted = ContainerId::new("c").unwrap();
     allocator.allocate(RequestId(2), wanted.clone(), None, start());
-    let free = Ok(Answer::Address { addr: addr("10.0.0.127"), prefix: 24 });
+    let free = Ok(RequestOutcome::Address { addr: addr("10.0.0.127"), prefix: 24 });
     assert_eq!(outcome(&drain(&mut allocator)), Some(free));
     let seven = addr("10.0.0.7");
     allocator.claim(RequestId(3), wanted.clone(), seven, 24, start());
@@ -342,7 +346,7 @@ fn an_owned_address_that_a_reachable_peer_claims_is_not_allocated() {
     // The claim of an unreachable peer is ignored.
     allocator.set_reachable(BTreeSet::from([name(1)]), start());
     allocator.claim(RequestId(4), wanted, seven, 24, start());
-    assert_eq!(outcome(&drain(&mut allocator)), Some(Ok(Answer::Claimed)));
+    assert_eq!(outcome(&drain(&mut allocator)), Some(Ok(RequestOutcome::Claimed)));
 }
 
 #[test]
@@ -386,7 +390,7 @@ fn a_new_claim_reaches_the_neighbour_before_its_barrier_opens() {
 #[test]
 fn of_two_reachable_claimants_the_larger_name_loses_the_address() {
     for (other, kept) in [(7, true), (2, false)] {
-        let config = config(5, pool(), Init::Consensus(None), 0);
+        let config = config(5, pool(), BootstrapMode::Consensus(None), 0);
         let mut allocator = Allocator::new(config, None, [0; 32], start()).unwrap();
         hold(&mut allocator, "c", addr(REMOTE_ADDR));
         allocator.set_reachable(BTreeSet::from([name(other)]), start());

@@ -7,11 +7,11 @@ use rand_core::Rng;
 
 use super::cluster::{Cluster, Faults, config, name, pool_of};
 use super::faults::random_operation;
-use crate::{Addr, Init, RequestId, Saved, Times};
+use crate::{Addr, BootstrapMode, LeaseTimes, RequestId, SavedPool};
 
 pub(super) const POOL: &str = "10.32.0.0/26";
 /// Lease times that are scaled down from hours to seconds.
-pub(super) const TIMES: Times = Times {
+pub(super) const TIMES: LeaseTimes = LeaseTimes {
     ack: Duration::from_millis(500),
     lease: Duration::from_secs(12),
     takeover: Duration::from_secs(24),
@@ -23,7 +23,7 @@ const FAULTS: Faults = Faults { loss: 50, repeat: 50, crash: 1, delay: 200 };
 /// Returns a cluster whose first `founders` peers are linked and have created a ring.
 fn cluster_of(seed: u64, peers: usize, founders: usize) -> Cluster {
     let pool = pool_of(seed, 6).parse().unwrap();
-    let seeds = Init::Seed((0..founders).map(name).collect());
+    let seeds = BootstrapMode::Seed((0..founders).map(name).collect());
     let configs = (0..peers).map(|n| crate::Config { times: TIMES, ..config(n, pool, seeds.clone(), founders - 1) });
     let mut cluster = Cluster::new(seed, configs.collect());
     cluster.watch_owners = true;
@@ -279,7 +279,7 @@ fn an_elector_partitioned_with_new_peers_is_taken_over_and_rejoins() {
 
 /// Returns whether peer `n` can be restored from an old disk without losing a vote. An elector that forgets a vote
 /// makes a takeover unsafe; see `docs/internals/ipam-protocol.md`.
-fn forgets_no_vote(old: Option<&Saved>, cluster: &Cluster, n: usize) -> bool {
+fn forgets_no_vote(old: Option<&SavedPool>, cluster: &Cluster, n: usize) -> bool {
     let now = cluster.peers[n].disk.as_ref();
     old.zip(now).is_some_and(|(old, now)| old.votes == now.votes)
 }

@@ -208,7 +208,7 @@ impl Channel {
                 return Ok(None);
             };
             if self.side == Side::Responder {
-                if let Some(ticket) = Ticket::of_opening(&theirs) {
+                if let Some(ticket) = Ticket::parse_opening(&theirs) {
                     return Ok(Some(Step::DataStream(ticket)));
                 }
             }

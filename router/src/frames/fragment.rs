@@ -126,7 +126,7 @@ impl Reassembly {
     }
 
     /// Counts a later message that has overtaken the incomplete ones, such as one that needed no reassembly.
-    pub fn note_later(&mut self) {
+    pub fn count_later_message(&mut self) {
         for slot in &mut self.slots {
             slot.later += 1;
         }
@@ -139,7 +139,7 @@ impl Reassembly {
 
     /// Discards messages that several later ones have overtaken: paths only reorder nearby packets, as TCP also assumes
     /// (RFC 5681, duplicate acknowledgements).
-    pub fn give_up_overtaken(&mut self) {
+    pub fn discard_overtaken(&mut self) {
         self.discard_if(|slot| slot.later >= MAX_INCOMPLETE_MESSAGES);
     }
 
@@ -169,7 +169,7 @@ impl Reassembly {
         {
             return index;
         }
-        self.note_later();
+        self.count_later_message();
 
         // `None` sorts first, so free slots come before the oldest.
         let best =
@@ -449,13 +449,13 @@ mod tests {
         let lost = pieces(&message, 500, 0);
         assert_eq!(reassembly.push(lost[0].0, &lost[0].1, now), Ok(None));
         for number in 1..=MAX_INCOMPLETE_MESSAGES as u32 {
-            reassembly.give_up_overtaken();
+            reassembly.discard_overtaken();
             assert_eq!(reassembly.take_lost(), 0);
             for (header, piece) in pieces(&message, 500, number) {
                 let _ = reassembly.push(header, &piece, now);
             }
         }
-        reassembly.give_up_overtaken();
+        reassembly.discard_overtaken();
         assert_eq!(reassembly.take_lost(), 1);
     }
 

@@ -5,7 +5,7 @@
 //!
 //! MACs and addresses that no host has published are free to use, as on any Ethernet, so floating addresses work.
 
-use weft_wire::ends::{Content, Ends};
+use weft_wire::ends::{PacketAddresses, PacketKind};
 use weft_wire::{Frame, Network, PeerName};
 
 use super::drop_reason::DropReason;
@@ -21,7 +21,7 @@ pub struct Arrival {
     /// The neighbour that has sent the frame to this host.
     pub from: PeerName,
     /// The neighbour by which this host reaches the flood's origin.
-    pub way_back: Option<PeerName>,
+    pub next_hop_to_origin: Option<PeerName>,
 }
 
 /// Checks a frame that is known to come from the host `source`.
@@ -37,17 +37,17 @@ pub(super) fn check_source(
     if view.macs.registered_at(network, frame.src()).is_some_and(|location| location != Location::Peer(source)) {
         return Err(DropReason::ForeignSource);
     }
-    let Some(ends) = Ends::parse(frame) else {
+    let Some(ends) = PacketAddresses::parse(frame) else {
         return Ok(());
     };
     let is_foreign_source = view.owners.is_foreign(network, ends.source, source);
     let is_forged = match ends.content {
         // A routing container forwards the packets of others. A compromised host can fake that, so only a host without
         // a scope may do it.
-        Content::Data { hop_limit } => {
+        PacketKind::Data { hop_limit } => {
             is_foreign_source && (INITIAL_HOP_LIMITS.contains(&hop_limit) || view.owners.is_scoped(source))
         }
-        Content::Resolution { address, .. } => is_foreign_source || view.owners.is_foreign(network, address, source),
+        PacketKind::Resolution { address, .. } => is_foreign_source || view.owners.is_foreign(network, address, source),
     };
     if is_forged { Err(DropReason::ForeignSource) } else { Ok(()) }
 }
@@ -64,19 +64,19 @@ pub(super) fn check_flood(
     if !view.owners.is_enforced() || arrival.from == origin {
         return Ok(());
     }
-    if view.owners.is_scoped(arrival.from) && arrival.way_back == Some(origin) {
+    if view.owners.is_scoped(arrival.from) && arrival.next_hop_to_origin == Some(origin) {
         return Err(DropReason::ForeignSource);
     }
-    let Some(ends) = Ends::parse(frame).filter(|ends| view.owners.is_guarded(ends.claimed())) else {
+    let Some(ends) = PacketAddresses::parse(frame).filter(|ends| view.owners.is_guarded(ends.claimed())) else {
         return Ok(());
     };
     let is_plausible = match ends.content {
         // A packet for a published container needs no flood.
-        Content::Data { .. } => {
+        PacketKind::Data { .. } => {
             !view.owners.is_guarded(ends.destination) && view.macs.registered_at(network, frame.dst()).is_none()
         }
         // A claim that leads to the origin is harmless, whoever has made it.
-        Content::Resolution { mac, .. } => {
+        PacketKind::Resolution { mac, .. } => {
             mac.is_none_or(|mac| view.macs.registered_at(network, mac) == Some(Location::Peer(origin)))
         }
     };
@@ -94,7 +94,7 @@ pub(super) fn check_destination(
     if !view.owners.is_enforced() || !view.owners.is_scoped(host) {
         return Ok(());
     }
-    match Ends::parse(frame) {
+    match PacketAddresses::parse(frame) {
         Some(ends) if view.owners.is_foreign(network, ends.destination, host) => Err(DropReason::ForeignDestination),
         Some(_) | None => Ok(()),
     }
@@ -107,9 +107,9 @@ mod tests {
     use weft_wire::MacAddr;
 
     use super::*;
-    use crate::frames::macs::claims::{Claims, Witness};
+    use crate::frames::macs::claims::{ClaimContext, Claims};
     use crate::frames::macs::owners::Rights;
-    use crate::frames::macs::table::{Kind, MacTable};
+    use crate::frames::macs::table::{ClaimKind, MacTable};
 
     const NET: Network = Network::DEFAULT;
     /// Each of these hosts has published one container, with its own number as MAC and address.
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_relayed_flood_passes_only_if_it_is_multicast_or_a_true_arp_claim() {
-        for (bytes, from, way_back, passes) in [
+        for (bytes, from, next_hop_to_origin, passes) in [
             (packet(VICTIM, VICTIM, ALL, 64), SCOPED, SCOPED, true),
             (packet(VICTIM, VICTIM, ALL, 64), SCOPED, VICTIM, false),
             (packet(VICTIM, VICTIM, UNSCOPED, 64), UNSCOPED, UNSCOPED, false),
@@ -152,7 +152,7 @@ mod tests {
             (arp(VICTIM, UNSCOPED), UNSCOPED, UNSCOPED, false),
             (arp(GATEWAY, SCOPED), SCOPED, SCOPED, false),
         ] {
-            let arrival = Arrival { from: host(from), way_back: Some(host(way_back)) };
+            let arrival = Arrival { from: host(from), next_hop_to_origin: Some(host(next_hop_to_origin)) };
             let checked = with_view(&bytes, |frame, view| check_flood(frame, NET, host(VICTIM), arrival, view));
             assert_eq!(checked.is_ok(), passes, "{bytes:?} {arrival:?}");
         }
@@ -171,7 +171,7 @@ mod tests {
 
     struct NoRing;
 
-    impl Witness for NoRing {
+    impl ClaimContext for NoRing {
         fn is_reachable(&self, _: PeerName) -> bool {
             true
         }
@@ -191,7 +191,7 @@ mod tests {
             let mac = MacAddr::from_bytes(mac(n));
             let location = Location::Peer(host(n));
             claims.set((NET, mac), location, &[address(n).into()], &NoRing);
-            table.claim(NET, mac, location, Kind::Registered, crate::clock::start());
+            table.claim(NET, mac, location, ClaimKind::Registered, crate::clock::start());
         }
         let view =
             View { us: host(0), macs: &table.view(), owners: claims.owners(), dns: [0; 4].into(), conflicts: &[] };

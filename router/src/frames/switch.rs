@@ -302,7 +302,7 @@ mod tests {
     const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
     const LOCAL: MacAddr = mac(10);
     const REMOTE: MacAddr = mac(20);
-    const DIRECT: Arrival = Arrival { from: THEM, way_back: Some(THEM) };
+    const DIRECT: Arrival = Arrival { from: THEM, next_hop_to_origin: Some(THEM) };
     static NO_OWNERS: LazyLock<Owners> = LazyLock::new(Owners::default);
 
     fn view(macs: &MacView) -> View<'_> {

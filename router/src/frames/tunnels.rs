@@ -134,7 +134,7 @@ impl Tunnels {
     ///
     /// # Errors
     /// Tunnels are required, and the header names another peer as the source, which nothing proves.
-    pub fn check_bare(&self, header: &UnicastHeader, from: PeerName) -> Result<(), DropReason> {
+    pub fn check_untunnelled(&self, header: &UnicastHeader, from: PeerName) -> Result<(), DropReason> {
         if self.is_required && header.source != from {
             return Err(DropReason::Forged);
         }
@@ -237,7 +237,7 @@ impl Tunnels {
     }
 
     /// Returns whether half of the sending key's counters are used.
-    pub(crate) fn is_worn(&self) -> bool {
+    pub(crate) fn needs_rotation(&self) -> bool {
         let mut counters = self.own.first().into_iter().flat_map(|own| &own.next);
         counters.any(|next| next.load(Ordering::Relaxed) > u64::from(u32::MAX / 2))
     }
@@ -436,7 +436,7 @@ mod tests {
         assert!(!sealed.windows(4).any(|part| FRAME.starts_with(part)));
         assert!(open(&relay, header, sealed.clone()).is_err());
         assert!(open(&destination, header, seal(&relay, &header)).is_err());
-        assert_eq!(destination.check_bare(&header, peer(1)), Err(DropReason::Forged));
+        assert_eq!(destination.check_untunnelled(&header, peer(1)), Err(DropReason::Forged));
         let elsewhere = UnicastHeader { network: Network::from_bytes([0, 0, 1]), ..header };
         assert_eq!(open(&destination, elsewhere, sealed.clone()), Err(DropReason::Forged));
         let relayed = UnicastHeader { hops: 8, ..header };

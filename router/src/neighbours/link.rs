@@ -26,7 +26,7 @@ use crate::neighbours::relayed::{MESSAGE_RATE, RELAYED_RATE, RateLimiter};
 use crate::neighbours::segments::Segments;
 use crate::neighbours::tickets::Tickets;
 use crate::paths::cost::PublishedCost;
-use crate::paths::{Paths, Selection, Start};
+use crate::paths::{InitialPaths, Paths, Selection};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event, Reason, Target};
 
@@ -212,9 +212,9 @@ impl Link {
     }
 
     /// Returns the initial settings of the connection's paths.
-    pub(crate) fn first_paths(&self, mtu: u16, epoch: Instant) -> Start {
+    pub(crate) fn first_paths(&self, mtu: u16, epoch: Instant) -> InitialPaths {
         let udp = self.datagrams_to();
-        Start {
+        InitialPaths {
             udp,
             tcp: if self.side == Side::Initiator { self.remote } else { udp },
             mtu,

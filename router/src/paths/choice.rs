@@ -31,7 +31,7 @@ pub enum Rank {
     /// The path is better, but frames have left it recently. They may return at this time.
     HeldDown(Instant),
     /// The path drops long datagrams.
-    Blocked,
+    DropsLongDatagrams,
     /// The path does not answer heartbeats.
     Silent,
     /// The path is not probed, since it could not be better.
@@ -52,12 +52,12 @@ pub struct PathStatus {
     /// The result of comparing the path with the one in use.
     pub rank: Rank,
     /// The path's measurements, while it works.
-    pub measured: Option<Measured>,
+    pub measured: Option<PathMeasurements>,
 }
 
 /// The measurements of a path that works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Measured {
+pub struct PathMeasurements {
     /// The smoothed round trip.
     pub rtt: Duration,
     /// The level of heartbeat loss on the path.
@@ -140,7 +140,7 @@ impl Paths {
         } else if !path.liveness.is_alive() {
             if self.is_still_candidate(path) { Rank::Silent } else { Rank::NotBetter }
         } else if path.is_black_hole() {
-            Rank::Blocked
+            Rank::DropsLongDatagrams
         } else if !self.may_try(path) || !self.would_win(path, path.cost()) {
             Rank::NotBetter
         } else if self.options.is_none() {
@@ -177,10 +177,10 @@ fn status(path: &Path, rank: Rank) -> PathStatus {
     let is_current = match rank {
         Rank::InUse => path.liveness.is_alive(),
         Rank::Better | Rank::NotBetter | Rank::OnTrial | Rank::HeldDown(_) => true,
-        Rank::Blocked | Rank::Silent | Rank::NotTried | Rank::OldRelease | Rank::Forbidden => false,
+        Rank::DropsLongDatagrams | Rank::Silent | Rank::NotTried | Rank::OldRelease | Rank::Forbidden => false,
     };
     let rtt = if is_current { path.liveness.rtt() } else { None };
-    let measured = rtt.map(|rtt| Measured {
+    let measured = rtt.map(|rtt| PathMeasurements {
         rtt,
         loss: path.liveness.quality.loss(),
         mtu: path.mtu().map(|mtu| mtu.mtu()),

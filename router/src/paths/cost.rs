@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use super::hold_down::HoldDown;
 use crate::probes::quality::Loss;
-use crate::routing::costs::MAX_MEASURED;
+use crate::routing::costs::MAX_MEASURED_COST;
 
 /// Returns the cost in milliseconds of a path with this round-trip time, loss and transport.
-pub fn price(delay: Duration, loss: Loss, is_tcp: bool) -> u16 {
-    let rtt = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).min(MAX_MEASURED.into());
+pub fn path_cost(delay: Duration, loss: Loss, is_tcp: bool) -> u16 {
+    let rtt = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX).min(MAX_MEASURED_COST.into());
     let loss_cost = match loss {
         Loss::Tolerable => 0,
         Loss::Lossy => 4 * rtt + LOSSY_PENALTY,
         Loss::Heavy => 4 * rtt + HEAVY_LOSS_PENALTY,
     };
     let tcp_cost = if is_tcp { rtt + TCP_PENALTY } else { 0 };
-    u16::try_from(rtt + loss_cost + tcp_cost).unwrap_or(u16::MAX).min(MAX_MEASURED)
+    u16::try_from(rtt + loss_cost + tcp_cost).unwrap_or(u16::MAX).min(MAX_MEASURED_COST)
 }
 
 /// The cost that we publish for a link. A rise is published at once, and a fall after a hold-down.
@@ -70,10 +70,10 @@ const HEAVY_LOSS_PENALTY: u32 = 600;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::costs::HOP;
+    use crate::routing::costs::HOP_COST;
 
     fn link_cost(rtt_ms: u64, loss: Loss, is_tcp: bool) -> u32 {
-        HOP + u32::from(price(Duration::from_millis(rtt_ms), loss, is_tcp))
+        HOP_COST + u32::from(path_cost(Duration::from_millis(rtt_ms), loss, is_tcp))
     }
 
     #[test]

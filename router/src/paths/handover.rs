@@ -9,7 +9,7 @@ use weft_wire::handover::Moment;
 
 use super::path::{Path, Source, Transport};
 use super::stream::Stream;
-use super::{Paths, Start};
+use super::{InitialPaths, Paths};
 use crate::ConnId;
 use crate::probes::liveness::{Liveness, State};
 use crate::probes::quality::Quality;
@@ -50,7 +50,7 @@ pub(crate) struct HandedLiveness {
 impl HandedPath {
     /// Converts the paths that release 0.2.0 hands over: one by UDP, and perhaps a data stream. The path in use comes
     /// first.
-    pub(crate) fn of_release(
+    pub(crate) fn from_release_0_2(
         udp: HandedLiveness,
         limit: u16,
         stream: Option<(ConnId, HandedLiveness)>,
@@ -95,7 +95,7 @@ impl Paths {
     }
 
     /// Restores the paths that the previous process has handed over. Returns `None` if there are none.
-    pub(crate) fn resume(start: Start, handed: Vec<HandedPath>, now: Instant) -> Option<Self> {
+    pub(crate) fn resume(start: InitialPaths, handed: Vec<HandedPath>, now: Instant) -> Option<Self> {
         let mut paths = Self::new(start, now);
         let resumed: Vec<Path> = handed.into_iter().map(|path| paths.resume_path(path, now)).collect();
         if resumed.iter().any(|path| path.source == Source::First && path.is_tcp()) {

@@ -34,7 +34,7 @@ use weft_wire::control::PathOptions;
 use weft_wire::message::{Heartbeat, Probe};
 
 pub(crate) use addresses::Addresses;
-pub use choice::{Measured, PathStatus, Rank};
+pub use choice::{PathMeasurements, PathStatus, Rank};
 pub(crate) use handover::{HandedLiveness, HandedPath};
 use path::{Path, Source, Transport};
 use stream::Stream;
@@ -79,7 +79,7 @@ pub(crate) struct Paths {
 
 /// The addresses and settings from which the first paths of a connection are created.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Start {
+pub(crate) struct InitialPaths {
     /// The address at which the neighbour is presumed to receive datagrams.
     pub(crate) udp: SocketAddr,
     /// The address at which the neighbour is presumed to accept data streams.
@@ -129,7 +129,7 @@ pub(crate) struct Selection {
 
 impl Paths {
     /// Creates a list with the two paths to the address of the connection. Frames begin with UDP.
-    pub(crate) fn new(start: Start, now: Instant) -> Self {
+    pub(crate) fn new(start: InitialPaths, now: Instant) -> Self {
         let mut paths = Self {
             in_use: Path::new(start.udp, Source::First, Transport::Udp(PathMtu::new(start.mtu, 0, now)), now),
             others: vec![Path::new(start.tcp, Source::First, Transport::Tcp(Stream::closed(now)), now)],
@@ -184,7 +184,7 @@ impl Paths {
     }
 
     /// Handles the reply to a path MTU probe.
-    pub(crate) fn handle_probed(&mut self, answer: Probe, now: Instant) {
+    pub(crate) fn handle_mtu_probe_reply(&mut self, answer: Probe, now: Instant) {
         for mtu in self.all_mut().filter_map(Path::mtu_mut) {
             mtu.handle_answer(answer, now);
         }
@@ -243,7 +243,7 @@ impl Paths {
     }
 
     /// Sends a heartbeat on the path in use, whether one is due or not.
-    pub(crate) fn challenge(&mut self, now: Instant) {
+    pub(crate) fn send_heartbeat_now(&mut self, now: Instant) {
         self.in_use.liveness.doubt(now);
         let stamp = self.next_stamp(now);
         self.actions.extend(send_heartbeat(&mut self.in_use, stamp, false, now));
@@ -377,7 +377,7 @@ impl Paths {
     }
 
     /// Returns a fault of the paths that an operator could fix, such as blocked UDP, loss or a lost address.
-    pub(crate) fn flaw(&self) -> Option<Reason> {
+    pub(crate) fn fault(&self) -> Option<Reason> {
         let udp = self.udp();
         if self.is_forbidden(udp) {
             None

@@ -13,7 +13,7 @@
 use std::time::{Duration, Instant};
 
 use super::Paths;
-use super::cost::price;
+use super::cost::path_cost;
 use super::path::{Path, Source};
 use super::plan::Plan;
 use crate::probes::liveness::{PATH_SEARCH_INTERVAL, Pace};
@@ -141,7 +141,7 @@ impl Paths {
             .all()
             .filter(|other| !other.is_tcp() && other.address.ip() == path.address.ip())
             .find(|other| other.liveness.is_alive() && !other.plan.is_resting());
-        price(udp_path.map(Path::least_delay).unwrap_or_default(), Loss::Tolerable, true)
+        path_cost(udp_path.map(Path::least_delay).unwrap_or_default(), Loss::Tolerable, true)
     }
 
     /// Returns when to open a path's stream, if it is closed and we can open it.

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::Via;
-use super::cost::price;
+use super::cost::path_cost;
 use super::hold_down::HoldDown;
 use super::plan::{Budget, Plan};
 use super::stream::Stream;
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::PathMtu;
 use crate::probes::quality::{DELAY_TOLERANCE, Loss};
-use crate::routing::costs::MAX_MEASURED;
+use crate::routing::costs::MAX_MEASURED_COST;
 
 /// One candidate for a neighbour's frames.
 #[derive(Debug)]
@@ -142,7 +142,7 @@ impl Path {
 
     /// Returns the lowest cost that further samples could give the path.
     pub(super) fn least_cost(&self) -> u16 {
-        price(self.least_delay(), Loss::Tolerable, self.is_tcp())
+        path_cost(self.least_delay(), Loss::Tolerable, self.is_tcp())
     }
 
     /// Returns the lowest delay that further samples could give the path.
@@ -155,7 +155,11 @@ impl Path {
     }
 
     fn cost_with(&self, delay: Duration) -> u16 {
-        if self.is_black_hole() { MAX_MEASURED } else { price(delay, self.liveness.quality.loss(), self.is_tcp()) }
+        if self.is_black_hole() {
+            MAX_MEASURED_COST
+        } else {
+            path_cost(delay, self.liveness.quality.loss(), self.is_tcp())
+        }
     }
 }
 

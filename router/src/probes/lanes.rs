@@ -48,7 +48,7 @@ impl LaneProbes {
     /// Closes and probes all further lanes, because the main lane has begun to work or leads to another address.
     pub(crate) fn begin(&mut self, now: Instant) {
         *self = Self::new(Lanes::NONE, now);
-        self.start_round(Lanes::FURTHER, now);
+        self.start_round(Lanes::ALL_BUT_MAIN, now);
     }
 
     /// Probes the lanes that the flows of recent frames belong on, unless they were probed recently.

@@ -176,7 +176,7 @@ impl Router {
         let deadline = now + timeout;
         self.set_stage(conn, Stage::Contest { over, deadline });
         if can_send {
-            self.update_paths(over, |paths| paths.challenge(now), now);
+            self.update_paths(over, |paths| paths.send_heartbeat_now(now), now);
         }
     }
 

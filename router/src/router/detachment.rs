@@ -89,7 +89,7 @@ impl Router {
         up.in_doubt = Some((now + DETACH_TIMEOUT + rtt * 2, why));
         self.detach(conn, now);
         // Our address may have changed, which the neighbour learns from a heartbeat.
-        self.update_paths(conn, |paths| paths.challenge(now), now);
+        self.update_paths(conn, |paths| paths.send_heartbeat_now(now), now);
     }
 
     /// Handles a keepalive timeout: the connection continues in segments if it can, and ends otherwise.

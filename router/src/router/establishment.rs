@@ -166,7 +166,16 @@ impl Router {
         // Every router that sends path options reads bundles, and it sends them before its first key.
         let reads_bundles = up.their_options.is_some();
         let has_lanes = up.has_lanes;
-        self.events.push_back(Event::InstallSend { conn, peer, key, remote, limit, joins, reads_bundles, has_lanes });
+        self.events.push_back(Event::InstallSend {
+            conn,
+            peer,
+            key,
+            remote,
+            limit,
+            reassembles: joins,
+            reads_bundles,
+            has_lanes,
+        });
         if renew {
             self.offer_key(conn, now);
         }

@@ -143,7 +143,7 @@ impl HandedConnection {
     fn path_list(&self) -> Vec<HandedPath> {
         if self.paths.list.is_empty() {
             let is_stream_in_use = self.paths.in_use.is_some();
-            HandedPath::of_release(self.liveness.clone(), self.limit, self.paths.stream.clone(), is_stream_in_use)
+            HandedPath::from_release_0_2(self.liveness.clone(), self.limit, self.paths.stream.clone(), is_stream_in_use)
         } else {
             self.paths.list.clone()
         }

@@ -203,7 +203,7 @@ impl Router {
 
     /// Mixes fresh randomness into the source of all future keys. To be called often: a virtual machine restored
     /// from a memory snapshot would otherwise generate the same keys again.
-    pub fn stir(&mut self, fresh: [u8; 32]) {
+    pub fn reseed(&mut self, fresh: [u8; 32]) {
         let mut seed = Zeroizing::new([0; 32]);
         self.rng.fill_bytes(&mut *seed);
         for (byte, fresh) in seed.iter_mut().zip(fresh) {
@@ -238,8 +238,8 @@ impl Router {
 
     /// Returns the number of inbound connections that were closed before the end of their handshake, because too many
     /// came.
-    pub fn turned_away(&self) -> u64 {
-        self.handshakes.turned_away
+    pub fn rejected_handshakes(&self) -> u64 {
+        self.handshakes.rejected_handshakes
     }
 
     /// Returns whether an inbound connection found all handshake slots taken within the last minute.

@@ -24,7 +24,7 @@ pub struct PeerInfo {
     /// The source addresses that other peers see on the peer's datagrams; only the first four are used.
     pub datagrams: Vec<SocketAddr>,
     /// Further addresses of the peer's network interfaces. They are tried as paths, but not dialled for a connection.
-    pub cards: Vec<SocketAddr>,
+    pub interfaces: Vec<SocketAddr>,
     /// True if the peer's router reads path options.
     pub reads_path_options: bool,
 }
@@ -110,13 +110,13 @@ impl Router {
     }
 
     /// Returns the peers that discovery has failed to connect to, each with the address that is dialled next.
-    pub fn unanswered(&self) -> impl Iterator<Item = (PeerName, SocketAddr)> {
+    pub fn failed_discovery_dials(&self) -> impl Iterator<Item = (PeerName, SocketAddr)> {
         self.discovery.failing().map(|(candidate, _)| (candidate.peer, candidate.address))
     }
 
     /// Returns how often a peer was ignored, and so is not dialled, because discovery already has
     /// [`MAX_DISCOVERED`](crate::MAX_DISCOVERED) peers.
-    pub fn undialled(&self) -> u64 {
+    pub fn peers_ignored_by_discovery(&self) -> u64 {
         self.discovery.left_out()
     }
 

@@ -47,7 +47,7 @@ impl Router {
     /// Handles the answer to a probe, which the data plane has opened.
     pub fn handle_probed(&mut self, conn: ConnId, answer: Probe, now: Instant) {
         match answer.lane {
-            Lane::MAIN => self.update_paths(conn, |paths| paths.handle_probed(answer, now), now),
+            Lane::MAIN => self.update_paths(conn, |paths| paths.handle_mtu_probe_reply(answer, now), now),
             lane => self.update_lanes(conn, |lanes| lanes.handle_answer(lane)),
         }
         self.finish(now);
@@ -67,7 +67,7 @@ impl Router {
     }
 
     /// Checks a neighbour's liveness now. Call it twice a second for one whose failure must be detected quickly.
-    pub fn watch_closely(&mut self, peer: PeerName, now: Instant) {
+    pub fn check_liveness(&mut self, peer: PeerName, now: Instant) {
         if let Some(&conn) = self.conns.peers.get(&peer) {
             self.update_paths(conn, |paths| paths.doubt(now), now);
         }
@@ -197,7 +197,7 @@ impl Router {
             self.events.push_back(Event::Limit { conn, peer, limit: selection.limit });
         }
         if selection.stream != before.stream {
-            self.events.push_back(Event::Carrier { conn, peer, stream: selection.stream });
+            self.events.push_back(Event::Transport { conn, peer, stream: selection.stream });
         }
         if selection.is_udp_alive && (selection.remote != before.remote || !before.is_udp_alive) {
             self.update_lanes(conn, |lanes| lanes.begin(now));

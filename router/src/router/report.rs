@@ -107,7 +107,7 @@ impl Report<'_> {
 
     /// Returns the reason why a connection that is up waits or is degraded, followed by its relay if it has one.
     fn reason_while_up(&self, conn: ConnId, up: &Up) -> Option<Reason> {
-        let problem = pending_reason(up).or_else(|| up.paths.flaw());
+        let problem = pending_reason(up).or_else(|| up.paths.fault());
         match (problem, self.relay(conn)) {
             (Some(problem), Some(relay)) => Some(problem.and(relay)),
             (problem, relay) => problem.or(relay),

@@ -162,7 +162,7 @@ impl Router {
     }
 
     /// Ends the connection with a neighbour that does not have the network's password.
-    pub fn dismiss(&mut self, peer: PeerName, now: Instant) {
+    pub fn refuse_outdated_password(&mut self, peer: PeerName, now: Instant) {
         if let Some(conn) = self.conns.direct(peer) {
             self.refuse(conn, RefusalReason::WrongPassword, NEW_PASSWORD, now);
             self.finish(now);
@@ -170,9 +170,9 @@ impl Router {
     }
 
     /// Ends the connections that have been muted for too long. Call every few seconds.
-    pub fn dismiss_muted(&mut self, now: Instant) {
+    pub fn disconnect_muted(&mut self, now: Instant) {
         for peer in self.muted.overdue(now) {
-            self.dismiss(peer, now);
+            self.refuse_outdated_password(peer, now);
         }
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
-use weft_trust::{Binary, Certificate, Digest, Distrust, Hasher, Member, Purpose, Signature};
+use weft_trust::{Binary, Certificate, Digest, Hasher, Member, Purpose, Signature, TrustError};
 use weft_wire::PeerName;
 use weft_wire::codec::Reader;
 use weft_wire::control::{Refusal, RefusalReason, Routed};
@@ -82,7 +82,7 @@ impl Trust {
     }
 
     pub(super) fn handle_timeout(&mut self, rng: &mut ChaCha20Rng, events: &mut EventQueue, now: Instant) {
-        if self.rotate_at.is_some_and(|at| at <= now || self.tunnels.is_worn()) {
+        if self.rotate_at.is_some_and(|at| at <= now || self.tunnels.needs_rotation()) {
             self.rotate_relay_key(rng, events, now);
         }
         if self.grace_until.take_if(|until| *until <= now).is_some() {
@@ -121,10 +121,10 @@ impl Trust {
         let invite = "the line that `weft invite` prints on an admin host";
         let text = match distrust {
             None => format!("{host} has no certificate of this network: on {host}, run {invite}"),
-            Some(Distrust::Revoked) => {
+            Some(TrustError::Revoked) => {
                 format!("{host} was revoked: to bring it back, run `weft reset` there, and then {invite}")
             }
-            Some(Distrust::Unlisted) => {
+            Some(TrustError::Unlisted) => {
                 format!("{host} is an ephemeral host that the roster does not list: run its `weft join` line again")
             }
             Some(why) => {

@@ -13,9 +13,9 @@ use crate::routing::graph::{Graph, Position};
 use crate::routing::topology::Topology;
 
 /// The price of a hop, in milliseconds: a detour burdens a third host, so it has to gain at least this much.
-pub const HOP: u32 = 30;
+pub const HOP_COST: u32 = 30;
 /// The upper bound of a path's measured cost, in milliseconds.
-pub const MAX_MEASURED: u16 = 10_000;
+pub const MAX_MEASURED_COST: u16 = 10_000;
 /// The amount that a metered peer adds to the costs of its links, so that it relays only where nothing else works.
 pub const METERED: u16 = 2_000;
 /// The amount that a peer which does not relay adds to the costs of its links.
@@ -59,7 +59,7 @@ impl Costs {
 
     /// Returns the cost of the link between two peers.
     pub(crate) fn of(&self, a: Position, b: Position) -> u32 {
-        HOP + u32::from(self.of_links.get(&ends(a, b)).copied().unwrap_or_default())
+        HOP_COST + u32::from(self.of_links.get(&ends(a, b)).copied().unwrap_or_default())
     }
 
     /// Returns whether routes may lead through a peer.
@@ -71,7 +71,7 @@ impl Costs {
     /// without all such links, since each can be replaced by cheaper ones.
     pub(crate) fn has_detour(&self, graph: &Graph, a: Position, b: Position) -> bool {
         let direct = self.of(a, b);
-        if direct <= 2 * HOP {
+        if direct <= 2 * HOP_COST {
             return false;
         }
         graph

@@ -118,7 +118,7 @@ impl Topology {
     }
 
     /// Returns the number of updates that were ignored because of [`MAX_PEERS`].
-    pub fn left_out(&self) -> u64 {
+    pub fn ignored_updates(&self) -> u64 {
         self.left_out
     }
 
@@ -181,7 +181,7 @@ mod tests {
             topology.set_links(name, links(&[]));
         }
         assert_eq!(topology.peers().len(), MAX_PEERS + 1);
-        assert_eq!(topology.left_out(), 3);
+        assert_eq!(topology.ignored_updates(), 3);
         let known = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
         assert!(topology.set_links(known, links(&[(9, true)])));
     }

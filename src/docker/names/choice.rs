@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tracing::debug;
 use weft_desired::tables::docker_queries::{DOCKER_RESOLVER, FORWARDER};
 use weft_dns::forwarding::{Outcome, Question, for_own_names, reply_with};
-use weft_dns::{Domain, Transport, failure};
+use weft_dns::{Domain, Transport, servfail_reply};
 use weft_engines::docker::watch::LocalNames;
 use weft_linux::container::sandboxes::Sandbox;
 use weft_linux::net::netns::{NetNs, run_in};
@@ -75,11 +75,11 @@ impl Container {
             }
             Question::Reverse(_) | Question::Other => query.ask_docker(DOCKER_TIMEOUT).await,
         };
-        reply.or_else(|| failure(bytes))
+        reply.or_else(|| servfail_reply(bytes))
     }
 
     fn is_on_weft(&self, address: IpAddr) -> bool {
-        self.sandbox.borrow().note.addresses.iter().any(|own| own.contains(address))
+        self.sandbox.borrow().alias.addresses.iter().any(|own| own.contains(address))
     }
 
     fn is_local(&self, address: IpAddr) -> bool {
@@ -89,13 +89,13 @@ impl Container {
     /// Returns whether the container may be in a swarm, where Docker's resolver knows the services and tasks of all
     /// nodes, and this process does not.
     fn may_be_in_swarm(&self) -> bool {
-        !self.sandbox.borrow().note.is_local
+        !self.sandbox.borrow().alias.is_local
     }
 
     /// Returns whether an address that Docker gives for a bare label is meant for this container.
     fn accepts_from_docker(&self, address: IpAddr) -> bool {
         let is_of_swarm = self.may_be_in_swarm() && self.is_on_weft(address) && !self.is_local(address);
-        is_of_swarm || self.local_names.borrow().is_meant_for(&self.sandbox.borrow().note.addresses, address)
+        is_of_swarm || self.local_names.borrow().is_meant_for(&self.sandbox.borrow().alias.addresses, address)
     }
 }
 

@@ -130,7 +130,7 @@ async fn run(
 
 /// Starts a task for each new sandbox, updates the existing tasks, and stops those whose sandbox is gone.
 fn reconcile(served: &mut BTreeMap<String, SandboxTask>, mut present: BTreeMap<String, Sandbox>, shared: &Shared) {
-    present.retain(|_, sandbox| sandbox.note.has_ipv4());
+    present.retain(|_, sandbox| sandbox.alias.has_ipv4());
     served.retain(|key, _| present.contains_key(key));
     for (key, sandbox) in present {
         if let Some(known) = served.get(&key) {
@@ -191,7 +191,7 @@ async fn install(sandbox: &watch::Receiver<Sandbox>) -> Installed {
             continue;
         }
         if !std::mem::replace(&mut is_logged, true) {
-            warn!(sandbox = present.note.key, error, "a container does not resolve the names of other hosts");
+            warn!(sandbox = present.alias.key, error, "a container does not resolve the names of other hosts");
         }
         sleep(REDIRECT_RETRY_INTERVAL).await;
     }

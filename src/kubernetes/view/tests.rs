@@ -42,8 +42,8 @@ fn a_repeated_update_is_not_a_change() {
     let before = view.clone();
     assert!(!view.apply(Update::Set(node("n1", "10.0.0.1")), now));
     assert!(Arc::ptr_eq(&before.nodes, &view.nodes) && view.nodes.len() == 1);
-    assert!(view.apply(Update::Gone(node("n1", "10.0.0.1")), now));
-    assert!(!view.apply(Update::Gone(node("n1", "10.0.0.1")), now));
+    assert!(view.apply(Update::Deleted(node("n1", "10.0.0.1")), now));
+    assert!(!view.apply(Update::Deleted(node("n1", "10.0.0.1")), now));
     assert!(before.nodes.len() == 1 && view.nodes.is_empty());
 }
 

@@ -16,8 +16,8 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use weft_api::{CallError, Client};
-use weft_ipam::{RingId, Saved};
-use weft_peer::state::{TrustState, Verdict as Ownership};
+use weft_ipam::{RingId, SavedPool};
+use weft_peer::state::{MachineMatch as Ownership, TrustState};
 use weft_peer::{Joined, Verdict};
 use weft_trust::Token;
 
@@ -33,7 +33,7 @@ pub enum Outcome {
     /// The host has a new certificate or new network keys, and its router is stopped.
     Joined,
     /// The host was in the network, and nothing has changed.
-    Already,
+    AlreadyMember,
 }
 
 /// Joins the token's network with the state in `dir`. A new host keeps trying until the token expires, and passes the
@@ -58,7 +58,7 @@ pub async fn join(client: &Client, token: &Token, dir: &Path, mut report: impl F
         readmission::keep_token(token, client.socket())?;
     }
     let Some((address, joined)) = admission else {
-        return Ok(Outcome::Already);
+        return Ok(Outcome::AlreadyMember);
     };
     match client.stop().await {
         Ok(()) => wait_until_stopped(client).await?,
@@ -140,7 +140,7 @@ fn keep_own_rings(state: &mut State, rings: Option<&BTreeMap<String, Option<Ring
             has_own_ring = true;
             state.pools.insert(range, pool);
         } else if !saved.allocations.is_empty() && (rings.is_none() || network_ring.is_some()) {
-            let without_ring = Saved {
+            let without_ring = SavedPool {
                 ring: None,
                 acceptor: Default::default(),
                 votes: Default::default(),

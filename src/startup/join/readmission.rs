@@ -61,6 +61,6 @@ pub(in crate::startup) async fn run(daemon: Handle, identity: Identity, socket: 
 }
 
 fn read_token(socket: &Path) -> Option<Token> {
-    let bytes = files::read(token_beside(socket), files::MAX_SETTINGS).ok()?;
+    let bytes = files::read(token_beside(socket), files::MAX_SETTINGS_FILE_SIZE).ok()?;
     std::str::from_utf8(&bytes).ok()?.parse().ok()
 }

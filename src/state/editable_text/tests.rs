@@ -6,7 +6,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_ipam::{
     Acceptor, Addr, Allocation, Ballot, Claim, ContainerId, Decision, Decree, Digest, Entry, Quarantine, RingId,
-    RingKind, Saved, SavedRing, Subnet, Votes,
+    RingKind, SavedPool, SavedRing, Subnet, Votes,
 };
 use weft_peer::state::PasswordState;
 use weft_wire::PeerName;
@@ -92,14 +92,14 @@ impl Generator {
         }
     }
 
-    fn saved(&mut self, pool: Subnet) -> Saved {
+    fn saved(&mut self, pool: Subnet) -> SavedPool {
         let allocation = |generator: &mut Self| Allocation {
             container: ContainerId::new(["c", "weft:expose", "\"#(é"][generator.below(3) as usize]).unwrap(),
             addr: generator.addr(pool),
             prefix: generator.below(32) as u8,
             conflict: generator.maybe(Self::peer),
         };
-        Saved {
+        SavedPool {
             us: self.peer(),
             pool,
             ring: self.maybe(|generator| generator.ring(pool)),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 use weft_api::Report;
 
@@ -25,7 +25,7 @@ pub(super) fn check<E: Engine>(bed: &mut Bed) {
 
     println!("== a container ends while the router is down");
     bed.sh(HOST, &format!("weft stop; kill -9 {}", find_pid(bed, "dies").unwrap()));
-    eventually("it has ended", SOON, || ensure(find_pid(bed, "dies").is_none(), "it runs"));
+    eventually("it has ended", PROPAGATION_TIMEOUT, || ensure(find_pid(bed, "dies").is_none(), "it runs"));
     launch(bed);
     wait_for_matching_names::<E>(bed);
     wait_for_success(bed, OTHER, &fetch_command("peer", &E::dns_name("stays"), 80, 4));
@@ -63,7 +63,7 @@ fn is_reserved(id: &str) -> bool {
 /// Waits until the other host resolves each running container to its addresses, and knows no other.
 #[track_caller]
 fn wait_for_matching_names<E: Engine>(bed: &Bed) {
-    eventually("the names are those of the running containers", SOON * 3, || {
+    eventually("the names are those of the running containers", PROPAGATION_TIMEOUT * 3, || {
         NAMES.iter().try_for_each(|name| {
             let found = bed.on(OTHER, &["weft", "dns-lookup", &format!("{}.weft.local", E::dns_name(name))]);
             let found: BTreeSet<IpAddr> = found.stdout.split_whitespace().map(|addr| addr.parse().unwrap()).collect();

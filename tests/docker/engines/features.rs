@@ -1,6 +1,6 @@
 //! The rows of the table in `docs/engines.md`: each cell is tried, unless it says "no" and why.
 
-use support::bed::{Bed, INTERNET, SOON};
+use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::{BLUE, Container, Engine, HOST, OTHER, nsenter_prefix, run, wait_for_success};
@@ -101,7 +101,7 @@ fn check_isolation(bed: &Bed, web: &str, selector: &str, admitted: Option<&str>)
     );
     let request = fetch_command("peer", web, 80, 4);
     bed.sh(OTHER, &format!("echo '# YAML\n{policy}' | weft policy apply -"));
-    eventually("the peer is kept out", SOON, || {
+    eventually("the peer is kept out", PROPAGATION_TIMEOUT, || {
         /// curl's code for a server that does not answer.
         const TIMED_OUT: i32 = 28;
         let outcome = bed.on(OTHER, &["sh", "-c", &request]);

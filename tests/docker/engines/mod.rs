@@ -10,7 +10,7 @@ mod nomad;
 mod podman;
 mod uninstall;
 
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{Outcome, ensure, eventually};
 
 const HOST: &str = "node01";
@@ -104,7 +104,7 @@ fn launch(bed: &Bed) {
 #[track_caller]
 fn run<E: Engine>(bed: &Bed, container: Container) {
     E::start(bed, container).success();
-    eventually(&format!("{} runs", container.name), SOON * 2, || {
+    eventually(&format!("{} runs", container.name), PROPAGATION_TIMEOUT * 2, || {
         find_pid(bed, container.name).ok_or("it has no process")
     });
 }
@@ -124,7 +124,7 @@ fn nsenter_prefix(bed: &Bed, name: &str) -> String {
 /// Repeats a shell command until it succeeds, and returns its standard output.
 #[track_caller]
 fn wait_for_success(bed: &Bed, host: &str, line: &str) -> String {
-    eventually(line, SOON * 2, || {
+    eventually(line, PROPAGATION_TIMEOUT * 2, || {
         let outcome = bed.on(host, &["sh", "-c", line]);
         ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.stdout)
     })

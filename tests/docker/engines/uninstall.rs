@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, run, words};
 
 use super::{Engine, HOST};
@@ -48,7 +48,7 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
     let files = run(words(&["sh", "-c", &list]).current_dir(bed.disk(HOST))).stdout;
     assert_eq!(files, "");
     // The plugin and the proxy end when they notice that their sockets are gone.
-    eventually("no process is left", SOON, || {
+    eventually("no process is left", PROPAGATION_TIMEOUT, || {
         let left = bed.on(HOST, &["pgrep", "-af", "^[^ ]*weft"]).stdout;
         ensure(left.is_empty(), left)
     });

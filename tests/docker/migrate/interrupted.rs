@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::{BOOT, CNI_DIR, Cluster, WEAVE_RUNS, launch_weave_net, names};
@@ -101,10 +101,14 @@ fn interrupt_each_action(bed: &Bed, host: &str, cycle: &[Step]) -> BTreeMap<&'st
                 *kills.entry(words).or_default() += 1;
             }
             migrate(bed, host, words);
-            eventually(&format!("`{words}` has the usual result after it was killed at:\n{log}"), SOON, || {
-                let now = observe(bed, host);
-                ensure(now == *observed, format!("{now:#?}\nin place of {observed:#?}"))
-            });
+            eventually(
+                &format!("`{words}` has the usual result after it was killed at:\n{log}"),
+                PROPAGATION_TIMEOUT,
+                || {
+                    let now = observe(bed, host);
+                    ensure(now == *observed, format!("{now:#?}\nin place of {observed:#?}"))
+                },
+            );
         }
     }
     kills
@@ -135,7 +139,7 @@ fn kill_after(bed: &Bed, host: &str, words: &str, action: &str) {
 }
 
 fn wait_for_names(bed: &Bed, host: &str, count: usize) {
-    eventually("all names are known", SOON, || {
+    eventually("all names are known", PROPAGATION_TIMEOUT, || {
         let names = names(bed, host);
         ensure(names.len() == count, format!("{names:?}"))
     });

@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 
 use serde_json::Value;
-use support::bed::{Bed, SOON};
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 const HOSTS: [&str; 3] = ["node01", "node02", "node03"];
@@ -68,7 +68,7 @@ impl Cluster {
         for n in 0..more {
             bed.sh("node02", &format!("weave run more{n}"));
         }
-        let names = eventually("Weave Net has all names", SOON, || {
+        let names = eventually("Weave Net has all names", PROPAGATION_TIMEOUT, || {
             let names = names(&bed, "node01");
             ensure(names.len() == 12 + more, format!("{names:?}")).map(|()| names)
         });
@@ -102,7 +102,7 @@ impl Cluster {
         };
         for (host, before) in HOSTS.map(|host| (host, counts(host))) {
             // A connection that has paused waits about as long again before it retransmits.
-            eventually(&format!("the container of {host} goes on talking"), SOON * 2, || {
+            eventually(&format!("the container of {host} goes on talking"), PROPAGATION_TIMEOUT * 2, || {
                 let now = counts(host);
                 let is_more = now.iter().zip(&before).all(|(now, before)| *now > before + 2);
                 ensure(is_more, format!("echoes and answers: {before:?}, then {now:?}"))
@@ -128,7 +128,7 @@ impl Cluster {
             {by_proxy}; docker run -d --name xn --net weave busybox sleep 1000"
         );
         self.bed.sh(host, &line);
-        let all = eventually("the new containers have names", SOON, || {
+        let all = eventually("the new containers have names", PROPAGATION_TIMEOUT, || {
             let all = names(&self.bed, other);
             let new = all.iter().filter(|name| name.starts_with('x'));
             ensure(new.count() == 3, format!("{all:?}")).map(|()| all)
@@ -136,7 +136,7 @@ impl Cluster {
         let addresses: BTreeSet<_> = all.iter().map(|name| name.split(' ').nth(1)).collect();
         assert_eq!(addresses.len(), all.len(), "an address twice: {all:?}");
         let new = ["xa", "xp", "xn"].map(|name| address_of(&all, &format!("{name}.weave.local")));
-        self.bed.pings(other, &format!("app{}", &other[5..]), &new[0].to_string());
+        self.bed.wait_for_ping(other, &format!("app{}", &other[5..]), &new[0].to_string());
         self.bed.sh(host, "docker rm -f xa xp xn");
         self.wait_for_original_names(other);
         new.to_vec()
@@ -145,7 +145,7 @@ impl Cluster {
     /// Waits until a host has exactly the DNS records from before the migration.
     #[track_caller]
     fn wait_for_original_names(&self, host: &str) {
-        eventually(&format!("{host} has the names of the beginning"), SOON, || {
+        eventually(&format!("{host} has the names of the beginning"), PROPAGATION_TIMEOUT, || {
             let now = names(&self.bed, host);
             ensure(now == self.names, format!("{now:?}\nin place of {:?}", self.names))
         });
@@ -160,7 +160,7 @@ impl Cluster {
         let server = format!("nsenter -t $({}) -n python3 -c \"{server}\" >/run/client", pid("app2"));
         self.bed.sh("node02", &format!("rm -f /run/client; {server} 2>/dev/null </dev/null &"));
         self.bed.sh("node03", &format!("ip route add {address} via 10.77.0.2"));
-        let seen = eventually("the container receives a datagram", SOON, || {
+        let seen = eventually("the container receives a datagram", PROPAGATION_TIMEOUT, || {
             self.bed.sh("node03", &format!("bash -c 'echo >/dev/udp/{address}/7001'"));
             let seen = fs::read_to_string(self.bed.path("node02", "/run/client")).unwrap_or_default();
             ensure(!seen.is_empty(), "nothing yet").map(|()| seen)
@@ -260,7 +260,7 @@ fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
     cluster.print_pauses("the first move");
     assert_eq!(cluster.client_address(), "10.77.0.3");
     for host in ["node01", "node02"] {
-        eventually(&format!("{host} has dialled Weave Net"), SOON, || {
+        eventually(&format!("{host} has dialled Weave Net"), PROPAGATION_TIMEOUT, || {
             let connections = bed.sh(host, "weft status connections");
             ensure(connections.contains("wrong passwords"), connections)
         });
@@ -288,7 +288,7 @@ fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
         "for n in $(seq 70); do curl -s -X DELETE --unix-socket /run/weft/weft.sock http://weft/ip/fill$n; done";
     bed.sh("node02", empty);
 
-    eventually("the host's own address is not taken for an overlap", SOON, || {
+    eventually("the host's own address is not taken for an overlap", PROPAGATION_TIMEOUT, || {
         let status = bed.sh("node01", "weft status");
         ensure(!status.contains("overlaps"), status)
     });
@@ -297,7 +297,7 @@ fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
     let finish = || bed.on("node01", &["weft", "migrate", "finish", "--dry-run"]).any_failure();
     assert!(finish().contains("10.77.0.3"));
     bed.sh("node03", "docker stop weave");
-    eventually("the host is missed", SOON, || {
+    eventually("the host is missed", PROPAGATION_TIMEOUT, || {
         let output = finish();
         ensure(output.contains("(node03)") && !output.contains("(node02)"), output)
     });
@@ -309,7 +309,7 @@ fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
     cluster.migrate("node03", "move node01");
     cluster.migrate("node01", "finish");
     cluster.assert_migrated();
-    eventually("frames take the fast datapath", SOON, || {
+    eventually("frames take the fast datapath", PROPAGATION_TIMEOUT, || {
         let connections = bed.sh("node02", "weave status connections");
         ensure(connections.matches("fastdp").count() == 2, connections)
     });
@@ -318,7 +318,7 @@ fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
     // Containers of Weave Net's proxy find their address at their own name, at a first start and at a later one.
     bed.sh("node02", "docker start nightly; docker restart -t 0 p2");
     for (container, starts) in [("nightly", 1), ("p2", 2)] {
-        eventually(&format!("the program of {container} runs"), SOON, || {
+        eventually(&format!("the program of {container} runs"), PROPAGATION_TIMEOUT, || {
             let output = bed.sh("node02", &format!("docker logs {container}"));
             let found = bed.on("node01", &["weft", "dns-lookup", container]).stdout;
             let own = output.lines().nth(starts - 1).and_then(|line| line.split(' ').next());
@@ -336,7 +336,7 @@ fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
     // Later starts find all of it again.
     bed.sh("node02", "docker rm -f side2; docker restart -t 0 app2 n2 && weft stop && weft launch");
     for name in ["c2.weave.local", "n2.weave.local"] {
-        bed.pings("node01", "app1", name);
+        bed.wait_for_ping("node01", "app1", name);
     }
     let own_address = format!("inet {}/", address_of(&cluster.names, "c2.weave.local"));
     assert!(interface(bed, 1).contains(&own_address), "the sidecar has taken the address");
@@ -360,7 +360,7 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     cluster.migrate("node03", "move node01");
     // A repair shows that the router has seen its new ports.
     bed.sh("node03", "ip link set weft-tap nomaster");
-    eventually("the TAP is a port again", SOON, || {
+    eventually("the TAP is a port again", PROPAGATION_TIMEOUT, || {
         let link = bed.sh("node03", "ip link show weft-tap");
         ensure(link.contains("master"), link)
     });
@@ -369,7 +369,7 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     let slowly = "strace -o /dev/null -e trace=connect -e inject=connect:delay_enter=1s:when=1";
     let output = bed.sh("node03", &format!("{slowly} weft migrate back 2>&1"));
     assert!(output.contains("late was created for weft"), "{output}");
-    bed.pings("node03", "late", "c1.weave.local");
+    bed.wait_for_ping("node03", "late", "c1.weave.local");
     bed.sh("node03", "docker rm -f late; test ! -L /run/bin/weave; test ! -L /run/cni/weave-net");
     assert_eq!(bed.sh("node03", WEAVE_RUNS), "true always\n");
     assert_eq!(bed.sh("node03", BOOT), "enabled disabled\n");

@@ -29,7 +29,7 @@ pub(super) fn run(data: &[u8]) {
     }
     if let Some(service) = parse::<Service>(text) {
         let rules =
-            ServiceRules { services: vec![service.into()], reached: containers.clone(), ..ServiceRules::default() };
+            ServiceRules { services: vec![service.into()], reachable: containers.clone(), ..ServiceRules::default() };
         check(&service::Builder::default().build(&rules).expect("a table"));
     }
     if let Some(gateway) = parse::<Gateway>(text) {

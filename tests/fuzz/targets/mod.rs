@@ -15,7 +15,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_dns::{Domain, NameTable, Transport, View};
 use weft_gossip::{Entry, Gossip};
-use weft_ipam::{Allocator, Init, RequestId, Saved};
+use weft_ipam::{Allocator, BootstrapMode, RequestId, SavedPool};
 use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
 use weft_router::frames::pieces;
 use weft_router::frames::session::RecvSession;
@@ -72,7 +72,7 @@ pub fn packet(data: &[u8]) {
     if let Some(first) = pieces::complete(data, data.len().div_ceil(2)) {
         let _ = pieces::join(&mut data.to_vec(), first.piece.size.into());
     }
-    if let Some(header) = RecordHeader::of_complete(data) {
+    if let Some(header) = RecordHeader::parse_complete(data) {
         assert!(data.starts_with(&header.emit()));
         assert!(data.len() >= RECORD_HEADER_LEN + usize::from(header.len));
     }
@@ -329,8 +329,8 @@ pub fn ring(data: &[u8]) {
     while allocator.poll_event().is_some() {}
     let owned: u128 = allocator.status().owners.iter().map(|owner| owner.addresses).sum();
     assert_eq!(owned, 256, "addresses were lost or created");
-    if let Ok(saved) = Saved::parse(data) {
-        assert_eq!(Saved::parse(&saved.emit()), Ok(saved));
+    if let Ok(saved) = SavedPool::parse(data) {
+        assert_eq!(SavedPool::parse(&saved.emit()), Ok(saved));
     }
 }
 
@@ -352,11 +352,11 @@ fn allocator_config(us: PeerName) -> weft_ipam::Config {
         us,
         pool,
         default_subnet: pool,
-        init: Init::Seed(vec![US, THEM]),
+        init: BootstrapMode::Seed(vec![US, THEM]),
         targets: 1,
         shared: false,
-        times: weft_ipam::Times::DEFAULT,
-        rules: weft_ipam::Rules::KEPT,
+        times: weft_ipam::LeaseTimes::DEFAULT,
+        rules: weft_ipam::SafetyRules::ALL,
         uptime: std::time::Duration::ZERO,
     }
 }
@@ -394,7 +394,9 @@ pub fn query(data: &[u8]) {
     let view = View { table: &table, domain: &domain, ttl: 1, client: None };
     let mut rng = ChaCha20Rng::seed_from_u64(1);
     for transport in [Transport::Udp, Transport::Tcp] {
-        if let weft_dns::Answer::Reply { bytes, .. } = weft_dns::answer(data, transport, &view, |_| false, &mut rng) {
+        if let weft_dns::QueryAction::Reply { bytes, .. } =
+            weft_dns::answer(data, transport, &view, |_| false, &mut rng)
+        {
             assert_eq!(bytes[..2], data[..2], "the answer to another question");
             assert_ne!(bytes[2] & 0x80, 0, "an answer that is a question");
         }

@@ -16,7 +16,7 @@ use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
-use support::create_lab::{Lab, SOON};
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::tasks::probes::PORTS;
 use support::{Helper, ensure, eventually};
 use weft_desired::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
@@ -250,12 +250,12 @@ fn the_largest_services_and_gateways_fit_the_kernel() {
         format!("weft gateway add {gateway} --host host1{}", String::from_iter(subnets))
     });
     for (client, to) in [("c1", "10.32.7.9:1"), ("host1", "198.18.0.1:1")] {
-        eventually(&format!("{client} is served"), SOON, || {
+        eventually(&format!("{client} is served"), PROPAGATION_TIMEOUT, || {
             let answer = lab.task(client, &["service-call", to, "1"]).concat();
             ensure(answer.starts_with(backend.trim()), answer)
         });
     }
-    eventually("nothing is wrong", SOON, || {
+    eventually("nothing is wrong", PROPAGATION_TIMEOUT, || {
         let checked = lab.exec("host1", &["weft", "check"]);
         ensure(checked.code == Some(0), checked.stdout)
     });
@@ -315,8 +315,8 @@ fn start_prober(lab: &Lab, from: usize) -> Helper {
 
 /// Waits until every prober reports exactly the connections that the model allows.
 fn wait_for_model(world: &World, probers: &mut [Helper], when: &str) {
-    eventually(when, SOON * 2, || {
-        probers.iter_mut().for_each(Helper::go_on);
+    eventually(when, PROPAGATION_TIMEOUT * 2, || {
+        probers.iter_mut().for_each(Helper::start_round);
         let mut wrong = Vec::new();
         for (from, prober) in probers.iter().enumerate() {
             let open: BTreeSet<String> = prober.lines_until("done").into_iter().collect();

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use weft_ipam::{Rule, Rules};
+use weft_ipam::{Rule, SafetyRules};
 
 use crate::chaos::chaos;
 use crate::decisions::decisions;
@@ -389,18 +389,18 @@ impl Broken {
     }
 
     /// Returns the rules that allocators keep in this run.
-    pub(crate) fn rules(self) -> Rules {
+    pub(crate) fn rules(self) -> SafetyRules {
         match self {
-            Self::NoLease => Rules::breaking(Rule::Lease),
-            Self::EarlyTakeover => Rules::breaking(Rule::TakeoverAge),
-            Self::MinorityRules => Rules::breaking(Rule::ElectorQuorum),
-            Self::NoRecount => Rules::breaking(Rule::Recount),
-            Self::BlindAcknowledgement => Rules::breaking(Rule::Knowledge),
-            Self::NoRefusal => Rules::breaking(Rule::Refusal),
-            Self::NoOutcome => Rules::breaking(Rule::Outcome),
-            Self::NoEpoch => Rules::breaking(Rule::Epoch),
-            Self::ForgetfulElector => Rules::breaking(Rule::Votes),
-            _ => Rules::KEPT,
+            Self::NoLease => SafetyRules::breaking(Rule::Lease),
+            Self::EarlyTakeover => SafetyRules::breaking(Rule::TakeoverAge),
+            Self::MinorityRules => SafetyRules::breaking(Rule::ElectorQuorum),
+            Self::NoRecount => SafetyRules::breaking(Rule::Recount),
+            Self::BlindAcknowledgement => SafetyRules::breaking(Rule::Knowledge),
+            Self::NoRefusal => SafetyRules::breaking(Rule::Refusal),
+            Self::NoOutcome => SafetyRules::breaking(Rule::Outcome),
+            Self::NoEpoch => SafetyRules::breaking(Rule::Epoch),
+            Self::ForgetfulElector => SafetyRules::breaking(Rule::Votes),
+            _ => SafetyRules::ALL,
         }
     }
 }

@@ -9,7 +9,7 @@ use weft_api::endpoint::{AddressSpec, Attach, Detach, Names};
 use weft_api::types as api;
 use weft_ipam::{Addr, Subnet};
 use weft_peer::convert::api_cidr;
-use weft_peer::{Answer, Failure, FailureKind, Now, Peer, Pending, Ticket};
+use weft_peer::{Failure, FailureKind, Now, Peer, Pending, ReplyData, Ticket};
 use weft_wire::NetworkKey;
 
 use crate::objects::CommandOutcome;
@@ -67,7 +67,7 @@ impl World {
         value
     }
 
-    pub(crate) fn on_reply(&mut self, n: usize, ticket: Ticket, result: Result<Answer, Failure>) {
+    pub(crate) fn on_reply(&mut self, n: usize, ticket: Ticket, result: Result<ReplyData, Failure>) {
         let (request, was_on_disk) =
             self.up(n).requests.remove(&ticket).expect("a reply to no request, or a second reply");
         let answer = match result {
@@ -91,7 +91,7 @@ impl World {
         );
 
         match (request, answer) {
-            (Request::Attach(c, labelled), Answer::Attached(registered)) => {
+            (Request::Attach(c, labelled), ReplyData::Attached(registered)) => {
                 let addr = registered.addresses[0].addr();
                 self.record_address(c, addr.into());
                 if let Some((role, isolating)) = labelled {
@@ -99,7 +99,7 @@ impl World {
                     self.record_labels(c, &isolating);
                 }
             }
-            (Request::Client(c), Answer::Attached(registered)) => self.record_client_reply(c, Ok(registered)),
+            (Request::Client(c), ReplyData::Attached(registered)) => self.record_client_reply(c, Ok(registered)),
             (Request::Claim(c), _) => self.model.record_answer(c),
             (Request::Labels(c, isolating), _) => self.record_labels(c, &isolating),
             (Request::Change(number), _) => self.record_change(number, CommandOutcome::Done),

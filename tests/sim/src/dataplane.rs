@@ -123,7 +123,7 @@ impl World {
             .collect();
         up.forwarding = Forwarding {
             conflicts: if silenced { up.status().conflicts() } else { Vec::new() },
-            unsettled: up.ipam().iter().flat_map(Allocator::unsettled_list).map(|claim| claim.addr).collect(),
+            unsettled: up.ipam().iter().flat_map(Allocator::unsettled_addresses).map(|claim| claim.addr).collect(),
             macs: up.mesh().macs().table().view(),
             owners: up.mesh().macs().owners().clone(),
             next_hops,
@@ -244,7 +244,7 @@ impl World {
             | Message::Bundle(_)
             | Message::Loss => panic!("{message:?} has no frame"),
             Message::Unicast(header, bytes) => {
-                up.forwarding.tunnels.check_bare(&header, peer)?;
+                up.forwarding.tunnels.check_untunnelled(&header, peer)?;
                 self.unicast(n, header, bytes)
             }
             Message::Tunnelled(header, sealed) => self.tunnelled(n, header, sealed),
@@ -256,8 +256,15 @@ impl World {
                     _ => &mut up.duplicates,
                 };
                 let view = up.forwarding.view(us);
-                let way_back = up.forwarding.next_hops.get(&header.origin).map(|next| next.peer);
-                match switch::decide_flood(&header, &frame, Arrival { from: peer, way_back }, &view, duplicates, now) {
+                let next_hop_to_origin = up.forwarding.next_hops.get(&header.origin).map(|next| next.peer);
+                match switch::decide_flood(
+                    &header,
+                    &frame,
+                    Arrival { from: peer, next_hop_to_origin },
+                    &view,
+                    duplicates,
+                    now,
+                ) {
                     Flooded::Drop(reason) => return Err(reason),
                     Flooded::Deliver => {}
                     Flooded::DeliverAndPassOn => {
@@ -406,7 +413,7 @@ impl World {
     /// Reports to a peer that a MAC was seen at the peer `at`, unless its table already says so.
     fn learn_mac(&mut self, n: usize, mac: MacAddr, at: PeerName) {
         let location = if at == self.peers[n].name { Location::Local } else { Location::Peer(at) };
-        if self.peers[n].up().forwarding.macs.is_news(Network::DEFAULT, mac, location) {
+        if self.peers[n].up().forwarding.macs.needs_learning(Network::DEFAULT, mac, location) {
             self.handle_input(n, Input::Sighting((Network::DEFAULT, mac), location));
         }
     }

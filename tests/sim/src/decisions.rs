@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use weft_ipam::{Addr, Allocator, Init, Times};
+use weft_ipam::{Addr, Allocator, BootstrapMode, LeaseTimes};
 
 use crate::broken::Broken;
 use crate::disk::Disk;
@@ -14,7 +14,7 @@ use crate::peer::Settings;
 use crate::world::World;
 
 /// The electors' timers, shorter than the real ones but in the same proportion.
-const TIMES: Times = Times {
+const TIMES: LeaseTimes = LeaseTimes {
     ack: Duration::from_secs(1),
     lease: Duration::from_secs(60),
     takeover: Duration::from_secs(120),
@@ -127,7 +127,8 @@ impl Story {
         for n in 0..=electors {
             let mut settings = Settings::new(n);
             settings.pools = vec!["10.32.0.0/26".parse().unwrap()];
-            settings.init = if n < electors { Init::Consensus(Some(electors)) } else { Init::Observer };
+            settings.init =
+                if n < electors { BootstrapMode::Consensus(Some(electors)) } else { BootstrapMode::Observer };
             settings.times = TIMES;
             settings.rules = broken.rules();
             world.add(if n == 0 { settings } else { settings.to(0) });

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_ipam::{ContainerId, Saved, Subnet};
+use weft_ipam::{ContainerId, SavedPool, Subnet};
 use weft_peer::Input;
 use weft_peer::state::{Changes, History, NameState, Neighbours, Sections, State};
 
@@ -59,8 +59,8 @@ impl Disk {
         }
     }
 
-    pub(crate) fn saved_pools(&self) -> impl Iterator<Item = Saved> {
-        self.pools.values().map(|bytes| Saved::parse(bytes).unwrap())
+    pub(crate) fn saved_pools(&self) -> impl Iterator<Item = SavedPool> {
+        self.pools.values().map(|bytes| SavedPool::parse(bytes).unwrap())
     }
 
     /// Returns whether the disk holds an address of this container.

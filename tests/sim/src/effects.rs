@@ -56,7 +56,7 @@ impl World {
         };
         up.writer.end_round();
         assert!(
-            up.status().troubles() == 0 || self.model.rogue.is_some(),
+            up.status().mesh_error_count() == 0 || self.model.rogue.is_some(),
             "n{n} has logged an error about what peers send"
         );
         let sent = up.mesh().gossip_counters().bytes;
@@ -162,7 +162,7 @@ impl World {
                     self.transmit(self.end(n, stream), opening);
                 }
             }
-            Event::Carrier { conn, stream, .. } => {
+            Event::Transport { conn, stream, .. } => {
                 if let Some(session) = self.up(n).sessions.get_mut(&conn) {
                     session.stream = stream;
                     self.up(n).stale = true;

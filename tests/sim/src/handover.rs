@@ -76,7 +76,7 @@ mod tests {
             let names: Vec<_> = up.names.records().collect();
             let routes = &up.router().routes().unicast;
             let lost = up.status().counters().terminations;
-            views.push(format!("{names:?} {routes:?} {:?} {lost}", up.status().not_ready(world.now_at(n))));
+            views.push(format!("{names:?} {routes:?} {:?} {lost}", up.status().not_ready_reason(world.now_at(n))));
         }
         views
     }

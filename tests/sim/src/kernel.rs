@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_desired::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, Report, Subject, Trouble};
+use weft_desired::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, ReconcileFault, Report, Subject};
 use weft_peer::Input;
 
 use crate::world::{Delivery, World};
@@ -107,7 +107,7 @@ impl World {
         let mut observed = None;
         if wants_table && self.chance(self.host_faults.refusals) {
             self.count_fault("kernel refused");
-            errors.push(Trouble { subject: Subject::Host, why: "out of memory".to_owned() });
+            errors.push(ReconcileFault { subject: Subject::Host, message: "out of memory".to_owned() });
             self.start_part(n, part, KERNEL_RETRY_DELAY);
         } else {
             observed = self.write_part(n, part, &desired, is_first);
@@ -119,7 +119,7 @@ impl World {
         if let Some(report) = observed {
             self.dispatch(n, Input::Kernel(report));
         }
-        self.dispatch(n, Input::Kernel(Report::Applied(Applied { part, version, trouble: errors })));
+        self.dispatch(n, Input::Kernel(Report::Applied(Applied { part, version, faults: errors })));
     }
 
     /// Writes a part to the kernel; returns the driver's report of what it has observed there, if any.
@@ -137,7 +137,7 @@ impl World {
                     let name = instance.gateway.spec().name.clone();
                     let status = GatewayStatus {
                         is_contested: false,
-                        trouble: kernel.is_uplink_down.then(|| "the uplink is down".to_owned().into()),
+                        fault: kernel.is_uplink_down.then(|| "the uplink is down".to_owned().into()),
                         has_address: kernel.gateways.contains(&name) || inherited.contains(&name),
                     };
                     (name, status)

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_ipam::{Addr, Init, Times};
+use weft_ipam::{Addr, BootstrapMode, LeaseTimes};
 use weft_peer::{ClusterView, Input};
 
 use crate::broken::Broken;
@@ -19,7 +19,7 @@ use crate::wires::{Nic, address};
 use crate::world::World;
 
 /// The electors' timers, short enough that a wrongful takeover of a powered-off node would happen within a run.
-const TIMES: Times = Times {
+const TIMES: LeaseTimes = LeaseTimes {
     ack: Duration::from_secs(2),
     lease: Duration::from_secs(30),
     takeover: Duration::from_secs(60),
@@ -67,7 +67,12 @@ impl Cluster {
         let count = 3 + world.pick(3);
         for n in 0..count {
             let pools = vec!["10.32.0.0/20".parse().unwrap()];
-            world.add(Settings { pools, init: Init::Consensus(Some(count)), times: TIMES, ..Settings::new(n) });
+            world.add(Settings {
+                pools,
+                init: BootstrapMode::Consensus(Some(count)),
+                times: TIMES,
+                ..Settings::new(n)
+            });
         }
         let nodes = (0..count).zip(0..count).collect();
         let mut cluster = Self { world, nodes, next_uid: count, views: BTreeMap::new(), cut_off: None };

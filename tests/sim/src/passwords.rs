@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use weft_peer::Origin;
+use weft_peer::PasswordOrigin;
 use weft_router::Psk;
 use weft_wire::PeerName;
 
@@ -104,7 +104,9 @@ impl World {
         if self.model.keyring.passwords.len() < MAX_PASSWORDS {
             let number = self.create_password();
             let psk = self.model.keyring.passwords[number].psk.clone();
-            self.command(n, Request::AddPassword(number), |peer, now| peer.add_password(psk, Origin::Generated, now));
+            self.command(n, Request::AddPassword(number), |peer, now| {
+                peer.add_password(psk, PasswordOrigin::Generated, now)
+            });
         }
     }
 

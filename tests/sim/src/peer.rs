@@ -9,7 +9,7 @@ use std::time::Instant;
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 use weft_dns::NameTable;
-use weft_ipam::{Init, Pools, Rules, Subnet, Times};
+use weft_ipam::{BootstrapMode, LeaseTimes, Pools, SafetyRules, Subnet};
 use weft_peer::{Config, DnsConfig, Handover, IpamConfig, MeshConfig, Rule, Start, Ticket, run_number};
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::session::SendSession;
@@ -38,16 +38,16 @@ pub(crate) struct Settings {
     pub(crate) network: usize,
     /// The address pools, the default one first.
     pub(crate) pools: Vec<Subnet>,
-    pub(crate) init: Init,
+    pub(crate) init: BootstrapMode,
     pub(crate) conn_limit: usize,
     pub(crate) discovery: bool,
     pub(crate) path_options: PathOptions,
     pub(crate) relays: bool,
     pub(crate) targets: Vec<usize>,
     /// The timers of leases and takeovers.
-    pub(crate) times: Times,
+    pub(crate) times: LeaseTimes,
     /// The safety rules that the allocator keeps: all, or all but one.
-    pub(crate) rules: Rules,
+    pub(crate) rules: SafetyRules,
 }
 
 /// A simulated host, whether its peer runs or not.
@@ -134,14 +134,14 @@ impl Settings {
             psk: None,
             network: 0,
             pools: vec!["10.32.0.0/24".parse().unwrap()],
-            init: Init::Consensus(None),
+            init: BootstrapMode::Consensus(None),
             conn_limit: 0,
             discovery: true,
             path_options: PathOptions::default(),
             relays: true,
             targets: Vec::new(),
-            times: Times::DEFAULT,
-            rules: Rules::KEPT,
+            times: LeaseTimes::DEFAULT,
+            rules: SafetyRules::ALL,
         }
     }
 
@@ -244,9 +244,9 @@ impl Peer {
             dns: Some(DnsConfig { domain: domain(), listen: SocketAddrV4::new(DNS, 53), ttl: 1 }),
             bridge: "weft".to_owned(),
             copied_state: None,
-            untold: BTreeSet::new(),
+            unset_network_settings: BTreeSet::new(),
             verify: verify_once,
-            broken,
+            disabled_rule: broken,
         }
     }
 }

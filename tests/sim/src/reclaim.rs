@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use weft_ipam::{Addr, Init, RingId, Subnet, Times};
+use weft_ipam::{Addr, BootstrapMode, LeaseTimes, RingId, Subnet};
 
 use crate::broken::Broken;
 use crate::chaos::{cut_off, partition};
@@ -16,7 +16,7 @@ use crate::peer::Settings;
 use crate::world::{Delivery, World};
 
 /// The electors' timers, shorter than the real ones but in the same proportion.
-const TIMES: Times = Times {
+const TIMES: LeaseTimes = LeaseTimes {
     ack: Duration::from_secs(1),
     lease: Duration::from_secs(30),
     takeover: Duration::from_secs(60),
@@ -67,7 +67,7 @@ fn cluster(seed: u64, broken: Broken) -> World {
         let mut settings = Settings::new(n);
         // The pool is large enough for addresses in quarantine, and for those that an old disk brings back.
         settings.pools = vec!["10.32.0.0/25".parse().unwrap()];
-        settings.init = Init::Consensus(Some(founders));
+        settings.init = BootstrapMode::Consensus(Some(founders));
         settings.times = TIMES;
         settings.rules = broken.rules();
         world.add(if n == 0 { settings } else { settings.to(0) });

@@ -1,6 +1,6 @@
 //! Fixed scenarios of connections, addresses and names, after each of which the cluster must converge.
 
-use weft_ipam::Init;
+use weft_ipam::BootstrapMode;
 use weft_router::Psk;
 
 use crate::peer::Settings;
@@ -289,7 +289,7 @@ fn thirty_peers_with_few_connections_each_are_all_reached() {
 fn an_observer_gets_its_addresses_from_the_others_ring() {
     let mut world = World::with_peers(14, 2);
     let mut settings = Settings::new(2).to(0);
-    settings.init = Init::Observer;
+    settings.init = BootstrapMode::Observer;
     world.add(settings);
     world.connect(1, 0);
     world.run_secs(5);

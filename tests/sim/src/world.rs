@@ -410,7 +410,7 @@ impl World {
             self.run_ms(10);
         }
         if is_leaving {
-            self.call_if_running(n, run, weft_peer::Peer::say_farewell);
+            self.call_if_running(n, run, weft_peer::Peer::withdraw_from_gossip);
             self.run_ms(100);
             self.call_if_running(n, run, weft_peer::Peer::shut_down);
         }

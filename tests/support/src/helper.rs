@@ -72,7 +72,7 @@ impl Helper {
 
     /// Sends an empty line to the task's standard input, which starts its next round.
     #[track_caller]
-    pub fn go_on(&mut self) {
+    pub fn start_round(&mut self) {
         writeln!(self.input.as_mut().unwrap()).unwrap();
     }
 

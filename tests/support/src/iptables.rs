@@ -9,11 +9,11 @@ use tempfile::TempDir;
 use crate::lab::Lab;
 
 /// A wrapper of `iptables-nft` in a folder of its own.
-pub struct Tool {
+pub struct IptablesWrapper {
     folder: TempDir,
 }
 
-impl Tool {
+impl IptablesWrapper {
     /// Creates a wrapper that runs the shell script `prelude` before the real tool.
     pub fn new(prelude: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
@@ -26,13 +26,13 @@ impl Tool {
         Self { folder }
     }
 
-    /// Creates a wrapper that sleeps for 25 s in each call while [`Tool::slow`] is switched on.
-    pub fn with_brake() -> Self {
+    /// Creates a wrapper that sleeps for 25 s in each call while [`Self::set_slow`] is switched on.
+    pub fn with_switchable_delay() -> Self {
         Self::new("[ -e \"${0%/*}/slow\" ] && sleep 25")
     }
 
-    /// Switches the delay of [`Tool::with_brake`] on or off.
-    pub fn slow(&self, is_slow: bool) {
+    /// Switches the delay of [`Self::with_switchable_delay`] on or off.
+    pub fn set_slow(&self, is_slow: bool) {
         let file = self.folder.path().join("slow");
         if is_slow {
             fs::write(file, "").unwrap();
@@ -42,7 +42,7 @@ impl Tool {
     }
 
     /// Builds a command on `host1` that has this wrapper first in its `PATH`.
-    pub fn before_others(&self, lab: &Lab, words: &[&str]) -> Command {
+    pub fn command_on_host1(&self, lab: &Lab, words: &[&str]) -> Command {
         let path = std::env::var("PATH").unwrap();
         let mut command = lab.command("host1", words);
         command.env("PATH", format!("{}:{path}", self.folder.path().display()));

@@ -14,7 +14,7 @@ use weft_wire::MacAddr;
 use crate::{Helper, Outcome, ensure, eventually, is_root, programs, run, words};
 
 /// The time that a change may take to reach all hosts of a lab.
-pub const SOON: Duration = Duration::from_secs(15);
+pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Builds a command that runs weft without any `WEFT_` variable in its environment.
 pub fn weft(arguments: &[&str]) -> Command {
@@ -52,7 +52,7 @@ impl Lab {
     #[track_caller]
     fn wait_for_full_mesh(&self, hosts: u16) {
         let links = usize::from(hosts) * usize::from(hosts - 1);
-        eventually("each host sees the whole mesh", SOON * 3, || {
+        eventually("each host sees the whole mesh", PROPAGATION_TIMEOUT * 3, || {
             for host in 1..=hosts {
                 let report = self.report(&format!("host{host}"));
                 let seen =
@@ -155,19 +155,19 @@ impl Lab {
 
     /// Waits until `from` reaches `to` by IPv6.
     #[track_caller]
-    pub fn pings6(&self, from: &str, to: &str, within: Duration) {
+    pub fn wait_for_ping6(&self, from: &str, to: &str, within: Duration) {
         eventually(&format!("{from} pings {to} by IPv6"), within, || self.ping6(from, to));
     }
 
     /// Waits until `from` reaches `to`.
     #[track_caller]
-    pub fn pings(&self, from: &str, to: &str, within: Duration) {
+    pub fn wait_for_ping(&self, from: &str, to: &str, within: Duration) {
         eventually(&format!("{from} pings {to}"), within, || self.ping(from, to));
     }
 
     /// Returns the process id of a host's router, as the host sees it.
     #[track_caller]
-    pub fn router(&self, host: &str) -> String {
+    pub fn router_pid(&self, host: &str) -> String {
         let pid = self.ok(host, &["cat", "/run/weft/weft.pid"]);
         pid.trim().to_owned()
     }
@@ -175,12 +175,12 @@ impl Lab {
     /// Delays a system call each time that a host's router makes it, until the router ends.
     #[track_caller]
     pub fn delay_calls(&self, host: &str, call: &str, delay: Duration) {
-        let pid = self.router(host);
+        let pid = self.router_pid(host);
         let micros = delay.as_micros();
         let inject = format!("-e trace={call} -e inject={call}:delay_enter={micros}");
         let trace = format!("strace -f -p {pid} {inject} 2>/run/traced >/dev/null &");
         self.ok(host, &["sh", "-c", &trace]);
-        eventually(&format!("{call} is delayed"), SOON, || {
+        eventually(&format!("{call} is delayed"), PROPAGATION_TIMEOUT, || {
             let trace_log = self.ok(host, &["cat", "/run/traced"]);
             ensure(trace_log.contains("attached"), trace_log)
         });
@@ -189,9 +189,9 @@ impl Lab {
     /// Kills a host's router with SIGKILL, and waits until it is gone.
     #[track_caller]
     pub fn crash(&self, host: &str) {
-        let pid = self.router(host);
+        let pid = self.router_pid(host);
         self.ok(host, &["sh", "-c", &format!("kill -9 {pid}")]);
-        eventually("the router is gone", SOON, || {
+        eventually("the router is gone", PROPAGATION_TIMEOUT, || {
             let gone = self.exec(host, &["test", "-e", &format!("/proc/{pid}/exe")]).code == Some(1);
             ensure(gone, "it is still there")
         });

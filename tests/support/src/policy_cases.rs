@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 /// A pod, or a plain container with equivalent labels, that sends and receives the test traffic.
 #[derive(Debug)]
-pub struct Place {
+pub struct Workload {
     /// The name of the pod or container.
     pub name: &'static str,
     /// The number of the host that runs the pod or container.
@@ -19,7 +19,7 @@ pub struct Place {
 }
 
 /// The test's pods or containers. Each role exists on both hosts, and once outside the namespace of the policies.
-pub const PLACES: [Place; 6] = [
+pub const WORKLOADS: [Workload; 6] = [
     workload("c1", 1, "default", "web"),
     workload("c2", 1, "default", "db"),
     workload("c3", 1, "shop", "web"),
@@ -31,15 +31,15 @@ pub const PLACES: [Place; 6] = [
 /// The ports on which every pod or container listens. The first also has the name `web`.
 pub const PORTS: [(&str, u16); 3] = [("tcp", 7001), ("tcp", 7002), ("udp", 7001)];
 
-const fn workload(name: &'static str, host: usize, namespace: &'static str, role: &'static str) -> Place {
-    Place { name, host, namespace, role }
+const fn workload(name: &'static str, host: usize, namespace: &'static str, role: &'static str) -> Workload {
+    Workload { name, host, namespace, role }
 }
 
 /// An attempt of one pod or container to reach a port of another.
 #[derive(Debug, Clone, Copy)]
 struct Flow {
-    from: &'static Place,
-    to: &'static Place,
+    from: &'static Workload,
+    to: &'static Workload,
     protocol: &'static str,
     port: u16,
 }
@@ -50,7 +50,7 @@ impl Flow {
     }
 }
 
-impl Place {
+impl Workload {
     /// Returns whether the pod is in the namespace of the policies.
     fn is_default(&self) -> bool {
         self.namespace == "default"
@@ -75,7 +75,7 @@ type FlowPredicate = fn(Flow) -> bool;
 #[derive(Debug)]
 pub struct Case {
     /// A description of the case, for messages.
-    pub words: &'static str,
+    pub description: &'static str,
     /// The `spec` of the policy.
     pub spec: Value,
     /// Selects the flows that the policy isolates.
@@ -88,8 +88,8 @@ impl Case {
     /// Returns the flows that must get through, in the form `c1 c3 tcp 7001`.
     pub fn expected(&self) -> BTreeSet<String> {
         let mut allowed = BTreeSet::new();
-        for from in &PLACES {
-            for to in PLACES.iter().filter(|to| to.name != from.name) {
+        for from in &WORKLOADS {
+            for to in WORKLOADS.iter().filter(|to| to.name != from.name) {
                 for (protocol, port) in PORTS {
                     let flow = Flow { from, to, protocol, port };
                     if !(self.isolates)(flow) || (self.allows)(flow) {
@@ -102,16 +102,16 @@ impl Case {
     }
 }
 
-/// Returns all policy cases. `addresses` lists the addresses of each entry of [`PLACES`].
+/// Returns all policy cases. `addresses` lists the addresses of each entry of [`WORKLOADS`].
 pub fn cases(addresses: &[Vec<String>]) -> Vec<Case> {
     let ingress = ingress_rules(addresses).into_iter().map(|(words, rules, allows)| Case {
-        words,
+        description: words,
         spec: json!({ "podSelector": db(), "ingress": rules }),
         isolates: |f| f.to.is_default_db(),
         allows,
     });
     let egress = egress_rules(addresses).into_iter().map(|(words, rules, allows)| Case {
-        words,
+        description: words,
         spec: json!({ "podSelector": db(), "policyTypes": ["Egress"], "egress": rules }),
         isolates: |f| f.from.is_default_db(),
         allows,
@@ -219,7 +219,7 @@ fn egress_rules(addresses: &[Vec<String>]) -> Vec<RuleCase> {
 }
 
 fn case(words: &'static str, spec: Value, isolates: FlowPredicate, allows: FlowPredicate) -> Case {
-    Case { words, spec, isolates, allows }
+    Case { description: words, spec, isolates, allows }
 }
 
 /// Returns the cases that test which pods a policy isolates, and in which direction.

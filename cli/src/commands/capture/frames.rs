@@ -77,7 +77,7 @@ impl Frames {
                 continue;
             };
             let (receiver, buffer_len) = match self.detail {
-                Detail::FlowHeaders => (PacketReceiver::watch(index), 256),
+                Detail::FlowHeaders => (PacketReceiver::flow_headers(index), 256),
                 Detail::WholeFrames => (PacketReceiver::capture(index), MAX_FRAME_LEN),
             };
             let receiver =
@@ -110,4 +110,4 @@ const NO_BRIDGES: &str = "cannot list the ports of this host's bridges";
 /// Capacity of the frame queue.
 const FRAME_QUEUE_CAPACITY: usize = 4096;
 /// The size of the buffer for a whole frame, large enough for frames that were coalesced.
-const MAX_FRAME_LEN: usize = weft_linux::container::big_tcp::LIMIT as usize;
+const MAX_FRAME_LEN: usize = weft_linux::container::big_tcp::BIG_TCP_LIMIT as usize;

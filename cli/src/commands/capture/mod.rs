@@ -19,8 +19,8 @@ use weft_api::report::Mac;
 use weft_wire::MacAddr;
 
 use self::frames::{Detail, Frames};
-use crate::caller::{Caller, Done};
-use crate::lookup::{Found, Names};
+use crate::caller::{Caller, CommandResult};
+use crate::lookup::{Names, Resolved};
 
 /// Capture the traffic of a container or a host, for Wireshark
 #[derive(Debug, Clone, Args)]
@@ -40,7 +40,7 @@ pub struct CaptureArgs {
     pub count: Option<u64>,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &CaptureArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &CaptureArgs) -> CommandResult {
     let (frames, lost) = capture(&caller.client, args).await?;
     let mut note = format!("{frames} frames");
     if lost > 0 {
@@ -114,9 +114,9 @@ async fn macs(names: &Names, who: Option<&str>) -> anyhow::Result<Option<BTreeSe
         .macs
         .iter()
         .filter(|mac| match &wanted {
-            Some(Found::Addresses(addresses)) => has_any_address(mac, addresses),
-            Some(Found::Service(service)) => has_any_address(mac, &service.info.backends),
-            Some(Found::Host(peer, _)) => mac.peer == *peer,
+            Some(Resolved::Addresses(addresses)) => has_any_address(mac, addresses),
+            Some(Resolved::Service(service)) => has_any_address(mac, &service.info.backends),
+            Some(Resolved::Host(peer, _)) => mac.peer == *peer,
             None => false,
         })
         .map(|mac| mac.mac)

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitCode, ExitStatus};
 use std::{env, io};
 
 use anyhow::{Context, Result};
-use weft_linux::system::sandbox::{Caught, NamespacesOf, Signals, send_signal, with_open_signals};
+use weft_linux::system::sandbox::{CaughtSignal, NamespacesOf, Signals, send_signal, with_unblocked_signals};
 
 use super::layout::Node;
 use super::mounts::BIN;
@@ -78,9 +78,9 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
     command.env("WEFT_NO_PLUGIN", "true");
     // This machine's settings are not those of a host in the lab.
     command.env("WEFT_CONFIG", "");
-    with_open_signals(&mut command);
+    with_unblocked_signals(&mut command);
 
-    let signals = Signals::hold().context("cannot block signals")?;
+    let signals = Signals::block().context("cannot block signals")?;
     let child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
@@ -113,8 +113,8 @@ fn wait(mut child: Child, signals: &Signals) -> Result<ExitStatus> {
             return Ok(status);
         }
         match signals.next().context("cannot wait for signals")? {
-            Caught::Child | Caught::Keyboard => {}
-            Caught::End(signal) => send_signal(child.id(), signal).context("cannot pass a signal on")?,
+            CaughtSignal::Child | CaughtSignal::Keyboard => {}
+            CaughtSignal::Terminate(signal) => send_signal(child.id(), signal).context("cannot pass a signal on")?,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use anyhow::{Context, Result};
-use weft_linux::system::sandbox::{Caught, Signals};
+use weft_linux::system::sandbox::{CaughtSignal, Signals};
 
 use super::say;
 use super::state::{LabDir, Record};
@@ -26,14 +26,14 @@ const INTERRUPTED: i32 = 130;
 impl Interruption {
     /// Starts watching; from now on an interruption takes the lab down and then exits this process.
     pub(crate) fn watch() -> Result<Self> {
-        let signals = Signals::hold().context("cannot block signals")?;
+        let signals = Signals::block().context("cannot block signals")?;
         let interruption = Self(Arc::default());
         let watcher = interruption.clone();
         thread::spawn(move || {
             while let Ok(caught) = signals.next() {
                 match caught {
-                    Caught::Child => {}
-                    Caught::Keyboard | Caught::End(_) => watcher.take_down_and_exit(),
+                    CaughtSignal::Child => {}
+                    CaughtSignal::Keyboard | CaughtSignal::Terminate(_) => watcher.take_down_and_exit(),
                 }
             }
         });

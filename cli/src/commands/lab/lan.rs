@@ -28,7 +28,7 @@ pub(crate) async fn set_up(layout: Layout) -> Result<()> {
     links.set_up("lo").await?;
     links.add_bridge(BRIDGE).await?;
     // The LAN itself has no address.
-    links.set_no_own_addresses(BRIDGE).await?;
+    links.disable_ipv6_address_generation(BRIDGE).await?;
     links.set_up(BRIDGE).await?;
     let mut hosts = Vec::new();
     for host in layout.hosts() {
@@ -46,7 +46,7 @@ async fn spawn(links: &Netlink, host: Node, layout: Layout) -> Result<SpawnedNod
     let port = host.to_string();
     let far = far_end(host);
     links.add_veth(&port, &far).await?;
-    links.set_no_own_addresses(&port).await?;
+    links.disable_ipv6_address_generation(&port).await?;
     links.set_master(&port, BRIDGE).await?;
     links.set_up(&port).await?;
     let pid = spawned.pid;

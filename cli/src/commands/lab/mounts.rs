@@ -14,7 +14,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use weft_linux::system::mounts::{self, Held};
+use weft_linux::system::mounts::{self, PinnedPath};
 
 use super::DOMAIN;
 
@@ -53,8 +53,8 @@ pub(crate) fn container(name: &str) -> Result<()> {
     shadow_system(name, hosts_file(&[]), weft_resolver())
 }
 
-fn pin(path: &Path) -> Result<Held> {
-    Held::open(path).with_context(|| format!("cannot open {}", path.display()))
+fn pin(path: &Path) -> Result<PinnedPath> {
+    PinnedPath::open(path).with_context(|| format!("cannot open {}", path.display()))
 }
 
 fn make_dir(path: &str) -> Result<()> {

@@ -40,7 +40,7 @@ fn outside(args: &RunAsArgs) -> Result<()> {
             kinds.push(Namespace::User);
         }
     }
-    sandbox::make_namespaces(&kinds)?;
+    sandbox::create_namespaces(&kinds)?;
     let child = command(args.node, args.layout)
         .arg("--inside")
         .current_dir("/")
@@ -64,7 +64,7 @@ fn inside(args: &RunAsArgs) -> Result<()> {
 }
 
 fn set_up(node: Node, layout: Layout) -> Result<()> {
-    weft_linux::system::mounts::cut_off()?;
+    weft_linux::system::mounts::stop_mount_propagation()?;
     weft_linux::system::mounts::mount_proc()?;
     weft_linux::system::mounts::mount_sys()?;
     sandbox::set_hostname(&node.to_string())?;

@@ -86,7 +86,7 @@ pub(super) fn command(node: Node, layout: Layout) -> Command {
         .args(["lab", "run-as", &node.to_string()])
         .args(["--hosts", &layout.hosts.to_string()])
         .args(["--containers", &layout.containers.to_string()]);
-    sandbox::with_open_signals(&mut command);
+    sandbox::with_unblocked_signals(&mut command);
     command
 }
 

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use serde_json::Value;
-use weft_settings::password::fresh_password;
+use weft_settings::password::generate_password;
 
 use super::layout::{Layout, Node};
 use super::matrix::{Cell, Matrix};
@@ -124,7 +124,7 @@ fn demonstrate(starting: &StartingLab, options: &UpOptions, json: bool) -> Resul
 fn with_password(launch: &[String]) -> Result<Vec<String>> {
     let mut words = launch.to_vec();
     if !words.iter().any(|word| word.starts_with("--password")) {
-        words.insert(0, format!("--password={}", fresh_password()?));
+        words.insert(0, format!("--password={}", generate_password()?));
     }
     Ok(words)
 }

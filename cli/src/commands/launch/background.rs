@@ -14,13 +14,13 @@ use std::{env, thread};
 use anyhow::{Context, bail};
 use weft_api::{Client, Report};
 use weft_daemon::process::crash;
-use weft_daemon::process::program::{DETACHED, is_service, same_again};
+use weft_daemon::process::program::{DETACHED, is_service, relaunch_command};
 use weft_daemon::startup::{AlreadyRunning, log_file};
 use weft_linux::system::executor::block_on;
 use weft_settings::{Password, Settings};
 
 use crate::exit;
-use crate::service::LAST_WORDS;
+use crate::service::FATAL_ERROR_PREFIX;
 
 /// The time that the router may take to answer after it was started.
 const ROUTER_START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ pub(super) fn running(socket: &Path) -> Option<Report> {
 pub(super) fn start(socket: &Path, settings: &Settings, password: Option<&Password>) -> anyhow::Result<Report> {
     let (path, mut log) = log_file::open(&settings.state_dir, socket)?;
     let from = log.seek(SeekFrom::End(0))?;
-    let mut command = same_again(password);
+    let mut command = relaunch_command(password);
     // With its own process group, the router does not receive a Ctrl-C that is meant for the caller.
     command.env(DETACHED, "true").stdin(Stdio::null()).process_group(0);
     // A service that is reloaded goes on logging to the journal.
@@ -50,8 +50,8 @@ pub(super) fn start(socket: &Path, settings: &Settings, password: Option<&Passwo
     while started.elapsed() < ROUTER_START_TIMEOUT {
         if is_router(router.id(), socket) {
             if let Some(report) = running(socket) {
-                if crash::is_wanted(settings) {
-                    crash::arrange(router.id(), password)
+                if crash::is_restart_enabled(settings) {
+                    crash::spawn_watcher(router.id(), password)
                         .context("the router runs, but will not be started again after a crash")?;
                 }
                 return Ok(report);
@@ -101,8 +101,8 @@ fn last_error(log: &Path, from: u64) -> Option<String> {
     file.seek(SeekFrom::Start(from)).ok()?;
     let mut text = String::new();
     file.read_to_string(&mut text).ok()?;
-    let at = text.rfind(LAST_WORDS)?;
-    Some(text.get(at + LAST_WORDS.len()..)?.trim_end().to_owned())
+    let at = text.rfind(FATAL_ERROR_PREFIX)?;
+    Some(text.get(at + FATAL_ERROR_PREFIX.len()..)?.trim_end().to_owned())
 }
 
 /// The router's process: a child of this process, or of systemd.

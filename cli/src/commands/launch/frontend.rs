@@ -33,7 +33,7 @@ impl Frontend for Commands {
     fn weave_addresses(&self, report: &Report, holder: Option<&str>) -> Vec<(String, Vec<Cidr>)> {
         let mut owned = weave::owned(report);
         if let Some(holder) = holder {
-            owned.retain(|(id, _)| weave::holder(id) == weave::holder(holder));
+            owned.retain(|(id, _)| weave::to_weft_holder(id) == weave::to_weft_holder(holder));
         }
         owned
     }

@@ -29,7 +29,7 @@ use weft_trust::Token;
 
 use self::background::running;
 use self::frontend::Commands;
-use crate::env_file::{Circumstances, Sources};
+use crate::env_file::{EnvFileRecord, PasswordState};
 use crate::values::{LAUNCH, lenient};
 use crate::{GlobalArgs, Output, flags, summary};
 
@@ -43,7 +43,7 @@ Examples:
   weft launch                                       the first host
   weft launch host1 host2                           any other; one or two running hosts are enough
   weft launch --trusted-subnets 10.0.0.0/16 host1   unencrypted, at kernel speed")]
-#[command(args = flags::of_launch())]
+#[command(args = flags::launch_arguments())]
 pub struct LaunchArgs;
 
 /// Parses the settings from the whole command line of a `weft launch`.
@@ -51,7 +51,7 @@ pub(crate) fn flags_of_command_line(words: &[OsString]) -> anyhow::Result<Flags>
     let launch = LaunchArgs::augment_args(Command::new(LAUNCH)).alias("up");
     let definition = lenient(GlobalArgs::augment_args(Command::new("weft")).subcommand(launch));
     let matches = definition.try_get_matches_from(words).map_err(|error| anyhow!(summary(&error)))?;
-    Ok(matches.subcommand_matches(LAUNCH).map(flags::typed).unwrap_or_default())
+    Ok(matches.subcommand_matches(LAUNCH).map(flags::from_command_line).unwrap_or_default())
 }
 
 /// Parses the settings from the arguments that another command passes on to `weft launch`.
@@ -64,7 +64,7 @@ pub(crate) fn flags_of_arguments(arguments: &[OsString]) -> anyhow::Result<Flags
 /// # Errors
 /// The settings conflict, a router is [`AlreadyRunning`], or the router did not come up.
 pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Command) -> anyhow::Result<()> {
-    if settings.peers.iter().any(|peer| Token::is_begun_by(peer)) {
+    if settings.peers.iter().any(|peer| Token::has_prefix(peer)) {
         bail!("this is the token of an invitation, not a host: give it to `weft join`");
     }
     for note in warnings::about_unused(&settings, &definition) {
@@ -77,7 +77,7 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
     hide_password(&settings)?;
     let password = settings.read_password()?;
     let password = password.as_ref();
-    if let Some(router) = crash::watched() {
+    if let Some(router) = crash::watched_pid() {
         crash::run(router, &global.socket, password);
         return Ok(());
     }
@@ -98,7 +98,7 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
 
     check_not_running(global, settings)?;
     let last = Launched::last(&settings.state_dir);
-    let sources = Sources::inherited();
+    let sources = EnvFileRecord::inherited();
     check_password(settings, password, is_certified, last.as_ref(), &sources)?;
     let warnings = warnings::about_settings(settings, password, is_certified, last.as_ref());
     if settings.foreground {
@@ -144,11 +144,11 @@ fn check_password(
     password: Option<&Password>,
     is_certified: bool,
     last: Option<&Launched>,
-    sources: &Sources,
+    sources: &EnvFileRecord,
 ) -> anyhow::Result<()> {
     let is_open = password.is_none() && !is_certified;
     let uses_variable = settings.password_file.is_none() && !is_certified;
-    sources.check(Circumstances {
+    sources.check(PasswordState {
         is_open,
         was_open: last.is_some_and(|last| !last.password),
         is_password_new: uses_variable && !last.is_some_and(Launched::may_have_altered_password),

@@ -19,7 +19,7 @@ pub(super) fn about_unused(settings: &Settings, definition: &Command) -> Vec<Str
         notes.extend(place.map(|place| format!("{place} is empty: this host gives out no addresses")));
     }
     let set = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    notes.extend(variables::unknown(definition, set));
+    notes.extend(variables::unknown_variable_warnings(definition, set));
     notes
 }
 

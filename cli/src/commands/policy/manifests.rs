@@ -59,7 +59,7 @@ fn refusal(manifests: &[&Document], rejected: &Rejected) -> anyhow::Error {
     let error = &rejected.error;
     let location = |index: usize| manifests.get(index).map(|manifest| manifest.location(&error.path));
     let here = location(rejected.index).unwrap_or_default();
-    match rejected.namesake.and_then(location) {
+    match rejected.duplicate_of.and_then(location) {
         Some(other) => anyhow!("{here}: {error}; the other one is at {other}"),
         None => anyhow!("{here}: {error}"),
     }

@@ -17,9 +17,9 @@ use weft_api::policy::{
 };
 use weft_desired::policy::{Direction, Policy, PolicyId};
 
-use crate::caller::{Caller, Done};
-use crate::commands::missed::Missed;
-use crate::lookup::{Found, Names, is_a_host};
+use crate::caller::{Caller, CommandResult};
+use crate::commands::missed::MissedHosts;
+use crate::lookup::{Names, Resolved, host_instead_of_container_message};
 use crate::output::{joined, lines};
 use crate::table::Table;
 
@@ -113,7 +113,7 @@ pub(crate) fn destination(text: &str) -> Result<Destination, String> {
     Ok(Destination { target: target.trim_matches(['[', ']']).to_owned(), port })
 }
 
-pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> Done {
+pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> CommandResult {
     match command {
         PolicyCommand::Apply(args) => apply_policies(caller, args).await,
         PolicyCommand::List => list(caller).await,
@@ -130,7 +130,7 @@ pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> Done {
             for name in names {
                 caller.client.remove_policy(&name).await?;
             }
-            Missed::note(caller, "policies").await;
+            MissedHosts::note(caller, "policies").await;
             Ok(())
         }
         PolicyCommand::Test(args) => test_policies(caller, &args).await,
@@ -145,7 +145,7 @@ pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> Done {
     }
 }
 
-pub(super) async fn list(caller: &mut Caller) -> Done {
+pub(super) async fn list(caller: &mut Caller) -> CommandResult {
     let found = caller.client.policies().await?;
     if let Some(error) = &found.trouble {
         caller.output.note(error);
@@ -153,13 +153,13 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
     caller.list(&found.policies, &table(&found.policies))
 }
 
-async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
+async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> CommandResult {
     let mut all = Vec::new();
     for file in args.files.iter().chain(&args.filename) {
         all.extend(documents::read(file)?);
     }
     let (policies, notes) = manifests::policies(&all)?;
-    caller.explain(&notes);
+    caller.print_notes(&notes);
 
     let request = ApplyPolicies { manifests: policies.iter().map(Policy::to_json).collect(), dry_run: args.dry_run };
     let applied = caller.client.apply_policies(&request).await?;
@@ -173,12 +173,12 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
         caller.output.note(&error);
     }
     let bypasses = caller.client.bypasses().await.unwrap_or_default();
-    caller.explain(&bypass_notes(&bypasses, &policies, &applied.policies));
-    Missed::note(caller, "policies").await;
+    caller.print_notes(&bypass_notes(&bypasses, &policies, &applied.policies));
+    MissedHosts::note(caller, "policies").await;
     caller.list(&applied.policies, &table(&applied.policies))
 }
 
-async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
+async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> CommandResult {
     #[derive(Serialize)]
     struct Tested {
         from: IpAddr,
@@ -190,13 +190,13 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
     let names = Names::read(&caller.client).await?;
     let from = names.addresses(&args.from).await?;
     let (to, port) = match names.find(&from, &args.to.target).await? {
-        Found::Addresses(addresses) => (addresses, args.to.port.clone()),
+        Resolved::Addresses(addresses) => (addresses, args.to.port.clone()),
         // Policies see the backend and its port.
-        Found::Service(service) => {
+        Resolved::Service(service) => {
             let (backends, port) = names.backends(service, args.to.port.as_ref()).map_err(|why| anyhow!(why))?;
             (backends.to_vec(), Some((port.protocol.to_string(), port.target)))
         }
-        Found::Host(..) => bail!(is_a_host(&args.to.target)),
+        Resolved::Host(..) => bail!(host_instead_of_container_message(&args.to.target)),
     };
     ensure!(!from.is_empty(), "the service {} has no backend", args.from);
 

@@ -16,12 +16,12 @@ use std::time::Duration;
 use anyhow::Context;
 use weft_api::Client;
 
-use crate::caller::{Caller, Done};
-use crate::commands::check::Outcome;
+use crate::caller::{Caller, CommandResult};
+use crate::commands::check::CheckResult;
 use crate::output::Paint;
 
 /// Writes the diagnostic bundle to a file that only its owner can read.
-pub(super) async fn run(caller: &mut Caller, path: &Path) -> Done {
+pub(super) async fn run(caller: &mut Caller, path: &Path) -> CommandResult {
     let text = build_bundle(&caller.client).await;
     if path == Path::new("-") {
         return Ok(caller.output.text(&text)?);
@@ -75,7 +75,7 @@ async fn build_bundle(client: &Client) -> String {
     };
     add("weft", env!("CARGO_PKG_VERSION"));
     let survey = client.survey_with_codes().await;
-    let check = survey.as_ref().map(|survey| Outcome::new(survey.clone()).text(Paint::Plain));
+    let check = survey.as_ref().map(|survey| CheckResult::new(survey.clone()).text(Paint::Plain));
     add("weft check", &text_or_error(check));
     add("weft report", &text_or_error(client.status_with_codes().await.map(json)));
     add("what each host says", &text_or_error(survey.map(json)));

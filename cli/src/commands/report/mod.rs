@@ -9,7 +9,7 @@ use anyhow::Context;
 use clap::Args;
 
 use self::template::fill;
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::weave;
 
 /// Print the router's full state as JSON, or write a support bundle
@@ -33,18 +33,18 @@ pub struct ReportArgs {
     pub bundle: Option<PathBuf>,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: ReportArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: ReportArgs) -> CommandResult {
     match args.bundle {
         Some(file) => bundle::run(caller, &file).await,
         None => show(caller, args.format).await,
     }
 }
 
-async fn show(caller: &mut Caller, format: Option<String>) -> Done {
+async fn show(caller: &mut Caller, format: Option<String>) -> CommandResult {
     // Without a template the report is JSON, which has escapes of its own.
     let client = caller.client.escaping(format.is_some());
     let report = client.status_with_codes().await?;
-    let weave_report = weave::is_called().then(|| weave::report::report(&report));
+    let weave_report = weave::is_called_as_weave().then(|| weave::report::report(&report));
     let Some(template) = format else {
         let done = match weave_report {
             Some(weave_report) => caller.output.json(&weave_report),

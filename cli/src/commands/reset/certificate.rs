@@ -122,7 +122,7 @@ fn keep_key(state_dir: &Path, key: &str) -> anyhow::Result<String> {
 
 /// Disables the service, which has no password, and would admit anybody at the next boot.
 pub(super) fn disable_service(socket: &Path, state_dir: &Path) -> anyhow::Result<Option<String>> {
-    if !service::is_available(socket, state_dir) || service::enablement(service::UNIT) != "enabled" {
+    if !service::is_available(socket, state_dir) || service::enabled_state(service::UNIT) != "enabled" {
         return Ok(None);
     }
     service::control("disable", service::UNIT)
@@ -132,7 +132,7 @@ pub(super) fn disable_service(socket: &Path, state_dir: &Path) -> anyhow::Result
 
 /// Reads the section `trust` of a state file, so that an invalid value in another section does not hide it.
 fn read_trust(state: &Path) -> Option<Value> {
-    let text = decoded(&files::read(state, files::MAX_RECORDS).ok()?);
+    let text = decoded(&files::read(state, files::MAX_RECORDS_FILE_SIZE).ok()?);
     serde_json::from_str::<Value>(&text).ok()?.get_mut("trust").map(Value::take)
 }
 

@@ -10,7 +10,7 @@ use weft_linux::system::files;
 /// Returns whether this file exists and is not a weft state file. A damaged file is taken for weft's if it contains the
 /// word that every state file starts with, and so is an empty file.
 pub(super) fn is_foreign(path: &Path) -> bool {
-    let bytes = match files::read(path, files::MAX_RECORDS) {
+    let bytes = match files::read(path, files::MAX_RECORDS_FILE_SIZE) {
         Ok(bytes) => bytes,
         Err(error) => return error.kind() == ErrorKind::FileTooLarge,
     };

@@ -25,7 +25,7 @@ use weft_engines::docker::runtime::late;
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_linux::firewall::forward;
 use weft_linux::resolver_address::remove_dns_address;
-use weft_linux::switch::bridge::note_of;
+use weft_linux::switch::bridge::network_alias_prefix;
 use weft_linux::switch::{bridge_link, ownership};
 use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::system::files::{self, try_lock};
@@ -33,7 +33,7 @@ use weft_linux::{Netlink, reconcile};
 use weft_settings::parse::Ifname;
 use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, runtime_copy_beside, token_beside};
 
-use crate::caller::{Caller, Done, is_interactive};
+use crate::caller::{Caller, CommandResult, is_interactive};
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::flags::socket;
@@ -78,7 +78,7 @@ pub struct ResetArgs {
     pub plugin_socket: PathBuf,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> CommandResult {
     if is_interactive() && !args.force {
         if let Some(attached) = attached(&caller.client).await {
             caller.output.note(&format!("these containers lose the network: {attached}"));
@@ -87,12 +87,12 @@ pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
     }
     confirm_departure(caller, args).await?;
     let notes = reset(&caller.client, args).await?;
-    caller.explain(&notes);
+    caller.print_notes(&notes);
     Ok(())
 }
 
 /// On a terminal, asks for confirmation if this host is the only holder of the network key, or the last admin.
-pub(super) async fn confirm_departure(caller: &mut Caller, args: &ResetArgs) -> Done {
+pub(super) async fn confirm_departure(caller: &mut Caller, args: &ResetArgs) -> CommandResult {
     if args.force || args.identity || !is_interactive() {
         return Ok(());
     }
@@ -113,7 +113,7 @@ async fn attached(client: &Client) -> Option<String> {
 }
 
 /// Refuses to go on without the router, if that would lose addresses.
-pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> Done {
+pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> CommandResult {
     let state = args.state_dir.join(STATE_FILE);
     if state.exists() && !foreign_state::is_foreign(&state) && !args.force {
         bail!(
@@ -127,7 +127,7 @@ pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> Done {
 /// Resets the host; returns notes for the user.
 pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let membership = Membership::find(client, &args.state_dir).await;
-    let mut notes = end_router(client, args).await?;
+    let mut notes = hand_over_and_stop(client, args).await?;
     if membership.is_some() {
         notes.extend(certificate::disable_service(client.socket(), &args.state_dir)?);
         files::remove_if_present(&token_beside(client.socket()))?;
@@ -142,7 +142,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     let docker = docker_socket(&proxy);
     notes.extend(remove_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
     // The proxy outlives the router. Our own Docker calls may have used it up to this point.
-    place::clear(&proxy);
+    place::remove_proxy(&proxy);
     notes.extend(restore_advice(client.socket()));
     notes.extend(remove_links(args).await?);
 
@@ -168,7 +168,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
 }
 
 /// Hands the address space over, unless it is another host's, and stops the router.
-pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn hand_over_and_stop(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     if args.identity {
         return match client.stop().await {
             Ok(()) => wait_until_stopped(client).await.map(|()| Vec::new()),
@@ -188,7 +188,7 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
             None => "this peer had no addresses that others could take".to_owned(),
         },
         Err(CallError::NotRunning { .. }) => {
-            super::stop::forget_crash(client);
+            super::stop::remove_stale_pid_file(client);
             return ensure_nothing_to_hand_over(args).map(|()| Vec::from_iter(certificate_note));
         }
         Err(error @ CallError::Refused { .. }) if args.force => {
@@ -234,7 +234,7 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
     let list = bridge_link::list_beside(socket);
     let Ok(text) = fs::read_to_string(&list) else {
         // A link to a list that was never written, or is gone.
-        if fs::read_link(&list).is_ok_and(|to| to.ends_with(bridge_link::LIST)) {
+        if fs::read_link(&list).is_ok_and(|to| to.ends_with(bridge_link::LIST_FILE)) {
             delete(&list)?;
         }
         return Ok(None);
@@ -257,13 +257,13 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
     let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
     reconcile::remove_container_tables(&links, &ends).await;
-    for prefix in [HOST_PREFIX, bridge_link::NEAR] {
+    for prefix in [HOST_PREFIX, bridge_link::NEAR_PREFIX] {
         for link in links.list_links(prefix).await? {
             links.del_link(&link).await?;
         }
     }
     let bridge = args.bridge.as_str();
-    for link in &links.list_noted(&note_of(bridge)).await? {
+    for link in &links.list_links_by_alias_prefix(&network_alias_prefix(bridge)).await? {
         links.del_link(link).await?;
     }
 
@@ -341,8 +341,15 @@ const STATE_FILE: &str = "state.json";
 const LOCK_FILE: &str = "lock";
 /// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, how it
 /// was launched, and its history.
-const STATE_FILES: [&str; 7] =
-    [STATE_FILE, LOCK_FILE, "kubernetes.json", "neighbours.json", bridge_link::LIST, "launched.json", "history.json"];
+const STATE_FILES: [&str; 7] = [
+    STATE_FILE,
+    LOCK_FILE,
+    "kubernetes.json",
+    "neighbours.json",
+    bridge_link::LIST_FILE,
+    "launched.json",
+    "history.json",
+];
 /// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, and the
 /// current and previous log of a background router.
 const STATE_FILE_PREFIXES: [&str; 3] = [".state", "before-edit-", "weft.log"];
@@ -437,7 +444,7 @@ mod tests {
             let dns = Ipv4Addr::new(169, 254, 67, 83);
             let pool = "10.32.0.0/12".parse().unwrap();
             links.set_up("weft").await.unwrap();
-            weft_linux::resolver_address::dns_address(&links, &["weft"], dns, &[pool]).await.unwrap();
+            weft_linux::resolver_address::add_dns_address(&links, &["weft"], dns, &[pool]).await.unwrap();
             assert!(remove_links(&args).await.unwrap().is_empty());
             assert_eq!(links.list_links("").await.unwrap(), ["docker0", "lo"]);
             assert!(remove_links(&args).await.unwrap().is_empty());
@@ -503,12 +510,12 @@ mod tests {
             vxlan: "weft-vx".parse().unwrap(),
             plugin_socket: PathBuf::new(),
         };
-        assert!(end_router(&client, &args).await.unwrap().is_empty());
+        assert!(hand_over_and_stop(&client, &args).await.unwrap().is_empty());
         files(dir.path(), &["state.json"]);
-        let error = end_router(&client, &args).await.unwrap_err();
+        let error = hand_over_and_stop(&client, &args).await.unwrap_err();
         assert!(error.to_string().contains("weft reset --force"), "{error}");
         args.force = true;
-        assert!(end_router(&client, &args).await.unwrap().is_empty());
+        assert!(hand_over_and_stop(&client, &args).await.unwrap().is_empty());
     }
 
     #[tokio::test]
@@ -526,7 +533,7 @@ mod tests {
         };
         assert_eq!(set_aside(dir.path()).unwrap(), None);
         files(dir.path(), &["state.json"]);
-        assert!(end_router(&client, &args).await.unwrap().is_empty());
+        assert!(hand_over_and_stop(&client, &args).await.unwrap().is_empty());
         let kept = set_aside(dir.path()).unwrap().unwrap();
         remove_state(dir.path()).unwrap();
         let left: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();

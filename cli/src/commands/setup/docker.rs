@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use tokio::time::Instant;
 use weft_api::Client;
-use weft_engines::docker::managed::{self, Managed};
+use weft_engines::docker::managed::{self, PluginOutcome};
 use weft_engines::docker::proxy::Daemon;
 use weft_engines::docker::setup;
 use weft_engines::docker::setup::dockerd::{self, Dockerd};
@@ -78,7 +78,7 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
     let reloaded = match reload_with_runtime(dockerd, config).await {
         Ok(note) => note,
         Err(error) => {
-            installed.give_up()?;
+            installed.roll_back()?;
             return Err(error);
         }
     };
@@ -118,7 +118,7 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
     let reloaded = match reloaded {
         Ok(reloaded) => reloaded,
         Err(error) => {
-            undo.give_up()?;
+            undo.roll_back()?;
             return Err(error);
         }
     };
@@ -148,14 +148,14 @@ async fn uninstall(
     dockerd: Option<Dockerd>,
     program: &Path,
 ) -> anyhow::Result<Vec<String>> {
-    let place = stand_in::place(config, program);
+    let place = stand_in::runtime_path(config, program);
     let undone = undo(config, router, dockerd).await;
     if undone.as_ref().is_ok_and(|undone| undone.users.is_empty() && undone.is_applied) {
         stand_in::unlink(&place, program)?;
         return undone.map(|undone| undone.notes);
     }
     // Whatever went wrong, dockerd must not look for a program that is gone.
-    stand_in::leave(&place, program)?;
+    stand_in::install_script(&place, program)?;
     let Undone { mut notes, users, .. } = undone?;
     if !users.is_empty() {
         notes.push(format!(
@@ -170,7 +170,7 @@ async fn uninstall(
 /// Returns advice on the containers that still use weft's runtime, unless a stand-in script has replaced it.
 pub(crate) fn still_used(users: &[String]) -> Option<String> {
     let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("weft"));
-    let runtime = stand_in::place(Path::new(setup::DAEMON_JSON), &program);
+    let runtime = stand_in::runtime_path(Path::new(setup::DAEMON_JSON), &program);
     if users.is_empty() || stand_in::is_script(&runtime) {
         return None;
     }
@@ -216,15 +216,15 @@ pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) ->
     let next_step =
         format!("on a manager, `docker network create -d {driver} --ipam-driver {driver} --attachable NETWORK`");
     Ok(match done {
-        Managed::Made => {
+        PluginOutcome::Created => {
             format!("Docker runs the plugin {name}; when it does on all nodes: {next_step}")
         }
-        Managed::Enabled => format!("Docker runs the plugin {name} again"),
-        Managed::Unchanged => {
+        PluginOutcome::Enabled => format!("Docker runs the plugin {name} again"),
+        PluginOutcome::Unchanged => {
             format!("Docker runs a plugin {name} already; to replace it, remove it first (--undo)")
         }
-        Managed::Removed => format!("Docker no longer has the plugin {name}"),
-        Managed::Absent => format!("Docker has no plugin {name}"),
+        PluginOutcome::Removed => format!("Docker no longer has the plugin {name}"),
+        PluginOutcome::Absent => format!("Docker has no plugin {name}"),
     })
 }
 

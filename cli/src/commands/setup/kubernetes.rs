@@ -21,8 +21,8 @@ use weft_kubernetes::{Account, ApiError, Client};
 
 use self::rotation::Rotation;
 use super::NOT_SET_UP;
-use crate::caller::{Caller, Done, call};
-use crate::commands::attach::patiently;
+use crate::caller::{Caller, CommandResult, find_call_error};
+use crate::commands::attach::with_wait_notice;
 use crate::commands::reset::{ResetArgs, reset};
 
 /// Arguments of `setup kubernetes`.
@@ -59,7 +59,7 @@ pub struct SetupKubernetesArgs {
     pub kubernetes_account: PathBuf,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> CommandResult {
     if args.check {
         let is_set_up = setup::is_on_node(&args.bin_dir, &args.conf_dir);
         ensure!(is_set_up, "this node has no network for pods yet: `weft setup kubernetes` says what it waits for");
@@ -67,7 +67,7 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
     }
     if args.undo {
         setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
-        caller.explain(&setup::notes(&args.conf_dir));
+        caller.print_notes(&setup::notes(&args.conf_dir));
         return Ok(());
     }
 
@@ -84,7 +84,7 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
             // All nodes leave at once, so none is left to take this one's addresses.
             let forced = ResetArgs::augment_args(Command::new("reset")).try_get_matches_from(["reset", "--force"])?;
             let notes = reset(&caller.client, &ResetArgs::from_arg_matches(&forced)?).await?;
-            caller.explain(&notes);
+            caller.print_notes(&notes);
         }
     }
     Ok(())
@@ -92,7 +92,7 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
 
 /// Sets the node up and, with `--stay`, does so again whenever one of its files is removed. Meanwhile it applies
 /// changes to the password and to the chained plugins.
-async fn maintain_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+async fn maintain_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> CommandResult {
     set_up_node(caller, args).await?;
     if !args.stay {
         return Ok(());
@@ -117,7 +117,7 @@ async fn maintain_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done 
     }
 }
 
-async fn set_up_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
+async fn set_up_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> CommandResult {
     expose_gateway(caller).await?;
     let [program, network] = setup::install_on_node(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
     caller.output.note(&format!(
@@ -125,22 +125,22 @@ async fn set_up_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
         program.display(),
         network.display()
     ));
-    caller.explain(&setup::notes(&args.conf_dir));
+    caller.print_notes(&setup::notes(&args.conf_dir));
     Ok(())
 }
 
 /// Exposes the host as soon as a router is running and has an address for it.
-async fn expose_gateway(caller: &mut Caller) -> Done {
+async fn expose_gateway(caller: &mut Caller) -> CommandResult {
     let client = caller.client.clone();
     let mut reported = String::new();
     loop {
         let exposing = expose(&client, &[], None, Masquerade::Containers);
-        let exposed = patiently(caller, async || Some(ContainerId::expose()), exposing).await;
+        let exposed = with_wait_notice(caller, async || Some(ContainerId::expose()), exposing).await;
         let Err(error) = exposed else {
             return Ok(());
         };
         // The status 503 means that no address is free.
-        let is_temporary = call(&error)
+        let is_temporary = find_call_error(&error)
             .is_some_and(|error| error.is_absence() || matches!(error, CallError::Refused { status: 503, .. }));
         if !is_temporary {
             return Err(error);

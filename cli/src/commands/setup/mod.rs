@@ -14,7 +14,7 @@ use weft_engines::{podman, rootless};
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
 use super::weave::setup::SetupWeaveArgs;
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::weave;
 
 /// Set up Docker, podman, Nomad or Kubernetes to use weft
@@ -110,7 +110,7 @@ pub struct SetupNomadArgs {
     pub conf_dir: PathBuf,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> CommandResult {
     let Some(what) = args.what else {
         caller.output.note("there is nothing to fetch; `weft setup docker` makes weft known to Docker");
         return Ok(());
@@ -123,11 +123,11 @@ pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> Done {
     Ok(())
 }
 
-pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> Done {
+pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> CommandResult {
     match what {
         SetupCommand::Docker(args) => {
             let notes = docker::setup(&args, &caller.client).await?;
-            caller.explain(&notes);
+            caller.print_notes(&notes);
             Ok(())
         }
         SetupCommand::Cni(args) => setup_cni(caller, &args),
@@ -139,29 +139,29 @@ pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> Done {
     }
 }
 
-pub(super) fn setup_cni(caller: &mut Caller, args: &SetupCniArgs) -> Done {
+pub(super) fn setup_cni(caller: &mut Caller, args: &SetupCniArgs) -> CommandResult {
     let next = "podman run --network weft IMAGE";
     set_up_plugin(caller, args.undo, &args.bin_dir, &args.conf_dir, next)
 }
 
-fn setup_nomad(caller: &mut Caller, args: &SetupNomadArgs) -> Done {
+fn setup_nomad(caller: &mut Caller, args: &SetupNomadArgs) -> CommandResult {
     let next = "restart Nomad if it runs, then use `network { mode = \"cni/weft\" }`";
     set_up_plugin(caller, args.undo, &args.bin_dir, &args.conf_dir, next)
 }
 
 /// Installs the CNI plugin with a network and says what to do `next`, or undoes that.
-fn set_up_plugin(caller: &mut Caller, undo: bool, bin: &Path, conf: &Path, next: &str) -> Done {
+fn set_up_plugin(caller: &mut Caller, undo: bool, bin: &Path, conf: &Path, next: &str) -> CommandResult {
     if undo {
         setup::remove(bin, conf).context(NOT_SET_UP)?;
     } else {
         let [program, network] = setup::install(bin, conf).context(NOT_SET_UP)?;
         caller.output.note(&format!("{} and {} are in place: {next}", program.display(), network.display()));
     }
-    caller.explain(&setup::notes(conf));
+    caller.print_notes(&setup::notes(conf));
     Ok(())
 }
 
-fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
+fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> CommandResult {
     let quadlets = Path::new(podman::QUADLET_DIR);
     let ordered = if args.undo {
         setup::unlink(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?;
@@ -183,7 +183,7 @@ fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
     Ok(())
 }
 
-async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) -> Done {
+async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) -> CommandResult {
     if !args.undo {
         caller.output.note("setting up the plugin; Docker may take some seconds to copy the program");
     }
@@ -193,8 +193,8 @@ async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) 
 }
 
 /// Runs `setup-cni`, which also installs Weave Net's CNI plugins if the program was called as `weave`.
-pub(super) async fn setup_cni_as_called(caller: &mut Caller, args: &SetupCniArgs) -> Done {
-    if weave::is_called() {
+pub(super) async fn setup_cni_as_called(caller: &mut Caller, args: &SetupCniArgs) -> CommandResult {
+    if weave::is_called_as_weave() {
         weave::setup::install_plugins(&args.bin_dir, args.undo).await?;
     }
     setup_cni(caller, args)

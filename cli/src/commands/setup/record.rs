@@ -90,7 +90,7 @@ pub(in crate::commands) fn recorded() -> impl Iterator<Item = SetupCommand> {
 }
 
 fn read() -> BTreeSet<Words> {
-    serde_json::from_slice(&files::read(file(), files::MAX_SETTINGS).unwrap_or_default()).unwrap_or_default()
+    serde_json::from_slice(&files::read(file(), files::MAX_SETTINGS_FILE_SIZE).unwrap_or_default()).unwrap_or_default()
 }
 
 fn file() -> PathBuf {

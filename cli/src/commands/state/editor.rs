@@ -41,7 +41,8 @@ pub(super) fn edit(text: &str) -> anyhow::Result<String> {
         }
         _ => bail!("the editor ended with an error, so the state stays as it was"),
     }
-    let bytes = files::read(&file, files::MAX_RECORDS).with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes =
+        files::read(&file, files::MAX_RECORDS_FILE_SIZE).with_context(|| format!("cannot read {}", file.display()))?;
     Ok(weft_api::values::decoded(&bytes))
 }
 
@@ -51,7 +52,7 @@ pub(super) fn confirm(question: &str, default: bool) -> bool {
     let mut answer = String::new();
     // If the question cannot be shown, there is nowhere to report that.
     let _ = write!(io::stderr(), "{question} {choice} ");
-    let read = io::stdin().lock().take(files::MAX_SETTINGS).read_line(&mut answer);
+    let read = io::stdin().lock().take(files::MAX_SETTINGS_FILE_SIZE).read_line(&mut answer);
     match answer.trim().to_lowercase().as_str() {
         "" => default && read.is_ok_and(|length| length > 0),
         answer => ["y", "yes"].contains(&answer),

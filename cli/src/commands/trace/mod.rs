@@ -38,10 +38,10 @@ use self::resolver::{Resolution, Resolver};
 use self::sender::Sender;
 use self::steps::{Steps, blocked};
 use super::network;
-use super::ping::{self, LostOnTheWay, Pong};
+use super::ping::{self, LostBetweenHosts, Pong};
 use super::policy::{Destination, bypass, destination, verdict};
-use crate::caller::{self, Caller, Done, Missing};
-use crate::lookup::{Found, Names, is_a_host, unattached};
+use crate::caller::{self, Caller, CommandResult, NotFoundError};
+use crate::lookup::{Names, Resolved, host_instead_of_container_message, unattached_message};
 use crate::output::{count, joined, lines, ms};
 use crate::with_causes;
 
@@ -77,7 +77,7 @@ pub struct TraceArgs {
     pub to: Option<Destination>,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> CommandResult {
     let Some(to) = &args.to else {
         return from_host(caller, &args.first).await;
     };
@@ -108,19 +108,19 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
         steps.stop(error.downcast()?);
     }
     caller.show(&steps, Steps::text)?;
-    caller::verdict(steps.passes())
+    caller::fail_silently_unless(steps.passes())
 }
 
-async fn from_host(caller: &mut Caller, to: &str) -> Done {
+async fn from_host(caller: &mut Caller, to: &str) -> CommandResult {
     let has_port = destination(to).is_ok_and(|to| to.port.is_some());
     match ping::ping(&caller.client, to).await {
-        Err(error) if has_port && error.is::<Missing>() => {
+        Err(error) if has_port && error.is::<NotFoundError>() => {
             bail!("a port is tried from a container: name one first, as in `weft trace FROM {to}`")
         }
-        Err(error) if error.is::<Missing>() => {
+        Err(error) if error.is::<NotFoundError>() => {
             let outside = caller.client.roster().await?.outside_scope;
             let found = outside_by_name(&outside, &Names::read(&caller.client).await?, to);
-            Err(found.map_or(error, |found| Missing(found.problem.clone()).into()))
+            Err(found.map_or(error, |found| NotFoundError(found.problem.clone()).into()))
         }
         pongs => caller.show(&pongs?, |pongs| lines(pongs.iter().map(Pong::line))),
     }
@@ -128,7 +128,7 @@ async fn from_host(caller: &mut Caller, to: &str) -> Done {
 
 /// Returns the container that would have this name if it were inside its host's scope.
 fn outside_by_name<'a>(outside: &'a [OutsideScope], names: &Names, target: &str) -> Option<&'a OutsideScope> {
-    let full = format!("{}.{}.", names.short(target), names.domain());
+    let full = format!("{}.{}.", names.short_name(target), names.domain());
     outside.iter().find(|container| container.names.iter().any(|name| name.eq_ignore_ascii_case(&full)))
 }
 
@@ -150,10 +150,10 @@ struct Trace<'a> {
 }
 
 impl<'a> Trace<'a> {
-    async fn run(&mut self, target: &str) -> Done {
+    async fn run(&mut self, target: &str) -> CommandResult {
         let Sender { name, addresses: own, .. } = self.sender;
         if own.is_empty() {
-            return blocked(self.this_host, unattached(name));
+            return blocked(self.this_host, unattached_message(name));
         }
         self.steps.pass(self.this_host, format!("{name} has {}", joined(own, ", ")));
         self.report_scope(own);
@@ -188,9 +188,11 @@ impl<'a> Trace<'a> {
         let sender = self.sender;
         let name = &sender.name;
         let on_weft = match self.names.find(&sender.addresses, target).await {
-            Ok(Found::Addresses(addresses)) => Ok(addresses),
-            Ok(Found::Service(service)) => Ok(service.info.service.addresses.iter().map(|cidr| cidr.addr()).collect()),
-            Ok(Found::Host(..)) => Err(anyhow::anyhow!(is_a_host(target))),
+            Ok(Resolved::Addresses(addresses)) => Ok(addresses),
+            Ok(Resolved::Service(service)) => {
+                Ok(service.info.service.addresses.iter().map(|cidr| cidr.addr()).collect())
+            }
+            Ok(Resolved::Host(..)) => Err(anyhow::anyhow!(host_instead_of_container_message(target))),
             Err(error) => Err(error),
         };
         if on_weft.is_err() {
@@ -260,7 +262,7 @@ impl<'a> Trace<'a> {
         let holders: Vec<_> = addresses.iter().filter_map(|addr| names.container_at(*addr)).collect();
         if let Some((first, address)) = holders.first().zip(addresses.first()) {
             if holders.iter().all(|container| container.down) {
-                return names.nobody(*address);
+                return names.no_container_message(*address);
             }
             if !holders.iter().any(|container| sender.is_on(&container.network)) {
                 return self.different_networks(target, &first.network);
@@ -273,7 +275,7 @@ impl<'a> Trace<'a> {
         };
         let domain = names.domain();
         let servers = joined(&resolver.servers, ", ");
-        let full = format!("{}.{domain}.", names.short(target));
+        let full = format!("{}.{domain}.", names.short_name(target));
         match resolver::ask(sender, ours, &full) {
             Resolution::Unknown => {
                 format!("{cannot}: weft's resolver has no such name for it; `weft dns add` gives a container one")
@@ -308,7 +310,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Tries each backend of a service, and then its address.
-    async fn trace_service(&mut self, service: &'a ServiceStatus, address: IpAddr) -> Done {
+    async fn trace_service(&mut self, service: &'a ServiceStatus, address: IpAddr) -> CommandResult {
         let name = service.info.service.name.as_str();
         let (backends, port) = match self.names.backends(service, self.port.as_ref()) {
             Ok(found) => found,
@@ -343,7 +345,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Tries the containers behind one name. Of all but the first, only the outcome is kept unless they fail.
-    async fn reach_all(&mut self, mut addresses: Vec<IpAddr>) -> Done {
+    async fn reach_all(&mut self, mut addresses: Vec<IpAddr>) -> CommandResult {
         // The resolver gives a client the addresses in its own networks, if there are any.
         if addresses.iter().any(|address| self.shares_network(*address)) {
             addresses.retain(|address| self.shares_network(*address));
@@ -369,7 +371,7 @@ impl<'a> Trace<'a> {
         self.names.container_at(address).is_none_or(|container| self.sender.is_on(&container.network))
     }
 
-    async fn reach(&mut self, address: IpAddr) -> Done {
+    async fn reach(&mut self, address: IpAddr) -> CommandResult {
         let places = self.client.locate(address).await?.places;
         match (places.iter().find(|place| self.sender.is_on(&place.network)), places.first()) {
             (Some(place), _) => self.reach_container(place).await,
@@ -380,7 +382,7 @@ impl<'a> Trace<'a> {
         }
     }
 
-    async fn reach_container(&mut self, place: &Place) -> Done {
+    async fn reach_container(&mut self, place: &Place) -> CommandResult {
         let host = place.nickname.as_str();
         let to = place.address;
         self.report_scope(&[to]);
@@ -397,7 +399,7 @@ impl<'a> Trace<'a> {
             Ok(pong) => pong,
             Err(error) => {
                 // A TCP connection shows where the packets are lost.
-                if error.is::<LostOnTheWay>() {
+                if error.is::<LostBetweenHosts>() {
                     if let Some(port) = self.port_of(Protocol::Tcp) {
                         return self.connect(from, (to, port).into(), host).await;
                     }
@@ -423,7 +425,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Tries an address that no container is known to have.
-    async fn reach_outside(&mut self, to: IpAddr) -> Done {
+    async fn reach_outside(&mut self, to: IpAddr) -> CommandResult {
         let is_ours = self.names.report.all_pools().any(|pool| pool.range.contains(to));
         let port = self.port_of(Protocol::Tcp);
         if self.names.container_at(to).is_some_and(|container| container.down) || is_ours && port.is_none() {
@@ -457,8 +459,8 @@ impl<'a> Trace<'a> {
     }
 
     /// Ends the trace at an address in weft's range that no container has.
-    async fn nobody(&self, to: IpAddr) -> Done {
-        let mut why = self.names.nobody(to);
+    async fn nobody(&self, to: IpAddr) -> CommandResult {
+        let mut why = self.names.no_container_message(to);
         let routes = routes_to(&Netlink::new()?, to, &self.names.report.network.bridge).await.unwrap_or_default();
         if let Some(route) = routes.first() {
             why += &format!(
@@ -482,7 +484,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Tests the egress or ingress policies, and ends the trace if they deny the connection.
-    async fn policies(&mut self, host: &str, direction: &str, from: IpAddr, to: IpAddr) -> Done {
+    async fn policies(&mut self, host: &str, direction: &str, from: IpAddr, to: IpAddr) -> CommandResult {
         let request = TestPolicies { from, to, port: self.port.clone() };
         let denied = self.client.test_policies(&request).await?.denied;
         let Some(by) = denied.iter().find(|by| by.direction == direction) else {
@@ -497,7 +499,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Connects to a container. If that fails, keeps trying while the hosts of both ends watch.
-    async fn connect(&mut self, from: IpAddr, to: SocketAddr, host: &str) -> Done {
+    async fn connect(&mut self, from: IpAddr, to: SocketAddr, host: &str) -> CommandResult {
         let sender = self.sender;
         let port = to.port();
         let Err(error) = sender.connect((from, 0).into(), to, CONNECT_TIMEOUT).await else {
@@ -535,7 +537,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Looks for a socket at a UDP port. No datagram is sent, since any would reach the application.
-    async fn find_udp_socket(&mut self, to: SocketAddr, host: &str) -> Done {
+    async fn find_udp_socket(&mut self, to: SocketAddr, host: &str) -> CommandResult {
         let request = Inspect { container: to.ip(), protocol: Protocol::Udp, connection: None };
         let listeners = self.client.inspect(&request).await.ok().and_then(|seen| seen.listeners);
         let found = match listeners.map(|all| cause::no_listener(&self.names.name_of(to.ip()), &all, "UDP", to)) {
@@ -547,7 +549,7 @@ impl<'a> Trace<'a> {
         Ok(())
     }
 
-    fn no_listener(&self, host: &str, why: &str) -> Done {
+    fn no_listener(&self, host: &str, why: &str) -> CommandResult {
         match self.service {
             Some(service) => blocked(host, format!("{why} (this is the target port of the service {service})")),
             None => blocked(host, why),

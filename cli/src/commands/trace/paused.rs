@@ -6,7 +6,7 @@ use weft_api::service::PAUSED_LABEL;
 use weft_api::survey::Place;
 
 use super::steps::blocked;
-use crate::caller::Done;
+use crate::caller::CommandResult;
 
 /// The paused containers of all hosts.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl Paused {
     }
 
     /// Ends the trace if the container at this place is paused.
-    pub(super) fn ensure_running(&self, place: &Place) -> Done {
+    pub(super) fn ensure_running(&self, place: &Place) -> CommandResult {
         match self
             .0
             .iter()

@@ -17,10 +17,10 @@ use weft_api::service::{Options, Port, ServiceStatus, ServicesWithOptions};
 use super::paused::Paused;
 use super::steps::{Steps, blocked};
 use super::{MAX_TRIED_CONTAINERS, cause};
-use crate::caller::Done;
+use crate::caller::CommandResult;
 use crate::commands::ping;
 use crate::commands::policy::{Destination, verdict};
-use crate::lookup::{Found, Names};
+use crate::lookup::{Names, Resolved};
 use crate::output::{count, joined};
 use crate::with_causes;
 
@@ -44,7 +44,7 @@ struct Entrance<'a> {
 }
 
 impl OutsideTrace<'_> {
-    pub(super) async fn run(&mut self, to: &Destination) -> Done {
+    pub(super) async fn run(&mut self, to: &Destination) -> CommandResult {
         let Some((protocol, number)) = &to.port else {
             bail!(
                 "{} is outside the network: give a host and its published port, as in `weft trace {0} HOST:8080`",
@@ -151,8 +151,8 @@ impl OutsideTrace<'_> {
                 .find(|connection| connection.address.parse().is_ok_and(|remote: SocketAddr| remote.ip() == address))
                 .and_then(|connection| connection.peer),
             Err(_) => match self.names.find(&[], target).await? {
-                Found::Host(peer, _) => Some(peer),
-                Found::Addresses(_) | Found::Service(_) => None,
+                Resolved::Host(peer, _) => Some(peer),
+                Resolved::Addresses(_) | Resolved::Service(_) => None,
             },
         };
         let host = router.hosts().find(|(name, ..)| Some(*name) == peer);
@@ -191,10 +191,10 @@ impl OutsideTrace<'_> {
     }
 
     /// Checks that a backend's policies admit the client, and that the backend is reachable and listens.
-    async fn reach(&mut self, entrance: &str, from: IpAddr, to: IpAddr, port: Port) -> Done {
+    async fn reach(&mut self, entrance: &str, from: IpAddr, to: IpAddr, port: Port) -> CommandResult {
         let places = self.client.locate(to).await?.places;
         let Some(place) = places.first() else {
-            return blocked(entrance, self.names.nobody(to));
+            return blocked(entrance, self.names.no_container_message(to));
         };
         let host = &place.nickname;
         let name = self.names.name_of(to);

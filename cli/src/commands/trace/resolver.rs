@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use weft_linux::container::inside::Root;
+use weft_linux::container::inside::ContainerRoot;
 
 use super::sender::Sender;
 
@@ -47,7 +47,7 @@ impl Resolver {
     /// Reads a container's resolver configuration. Returns `None` if none of its processes is visible, or reading
     /// fails.
     pub(super) fn of(sender: &Sender) -> Option<Self> {
-        let root = Root::of(&sender.ns)?;
+        let root = ContainerRoot::of(&sender.ns)?;
         let resolv_conf = match root.read("/etc/resolv.conf") {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             read => read.ok()?,

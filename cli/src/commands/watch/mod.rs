@@ -18,10 +18,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use weft_api::Client;
 use weft_api::policy::TestPolicies;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::capture::frames::{Detail, Frames};
 use crate::commands::{ping, policy};
-use crate::lookup::{Found, Names, is_a_host};
+use crate::lookup::{Names, Resolved, host_instead_of_container_message};
 use crate::output::{micros, ms};
 use crate::with_causes;
 use flows::{Flow, FlowKind, Flows, Verdict};
@@ -47,7 +47,7 @@ pub struct WatchArgs {
     pub dropped: bool,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &WatchArgs) -> Done {
+pub(super) async fn run(caller: &mut Caller, args: &WatchArgs) -> CommandResult {
     let output = &mut caller.output;
     watch(&caller.client, args, |seen| output.line(seen).is_ok()).await
 }
@@ -194,12 +194,12 @@ async fn addresses_of(names: &Names, who: &[String]) -> anyhow::Result<Vec<IpAdd
             }
         }
         match names.find(&[], who).await? {
-            Found::Addresses(addresses) => all.extend(addresses),
-            Found::Service(service) => {
+            Resolved::Addresses(addresses) => all.extend(addresses),
+            Resolved::Service(service) => {
                 all.extend(service.info.service.addresses.iter().map(|cidr| cidr.addr()));
                 all.extend(&service.info.backends);
             }
-            Found::Host(..) => bail!(is_a_host(who)),
+            Resolved::Host(..) => bail!(host_instead_of_container_message(who)),
         }
     }
     Ok(all)
@@ -219,7 +219,8 @@ impl DisplayNames {
     fn of(names: &Names) -> Self {
         // Later insertions win: the first DNS name of an address, then its container's name.
         let entries = names.report.dns.iter().flat_map(|dns| dns.entries.iter().rev());
-        let mut display_names: HashMap<_, _> = entries.map(|entry| (entry.address, names.short(&entry.name))).collect();
+        let mut display_names: HashMap<_, _> =
+            entries.map(|entry| (entry.address, names.short_name(&entry.name))).collect();
         for container in names.containers.iter().filter(|container| !container.down && !container.names.is_empty()) {
             display_names.extend(container.addresses.iter().map(|addr| (*addr, container.name.clone())));
         }

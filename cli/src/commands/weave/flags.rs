@@ -60,8 +60,8 @@ pub(crate) fn proxy_listeners(socket: &Path) -> Option<Vec<String>> {
 }
 
 fn proxy_settings(arguments: impl IntoIterator<Item: Into<OsString> + Clone>) -> Option<ProxySettings> {
-    let command = Command::new("proxy").no_binary_name(true).args(flags::of_proxy());
-    let flags = flags::typed(&command.try_get_matches_from(arguments).ok()?);
+    let command = Command::new("proxy").no_binary_name(true).args(flags::proxy_arguments());
+    let flags = flags::from_command_line(&command.try_get_matches_from(arguments).ok()?);
     Some(Settings::merge(Layers { flags, ..Layers::default() }).ok()?.proxy)
 }
 

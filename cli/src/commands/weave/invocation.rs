@@ -10,7 +10,7 @@ use std::process::Command;
 
 use weft_linux::Netlink;
 use weft_linux::system::executor::block_on;
-use weft_settings::weave::{CALLED, NAME, holder};
+use weft_settings::weave::{CALLED_AS_WEAVE, NAME, to_weft_holder};
 
 use super::docker_host::{ClientOptions, DockerHost, listening_on_loopback};
 
@@ -65,7 +65,7 @@ pub(crate) fn removed(words: &[OsString]) -> Option<String> {
 
 /// The settings for a `weave` command that depend on this host and its Docker.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Surroundings {
+pub(crate) struct HostSettings {
     /// The proxy's address, for a launch that names none.
     listener: Option<String>,
     /// A note that explains why the proxy has no TCP port, though Weave Net would open one.
@@ -78,7 +78,7 @@ pub(crate) struct Surroundings {
     resolver: Option<IpAddr>,
 }
 
-impl Surroundings {
+impl HostSettings {
     /// Derives the settings from `DOCKER_HOST` and from this host's interfaces.
     ///
     /// # Errors
@@ -193,11 +193,11 @@ fn command(program: &OsStr, words: &[OsString], variable: impl Fn(&str) -> Optio
         Some("setup") if words.len() == 1 => "setup-cni".into(),
         // The one long option that may have a single hyphen.
         Some(word) if word.starts_with("-iprange") => format!("-{word}").into(),
-        Some(word) => holder(word).into(),
+        Some(word) => to_weft_holder(word).into(),
         None => word.clone(),
     });
     let mut command = Command::new(program);
-    command.args(ours).env(CALLED, "1");
+    command.args(ours).env(CALLED_AS_WEAVE, "1");
 
     let defaults = DEFAULTS.into_iter().map(|(name, value)| (name, OsString::from(value)));
     let named = VARIABLES.into_iter().filter_map(|(theirs, ours)| Some((ours, non_empty(variable(theirs))?)));
@@ -255,7 +255,7 @@ mod tests {
             command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?))).collect();
         let expected = [
             ("WEFT_BRIDGE", "weave"),
-            (CALLED, "1"),
+            (CALLED_AS_WEAVE, "1"),
             ("WEFT_DNS_DOMAIN", "weave.local."),
             ("WEFT_HTTP_ADDR", "127.0.0.1:6784"),
             ("WEFT_PASSWORD", "theirs"),
@@ -274,7 +274,7 @@ mod tests {
         let open = format!("tcp://{}", docker.local_addr().unwrap());
         let follow = |line: &str, host: &str, tls: &str| {
             let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            Surroundings::from_docker_host(&words, |name| match name {
+            HostSettings::from_docker_host(&words, |name| match name {
                 "DOCKER_HOST" => Some(host.into()),
                 "DOCKER_TLS_VERIFY" => Some(tls.into()),
                 _ => None,

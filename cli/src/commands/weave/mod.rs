@@ -18,4 +18,4 @@ pub(crate) use flags::AttachFlags;
 pub(crate) use flags::{launch_notes, proxy_listeners};
 pub(crate) use invocation::{VERSION, docker_bridge_address, variable};
 pub(crate) use report::{owned, proxy_addresses, report};
-pub(crate) use weft_settings::weave::{NAME, displayed_id, holder, is_called, their_holder};
+pub(crate) use weft_settings::weave::{NAME, displayed_id, is_called_as_weave, to_weave_holder, to_weft_holder};

@@ -45,7 +45,7 @@ pub(crate) fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
 fn holder(id: &str) -> &str {
     id.strip_prefix(cni::HOLDER_PREFIX)
         .or_else(|| id.strip_prefix("cni:")?.rsplit(':').nth(1))
-        .unwrap_or_else(|| weave::their_holder(id))
+        .unwrap_or_else(|| weave::to_weave_holder(id))
 }
 
 /// Converts weft's status report to the JSON of `weave report`.

@@ -7,7 +7,7 @@ use clap::{Args, Command, FromArgMatches};
 use weft_api::Client;
 use weft_engines::docker_client::Docker;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::commands::env::DOCKER_SOCKET;
 use crate::commands::setup::docker::{self, SetupDockerArgs};
 use crate::commands::weave::NAME;
@@ -24,7 +24,7 @@ pub struct SetupWeaveArgs {
     pub bin_dir: PathBuf,
 }
 
-pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
+pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> CommandResult {
     let link = args.bin_dir.join(NAME);
     if link.symlink_metadata().is_ok() && !programs::is_ours(&link) && !programs::is_script(&link) {
         bail!("{} is another program: move it away, or choose another --bin-dir", link.display());
@@ -43,7 +43,7 @@ pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
     caller.output.note(&format!("{} is weft: `weave launch` starts it", link.display()));
     if Path::new(DOCKER_SOCKET).exists() {
         let notes = set_up_docker(&caller.client).await?;
-        caller.explain(&notes);
+        caller.print_notes(&notes);
     } else {
         caller.output.note(
             "Docker is not running: run this again once it is. Until then, containers start before they have their interface",
@@ -75,7 +75,7 @@ async fn refuse_beside_weave_net() -> anyhow::Result<()> {
     let Ok(docker) = Docker::open_at(DOCKER_SOCKET.as_ref()).await else {
         return Ok(());
     };
-    let found = docker.service(&super::invocation::container_name()).await?;
+    let found = docker.container_settings(&super::invocation::container_name()).await?;
     ensure!(
         found.is_none_or(|router| !router.running),
         "Weave Net runs on this host: `weft migrate` moves it to weft, and replaces its programs too"

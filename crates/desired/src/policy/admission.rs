@@ -15,7 +15,7 @@ pub struct Rejected {
     /// The error in the manifest.
     pub error: ManifestError,
     /// The position of an earlier manifest with the same name, if that is the cause.
-    pub namesake: Option<usize>,
+    pub duplicate_of: Option<usize>,
 }
 
 /// Reads manifests that are to be applied together; returns a policy for each.
@@ -26,11 +26,11 @@ pub fn admit<'a>(manifests: impl IntoIterator<Item = &'a Value>) -> Result<Vec<P
     let mut policies: Vec<Policy> = Vec::new();
     let mut first_of_name = BTreeMap::new();
     for (index, manifest) in manifests.into_iter().enumerate() {
-        let policy = publishable(manifest).map_err(|error| Rejected { index, error, namesake: None })?;
+        let policy = publishable(manifest).map_err(|error| Rejected { index, error, duplicate_of: None })?;
         let first = *first_of_name.entry(policy.id.clone()).or_insert(index);
         if policies.get(first).is_some_and(|first| *first != policy) {
             let cause = format!("two different policies are called {}: rename one, or merge them", policy.id);
-            return Err(Rejected { index, error: ManifestError::at(NAME_PATH, cause), namesake: Some(first) });
+            return Err(Rejected { index, error: ManifestError::at(NAME_PATH, cause), duplicate_of: Some(first) });
         }
         policies.push(policy);
     }
@@ -64,7 +64,7 @@ mod tests {
         let other = json!({ "metadata": { "name": "a", "namespace": "default" }, "spec": { "ingress": [{}] } });
         assert_eq!(admit([&a, &elsewhere, &a]).unwrap().len(), 3);
         let rejected = admit([&elsewhere, &a, &other]).unwrap_err();
-        assert_eq!((rejected.index, rejected.namesake), (2, Some(1)));
+        assert_eq!((rejected.index, rejected.duplicate_of), (2, Some(1)));
     }
 
     #[test]

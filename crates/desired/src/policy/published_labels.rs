@@ -29,7 +29,7 @@ impl<'a> NegatedKeys<'a> {
     }
 
     /// Adds a label to a container's published labels that lists the negated keys which the container lacks.
-    pub fn note_absent(&self, labels: &mut Labels) {
+    pub fn add_absent_label(&self, labels: &mut Labels) {
         let absent: Vec<&str> = self.0.iter().copied().filter(|key| !labels.contains_key(*key)).collect();
         labels.insert(ABSENT_LABEL.to_owned(), absent.join("="));
     }

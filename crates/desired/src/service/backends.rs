@@ -13,7 +13,7 @@ use crate::service::Service;
 
 /// A service, and the addresses that connections to it go to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Balanced {
+pub struct ServiceBackends {
     /// The service whose backends these are.
     pub service: Arc<Service>,
     /// The addresses of the backends, of either family.
@@ -21,10 +21,10 @@ pub struct Balanced {
     /// The addresses of the backends on this host.
     pub local: Vec<IpAddr>,
     /// The addresses of containers excluded as unhealthy, each with its health status.
-    pub ill: BTreeMap<IpAddr, String>,
+    pub unhealthy: BTreeMap<IpAddr, String>,
 }
 
-impl Balanced {
+impl ServiceBackends {
     /// Selects a service's backends from these containers.
     fn new<C: Borrow<Container>>(service: Arc<Service>, containers: &[C]) -> Self {
         let mut backends = BTreeSet::new();
@@ -45,7 +45,7 @@ impl Balanced {
                 }
             }
         }
-        Self { backends: backends.into_iter().collect(), local: local.into_iter().collect(), ill, service }
+        Self { backends: backends.into_iter().collect(), local: local.into_iter().collect(), unhealthy: ill, service }
     }
 
     /// Returns the backends of one IP version that a client on this host may get, in ascending order.
@@ -68,10 +68,10 @@ fn of_version(all: &[IpAddr], ip: Ip) -> Vec<IpAddr> {
 }
 
 /// Returns a warning if a service does not work because an earlier one has its address. `all` is sorted by name.
-pub fn overshadowed<'a>(service: &Service, all: impl Iterator<Item = &'a Arc<Service>>) -> Option<String> {
+pub fn address_conflict_warning<'a>(service: &Service, all: impl Iterator<Item = &'a Arc<Service>>) -> Option<String> {
     let name = &service.spec().name;
     let mut before = all.take_while(|other| other.spec().name != *name);
-    let (first, addr) = before.find_map(|other| Some((other, service.shares(other)?)))?;
+    let (first, addr) = before.find_map(|other| Some((other, service.shared_address(other)?)))?;
     let first = &first.spec().name;
     Some(format!(
         "the service {name} does not work: {addr} is the address of the service {first}, too. Remove one of them, and add it again with another address"
@@ -80,12 +80,12 @@ pub fn overshadowed<'a>(service: &Service, all: impl Iterator<Item = &'a Arc<Ser
 
 /// Selects a service's backends among the containers of reachable hosts. If there are none, uses those of hosts that
 /// were just lost and may be back soon, for example after a router upgrade, so that connections wait for them.
-pub fn balance<C: Borrow<Container>>(service: &Arc<Service>, reached: &[C], lost: &[C]) -> Balanced {
-    let reached = Balanced::new(service.clone(), reached);
+pub fn balance<C: Borrow<Container>>(service: &Arc<Service>, reached: &[C], lost: &[C]) -> ServiceBackends {
+    let reached = ServiceBackends::new(service.clone(), reached);
     if !reached.backends.is_empty() {
         return reached;
     }
-    let lost = Balanced::new(service.clone(), lost);
+    let lost = ServiceBackends::new(service.clone(), lost);
     if lost.backends.is_empty() { reached } else { lost }
 }
 
@@ -104,9 +104,9 @@ mod tests {
             let mut labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
             labels.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.to_owned())));
             let container = Container { labels: Some(labels), addresses: vec![addr], port: None };
-            let balanced = Balanced::new(service.clone(), &[container]);
+            let balanced = ServiceBackends::new(service.clone(), &[container]);
             assert_eq!(balanced.backends == [addr], serves, "{health:?}");
-            assert_eq!(balanced.ill.contains_key(&addr), !serves, "{health:?}");
+            assert_eq!(balanced.unhealthy.contains_key(&addr), !serves, "{health:?}");
         }
     }
 }

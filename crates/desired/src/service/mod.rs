@@ -16,7 +16,7 @@ mod object;
 mod rules;
 mod table;
 
-pub use backends::{Balanced, balance, overshadowed};
+pub use backends::{ServiceBackends, address_conflict_warning, balance};
 pub use object::{Service, ServiceError, check};
 pub(crate) use rules::PublishedService;
 pub use rules::{Publishing, ReturnRoute, ServiceRules};

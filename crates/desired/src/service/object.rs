@@ -121,7 +121,7 @@ impl Service {
     }
 
     /// Returns an address that this service and `other` both have, if there is one.
-    pub fn shares(&self, other: &Self) -> Option<IpAddr> {
+    pub fn shared_address(&self, other: &Self) -> Option<IpAddr> {
         let mut own = self.spec.addresses.iter().map(|own| own.addr());
         own.find(|addr| other.spec.addresses.iter().any(|cidr| cidr.addr() == *addr))
     }

@@ -16,11 +16,11 @@ pub struct ServiceRules {
     /// The services that this client can reach, in the order of their names.
     pub services: Vec<Arc<Service>>,
     /// The containers of reachable hosts.
-    pub reached: Vec<Arc<Container>>,
+    pub reachable: Vec<Arc<Container>>,
     /// The containers of hosts that were just lost, which are backends only if a service has no others.
     pub lost: Vec<Arc<Container>>,
     /// The addresses that are not on the default network, each with its network.
-    pub elsewhere: BTreeMap<IpAddr, Network>,
+    pub other_networks: BTreeMap<IpAddr, Network>,
     /// weft's address ranges.
     pub ranges: Vec<Cidr>,
     /// The published services, if the client is the host; `None` for a container.
@@ -114,8 +114,8 @@ impl ServiceRules {
     /// Returns the services and backends that a client on these networks can reach. A client that is not on the default
     /// network gets only the services that select a container on its networks, so that most networks need no table.
     #[must_use]
-    pub fn on(&self, networks: &BTreeSet<Network>) -> Self {
-        let reached = self.containers_on(&self.reached, networks);
+    pub fn for_networks(&self, networks: &BTreeSet<Network>) -> Self {
+        let reached = self.containers_on(&self.reachable, networks);
         let lost = self.containers_on(&self.lost, networks);
         let mut services = self.services.clone();
         if !networks.contains(&Network::DEFAULT) {
@@ -129,9 +129,9 @@ impl ServiceRules {
         }
         Self {
             services,
-            reached,
+            reachable: reached,
             lost,
-            elsewhere: BTreeMap::new(),
+            other_networks: BTreeMap::new(),
             ranges: self.ranges.clone(),
             host: self.host.clone(),
             is_complete: self.is_complete,
@@ -157,6 +157,6 @@ impl ServiceRules {
     }
 
     fn is_on(&self, addr: &IpAddr, networks: &BTreeSet<Network>) -> bool {
-        networks.contains(self.elsewhere.get(addr).unwrap_or(&Network::DEFAULT))
+        networks.contains(self.other_networks.get(addr).unwrap_or(&Network::DEFAULT))
     }
 }

@@ -131,7 +131,7 @@ impl Builder {
     /// Compiles the services that are new or changed, and those that select or selected a changed container. Returns
     /// whether any service was compiled or removed.
     fn update(&mut self, rules: &ServiceRules) -> bool {
-        let mut touched = changed(&self.reached, &rules.reached);
+        let mut touched = changed(&self.reached, &rules.reachable);
         touched.extend(changed(&self.lost, &rules.lost));
         let mut old = mem::take(&mut self.compiled);
         let mut has_changed = false;
@@ -150,7 +150,7 @@ impl Builder {
             self.compiled.insert(name, compiled);
         }
 
-        self.reached.clone_from(&rules.reached);
+        self.reached.clone_from(&rules.reachable);
         self.lost.clone_from(&rules.lost);
         has_changed || !old.is_empty()
     }
@@ -167,7 +167,7 @@ struct CompiledService {
 impl CompiledService {
     fn new(service: &Arc<Service>, rules: &ServiceRules) -> Self {
         let spec = service.spec();
-        let balanced = balance(service, &rules.reached, &rules.lost);
+        let balanced = balance(service, &rules.reachable, &rules.lost);
         let chains = spec.addresses.iter().map(|own| {
             let ip = Ip::of(own.addr());
             let name = format!("to_{}_{}", spec.name, ip.name());
@@ -200,7 +200,7 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
         let subnet = ingress.subnet();
         let ports: Vec<Port> = service.published_ports().collect();
         let name = versioned(&format!("published_{}", service.spec().name), ip);
-        let backends = balance(service, &rules.reached, &rules.lost).for_published_ports(ip);
+        let backends = balance(service, &rules.reachable, &rules.lost).for_published_ports(ip);
         table.add_chain(name.clone(), chain(service, ip, &ports, &backends));
         let clients = versioned(&format!("clients_{}", service.spec().name), ip);
         table.add_chain(clients.clone(), admit(service, ip, name));

@@ -44,7 +44,7 @@ const MAX_VERIFIED_SENDERS: u32 = 65_535;
 
 /// The method by which the guard checks the senders of VXLAN packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Check {
+pub enum SenderCheck {
     /// Checks the address and the reverse path, once a second for each sender.
     Cached,
     /// Checks the address of every packet, and its reverse path before routing.
@@ -57,7 +57,7 @@ pub enum Check {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Variant {
     /// The method by which senders are checked.
-    pub check: Check,
+    pub check: SenderCheck,
     /// True if the VXLAN's packets bypass connection tracking.
     pub is_untracked: bool,
 }
@@ -65,7 +65,7 @@ pub struct Variant {
 impl Variant {
     /// Returns all variants of the guard, from the best to the one that every kernel supports.
     pub fn all() -> impl Iterator<Item = Self> {
-        [Check::Cached, Check::Prerouting, Check::Address]
+        [SenderCheck::Cached, SenderCheck::Prerouting, SenderCheck::Address]
             .into_iter()
             .flat_map(|check| [true, false].map(|is_untracked| Self { check, is_untracked }))
     }
@@ -81,7 +81,7 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
     let from_peer = to_port.clone().in_set([Saddr(Ip::V4)], ADMITTED);
     let spoofed = to_port.clone().eq(ReversePath, 0_u32);
     let mut input = match variant.check {
-        Check::Cached => {
+        SenderCheck::Cached => {
             let pair = [Saddr(Ip::V4), Iif];
             let types = pair.map(|field| field.kind());
             table.add_set("verified", Set::dynamic(types, VERIFIED_SENDER_LIFETIME, MAX_VERIFIED_SENDERS));
@@ -92,13 +92,13 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
                 from_peer.clone().add_to("verified", pair).accept(),
             ]
         }
-        Check::Prerouting => {
+        SenderCheck::Prerouting => {
             // Packets for other hosts pass this hook too.
             let rule = spoofed.ne(DaddrType, UNICAST).drop();
             table.add_chain("spoofed", Chain::filter(Hook::Prerouting, -200, [rule]));
             vec![from_peer.clone().accept()]
         }
-        Check::Address => vec![from_peer.clone().accept()],
+        SenderCheck::Address => vec![from_peer.clone().accept()],
     };
     input.push(to_port.clone().counter().drop());
     table.add_chain("fast", Chain::filter(Hook::Input, -200, input));

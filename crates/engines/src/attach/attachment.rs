@@ -11,7 +11,7 @@ use weft_linux::container::gateway_routes::{self, Routes};
 use weft_linux::net::netns::NetNs;
 use weft_wire::MacAddr;
 
-use super::bandwidth::{BANDWIDTH_LABEL, bits};
+use super::bandwidth::{BANDWIDTH_LABEL, parse_bandwidth};
 use super::error::AttachError;
 use super::ifname::{IFNAME, host_ifname, is_ifname};
 use super::obtain;
@@ -165,14 +165,14 @@ impl<'a> Attachment<'a> {
             bandwidth: self.wanted.bandwidth,
             routes,
             // The router recognises by this alias that the container still has an interface.
-            note: self.wanted.container.to_string(),
-            reflect: self.wanted.hairpin,
+            alias: self.wanted.container.to_string(),
+            hairpin: self.wanted.hairpin,
         }
     }
 }
 
 fn bandwidth_by_label(labels: Option<&BTreeMap<String, String>>) -> Result<Option<u64>, AttachError> {
-    labels.and_then(|labels| labels.get(BANDWIDTH_LABEL)).map(|text| bits(text)).transpose()
+    labels.and_then(|labels| labels.get(BANDWIDTH_LABEL)).map(|text| parse_bandwidth(text)).transpose()
 }
 
 /// Returns a MAC address of 46 random bits, locally administered and unicast.

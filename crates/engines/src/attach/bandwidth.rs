@@ -8,7 +8,7 @@ pub(super) const BANDWIDTH_LABEL: &str = "weft.bandwidth";
 const MIN_BANDWIDTH: u64 = 8_000;
 
 /// Parses a bandwidth such as `50M` into bits per second.
-pub fn bits(text: &str) -> Result<u64, AttachError> {
+pub fn parse_bandwidth(text: &str) -> Result<u64, AttachError> {
     parse(text).ok_or_else(|| AttachError::Bandwidth(text.to_owned()))
 }
 

@@ -161,7 +161,7 @@ mod tests {
         let router = FakeRouter::start();
         let held = |id: &str| (ContainerId::new(id).unwrap(), vec![cidr("10.32.0.9/16")]);
         let number = 4_000_000_001_u32;
-        router.books().held.extend([held(&format!("pid-{number}-5")), held("pid-40-5")]);
+        router.state().held.extend([held(&format!("pid-{number}-5")), held("pid-40-5")]);
         let target = Target::Pid(number);
         assert_eq!(detach(&router.client, &target, &[]).await.unwrap().len(), 1);
         assert_eq!(router.held().len(), 1);

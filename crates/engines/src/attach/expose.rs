@@ -107,14 +107,14 @@ mod tests {
     #[tokio::test]
     async fn a_failed_expose_frees_only_its_new_addresses() {
         let router = FakeRouter::start();
-        router.books().refuse_exposing = true;
+        router.state().refuse_exposing = true;
         let error = expose(&router.client, &[], Some("gw"), Masquerade::Everybody).await.unwrap_err();
         assert_eq!(error.to_string(), "there is no nft");
         assert_eq!((router.held(), router.names()), (vec![], vec![]));
 
-        router.books().refuse_exposing = false;
+        router.state().refuse_exposing = false;
         let first = expose(&router.client, &[], None, Masquerade::Everybody).await.unwrap();
-        router.books().refuse_names = true;
+        router.state().refuse_names = true;
         let both = ["net:default", "10.99.0.1/24"].map(|text| text.parse().unwrap());
         expose(&router.client, &both, Some("gw"), Masquerade::Everybody).await.unwrap_err();
         assert_eq!((router.held(), router.exposed()), (first.clone(), first));

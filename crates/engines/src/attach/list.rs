@@ -17,7 +17,7 @@ use crate::{Container, ParseTargetError, Target};
 
 /// A container's or the host's interface on the network, as `weft ps` lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedInterface {
     /// The container as the user named it, or its short id if the user listed all containers.
     pub container: String,
     /// The interface's MAC address.
@@ -28,14 +28,14 @@ pub struct Listed {
 
 /// The host or container whose interfaces are to be listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Which {
+pub enum ListTarget {
     /// The host, with the addresses that `weft expose` gave it.
     Host,
     /// The container that this target names.
     Container(Target),
 }
 
-impl FromStr for Which {
+impl FromStr for ListTarget {
     type Err = ParseTargetError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -48,18 +48,18 @@ impl FromStr for Which {
 
 /// Lists the interfaces of the given targets or, without any, of the host and all its running containers. A container
 /// that is not on the network is left out.
-pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed>> {
+pub async fn list(client: &Client, which: &[ListTarget]) -> anyhow::Result<Vec<ListedInterface>> {
     if which.is_empty() {
         return all(client).await;
     }
     let mut listed = Vec::new();
     for which in which {
         let target = match which {
-            Which::Host => {
+            ListTarget::Host => {
                 listed.push(host(&client.endpoints().await?));
                 continue;
             }
-            Which::Container(target) => target,
+            ListTarget::Container(target) => target,
         };
         let found = Container::find(target).await;
         let name = target.to_string();
@@ -77,7 +77,7 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
         };
         for recorded in attachments.iter().filter_map(attached_by_cni) {
             if own.iter().all(|other| other.mac != recorded.mac) {
-                own.push(Listed { container: name.clone(), ..recorded });
+                own.push(ListedInterface { container: name.clone(), ..recorded });
             }
         }
         listed.extend(own);
@@ -86,7 +86,7 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
 }
 
 /// Lists the host, then every container that Docker runs or that holds an address.
-async fn all(client: &Client) -> anyhow::Result<Vec<Listed>> {
+async fn all(client: &Client) -> anyhow::Result<Vec<ListedInterface>> {
     let records = match client.endpoints().await {
         Err(error @ CallError::NotRunning { .. }) => return list_without_router(error).await,
         result => result?,
@@ -100,7 +100,7 @@ async fn all(client: &Client) -> anyhow::Result<Vec<Listed>> {
 
 /// Lists Docker's containers while no router runs, since their interfaces still exist. Without Docker, returns the
 /// error `no_router`.
-async fn list_without_router(no_router: CallError) -> anyhow::Result<Vec<Listed>> {
+async fn list_without_router(no_router: CallError) -> anyhow::Result<Vec<ListedInterface>> {
     let Ok(docker) = Docker::open().await else {
         return Err(no_router.into());
     };
@@ -110,7 +110,7 @@ async fn list_without_router(no_router: CallError) -> anyhow::Result<Vec<Listed>
 async fn list_containers(
     ids: impl IntoIterator<Item = ContainerId>,
     docker: Option<&Docker>,
-) -> anyhow::Result<Vec<Listed>> {
+) -> anyhow::Result<Vec<ListedInterface>> {
     let mut listed = Vec::new();
     for id in ids {
         // An id whose container has stopped meanwhile, or that is no container's, has nothing to show.
@@ -121,7 +121,7 @@ async fn list_containers(
     Ok(listed)
 }
 
-async fn list_with_records(records: &Endpoints, docker: Option<&Docker>) -> anyhow::Result<Vec<Listed>> {
+async fn list_with_records(records: &Endpoints, docker: Option<&Docker>) -> anyhow::Result<Vec<ListedInterface>> {
     let holders = records.endpoints.iter().filter(|endpoint| !endpoint.addresses.is_empty());
     let mut ids: BTreeSet<ContainerId> = holders.map(|endpoint| endpoint.id.clone()).collect();
     if let Some(docker) = docker {
@@ -134,8 +134,8 @@ async fn list_with_records(records: &Endpoints, docker: Option<&Docker>) -> anyh
 }
 
 /// Describes a CNI attachment from the router's record, because only its engine knows its namespace.
-fn attached_by_cni(attachment: &Endpoint) -> Option<Listed> {
-    Some(Listed {
+fn attached_by_cni(attachment: &Endpoint) -> Option<ListedInterface> {
+    Some(ListedInterface {
         container: attachment.id.short().to_owned(),
         mac: attachment.interfaces.first()?.mac,
         addresses: attachment.addresses.clone(),
@@ -143,20 +143,24 @@ fn attached_by_cni(attachment: &Endpoint) -> Option<Listed> {
 }
 
 /// Describes the host. Its bridge has the MAC address that is derived from the router's peer name.
-fn host(records: &Endpoints) -> Listed {
+fn host(records: &Endpoints) -> ListedInterface {
     let exposed = records.get(&ContainerId::expose());
-    Listed {
+    ListedInterface {
         container: ContainerId::EXPOSE.to_owned(),
         mac: records.peer.to_mac(),
         addresses: exposed.map(|host| host.addresses.clone()).unwrap_or_default(),
     }
 }
 
-async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<Listed>> {
+async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<ListedInterface>> {
     let views = weft_linux::container::attach::inspect(ns, IFNAME).await?;
     Ok(views
         .iter()
-        .map(|view| Listed { container: container.to_owned(), mac: view.mac, addresses: addresses_of(view).collect() })
+        .map(|view| ListedInterface {
+            container: container.to_owned(),
+            mac: view.mac,
+            addresses: addresses_of(view).collect(),
+        })
         .collect())
 }
 
@@ -177,7 +181,7 @@ mod tests {
             let done = attach(&router.client, target, &[], &options).await;
             let addresses = done.unwrap().addresses;
             let exposed = vec![cidr("10.32.0.200/16")];
-            router.books().held.insert(ContainerId::expose(), exposed.clone());
+            router.state().held.insert(ContainerId::expose(), exposed.clone());
 
             let listed = list_with_records(&router.client.endpoints().await.unwrap(), None).await;
             let [host, attached] = &listed.unwrap()[..] else {
@@ -187,8 +191,9 @@ mod tests {
             assert_eq!((host.mac.to_string().as_str(), &host.addresses), ("02:00:00:00:00:01", &exposed));
             assert_eq!(attached.addresses, addresses);
 
-            let listed =
-                list(&router.client, &[target.clone(), unattached.target.clone()].map(Which::Container)).await.unwrap();
+            let listed = list(&router.client, &[target.clone(), unattached.target.clone()].map(ListTarget::Container))
+                .await
+                .unwrap();
             assert_eq!(listed.len(), 1);
             assert_eq!((&listed[0].container, listed[0].mac), (&target.to_string(), attached.mac));
         });

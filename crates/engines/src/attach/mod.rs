@@ -34,14 +34,14 @@ use weft_api::service::HEALTH_LABEL;
 use weft_api::types::Network;
 use weft_api::{CallError, Cidr, Client, ContainerId, restart};
 use weft_linux::Netlink;
-use weft_linux::container::ports::NotedPorts;
+use weft_linux::container::ports::AliasedPorts;
 use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
 use crate::{AddressSpec, Container, Target};
 
 pub(crate) use attachment::{Attachment, InterfaceRequest, addresses_of, overlap};
-pub use bandwidth::bits;
+pub use bandwidth::parse_bandwidth;
 pub use error::AttachError;
 pub(crate) use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
@@ -125,7 +125,7 @@ pub async fn attach(
 ///
 /// # Errors
 /// Such a range cannot be created.
-pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(), CallError> {
+pub async fn ensure_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(), CallError> {
     let subnets: Vec<Cidr> = addresses
         .iter()
         .filter_map(|spec| match spec {
@@ -203,7 +203,7 @@ pub async fn attach_found(
         relabel::SelectingPolicies::observe(client, ns).await
     };
 
-    make_ranges(client, addresses).await?;
+    ensure_ranges(client, addresses).await?;
     let mut attachment = Attachment::begin(client, wanted, request).await?;
     let at_restart = container.docker.as_ref().map(|_| restart_settings(&attachment.attached.addresses, options));
     let create_and_confirm = async {
@@ -254,7 +254,7 @@ fn wanted_names(container: &Container, options: &AttachOptions, network: &Networ
         (None, _) if !options.own_names => Names::Unchanged,
         (None, None) => Names::OfEngine(Vec::new()),
         (None, Some(docker)) => {
-            let primary = names::primary(docker, domain);
+            let primary = names::primary_name(docker, domain);
             let mut all = names::of_container(docker, domain);
             all.sort_by_key(|name| Some(name) != primary.as_ref());
             Names::OfEngine(all)
@@ -280,7 +280,7 @@ async fn lock(ns: &NetNs) -> Option<File> {
 /// namespaces.
 async fn remove_stale_ports(id: &ContainerId, present: &NetNs) {
     let Ok(links) = Netlink::new() else { return };
-    if let Ok(ports) = NotedPorts::list(&links, id.as_str()).await {
+    if let Ok(ports) = AliasedPorts::list(&links, id.as_str()).await {
         let _ = ports.remove_stale(&links, Some(present)).await;
     }
 }
@@ -353,7 +353,7 @@ mod tests {
     fn a_refused_mac_binding_is_noted_and_the_attach_succeeds() {
         on_a_host(|| async {
             let router = FakeRouter::start();
-            router.books().refuse_bindings = true;
+            router.state().refuse_bindings = true;
             let Netns { ns, target, .. } = &container();
             let result = attach(&router.client, target, &[], &named(None)).await;
             let note = "other hosts do not know its MAC until it sends something: that is too much";
@@ -384,7 +384,7 @@ mod tests {
     fn a_refused_name_rolls_the_attach_back() {
         on_a_host(|| async {
             let router = FakeRouter::start();
-            router.books().refuse_names = true;
+            router.state().refuse_names = true;
             let Netns { ns, target, .. } = &container();
             let result = attach(&router.client, target, &[], &named(Some("c_1"))).await;
             let error = result.unwrap_err().to_string();
@@ -421,7 +421,7 @@ mod tests {
     fn a_missing_bridge_rolls_the_attach_back() {
         on_a_host(|| async {
             let router = FakeRouter::start();
-            router.books().network.bridge = "other".to_owned();
+            router.state().network.bridge = "other".to_owned();
             let Netns { ns, target, .. } = &container();
             let result = attach(&router.client, target, &[], &named(None)).await;
             assert!(matches!(result, Err(AttachError::Interface(_))), "{result:?}");
@@ -434,7 +434,7 @@ mod tests {
     fn a_refused_claim_frees_the_addresses_allocated_before_it() {
         on_a_host(|| async {
             let router = FakeRouter::start();
-            router.books().refuse_claims = true;
+            router.state().refuse_claims = true;
             let Netns { ns, target, .. } = &container();
             let wanted = specs(&["net:default", "10.32.7.7/16"]);
             let result = attach(&router.client, target, &wanted, &named(None)).await;
@@ -450,7 +450,7 @@ mod tests {
             let router = FakeRouter::start();
             let Netns { ns, target, .. } = &container();
             let first = attach(&router.client, target, &[], &named(Some("c1"))).await.unwrap().addresses;
-            router.books().refuse_names = true;
+            router.state().refuse_names = true;
             let wanted = specs(&["net:default", "net:10.40.0.0/24"]);
             let result = attach(&router.client, target, &wanted, &named(Some("c2"))).await;
             assert_eq!(result.unwrap_err().to_string(), "the name c2 is not registered: that is no name");
@@ -470,7 +470,7 @@ mod tests {
             let first = attach(&router.client, target, &wanted, &named(None)).await;
             // As after a migration from Weave Net, or a reset.
             let other = FakeRouter::start();
-            other.books().network.bridge = "other".to_owned();
+            other.state().network.bridge = "other".to_owned();
             let result = attach(&other.client, target, &wanted, &named(None)).await;
             assert!(matches!(result, Err(AttachError::Interface(_))), "{result:?}");
             assert_eq!(other.held(), []);
@@ -515,8 +515,8 @@ mod tests {
     fn attach_errors_say_that_allocation_or_dns_is_switched_off() {
         on_a_host(|| async {
             let router = FakeRouter::start();
-            router.books().network.pool = None;
-            router.books().network.domain = None;
+            router.state().network.pool = None;
+            router.state().network.domain = None;
             let Netns { target, .. } = &container();
             let result = attach(&router.client, target, &[], &named(None)).await;
             let error = result.unwrap_err().to_string();
@@ -547,7 +547,7 @@ mod tests {
             let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap();
             let names: Vec<_> = views.iter().map(|view| &*view.name).collect();
             assert_eq!(names, ["ethwe", "ethwe-blue"]);
-            assert_eq!(router.books().users.len(), 1);
+            assert_eq!(router.state().users.len(), 1);
 
             let taken = crate::attach::detach::detach(&router.client, target, &apart).await;
             assert_eq!(taken.unwrap(), [cidr("10.50.0.7/16")]);

@@ -28,7 +28,7 @@ pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
 
 /// Returns the name that a reverse lookup of a Docker container should give first: the host name, as Kerberos, Hadoop
 /// and the grants of databases expect, or else the container's name. It must be registered before the other names.
-pub(crate) fn primary(docker: &DockerNames, domain: &str) -> Option<String> {
+pub(crate) fn primary_name(docker: &DockerNames, domain: &str) -> Option<String> {
     let own = DockerNames { name: docker.name.clone(), hostname: docker.hostname.clone(), ..DockerNames::default() };
     names_without_project(&own, domain).pop()
 }
@@ -151,7 +151,7 @@ async fn primary_docker_names(client: &Client, args: &NameArgs) -> anyhow::Resul
     let (Some(domain), Some(_), None) = (&records.network.domain, &args.name, &docker.hostname) else {
         return Ok(Vec::new());
     };
-    let docker_name = primary(&docker, domain);
+    let docker_name = primary_name(&docker, domain);
     let mut found = Vec::new();
     for addr in addresses(client, &id, args).await? {
         let first = records.names().find(|record| record.addr == addr);
@@ -231,7 +231,7 @@ mod tests {
         let router = FakeRouter::start();
         let both = outside(&["192.0.2.1", "192.0.2.2"], Some("db"));
         assert_eq!(add(&router.client, &both).await.unwrap(), 2);
-        assert_eq!(router.books().names[0].container, ContainerId::external());
+        assert_eq!(router.state().names[0].container, ContainerId::external());
         let one = outside(&["192.0.2.1"], None);
         assert_eq!(remove(&router.client, &one).await.unwrap(), 1);
         assert_eq!(remove(&router.client, &one).await.unwrap(), 0);
@@ -248,7 +248,7 @@ mod tests {
         let error = add(&router.client, &args).await.unwrap_err();
         assert!(error.to_string().contains("holds no address"), "{error}");
         let id = Container::find(&us).await.unwrap().id;
-        router.books().held.insert(id, vec![cidr("10.32.0.9/16")]);
+        router.state().held.insert(id, vec![cidr("10.32.0.9/16")]);
         assert_eq!(add(&router.client, &args).await.unwrap(), 1);
         assert_eq!(router.names(), [("us".to_owned(), [10, 32, 0, 9].into())]);
         assert_eq!(remove(&router.client, &args).await.unwrap(), 1);
@@ -257,7 +257,7 @@ mod tests {
     #[tokio::test]
     async fn adding_a_name_fails_when_dns_is_switched_off() {
         let router = FakeRouter::start();
-        router.books().network.domain = None;
+        router.state().network.domain = None;
         let args = outside(&["192.0.2.1"], Some("db"));
         let error = add(&router.client, &args).await.unwrap_err();
         assert_eq!(error.to_string(), "DNS is switched off on this router");

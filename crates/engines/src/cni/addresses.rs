@@ -11,7 +11,7 @@ use super::call::Call;
 use super::config::{Config, Range};
 use super::failure::Failure;
 use crate::AddressSpec;
-use crate::attach::make_ranges;
+use crate::attach::ensure_ranges;
 
 /// Returns the addresses to ask the router for. An address from a partial range is already claimed when this returns.
 pub(super) async fn choose(
@@ -21,7 +21,7 @@ pub(super) async fn choose(
     network: &Network,
 ) -> Result<Vec<AddressSpec>, Failure> {
     let subnets: Vec<_> = subnets(config).map(AddressSpec::Subnet).collect();
-    make_ranges(client, &subnets).await?;
+    ensure_ranges(client, &subnets).await?;
     let mut specs = requested(config, call, network)?;
     if specs.is_empty() {
         for set in &config.ranges {

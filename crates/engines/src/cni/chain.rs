@@ -29,7 +29,7 @@ impl Chain {
     /// The list cannot be written.
     pub async fn reconcile(&mut self, bin: &Path, conf: &Path) -> io::Result<Option<String>> {
         let path = conf.join(CONF);
-        let text = files::read(&path, files::MAX_SETTINGS).unwrap_or_default();
+        let text = files::read(&path, files::MAX_SETTINGS_FILE_SIZE).unwrap_or_default();
         if text == self.checked {
             return Ok(None);
         }
@@ -44,7 +44,7 @@ impl Chain {
         for plugin in plugins.filter_map(|plugin| plugin["type"].as_str()) {
             if ![NAME, portmap::NAME].contains(&plugin) && !supports_status(&bin.join(plugin)).await {
                 // If somebody has changed the list meanwhile, the next call handles the new content.
-                if files::read(&path, files::MAX_SETTINGS)? != text {
+                if files::read(&path, files::MAX_SETTINGS_FILE_SIZE)? != text {
                     return Ok(None);
                 }
                 files::write(&path, 0o644, format!("{:#}\n", Value::Object(list.clone())).as_bytes())?;

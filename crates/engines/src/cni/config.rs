@@ -138,7 +138,7 @@ impl Config {
         if !VERSIONS.contains(&cni_version.as_str()) {
             return Err(Failure::version(&cni_version));
         }
-        let network = keys.take_strict::<String>("network")?.map(|name| NetworkKey::typed(&name));
+        let network = keys.take_strict::<String>("network")?.map(|name| NetworkKey::from_user_input(&name));
         let mut labels: BTreeMap<String, String> = keys.take("labels").unwrap_or_default();
         labels.extend(keys.take("namespace").map(|name| (NAMESPACE_LABEL.to_owned(), name)));
         let mut config = Self {

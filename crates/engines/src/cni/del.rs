@@ -52,8 +52,8 @@ pub(super) async fn collect_garbage(client: &Client, network: &str, config: &Val
 /// name in the container may be another plugin's.
 pub(super) async fn remove_interface(id: &ContainerId) -> Result<(), NetlinkError> {
     let netlink = Netlink::new()?;
-    for port in netlink.list_noted(id.as_str()).await? {
-        if netlink.note(&port).await?.as_deref() == Some(id.as_str()) {
+    for port in netlink.list_links_by_alias_prefix(id.as_str()).await? {
+        if netlink.alias(&port).await?.as_deref() == Some(id.as_str()) {
             netlink.del_link(&port).await?;
         }
     }

@@ -50,7 +50,7 @@ const CNI_ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn run() -> ExitCode {
     // A container's start waits for this process. At normal priority it would be delayed by all other containers that
     // start at the same time.
-    let _ = weft_linux::system::priority::raise();
+    let _ = weft_linux::system::priority::raise_second_highest();
     let mut text = String::new();
     let read = std::io::stdin().take(MAX_CONFIG_SIZE).read_to_string(&mut text);
     let result = read.and_then(|_| block_on(run_command(&text))).unwrap_or_else(|error| Err(Failure::io(&error)));

@@ -45,7 +45,7 @@ struct Options {
 }
 
 /// Handles a netavark call, if the arguments are one; `weft setup docker` and the like are not.
-pub fn called(words: &[OsString]) -> Option<ExitCode> {
+pub fn run_if_called(words: &[OsString]) -> Option<ExitCode> {
     let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
     let response = match words.as_slice() {
         ["info"] => Ok(json!({ "version": env!("CARGO_PKG_VERSION"), "api_version": "1.0.0" })),
@@ -207,7 +207,7 @@ mod tests {
     fn only_calls_of_netavark_are_answered() {
         let words = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
         for text in ["setup docker", "setup", "status", "create x", "teardown x"] {
-            assert!(called(&words(text)).is_none(), "{text}");
+            assert!(run_if_called(&words(text)).is_none(), "{text}");
         }
     }
 

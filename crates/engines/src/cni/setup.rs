@@ -83,7 +83,7 @@ pub fn leave_node(conf: &Path) -> io::Result<()> {
 
 /// Returns whether the path holds a network configuration that setup would not have written.
 fn is_user_edited(network: &Path) -> bool {
-    let text = match files::read(network, files::MAX_SETTINGS) {
+    let text = match files::read(network, files::MAX_SETTINGS_FILE_SIZE) {
         Ok(text) => text,
         Err(error) => return error.kind() == io::ErrorKind::FileTooLarge,
     };

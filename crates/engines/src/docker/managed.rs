@@ -14,17 +14,17 @@ use std::path::{Component, Path, PathBuf};
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
-use crate::cannot;
 use crate::docker_client::Docker;
+use crate::io_error_context;
 
 /// The plugin's default name.
 pub const NAME: &str = "weft2";
 
 /// The result of installing or removing the plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Managed {
+pub enum PluginOutcome {
     /// The plugin was created and enabled.
-    Made,
+    Created,
     /// The plugin already existed and was enabled.
     Unchanged,
     /// The plugin already existed and has now been enabled.
@@ -37,42 +37,42 @@ pub enum Managed {
 
 /// Creates and enables the plugin from this program, for the router with this socket. An existing plugin of that name
 /// is kept, whatever its origin.
-pub async fn install(name: &str, router: &Path) -> anyhow::Result<Managed> {
+pub async fn install(name: &str, router: &Path) -> anyhow::Result<PluginOutcome> {
     let docker = Docker::open().await?;
     match docker.plugin_is_enabled(name).await? {
-        Some(true) => return Ok(Managed::Unchanged),
+        Some(true) => return Ok(PluginOutcome::Unchanged),
         Some(false) => {
             docker.enable_plugin(name).await?;
-            return Ok(Managed::Enabled);
+            return Ok(PluginOutcome::Enabled);
         }
         None => {}
     }
     docker.create_plugin(name, archive(router)?).await?;
     docker.enable_plugin(name).await?;
-    Ok(Managed::Made)
+    Ok(PluginOutcome::Created)
 }
 
 /// Removes the plugin.
 ///
 /// # Errors
 /// Fails if Docker refuses, as it does while networks use the plugin.
-pub async fn undo(name: &str) -> anyhow::Result<Managed> {
+pub async fn undo(name: &str) -> anyhow::Result<PluginOutcome> {
     let docker = Docker::open().await?;
     let Some(enabled) = docker.plugin_is_enabled(name).await? else {
-        return Ok(Managed::Absent);
+        return Ok(PluginOutcome::Absent);
     };
     if enabled {
         docker.disable_plugin(name).await?;
     }
     docker.remove_plugin(name).await?;
-    Ok(Managed::Removed)
+    Ok(PluginOutcome::Removed)
 }
 
 /// Builds the tar archive from which Docker creates the plugin.
 fn archive(router: &Path) -> anyhow::Result<Vec<u8>> {
     let own = Path::new(OWN_PROGRAM);
     let maps = read(Path::new("/proc/self/maps"))?;
-    let program = fs::read_link(own).map_err(cannot("read", own))?;
+    let program = fs::read_link(own).map_err(io_error_context("read", own))?;
     let libraries = libraries(&String::from_utf8_lossy(&maps), &program);
 
     let mut archive = Builder::new(Vec::new());
@@ -91,7 +91,7 @@ fn archive(router: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    fs::read(path).map_err(cannot("read", path))
+    fs::read(path).map_err(io_error_context("read", path))
 }
 
 /// Appends an entry owned by root to a tar archive.

@@ -18,7 +18,7 @@ use crate::docker_client::Docker;
 const MAX_RESOLV_CONF_READ: u64 = 64 * 1024;
 
 /// Returns whether a container's DNS queries reach this resolver, or `None` if that cannot be determined.
-pub async fn is_asked_by(docker: &Docker, container: &str, resolver: Ipv4Addr) -> Option<bool> {
+pub async fn is_used_by(docker: &Docker, container: &str, resolver: Ipv4Addr) -> Option<bool> {
     let (resolv_conf, chosen) = docker.dns_settings(container).await.ok()?;
     let text = read_start(&resolv_conf)?;
     let daemon = settings(Path::new(DAEMON_JSON));

@@ -30,7 +30,7 @@ use model::{ContainerDetails, ContainerSummary, EventMessage};
 pub(crate) use daemon::{Body, full};
 pub use daemon::{Daemon, DaemonError};
 pub use names::DockerNames;
-pub(crate) use names::{NameSources, aliases_at, is_made_up, project_service};
+pub(crate) use names::{NameSources, aliases_at, is_generated_name, project_service};
 
 /// The id prefix for interfaces on Docker's networks, and for their names.
 pub const ENDPOINT_PREFIX: &str = weft_api::types::ENDPOINT_PREFIX;
@@ -43,7 +43,7 @@ pub fn with_tag(plugin: &str) -> String {
 }
 
 /// Returns the id under which the router records the DNS names of a Docker endpoint.
-pub(crate) fn names_holder(endpoint: &str) -> Option<ContainerId> {
+pub(crate) fn endpoint_names_id(endpoint: &str) -> Option<ContainerId> {
     let short = endpoint.get(..12).unwrap_or(endpoint);
     ContainerId::new(format!("{ENDPOINT_PREFIX}{short}")).ok()
 }
@@ -83,7 +83,7 @@ pub struct ListedContainer {
     /// The Compose or stack service that the container belongs to.
     pub service: Option<Claim>,
     /// The weft service that the container's labels declare.
-    pub declares: Option<String>,
+    pub declared_service: Option<String>,
     /// The container's interfaces on Docker's networks.
     pub endpoints: Vec<Endpoint>,
     /// True if the container is on a user-defined network, so that Docker's resolver knows its names.
@@ -103,11 +103,11 @@ pub struct Endpoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A container started.
-    Began(ContainerId),
+    Started(ContainerId),
     /// A container was sent the signal of this number.
     Signalled(ContainerId, i32),
     /// A container stopped or was removed.
-    Ended(ContainerId),
+    Stopped(ContainerId),
     /// A container was renamed; this is its old name.
     Renamed(ContainerId, String),
     /// A container changed networks, resumed, or was created in a Compose project.
@@ -247,7 +247,7 @@ impl Docker {
     }
 
     /// Returns all networks with this name: Docker allows several.
-    pub(crate) async fn networks_called(&self, name: &str) -> Result<Vec<Network>, DockerError> {
+    pub(crate) async fn networks_named(&self, name: &str) -> Result<Vec<Network>, DockerError> {
         self.networks_with(|network| network.name == name).await
     }
 
@@ -379,7 +379,7 @@ impl Docker {
             };
 
             self.disconnect(name, &container).await?;
-            end.aliases.retain(|alias| !is_made_up(alias, &container));
+            end.aliases.retain(|alias| !is_generated_name(alias, &container));
             let settings = json!({
                 "Aliases": end.aliases,
                 "IPAMConfig": end.ipam_config,
@@ -449,7 +449,7 @@ impl Docker {
     /// `network` names Docker's weft network. Containers that never ran or were stopped have no such error.
     ///
     /// Docker tries only once, whatever the restart policy: the policy applies only after a successful start.
-    pub async fn given_up(&self, network: &str) -> Result<Vec<(String, String)>, DockerError> {
+    pub async fn failed_restarts(&self, network: &str) -> Result<Vec<(String, String)>, DockerError> {
         let mut found = Vec::new();
         for summary in self.list("status", "exited").await? {
             // A container that Docker failed to start never has exit code 0.
@@ -460,7 +460,7 @@ impl Docker {
                 continue;
             };
             let details = self.details(&id).find().await?;
-            if let Some(details) = details.filter(|found| is_given_up(found, network)) {
+            if let Some(details) = details.filter(|found| is_failed_restart(found, network)) {
                 found.push((id, details.name.trim_start_matches('/').to_owned()));
             }
         }
@@ -503,12 +503,12 @@ impl Docker {
     }
 
     /// Returns the state and start-up settings of the container with this name; `None` if there is none.
-    pub async fn service(&self, name: &str) -> Result<Option<Service>, DockerError> {
+    pub async fn container_settings(&self, name: &str) -> Result<Option<ContainerSettings>, DockerError> {
         let found = self.details(name).find::<ContainerDetails>().await?;
         Ok(found.map(|found| {
             let state = found.state.unwrap_or_default();
             let mounts = found.mounts.into_iter();
-            Service {
+            ContainerSettings {
                 running: state.running,
                 pid: u32::try_from(state.pid).ok().filter(|pid| *pid > 0),
                 has_run_before: !state.finished_at.is_empty() && !state.finished_at.starts_with(ZERO_TIMESTAMP_PREFIX),
@@ -522,7 +522,7 @@ impl Docker {
         }))
     }
 
-    /// Sets a container's restart policy, in the form of [`Service::restart`].
+    /// Sets a container's restart policy, in the form of [`ContainerSettings::restart`].
     ///
     /// # Errors
     /// The daemon does not answer, or there is no such container.
@@ -557,12 +557,12 @@ fn relevant_event(mut event: EventMessage) -> Option<Event> {
         // A Compose project claims its service's name as soon as the container exists.
         ("container", "create") => project_of(&event.actor.attributes).map(|_| Event::Changed),
         ("", _) | (_, "") => None,
-        ("container", "start") => container.map(Event::Began),
+        ("container", "start") => container.map(Event::Started),
         ("container", "kill") => {
             let signal = event.actor.attributes.get("signal")?.parse().ok()?;
             container.map(|id| Event::Signalled(id, signal))
         }
-        ("container", "die" | "destroy") => container.map(Event::Ended),
+        ("container", "die" | "destroy") => container.map(Event::Stopped),
         ("container", "rename") => {
             let old_name = event.actor.attributes.remove("oldName").unwrap_or_default();
             container.map(|id| Event::Renamed(id, old_name.trim_start_matches('/').to_owned()))
@@ -608,7 +608,7 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         paused: summary.state == "paused",
         health: health(&summary.status),
         service: project_service(&summary.labels),
-        declares: summary.labels.get(NAME_LABEL).cloned(),
+        declared_service: summary.labels.get(NAME_LABEL).cloned(),
         endpoints,
         has_resolver,
     }))
@@ -672,7 +672,7 @@ const EVENTS: &[&str] = &[
     "health_status",
 ];
 /// The error when the event stream ends.
-pub(crate) const NO_EVENTS: &str = "Docker's event stream ended";
+pub(crate) const EVENT_STREAM_ENDED: &str = "Docker's event stream ended";
 /// The timeout of `GET /_ping`, which an open daemon answers at once.
 const DOCKER_PING_TIMEOUT: Duration = Duration::from_millis(500);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
@@ -725,8 +725,8 @@ fn is_missing_plugin_error(message: &str) -> bool {
     MISSING_PLUGIN_ERRORS.iter().any(|text| message.contains(text))
 }
 
-/// Returns whether a container should restart but Docker failed to start it because of weft, see [`Docker::given_up`].
-fn is_given_up(found: &ContainerDetails, network: &str) -> bool {
+/// Returns whether a container should restart but Docker failed to start it because of weft, see [`Docker::failed_restarts`].
+fn is_failed_restart(found: &ContainerDetails, network: &str) -> bool {
     let Some(state) = &found.state else {
         return false;
     };
@@ -742,7 +742,7 @@ fn is_given_up(found: &ContainerDetails, network: &str) -> bool {
 
 /// The state and start-up settings of a Docker container, such as Weave Net's router.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Service {
+pub struct ContainerSettings {
     /// True if the container is running.
     pub running: bool,
     /// The PID of the container's first process, if it has one.
@@ -763,7 +763,7 @@ pub struct Service {
     pub mounts: Vec<(PathBuf, PathBuf)>,
 }
 
-impl Service {
+impl ContainerSettings {
     /// Returns the name or id of the container whose network namespace this one shares, if it shares one.
     pub fn namespace_owner(&self) -> Option<&str> {
         self.network_mode.strip_prefix("container:")
@@ -900,8 +900,10 @@ mod tests {
     #[test]
     fn a_variable_is_found_unless_it_is_empty() {
         let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        let service =
-            Service { variables: texts(&["PATH=/bin", "WEAVE_PASSWORD=a=b", "EMPTY="]), ..Service::default() };
+        let service = ContainerSettings {
+            variables: texts(&["PATH=/bin", "WEAVE_PASSWORD=a=b", "EMPTY="]),
+            ..ContainerSettings::default()
+        };
         assert_eq!(service.variable("WEAVE_PASSWORD"), Some("a=b"));
         assert_eq!(service.variable("EMPTY"), None);
     }

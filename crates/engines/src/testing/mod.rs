@@ -118,28 +118,28 @@ impl FakeRouter {
         Self { state, client: Client::new(socket), _dir: dir }
     }
 
-    pub(crate) fn books(&self) -> MutexGuard<'_, RouterState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, RouterState> {
         self.state.lock().unwrap()
     }
 
     /// Returns every address that a container or the host holds.
     pub(crate) fn held(&self) -> Vec<Cidr> {
-        self.books().held.values().flatten().copied().collect()
+        self.state().held.values().flatten().copied().collect()
     }
 
     /// Returns the addresses at which the host is exposed.
     pub(crate) fn exposed(&self) -> Vec<Cidr> {
-        self.books().exposed.clone()
+        self.state().exposed.clone()
     }
 
     /// Returns the MAC bindings of all container interfaces.
     pub(crate) fn bindings(&self) -> Vec<Bind> {
-        self.books().bindings.clone()
+        self.state().bindings.clone()
     }
 
     /// Returns every name with its address, sorted because several are registered concurrently.
     pub(crate) fn names(&self) -> Vec<(String, IpAddr)> {
-        let names: BTreeSet<_> = self.books().names.iter().map(|record| (record.name.clone(), record.addr)).collect();
+        let names: BTreeSet<_> = self.state().names.iter().map(|record| (record.name.clone(), record.addr)).collect();
         names.into_iter().collect()
     }
 }

@@ -56,7 +56,7 @@ mod tests {
     fn every_call_announces_all_addresses_of_the_link() {
         testing::in_namespace(async |netlink, _| {
             let tap = Tap::attach("weft-tap").unwrap();
-            netlink.set_no_own_addresses("weft-tap").await.unwrap();
+            netlink.disable_ipv6_address_generation("weft-tap").await.unwrap();
             let addresses = [[10, 32, 0, 1], [10, 32, 0, 2], [10, 99, 0, 1]];
             for addr in addresses {
                 netlink.add_address("weft-tap", Cidr::of(addr.into(), 16)).await.unwrap();

@@ -35,12 +35,13 @@ use weft_wire::frame::ETHERNET_HEADER;
 
 use crate::net::addresses::Route;
 use crate::net::links::{
-    checked, group_of, is_kind, mac_of, master_of, mtu_of, name_of, peer_namespace_of, peer_of, wait_until_forwarding,
+    checked_link_name, group_for_bridge, is_kind, mac_of, master_of, mtu_of, name_of, peer_namespace_of, peer_of,
+    wait_until_forwarding,
 };
 use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::sockets::datagrams::frames_per_train;
-use crate::switch::fdb::fdb_keep;
+use crate::switch::fdb::fdb_add_static;
 use crate::switch::overlap::{SINGLE_ADDRESS_PREFIX, overlapping};
 use crate::{Netlink, NetlinkError};
 
@@ -75,9 +76,9 @@ pub struct AttachSpec {
     /// has.
     pub routes: Vec<(Cidr, IpAddr)>,
     /// The alias of the host's end, of at most 255 bytes.
-    pub note: String,
-    /// True to enable hairpin mode, so that the container's frames can return to it; see [`Netlink::reflect`].
-    pub reflect: bool,
+    pub alias: String,
+    /// True to enable hairpin mode, so that the container's frames can return to it; see [`Netlink::enable_hairpin`].
+    pub hairpin: bool,
 }
 
 /// The interface that a container has after [`attach`].
@@ -114,7 +115,7 @@ pub async fn attach(ns: &NetNs, spec: &AttachSpec) -> Result<Attached, AttachErr
     let result = with_netlink(ns, async move |host, inside| {
         let _lock = ATTACH_LOCK.lock().await;
         if weak_caller.strong_count() == 0 {
-            return Err(EnterError::BrokeOff.into());
+            return Err(EnterError::Aborted.into());
         }
         let namespaces = Namespaces { host, inside, host_ns };
         Attempt { namespaces, container, spec }.run().await
@@ -277,12 +278,12 @@ impl Attempt {
             Some(master) if master == bridge => {
                 let ours = &self.spec.host_ifname;
                 host.rename(&host_ifname, ours).await?;
-                host.set_group(ours, group_of(bridge_name)).await?;
+                host.set_group(ours, group_for_bridge(bridge_name)).await?;
                 return Ok(ours.clone());
             }
             Some(_) => return Err(foreign()),
             None => {
-                host.set_group(&host_ifname, group_of(bridge_name)).await?;
+                host.set_group(&host_ifname, group_for_bridge(bridge_name)).await?;
                 host.set_master(&host_ifname, bridge_name).await?;
                 host.set_up(&host_ifname).await?;
             }
@@ -297,7 +298,7 @@ impl Attempt {
             return Err(AttachError::HostNameTaken(host_ifname.clone()));
         }
         let mut peer = LinkMessageBuilder::<LinkUnspec>::new()
-            .name(checked(ifname)?)
+            .name(checked_link_name(ifname)?)
             .address(self.spec.mac.to_bytes().to_vec())
             .mtu(self.spec.mtu)
             .setns_by_fd(self.container.as_fd().as_raw_fd());
@@ -306,10 +307,10 @@ impl Attempt {
             peer = peer.append_extra_attribute(max_segments);
         }
         let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
-            .name(checked(host_ifname)?)
+            .name(checked_link_name(host_ifname)?)
             .mtu(self.spec.mtu)
             .controller(bridge)
-            .append_extra_attribute(LinkAttribute::Group(group_of(&self.spec.bridge)))
+            .append_extra_attribute(LinkAttribute::Group(group_for_bridge(&self.spec.bridge)))
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
             .build();
         let added = self.namespaces.host.handle().link().add(pair).execute().await;
@@ -318,7 +319,7 @@ impl Attempt {
 
     async fn configure_new(&self) -> Result<Attached, AttachError> {
         let host_ifname = &self.spec.host_ifname;
-        self.namespaces.host.set_no_own_addresses(host_ifname).await?;
+        self.namespaces.host.disable_ipv6_address_generation(host_ifname).await?;
         self.namespaces.host.set_up(host_ifname).await?;
         self.configure(host_ifname.clone()).await
     }
@@ -335,8 +336,8 @@ impl Attempt {
             inside.add_address(ifname, *cidr).await?;
         }
         if let Some(bits) = spec.bandwidth {
-            host.limit(&host_ifname, bits).await?;
-            inside.limit(ifname, bits).await?;
+            host.set_rate_limit(&host_ifname, bits).await?;
+            inside.set_rate_limit(ifname, bits).await?;
         }
 
         inside.set_up(ifname).await?;
@@ -347,15 +348,15 @@ impl Attempt {
         let mac = mac_of(&link).ok_or_else(|| AttachError::NoMac(ifname.clone()))?;
         self.add_routes(link.header.index).await?;
 
-        host.set_note(&host_ifname, &spec.note).await?;
+        host.set_alias(&host_ifname, &spec.alias).await?;
         host.allow_big_tcp(&host_ifname).await;
-        if spec.reflect {
-            host.reflect(&host_ifname).await?;
+        if spec.hairpin {
+            host.enable_hairpin(&host_ifname).await?;
         }
         record::add(inside, mac, spec).await?;
 
         wait_until_forwarding(host, &host_ifname).await;
-        fdb_keep(host, mac, &host_ifname).await?;
+        fdb_add_static(host, mac, &host_ifname).await?;
         // The container is reachable without this, but neighbours with a stale entry need longer.
         if let Err(error) = inside.announce(ifname, mac).await {
             warn!(ifname, %error, "the container's addresses were not announced by ARP");

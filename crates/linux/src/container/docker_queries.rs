@@ -60,7 +60,7 @@ impl Redirect {
         let swept = run_in(ns, || {
             conntrack::sweep(|flow| {
                 flow.protocol == UDP
-                    && flow.asked == SocketAddr::V4(DOCKER_RESOLVER)
+                    && flow.original_destination == SocketAddr::V4(DOCKER_RESOLVER)
                     && flow.server.port() != self.udp_port
             })
         });

@@ -18,7 +18,7 @@ use thiserror::Error;
 use weft_api::Cidr;
 use weft_desired::gateway::replies;
 
-use crate::net::addresses::{MAIN, Route, destination_of, link_of, table_of};
+use crate::net::addresses::{MAIN_TABLE, Route, destination_of, link_of, table_of};
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
@@ -95,14 +95,15 @@ async fn set_family(netlink: &Netlink, is_ipv4: bool, routes: &[(Cidr, IpAddr)])
         .filter(|(index, _)| !links.contains(index))
         .map(|(_, cidr)| cidr.addr())
         .filter(|addr| !addr.is_loopback() && addr.is_ipv4() == is_ipv4);
-    let mut rules: Vec<Rule> = other_addresses.map(|addr| Rule { from: Some(addr), ..rule(PRIORITY, MAIN) }).collect();
+    let mut rules: Vec<Rule> =
+        other_addresses.map(|addr| Rule { from: Some(addr), ..rule(PRIORITY, MAIN_TABLE) }).collect();
     let has_default_over_weft = own
         .iter()
         .any(|route| destination_of(route).prefix() == 0 && link_of(route).is_some_and(|link| links.contains(&link)));
     if has_default_over_weft {
-        rules.push(Rule { mark: Some(replies::MARK), ..rule(PRIORITY, MAIN) });
+        rules.push(Rule { mark: Some(replies::MARK), ..rule(PRIORITY, MAIN_TABLE) });
     }
-    rules.extend([Rule { skips_default: true, ..rule(PRIORITY + 1, MAIN) }, rule(PRIORITY + 2, TABLE)]);
+    rules.extend([Rule { skips_default: true, ..rule(PRIORITY + 1, MAIN_TABLE) }, rule(PRIORITY + 2, TABLE)]);
     Ok(rules)
 }
 

@@ -83,9 +83,9 @@ fn parse_listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
 
 /// The root directory of a process in a container.
 #[derive(Debug)]
-pub struct Root(File);
+pub struct ContainerRoot(File);
 
-impl Root {
+impl ContainerRoot {
     /// Opens the root directory of a process in this network namespace. A pod's `pause` process resolves no names, so
     /// it is chosen only if there is no other.
     pub fn of(ns: &NetNs) -> Option<Self> {
@@ -147,7 +147,7 @@ mod tests {
         symlink("/own", dir.path().join("inside")).unwrap();
         symlink("/etc/passwd", dir.path().join("outside")).unwrap();
         nix::unistd::mkfifo(&dir.path().join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-        let root = Root(File::open(dir.path()).unwrap());
+        let root = ContainerRoot(File::open(dir.path()).unwrap());
         assert_eq!(root.read("/inside").unwrap(), "text");
         assert!(root.read("/outside").is_err() && root.read("/pipe").is_err());
     }

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use nix::errno::Errno;
 
 use crate::container::netns_lookup;
-use crate::net::links::{mac_of, name_of, note_at, peer_namespace_of, peer_of};
+use crate::net::links::{alias_of, mac_of, name_of, peer_namespace_of, peer_of};
 use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{NetNs, with_netlink};
 use crate::{Netlink, NetlinkError};
 
 /// A snapshot of the host's container ports that had a given alias.
 #[derive(Debug)]
-pub struct NotedPorts(Vec<Port>);
+pub struct AliasedPorts(Vec<Port>);
 
 #[derive(Debug)]
 struct Port {
@@ -25,7 +25,7 @@ struct Port {
     namespace: i32,
 }
 
-impl NotedPorts {
+impl AliasedPorts {
     /// Lists the links with this alias whose other end is in another namespace.
     ///
     /// # Errors
@@ -34,7 +34,7 @@ impl NotedPorts {
         let all = netlink.all_links().await?;
         let ports = all
             .iter()
-            .filter(|link| note_at(link) == Some(alias))
+            .filter(|link| alias_of(link) == Some(alias))
             .filter_map(|link| Some(Port { index: link.header.index, namespace: peer_namespace_of(link)? }))
             .collect();
         Ok(Self(ports))
@@ -71,7 +71,7 @@ impl NotedPorts {
 ///
 /// # Errors
 /// If the kernel does not list the links.
-pub async fn refit(netlink: &Netlink, ports: &BTreeSet<String>, mtu: u32) -> Result<(), NetlinkError> {
+pub async fn adapt_to_bridge(netlink: &Netlink, ports: &BTreeSet<String>, mtu: u32) -> Result<(), NetlinkError> {
     let all = netlink.all_links().await?;
     for (ports, location) in netns_lookup::behind(netlink, ports).await? {
         let Some(ns) = location.open() else { continue };
@@ -79,7 +79,7 @@ pub async fn refit(netlink: &Netlink, ports: &BTreeSet<String>, mtu: u32) -> Res
             let Some(peer_index) = peer_of(port) else { continue };
             let _ = netlink.set_mtu(name_of(port), mtu).await;
             let adapt = with_netlink(&ns, async move |_, inside| {
-                let link = inside.link_at(peer_index).await.ok()??;
+                let link = inside.link_by_index(peer_index).await.ok()??;
                 inside.set_mtu(name_of(&link), mtu).await.ok()?;
                 inside.announce(name_of(&link), mac_of(&link)?).await.ok()
             });
@@ -104,10 +104,10 @@ mod tests {
                 let peer_index = format!("far{port}");
                 netlink.add_veth(port, &peer_index).await.unwrap();
                 netlink.set_ns(&peer_index, ns).await.unwrap();
-                netlink.set_note(port, alias).await.unwrap();
+                netlink.set_alias(port, alias).await.unwrap();
             }
             for (current, left) in [(Some(&new), &["p1", "p2"][..]), (None, &["p2"])] {
-                let ports = NotedPorts::list(&netlink, "c1").await.unwrap();
+                let ports = AliasedPorts::list(&netlink, "c1").await.unwrap();
                 ports.remove_stale(&netlink, current).await.unwrap();
                 assert_eq!(netlink.list_links("p").await.unwrap(), left);
             }

@@ -17,7 +17,7 @@ use weft_desired::service::ReturnRoute;
 
 use super::gateway_routes::RoutesError;
 use crate::Netlink;
-use crate::net::addresses::{MAIN, Route, destination_of, table_of};
+use crate::net::addresses::{MAIN_TABLE, Route, destination_of, table_of};
 use crate::net::routing_rules::{self, Rule};
 
 /// Replaces the return routes in the namespace of `netlink`.
@@ -48,7 +48,7 @@ pub(crate) async fn replace(netlink: &Netlink, routes: &BTreeSet<ReturnRoute>) -
         };
         rules.insert(Rule { priority: PRIORITY, from: Some(route.from.ip()), ..rule.clone() });
         if route.protocol == UDP {
-            rules.insert(Rule { priority: UDP_PRIORITY, table: MAIN, skips_default: true, ..rule.clone() });
+            rules.insert(Rule { priority: UDP_PRIORITY, table: MAIN_TABLE, skips_default: true, ..rule.clone() });
             rules.insert(Rule { priority: UDP_PRIORITY + 1, ..rule });
         }
     }

@@ -13,13 +13,13 @@ use weft_api::Cidr;
 
 use crate::container::inside::namespace_behind;
 use crate::net::link_cache::LinkCache;
-use crate::net::links::{name_of, note_at, peer_namespace_of};
+use crate::net::links::{alias_of, name_of, peer_namespace_of};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
 /// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SandboxNote {
+pub struct SandboxAlias {
     /// The path at which Docker mounts the namespace.
     pub key: String,
     /// The endpoint's addresses.
@@ -28,7 +28,7 @@ pub struct SandboxNote {
     pub is_local: bool,
 }
 
-impl SandboxNote {
+impl SandboxAlias {
     /// Parses a link's alias; `None` if it is not the alias of a joined endpoint.
     pub fn parse(note: &str) -> Option<Self> {
         let mut words = note.split(' ');
@@ -46,7 +46,7 @@ impl SandboxNote {
     }
 }
 
-impl fmt::Display for SandboxNote {
+impl fmt::Display for SandboxAlias {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.key)?;
         for cidr in &self.addresses {
@@ -63,7 +63,7 @@ impl fmt::Display for SandboxNote {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
     /// The aliases of the sandbox's endpoints, merged into one.
-    pub note: SandboxNote,
+    pub alias: SandboxAlias,
     /// The host's end of an interface that Docker has moved into the sandbox, if there is one yet.
     port: Option<String>,
 }
@@ -72,7 +72,7 @@ impl Sandbox {
     /// Opens the sandbox's namespace, once it exists. A process that does not see Docker's mounts finds it only later,
     /// through the interface.
     pub async fn open(&self) -> Option<NetNs> {
-        match NetNs::open(Path::new(&self.note.key)) {
+        match NetNs::open(Path::new(&self.alias.key)) {
             Ok(ns) => Some(ns),
             Err(_) => namespace_behind(self.port.as_ref()?).await,
         }
@@ -103,16 +103,16 @@ impl Sandboxes {
         self.cache.refresh(&self.netlink).await?;
         let mut sandboxes = BTreeMap::<String, Sandbox>::new();
         for link in self.cache.links().filter(|link| name_of(link).starts_with(self.port_prefix)) {
-            let Some(note) = note_at(link).and_then(SandboxNote::parse) else {
+            let Some(note) = alias_of(link).and_then(SandboxAlias::parse) else {
                 continue;
             };
             let port = peer_namespace_of(link).map(|_| name_of(link).to_owned());
             if let Some(sandbox) = sandboxes.get_mut(&note.key) {
-                sandbox.note.addresses.extend(note.addresses);
-                sandbox.note.is_local &= note.is_local;
+                sandbox.alias.addresses.extend(note.addresses);
+                sandbox.alias.is_local &= note.is_local;
                 sandbox.port = sandbox.port.take().or(port);
             } else {
-                sandboxes.insert(note.key.clone(), Sandbox { note, port });
+                sandboxes.insert(note.key.clone(), Sandbox { alias: note, port });
             }
         }
         Ok(sandboxes)
@@ -141,10 +141,10 @@ mod tests {
     #[test]
     fn sandbox_aliases_of_all_releases_are_parsed() {
         for (text, is_local) in [("/run/a 10.32.0.1/12 fd57::1/64 local", true), ("/run/a 10.32.0.1/12", false)] {
-            let note = SandboxNote::parse(text).unwrap();
+            let note = SandboxAlias::parse(text).unwrap();
             assert_eq!((note.key.as_str(), note.is_local), ("/run/a", is_local));
             assert_eq!(note.to_string(), text);
         }
-        assert_eq!(SandboxNote::parse("10.32.0.1/12"), None);
+        assert_eq!(SandboxAlias::parse("10.32.0.1/12"), None);
     }
 }

@@ -8,18 +8,18 @@ use weft_wire::MacAddr;
 
 use crate::container::attach::restore::read_configuration;
 use crate::container::netns_lookup;
-use crate::net::links::{group_at, group_of, mac_of, master_of, name_of, note_at, peer_of};
+use crate::net::links::{alias_of, group_for_bridge, link_group_of, mac_of, master_of, name_of, peer_of};
 use crate::{Netlink, NetlinkError};
 
 /// A container's interface, as read back from the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundInterface {
+pub struct RecoveredInterface {
     /// The name of the host's end.
     pub port: String,
     /// The name of the bridge that the interface belongs to.
     pub bridge: String,
     /// The alias of the host's end.
-    pub note: String,
+    pub alias: String,
     /// The MAC of the container's end, or of the host's end if the container's namespace cannot be entered.
     pub mac: MacAddr,
     /// The interface's addresses with their prefix lengths; empty if the namespace cannot be entered.
@@ -32,11 +32,11 @@ pub struct FoundInterface {
 ///
 /// # Errors
 /// If the kernel does not list the host's links.
-pub async fn survey(
+pub async fn read_interfaces(
     netlink: &Netlink,
     ports: &BTreeSet<String>,
     bridges: &BTreeSet<String>,
-) -> Result<Vec<FoundInterface>, NetlinkError> {
+) -> Result<Vec<RecoveredInterface>, NetlinkError> {
     let links = netlink.all_links().await?;
 
     let mut found = BTreeMap::new();
@@ -44,10 +44,10 @@ pub async fn survey(
         if let (Some(bridge), Some(mac), Some(peer_index)) =
             (bridge_of(end, &links, bridges), mac_of(end), peer_of(end))
         {
-            let interface = FoundInterface {
+            let interface = RecoveredInterface {
                 port: name_of(end).to_owned(),
                 bridge: bridge.clone(),
-                note: note_at(end).unwrap_or_default().to_owned(),
+                alias: alias_of(end).unwrap_or_default().to_owned(),
                 mac,
                 addresses: Vec::new(),
                 is_recorded: false,
@@ -74,7 +74,7 @@ pub async fn survey(
 /// Returns the bridge among `bridges` that a port belongs to.
 fn bridge_of<'a>(port: &LinkMessage, links: &[LinkMessage], bridges: &'a BTreeSet<String>) -> Option<&'a String> {
     // The link group outlives the bridge, but ports of Docker's networks get it only after a moment.
-    if let Some(bridge) = bridges.iter().find(|bridge| group_of(bridge) == group_at(port)) {
+    if let Some(bridge) = bridges.iter().find(|bridge| group_for_bridge(bridge) == link_group_of(port)) {
         return Some(bridge);
     }
     let master = links.iter().find(|link| Some(link.header.index) == master_of(port))?;

@@ -95,15 +95,15 @@ pub fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError
         let classes = required_classes(&[filter.family], is_exposed);
         if filter.is_in_use() && !classes.is_empty() {
             match filter.forward_rules() {
-                Ok(rules) => result = both(result, filter.accept(bridge, &classes, &rules)),
+                Ok(rules) => result = combine_results(result, filter.accept(bridge, &classes, &rules)),
                 // The chain has rules that iptables cannot read, so it is changed through nftables below.
                 Err(_) if filter.backend == Backend::Nft && nftables::is_available() => continue,
-                Err(error) => result = both(result, Err(error)),
+                Err(error) => result = combine_results(result, Err(error)),
             }
         }
         handled_by_iptables.push(filter);
     }
-    both(nft::accept(bridge, &all_classes, &handled_by_iptables), result)
+    combine_results(nft::accept(bridge, &all_classes, &handled_by_iptables), result)
 }
 
 /// Returns the classes of traffic that a filter for these IP versions must accept.
@@ -158,7 +158,7 @@ fn bridge_in_rule(rule: &str) -> Option<String> {
 }
 
 /// Combines two results: the first error, or else the greater change.
-pub(crate) fn both(
+pub(crate) fn combine_results(
     first: Result<Forwarding, ForwardError>,
     second: Result<Forwarding, ForwardError>,
 ) -> Result<Forwarding, ForwardError> {

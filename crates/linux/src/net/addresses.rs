@@ -104,12 +104,12 @@ impl Netlink {
 
     /// Returns the permanent addresses of a link, except IPv6 link-local addresses. Temporary addresses, such as a
     /// gateway's, are left out.
-    pub async fn lasting_addresses(&self, name: &str) -> Result<Vec<Cidr>, NetlinkError> {
+    pub async fn permanent_addresses(&self, name: &str) -> Result<Vec<Cidr>, NetlinkError> {
         let index = self.link_index(name).await?;
         let addresses = self.host_addresses().await?;
         Ok(addresses
             .into_iter()
-            .filter(|address| address.index == index && address.valid.is_none())
+            .filter(|address| address.index == index && address.remaining_lifetime.is_none())
             .map(|address| address.cidr)
             .filter(is_not_ipv6_link_local)
             .collect())
@@ -265,7 +265,7 @@ pub(crate) struct HostAddress {
     /// True if the kernel adds a route to the address's subnet.
     pub(crate) has_route: bool,
     /// The address's remaining lifetime; `None` if it is permanent.
-    pub(crate) valid: Option<Duration>,
+    pub(crate) remaining_lifetime: Option<Duration>,
 }
 
 impl HostAddress {
@@ -277,7 +277,7 @@ impl HostAddress {
             Some(seconds) => Some(Duration::from_secs(seconds.into())),
         };
         let has_route = !flags.is_some_and(|flags| flags.contains(AddressFlags::Noprefixroute));
-        Some(Self { index: message.header.index, cidr, has_route, valid })
+        Some(Self { index: message.header.index, cidr, has_route, remaining_lifetime: valid })
     }
 }
 
@@ -292,12 +292,12 @@ pub(crate) struct Route {
 }
 
 /// The main routing table.
-pub(crate) const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+pub(crate) const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 impl Route {
     /// Creates a route for the main table.
     pub(crate) fn new(subnet: Cidr, gateway: Option<IpAddr>, index: u32) -> Self {
-        Self { subnet, gateway, index, table: MAIN }
+        Self { subnet, gateway, index, table: MAIN_TABLE }
     }
 
     pub(crate) fn message(&self) -> RouteMessage {

@@ -14,7 +14,7 @@ impl Netlink {
     ///
     /// # Errors
     /// There is no such link, or the kernel has no token bucket filter.
-    pub(crate) async fn limit(&self, name: &str, bits: u64) -> Result<(), NetlinkError> {
+    pub(crate) async fn set_rate_limit(&self, name: &str, bits: u64) -> Result<(), NetlinkError> {
         let mut message = self.root_queue(name).await?;
         let options = options(bits / 8);
         message.attributes = vec![
@@ -29,7 +29,7 @@ impl Netlink {
     }
 
     /// Returns a link's egress limit in bits per second; `None` if unlimited.
-    pub(crate) async fn rate(&self, name: &str) -> Result<Option<u64>, NetlinkError> {
+    pub(crate) async fn rate_limit(&self, name: &str) -> Result<Option<u64>, NetlinkError> {
         let message = RouteNetlinkMessage::GetQueueDiscipline(self.root_queue(name).await?);
         // Without `NLM_F_ECHO` the reply goes to every listener except us.
         match self.request(message, NLM_F_ACK | NLM_F_ECHO).await {
@@ -118,14 +118,14 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("one", "other").await.unwrap();
             for (bits, shown) in [(8_000_000, "8Mbit"), (100_000_000_000, "100Gbit")] {
-                netlink.limit("one", bits).await.unwrap();
-                assert_eq!(netlink.rate("one").await.unwrap(), Some(bits));
+                netlink.set_rate_limit("one", bits).await.unwrap();
+                assert_eq!(netlink.rate_limit("one").await.unwrap(), Some(bits));
                 let output = Command::new("tc").args(["qdisc", "show", "dev", "one"]).output().unwrap();
                 let listed = String::from_utf8(output.stdout).unwrap();
                 assert!(listed.contains("tbf") && listed.contains(&format!("rate {shown}")), "{listed}");
             }
-            assert_eq!(netlink.rate("other").await.unwrap(), None);
-            assert!(netlink.limit("none", 1).await.is_err());
+            assert_eq!(netlink.rate_limit("other").await.unwrap(), None);
+            assert!(netlink.set_rate_limit("none", 1).await.is_err());
         });
     }
 }

@@ -10,13 +10,13 @@ use rtnetlink::packet_route::link::LinkMessage;
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::net::notices::Notices;
+use crate::net::notices::NotificationSocket;
 use crate::{Netlink, NetlinkError};
 
 /// The host's links, by index.
 pub(crate) struct LinkCache {
     links: BTreeMap<u32, LinkMessage>,
-    notices: Notices,
+    notices: NotificationSocket,
     /// The indices of the links that the next refresh must read again.
     stale: BTreeSet<u32>,
     /// The time of the last dump of all links; `None` if a dump is due.
@@ -28,7 +28,7 @@ pub(crate) struct LinkCache {
 impl LinkCache {
     /// Creates an empty cache that subscribes to link notifications and to these further `RTMGRP_…` groups.
     pub(crate) fn new(groups: i32, max_age: Duration) -> Self {
-        let notices = Notices::listen(SockProtocol::NetlinkRoute, (groups | RTMGRP_LINK) as u32)
+        let notices = NotificationSocket::listen(SockProtocol::NetlinkRoute, (groups | RTMGRP_LINK) as u32)
             .inspect_err(|error| debug!(%error, "cannot subscribe to link notifications, so changes are detected late"))
             .unwrap_or_default();
         Self { links: BTreeMap::new(), notices, stale: BTreeSet::new(), dumped_at: None, max_age }
@@ -47,7 +47,7 @@ impl LinkCache {
             return Ok(true);
         }
         for index in stale {
-            match netlink.link_at(index).await? {
+            match netlink.link_by_index(index).await? {
                 Some(link) => self.links.insert(index, link),
                 None => self.links.remove(&index),
             };

@@ -15,7 +15,7 @@ use crate::net::links::mac_of;
 use crate::{Netlink, NetlinkError};
 
 /// The prefix length of link-local addresses.
-pub(crate) const PREFIX: u8 = 64;
+pub(crate) const PREFIX_LEN: u8 = 64;
 
 /// Adds or removes a bridge's link-local address, as its other addresses require.
 pub(crate) async fn reconcile(netlink: &Netlink, bridge: &str) -> Result<(), NetlinkError> {
@@ -26,11 +26,11 @@ pub(crate) async fn reconcile(netlink: &Netlink, bridge: &str) -> Result<(), Net
 
     for addr in &present {
         if Some(*addr) != wanted {
-            netlink.del_address(bridge, Cidr::of((*addr).into(), PREFIX)).await?;
+            netlink.del_address(bridge, Cidr::of((*addr).into(), PREFIX_LEN)).await?;
         }
     }
     match wanted {
-        Some(addr) if !present.contains(&addr) => netlink.add_address(bridge, Cidr::of(addr.into(), PREFIX)).await,
+        Some(addr) if !present.contains(&addr) => netlink.add_address(bridge, Cidr::of(addr.into(), PREFIX_LEN)).await,
         Some(_) | None => Ok(()),
     }
 }

@@ -26,7 +26,7 @@ impl Netlink {
     /// # Errors
     /// A link of this name exists, or the kernel cannot create bridges.
     pub async fn add_bridge(&self, name: &str) -> Result<(), NetlinkError> {
-        let bridge = LinkMessageBuilder::<LinkBridge>::new(checked(name)?).mcast_snooping(false).build();
+        let bridge = LinkMessageBuilder::<LinkBridge>::new(checked_link_name(name)?).mcast_snooping(false).build();
         let added = self.handle().link().add(bridge).execute().await;
         added.to(|| format!("add the bridge {name}"))
     }
@@ -34,7 +34,7 @@ impl Netlink {
     /// Recreates a deleted bridge, with its former index if that is still free.
     pub(crate) async fn add_bridge_again(&self, name: &str, index: Option<u32>) -> Result<(), NetlinkError> {
         if let Some(index) = index {
-            let bridge = LinkMessageBuilder::<LinkBridge>::new(checked(name)?).index(index);
+            let bridge = LinkMessageBuilder::<LinkBridge>::new(checked_link_name(name)?).index(index);
             let added = self.handle().link().add(bridge.build()).execute().await;
             if added.is_ok() {
                 return Ok(());
@@ -48,7 +48,7 @@ impl Netlink {
     /// # Errors
     /// A link with one of these names exists, or the kernel cannot create veth pairs.
     pub async fn add_veth(&self, name: &str, peer: &str) -> Result<(), NetlinkError> {
-        let pair = LinkVeth::new(checked(name)?, checked(peer)?).build();
+        let pair = LinkVeth::new(checked_link_name(name)?, checked_link_name(peer)?).build();
         let added = self.handle().link().add(pair).execute().await;
         added.to(|| format!("add the veth pair {name} and {peer}"))
     }
@@ -101,8 +101,8 @@ impl Netlink {
             let Some(bridge) = bridges.get(name_of(&link)) else {
                 continue;
             };
-            let group = group_of(bridge);
-            if group != group_at(&link) {
+            let group = group_for_bridge(bridge);
+            if group != link_group_of(&link) {
                 self.set_group(name_of(&link), group).await?;
             }
         }
@@ -139,7 +139,7 @@ impl Netlink {
 
     async fn set_name(&self, name: &str, new: &str) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
-        let change = LinkUnspec::new_with_index(index).name(checked(new)?).build();
+        let change = LinkUnspec::new_with_index(index).name(checked_link_name(new)?).build();
         self.handle().link().set(change).execute().await.to(|| format!("rename the link {name} to {new}"))
     }
 
@@ -165,7 +165,7 @@ impl Netlink {
     ///
     /// # Errors
     /// There is no such link, or the alias is too long.
-    pub async fn set_note(&self, name: &str, alias: &str) -> Result<(), NetlinkError> {
+    pub async fn set_alias(&self, name: &str, alias: &str) -> Result<(), NetlinkError> {
         let attribute = LinkAttribute::IfAlias(alias.to_owned());
         let change = change(name)?.append_extra_attribute(attribute);
         self.apply(change, || format!("set the alias of the link {name}")).await
@@ -175,7 +175,7 @@ impl Netlink {
     ///
     /// # Errors
     /// There is no such link, or it is not a bridge port.
-    pub async fn reflect(&self, port: &str) -> Result<(), NetlinkError> {
+    pub async fn enable_hairpin(&self, port: &str) -> Result<(), NetlinkError> {
         let options = LinkBridgePort::new(self.link_index(port).await?).hairpin(true);
         self.set_port(options, || format!("switch on hairpin mode of the bridge port {port}")).await
     }
@@ -198,25 +198,25 @@ impl Netlink {
     }
 
     /// Returns a link's alias, which is empty if none is set; `None` if there is no such link.
-    pub async fn note(&self, name: &str) -> Result<Option<String>, NetlinkError> {
+    pub async fn alias(&self, name: &str) -> Result<Option<String>, NetlinkError> {
         let link = self.find_link(name).await?;
-        Ok(link.map(|link| note_at(&link).unwrap_or_default().to_owned()))
+        Ok(link.map(|link| alias_of(&link).unwrap_or_default().to_owned()))
     }
 
     /// Returns the names of all links whose alias starts with `prefix`.
-    pub async fn list_noted(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
-        self.names_of(|link| note_at(link).is_some_and(|alias| alias.starts_with(prefix))).await
+    pub async fn list_links_by_alias_prefix(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
+        self.names_of(|link| alias_of(link).is_some_and(|alias| alias.starts_with(prefix))).await
     }
 
     /// Returns the aliases of all links whose name starts with `prefix`.
-    pub async fn list_notes(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
+    pub async fn list_aliases(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
         let links = self.all_links().await?;
         let matching = links.iter().filter(|link| name_of(link).starts_with(prefix));
-        Ok(matching.filter_map(note_at).map(str::to_owned).collect())
+        Ok(matching.filter_map(alias_of).map(str::to_owned).collect())
     }
 
     /// Stops the kernel from generating IPv6 addresses for a link. Succeeds on a kernel without IPv6.
-    pub async fn set_no_own_addresses(&self, name: &str) -> Result<(), NetlinkError> {
+    pub async fn disable_ipv6_address_generation(&self, name: &str) -> Result<(), NetlinkError> {
         let mode = AfSpecInet6::AddrGenMode(In6AddrGenMode::None);
         let attribute = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(vec![mode])]);
         let change = change(name)?.append_extra_attribute(attribute);
@@ -303,13 +303,13 @@ impl Netlink {
     }
 
     pub(crate) async fn find_link(&self, name: &str) -> Result<Option<LinkMessage>, NetlinkError> {
-        let request = self.handle().link().get().match_name(checked(name)?);
+        let request = self.handle().link().get().match_name(checked_link_name(name)?);
         let found = request.execute().try_next().await;
         found.to_unless(Errno::ENODEV, || format!("look for the link {name}"))
     }
 
     /// Returns the link with this index, if there is one.
-    pub(crate) async fn link_at(&self, index: u32) -> Result<Option<LinkMessage>, NetlinkError> {
+    pub(crate) async fn link_by_index(&self, index: u32) -> Result<Option<LinkMessage>, NetlinkError> {
         let request = self.handle().link().get().match_index(index);
         let found = request.execute().try_next().await;
         found.to_unless(Errno::ENODEV, || format!("look for the link {index}"))
@@ -332,12 +332,12 @@ impl Netlink {
 
 /// Starts building a request that changes the link of this name.
 pub(crate) fn change(name: &str) -> Result<LinkMessageBuilder<LinkUnspec>, NetlinkError> {
-    Ok(LinkUnspec::new_with_name(checked(name)?))
+    Ok(LinkUnspec::new_with_name(checked_link_name(name)?))
 }
 
 /// Returns `name` if the kernel would accept it for a link: it passes `dev_valid_name` and leaves room for the final
 /// zero.
-pub(crate) fn checked(name: &str) -> Result<&str, NetlinkError> {
+pub(crate) fn checked_link_name(name: &str) -> Result<&str, NetlinkError> {
     let has_valid_length = (1..=MAX_LINK_NAME_LEN).contains(&name.len());
     let has_valid_bytes = name.bytes().all(|byte| !byte.is_ascii_whitespace() && !matches!(byte, b'/' | b':' | 0));
     if has_valid_length && has_valid_bytes && name != "." && name != ".." {
@@ -348,7 +348,7 @@ pub(crate) fn checked(name: &str) -> Result<&str, NetlinkError> {
 }
 
 /// Returns a link's alias, if it has one.
-pub(crate) fn note_at(link: &LinkMessage) -> Option<&str> {
+pub(crate) fn alias_of(link: &LinkMessage) -> Option<&str> {
     attribute!(link.attributes, LinkAttribute::IfAlias(alias) => alias.as_str())
 }
 
@@ -370,13 +370,13 @@ pub(crate) fn master_of(link: &LinkMessage) -> Option<u32> {
 }
 
 /// Returns a link's group, which is 0 unless one was set.
-pub(crate) fn group_at(link: &LinkMessage) -> u32 {
+pub(crate) fn link_group_of(link: &LinkMessage) -> u32 {
     attribute!(link.attributes, LinkAttribute::Group(group) => *group).unwrap_or_default()
 }
 
 /// Returns the link group for the containers' host ends on a bridge: the 32-bit FNV-1a hash of its name. The kernel
 /// stores a group with the link without interpreting it, so it outlives both the bridge and the router.
-pub(crate) fn group_of(bridge: &str) -> u32 {
+pub(crate) fn group_for_bridge(bridge: &str) -> u32 {
     const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
     const FNV_PRIME: u32 = 0x0100_0193;
     bridge.bytes().fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME))
@@ -393,7 +393,7 @@ pub(crate) fn peer_namespace_of(link: &LinkMessage) -> Option<i32> {
 }
 
 /// Returns whether the kernel generates no IPv6 addresses for a link, which includes a link without IPv6.
-pub(crate) fn has_no_own_addresses(link: &LinkMessage) -> bool {
+pub(crate) fn is_ipv6_address_generation_disabled(link: &LinkMessage) -> bool {
     let families = attribute!(link.attributes, LinkAttribute::AfSpecUnspec(families) => families);
     let inet6 = families.and_then(|families| attribute!(families, AfSpecUnspec::Inet6(inet6) => inet6));
     let mode = inet6.and_then(|settings| attribute!(settings, AfSpecInet6::AddrGenMode(mode) => *mode));
@@ -453,9 +453,9 @@ mod tests {
     #[test]
     fn invalid_link_names_are_refused_without_a_kernel_request() {
         for name in ["", ".", "..", "a b", "a/b", "a:b", "sixteen-bytes-is"] {
-            assert!(matches!(checked(name), Err(NetlinkError::BadName(_))), "{name:?}");
+            assert!(matches!(checked_link_name(name), Err(NetlinkError::BadName(_))), "{name:?}");
         }
-        assert_eq!(checked("fifteen-bytes-o").ok(), Some("fifteen-bytes-o"));
+        assert_eq!(checked_link_name("fifteen-bytes-o").ok(), Some("fifteen-bytes-o"));
     }
 
     #[test]
@@ -503,11 +503,11 @@ mod tests {
     fn aliases_are_stored_per_link_and_limited_to_255_bytes() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("a1", "b1").await.unwrap();
-            netlink.set_note("a1", "10.32.0.1/12").await.unwrap();
-            netlink.set_note("b1", "other").await.unwrap();
-            assert_eq!(netlink.list_notes("a").await.unwrap(), ["10.32.0.1/12"]);
+            netlink.set_alias("a1", "10.32.0.1/12").await.unwrap();
+            netlink.set_alias("b1", "other").await.unwrap();
+            assert_eq!(netlink.list_aliases("a").await.unwrap(), ["10.32.0.1/12"]);
             let long = "x".repeat(256);
-            assert!(netlink.set_note("a1", &long).await.is_err());
+            assert!(netlink.set_alias("a1", &long).await.is_err());
         });
     }
 

@@ -128,7 +128,7 @@ fn on_thread<T: Send>(f: impl FnOnce() -> T + Send) -> io::Result<T> {
     }
     let mut result = None;
     run(Box::new(|| result = Some(f())))?;
-    result.ok_or_else(|| io::Error::other(EnterError::BrokeOff))
+    result.ok_or_else(|| io::Error::other(EnterError::Aborted))
 }
 
 /// The reason why code could not be run in a network namespace.
@@ -145,7 +145,7 @@ pub enum EnterError {
     Netlink(#[from] NetlinkError),
     /// The operation stopped without a result.
     #[error("the operation in the network namespace was aborted")]
-    BrokeOff,
+    Aborted,
 }
 
 fn remedy(error: &io::Error) -> &'static str {
@@ -175,7 +175,7 @@ where
             let _ = sender.send(enter_and_run(&ns, f));
         })
         .map_err(EnterError::Thread)?;
-    receiver.await.unwrap_or(Err(EnterError::BrokeOff))
+    receiver.await.unwrap_or(Err(EnterError::Aborted))
 }
 
 /// Opens a netlink socket in this thread's namespace, which it inherited from its parent, then enters `ns`, opens a
@@ -191,7 +191,7 @@ fn enter_and_run<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> R
 }
 
 /// A thread that enters one network namespace after another.
-pub(crate) struct Tour {
+pub(crate) struct NamespaceVisitor {
     /// The namespace in which the thread started.
     pub(crate) home: NetNs,
     /// A netlink socket in the namespace in which the thread started.
@@ -200,7 +200,7 @@ pub(crate) struct Tour {
     thread: PhantomData<*const ()>,
 }
 
-impl Tour {
+impl NamespaceVisitor {
     /// Runs `f` on a new thread with its own runtime, and blocks until it has finished.
     pub(crate) fn run<T: Send>(f: impl AsyncFnOnce(&Self) -> T + Send) -> Result<T, EnterError> {
         on_thread(|| {

@@ -15,9 +15,9 @@ use tokio::io::unix::AsyncFd;
 /// A socket that receives change notifications for this network namespace. The default, for kernels that refuse one,
 /// has no socket and never reports a change.
 #[derive(Debug, Default)]
-pub(crate) struct Notices(Option<AsyncFd<OwnedFd>>);
+pub(crate) struct NotificationSocket(Option<AsyncFd<OwnedFd>>);
 
-impl Notices {
+impl NotificationSocket {
     /// Subscribes to multicast groups of a netlink protocol. `groups` has one bit for each group.
     pub(crate) fn listen(protocol: SockProtocol, groups: u32) -> io::Result<Self> {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
-use weft_desired::{Applied, Part, Report, Subject, Trouble, Versioned};
+use weft_desired::{Applied, Part, ReconcileFault, Report, Subject, Versioned};
 
 /// Keeps one part of the desired state in the kernel. It has a thread to itself, so it may block.
 pub(super) trait Reconcile {
@@ -60,7 +60,7 @@ impl Pace {
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     /// The errors that keep the kernel from the desired state.
-    pub(super) errors: Vec<Trouble>,
+    pub(super) errors: Vec<ReconcileFault>,
     /// The time of the next run, if it overrides the [`Pace`].
     pub(super) next: Option<Instant>,
     /// True if the earlier state was left in force, so that the version does not count as applied.
@@ -76,8 +76,8 @@ impl Outcome {
 }
 
 /// Builds the error that is reported for a subject.
-pub(super) fn error_for(subject: Subject, message: &impl ToString) -> Trouble {
-    Trouble { subject, why: message.to_string() }
+pub(super) fn error_for(subject: Subject, message: &impl ToString) -> ReconcileFault {
+    ReconcileFault { subject, message: message.to_string() }
 }
 
 /// The channel on which the parts send reports to the peer.
@@ -131,7 +131,7 @@ pub(super) async fn drive<R: Reconcile>(
             reported_version = version;
             reported_errors = outcome.errors.clone();
             if let Some(part) = part {
-                let applied = Applied { part, version, trouble: outcome.errors };
+                let applied = Applied { part, version, faults: outcome.errors };
                 reports.send(Report::Applied(applied)).await;
             }
         }
@@ -155,7 +155,7 @@ pub(super) async fn drive<R: Reconcile>(
     }
 }
 
-fn log(reconciler: &impl Reconcile, Trouble { subject, why }: &Trouble) {
+fn log(reconciler: &impl Reconcile, ReconcileFault { subject, message: why }: &ReconcileFault) {
     match subject {
         Subject::Host | Subject::Exposed | Subject::Tracking => warn!("{}", reconciler.describe(why)),
         Subject::Object(name) => warn!("{name}: {why}"),
@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(runs.take(), [5, 12, 17, 22, 43, 50, 151]);
         let mut applied = Vec::new();
         while let Ok(Report::Applied(report)) = received.try_recv() {
-            applied.push((report.version, report.trouble.len()));
+            applied.push((report.version, report.faults.len()));
         }
         assert_eq!(applied, [(1, 0), (2, 1), (3, 0)]);
     }

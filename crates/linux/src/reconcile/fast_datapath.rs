@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 use weft_desired::nft::Value;
-use weft_desired::tables::vxlan_guard::{self, Check, Variant};
+use weft_desired::tables::vxlan_guard::{self, SenderCheck, Variant};
 use weft_desired::{self as desired, Report, Versioned};
 use weft_wire::Network;
 use weft_wire::fast_datapath::PROBE_ETHERTYPE;
@@ -27,7 +27,7 @@ use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::{Context, publish};
 use crate::Netlink;
 use crate::firewall::nftables::{self, Synced, TableWriter};
-use crate::net::notices::Notices;
+use crate::net::notices::NotificationSocket;
 use crate::sockets::packet::PacketReceiver;
 use crate::switch::ownership;
 use crate::switch::vxlan::{self, VxlanConfig};
@@ -51,7 +51,7 @@ pub(super) struct FastDatapath {
     device: Option<Device>,
     /// The task that receives probes until the bridge goes down.
     listener: JoinSet<()>,
-    link_notices: Notices,
+    link_notices: NotificationSocket,
     guard: TableWriter,
     /// The best variant of the guard table that this kernel supports; `None` until one has been written.
     variant: Option<Variant>,
@@ -127,7 +127,8 @@ impl FastDatapath {
             published,
             device: None,
             listener: JoinSet::new(),
-            link_notices: Notices::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32).unwrap_or_default(),
+            link_notices: NotificationSocket::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32)
+                .unwrap_or_default(),
             guard: TableWriter::watching(vxlan_guard::TABLE),
             variant: None,
             is_in_use: false,
@@ -201,7 +202,7 @@ impl FastDatapath {
                     if synced == Synced::Repaired {
                         warn!("the firewall rules of the VXLAN port were removed: they are restored");
                     }
-                    if self.variant.replace(variant).is_none() && variant.check == Check::Address {
+                    if self.variant.replace(variant).is_none() && variant.check == SenderCheck::Address {
                         info!(
                             "this kernel has no `fib` in nftables: senders to the VXLAN port are identified by their address only"
                         );

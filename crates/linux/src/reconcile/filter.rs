@@ -18,7 +18,7 @@ use weft_desired::{Exposed, HostFilter, HostPort, Subject, Versioned};
 use super::driver::{Outcome, Pace, Reconcile, error_for};
 use super::flows::TranslationChanged;
 use crate::Netlink;
-use crate::firewall::forward::changes::Changes;
+use crate::firewall::forward::changes::FilterWatcher;
 use crate::firewall::forward::ip_forwarding::{self, EnabledBy};
 use crate::firewall::forward::{self, ForwardError, Forwarding, routers};
 use crate::firewall::nftables::{self, Synced, TableWriter};
@@ -26,7 +26,7 @@ use crate::firewall::nftables::{self, Synced, TableWriter};
 /// The part of the driver that maintains weft's rules in the host's packet filter.
 pub(super) struct Filter {
     netlink: Netlink,
-    changes: Changes,
+    changes: FilterWatcher,
     /// The desired state that the last run applied.
     previous: HostFilter,
     expose: TableWriter,
@@ -47,7 +47,7 @@ impl Reconcile for Filter {
 
     async fn reconcile(&mut self, spec: &Versioned<HostFilter>) -> Outcome {
         // Before reading the rules, so that concurrent changes are detected.
-        self.changes.note(spec.exposed.is_some());
+        self.changes.take_snapshot(spec.exposed.is_some());
         let previous = std::mem::replace(&mut self.previous, HostFilter::clone(spec));
         for removed in previous.bridges.difference(&spec.bridges) {
             forward::remove(removed);
@@ -88,7 +88,7 @@ impl Reconcile for Filter {
             results.push(forward::check_reverse_path(&spec.bridges));
         }
 
-        let forwarding = results.into_iter().fold(Ok(Forwarding::NotFiltered), forward::both);
+        let forwarding = results.into_iter().fold(Ok(Forwarding::NotFiltered), forward::combine_results);
         let has_changed = expose_result == Ok(Forwarding::NowAccepted) || forwarding == Ok(Forwarding::NowAccepted);
         let mut outcome = Outcome::with_errors(forwarding.err());
         if has_changed {
@@ -114,7 +114,7 @@ impl Filter {
             netlink,
             translation_changed,
             routes_loopback: false,
-            changes: Changes::watch(),
+            changes: FilterWatcher::watch(),
             previous: HostFilter::default(),
             expose: TableWriter::new(expose::TABLE),
             routers: TableWriter::new(router_advertisements::TABLE),
@@ -139,7 +139,7 @@ impl Filter {
         for bridge in bridges {
             forward::remove_exposed(bridge);
         }
-        ip_forwarding::disable().map_err(|error| ForwardError::StillSwitched(error.to_string()))?;
+        ip_forwarding::disable().map_err(|error| ForwardError::CannotDisableForwarding(error.to_string()))?;
         sync(&mut self.expose, None).map_err(|error| ForwardError::Exposed(error.to_string()))
     }
 
@@ -156,8 +156,8 @@ impl Filter {
     /// Prevents containers from becoming the host's IPv6 router.
     fn block_router_advertisements(&mut self, spec: &HostFilter) -> Result<Forwarding, ForwardError> {
         let bridges = spec.bridges.iter().map(String::as_str);
-        let table = router_advertisements::table(bridges.filter(|name| routers::ignore(name).is_err()));
-        sync(&mut self.routers, table).map_err(|error| ForwardError::Routers(error.to_string()))
+        let table = router_advertisements::table(bridges.filter(|name| routers::ignore_advertisements(name).is_err()));
+        sync(&mut self.routers, table).map_err(|error| ForwardError::RouterAdvertisements(error.to_string()))
     }
 }
 
@@ -175,7 +175,7 @@ fn sync(writer: &mut TableWriter, table: Option<Table>) -> Result<Forwarding, nf
 fn enable_forwarding(exposed: &Exposed) -> Result<Forwarding, ForwardError> {
     let masquerades = exposed.masqueraded.iter().any(|subnet| subnet.cidr.addr().is_ipv4());
     if masquerades || ip_forwarding::enabled_by(Ip::V4, &exposed.bridge) == EnabledBy::Weft {
-        ip_forwarding::enable_ipv4().map_err(|error| ForwardError::Switched(error.to_string()))?;
+        ip_forwarding::enable_ipv4().map_err(|error| ForwardError::CannotEnableForwarding(error.to_string()))?;
     }
     Ok(Forwarding::NotFiltered)
 }

@@ -72,7 +72,7 @@ impl Flows {
             .await
             .map_err(|error| format!("UDP flows keep translations that are out of date: {error}"))?;
         let own_addresses = addresses.into_iter().map(Cidr::addr).collect();
-        match conntrack::sweep(spec.judge(&own_addresses)) {
+        match conntrack::sweep(spec.stale_flow_filter(&own_addresses)) {
             Err(SweepError::NoNetlink) if !spec.can_go_stale() => Ok(()),
             swept => swept.map_err(|error| error.to_string()),
         }

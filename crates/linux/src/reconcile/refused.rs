@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_desired::{Subject, Trouble};
+use weft_desired::{ReconcileFault, Subject};
 
 use super::driver::error_for;
 use super::rules::Rules;
@@ -81,7 +81,7 @@ impl<R: Rules> RefusedObjects<R> {
     }
 
     /// Returns the kernel's error for each refused object.
-    pub(super) fn errors(&self) -> impl Iterator<Item = Trouble> {
+    pub(super) fn errors(&self) -> impl Iterator<Item = ReconcileFault> {
         self.objects.iter().map(|(object, error)| error_for(Subject::Object(R::name(object)), error))
     }
 

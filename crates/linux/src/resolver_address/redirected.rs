@@ -30,7 +30,7 @@ impl Redirection {
 
     /// Redirects queries to the resolver at `to`, for each of `listen_addresses` that is on a bridge. Call this
     /// periodically, since addresses and settings may change.
-    pub async fn keep(&mut self, netlink: &Netlink, to: Ipv4Addr, listen_addresses: &[SocketAddr]) {
+    pub async fn reconcile(&mut self, netlink: &Netlink, to: Ipv4Addr, listen_addresses: &[SocketAddr]) {
         let is_router = enabled_by(Ip::V4, ALL) == EnabledBy::Others;
         match filter_on_bridges(netlink, listen_addresses).await {
             Ok(on_bridges) if is_router => self.0.sync(redirected(to, &on_bridges)).await,
@@ -48,7 +48,7 @@ impl Redirection {
     }
 
     /// Removes the redirection rules.
-    pub async fn end(mut self) {
+    pub async fn remove(mut self) {
         self.0.sync(None).await;
     }
 }

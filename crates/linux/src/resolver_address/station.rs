@@ -32,7 +32,7 @@ use crate::{Netlink, NetlinkError};
 
 /// The clients that a station serves, which decides where its link leads.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Side {
+pub enum StationSide {
     /// The host, and the clients whose packets it forwards, such as containers on Docker's own bridge.
     Host,
     /// The containers on the bridge of this name.
@@ -42,7 +42,7 @@ pub enum Side {
 /// A network namespace for the resolver's sockets, represented by the host's end of its link.
 #[derive(Debug)]
 pub struct Station {
-    side: Side,
+    side: StationSide,
     addr: Ipv4Addr,
     link: String,
     index: u32,
@@ -74,7 +74,7 @@ impl Station {
     /// # Errors
     /// [`StationError`]; nothing is left behind in that case.
     pub async fn open<T: Send + 'static>(
-        side: Side,
+        side: StationSide,
         addr: Ipv4Addr,
         mac: MacAddr,
         listen: impl FnOnce() -> T + Send + 'static,
@@ -85,12 +85,12 @@ impl Station {
             let link = unused_link_name(&host).await?;
             inside.add_veth(INNER_END, &link).await?;
             inside.set_mac(INNER_END, mac).await?;
-            inside.set_no_own_addresses(INNER_END).await?;
+            inside.disable_ipv6_address_generation(INNER_END).await?;
             inside.set_ns(&link, &host_ns).await?;
-            host.set_no_own_addresses(&link).await?;
+            host.disable_ipv6_address_generation(&link).await?;
             match &side {
-                Side::Host => connect_to_host(&host, &link, &inside, addr, mac).await?,
-                Side::Bridge(bridge) => connect_to_bridge(&host, &link, &inside, bridge, mac).await?,
+                StationSide::Host => connect_to_host(&host, &link, &inside, addr, mac).await?,
+                StationSide::Bridge(bridge) => connect_to_bridge(&host, &link, &inside, bridge, mac).await?,
             }
             host.set_up(&link).await?;
 
@@ -101,7 +101,7 @@ impl Station {
             inside.add_route(everywhere, None, INNER_END).await?;
 
             let sockets = listen();
-            if side == Side::Host {
+            if side == StationSide::Host {
                 host.add_route(Cidr::of(addr.into(), 32), None, &link).await?;
             } else {
                 wait_until_forwarding(&host, &link).await;
@@ -118,11 +118,19 @@ impl Station {
     /// Takes over the station behind `link`, whose sockets the previous router has handed over. If the sockets are not
     /// wanted, or the station's MTU differs from its bridge's, deletes the link to make room for a new station and
     /// returns `None`.
-    pub async fn inherit(netlink: &Netlink, link: &str, side: Side, addr: Ipv4Addr, are_wanted: bool) -> Option<Self> {
+    pub async fn inherit(
+        netlink: &Netlink,
+        link: &str,
+        side: StationSide,
+        addr: Ipv4Addr,
+        are_wanted: bool,
+    ) -> Option<Self> {
         let host_end = netlink.link(link).await.ok()?;
         let mtu_matches = match &side {
-            Side::Host => true,
-            Side::Bridge(bridge) => netlink.link(bridge).await.is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&host_end)),
+            StationSide::Host => true,
+            StationSide::Bridge(bridge) => {
+                netlink.link(bridge).await.is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&host_end))
+            }
         };
         if !mtu_matches || !are_wanted {
             // If this fails, the link disappears when the previous router exits.
@@ -148,8 +156,8 @@ impl Station {
             return false;
         }
         match &self.side {
-            Side::Host => source_towards(self.addr).is_ok_and(|source| source == host_end_address(self.addr)),
-            Side::Bridge(bridge) => {
+            StationSide::Host => source_towards(self.addr).is_ok_and(|source| source == host_end_address(self.addr)),
+            StationSide::Bridge(bridge) => {
                 netlink.link_index(bridge).await.is_ok_and(|bridge_index| is_port(&link, bridge_index, false))
             }
         }
@@ -271,7 +279,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             add_bridge_with_container(&netlink).await;
             netlink.add_route(Cidr::of(DNS.into(), 32), None, "ethwe").await.unwrap();
-            let side = Side::Bridge("weft".to_owned());
+            let side = StationSide::Bridge("weft".to_owned());
             let (station, server) = Station::open(side, DNS, MAC, listen).await.unwrap();
             assert_round_trip(&server, &UdpSocket::bind((CONTAINER, 0)).unwrap());
             assert_eq!(mtu_of(&netlink.link(&station.link).await.unwrap()), Some(1376));
@@ -291,7 +299,7 @@ mod tests {
     #[ignore = "needs root"]
     fn a_host_without_any_address_reaches_its_station_until_the_route_is_gone() {
         testing::in_namespace(async |netlink, _| {
-            let (station, server) = Station::open(Side::Host, DNS, MAC, listen).await.unwrap();
+            let (station, server) = Station::open(StationSide::Host, DNS, MAC, listen).await.unwrap();
             let client = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
             assert_round_trip(&server, &client);
             assert!(station.is_reachable(&netlink).await);

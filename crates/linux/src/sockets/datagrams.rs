@@ -24,7 +24,7 @@ use crate::sockets::udp::{is_too_long, send_now};
 
 mod inbox;
 
-pub use inbox::{Inbox, Received};
+pub use inbox::{Inbox, ReceivedTrain};
 
 /// The maximum number of datagrams per train: `UDP_MAX_SEGMENTS` in older kernels.
 pub const MAX_TRAIN: usize = 64;
@@ -43,7 +43,7 @@ pub fn frames_per_train(frame_len: usize) -> usize {
 
 /// The result of sending a train.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Sent {
+pub struct SendOutcome {
     /// The number of datagrams that the kernel accepted.
     pub datagrams: usize,
     /// True if the kernel refused the train, so that its datagrams were sent one by one.
@@ -73,19 +73,19 @@ impl From<SocketAddr> for UdpPath {
 ///
 /// If the kernel refuses the train as a whole, because a datagram is too long for a link or the link has no checksum
 /// offload, the datagrams are sent one by one.
-pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, path: UdpPath) -> Sent {
+pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, path: UdpPath) -> SendOutcome {
     let count = train.len().div_ceil(size.max(1));
     if count > 1 {
         if let Ok(size) = u16::try_from(size) {
             match send_message(socket, train, Some(size), path) {
-                Ok(()) => return Sent { datagrams: count, ..Sent::default() },
-                Err(error) if is_buffer_full(&error) => return Sent::default(),
+                Ok(()) => return SendOutcome { datagrams: count, ..SendOutcome::default() },
+                Err(error) if is_buffer_full(&error) => return SendOutcome::default(),
                 Err(_) => {}
             }
         }
     }
 
-    let mut sent = Sent { singly: count > 1, ..Sent::default() };
+    let mut sent = SendOutcome { singly: count > 1, ..SendOutcome::default() };
     for datagram in train.chunks(size.max(1)) {
         match send_from(socket, datagram, path) {
             Ok(()) => sent.datagrams += 1,
@@ -224,7 +224,7 @@ mod tests {
     }
 
     /// Waits for the next train and returns its metadata; `None` after the socket's timeout.
-    fn next_train(socket: &UdpSocket) -> Option<Received> {
+    fn next_train(socket: &UdpSocket) -> Option<ReceivedTrain> {
         let mut inbox = Inbox::default();
         inbox.receive(socket, true).unwrap();
         inbox.trains().next().map(|(train, _)| train)
@@ -240,7 +240,7 @@ mod tests {
                 train.truncate(MAX_TRAIN * size);
                 let expected: Vec<_> = train.chunks(size).map(<[u8]>::to_vec).collect();
                 let sent = send_train(&sender, &train, size, to.into());
-                assert_eq!(sent, Sent { datagrams: expected.len(), ..Sent::default() });
+                assert_eq!(sent, SendOutcome { datagrams: expected.len(), ..SendOutcome::default() });
                 assert_eq!(receive(&receiver, expected.len()), expected);
             }
         }
@@ -274,7 +274,7 @@ mod tests {
             let (sender, receiver, to) = pair("127.0.0.1:0");
             let train: Vec<u8> = (0..9 * 1439 + 700).map(|n| (n / 7) as u8).collect();
             let sent = send_train(&sender, &train, 1439, to.into());
-            assert_eq!(sent, Sent { datagrams: 1, singly: true, too_long: 9 });
+            assert_eq!(sent, SendOutcome { datagrams: 1, singly: true, too_long: 9 });
             assert_eq!(receive(&receiver, 1), [&train[9 * 1439..]]);
         });
     }

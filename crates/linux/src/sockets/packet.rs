@@ -56,7 +56,7 @@ impl PacketReceiver {
 
     /// Starts capturing the headers that identify flows, whatever their destination: for TCP only connection setup and
     /// teardown, so that streams cost nothing, plus all other IP and ARP. Call this on a tokio runtime.
-    pub fn watch(index: u32) -> io::Result<Self> {
+    pub fn flow_headers(index: u32) -> io::Result<Self> {
         Self::listen(index, libc::ETH_P_ALL as u16, &FLOW_HEADERS)
     }
 
@@ -275,7 +275,7 @@ mod tests {
     fn flow_capture_sees_syn_rst_and_udp_but_no_plain_ack() {
         testing::in_namespace(async |netlink, _| {
             let (a, b) = pair(&netlink).await;
-            let watcher = PacketReceiver::watch(b).unwrap();
+            let watcher = PacketReceiver::flow_headers(b).unwrap();
             let sender = PacketSender::new().unwrap();
             const SYN: u8 = 2;
             const RST: u8 = 4;

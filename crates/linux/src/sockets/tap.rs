@@ -155,7 +155,7 @@ impl Tap {
         LOGGED.call_once(|| {
             info!("this kernel has no non-blocking reads of a TAP: weft polls it");
         });
-        tap.older_way()
+        tap.with_polled_reads()
     }
 
     /// Switches to the read method for kernels before Linux 6.4, which costs one more system call whenever the queue is
@@ -163,7 +163,7 @@ impl Tap {
     ///
     /// # Errors
     /// The kernel refuses to make a descriptor non-blocking.
-    pub fn older_way(mut self) -> io::Result<Self> {
+    pub fn with_polled_reads(mut self) -> io::Result<Self> {
         self.queues.iter_mut().try_for_each(Queue::use_poll)?;
         Ok(self)
     }

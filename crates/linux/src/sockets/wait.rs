@@ -145,7 +145,7 @@ mod tests {
             ensure_bridge(&netlink, &config).await.unwrap();
             let [quiet, port, container] = ["quiet", "weft-tap", "container"].map(|name| Tap::attach(name).unwrap());
             enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
-            netlink.set_no_own_addresses("container").await.unwrap();
+            netlink.disable_ipv6_address_generation("container").await.unwrap();
             netlink.set_master("container", "weft").await.unwrap();
             netlink.set_up("container").await.unwrap();
             wait_until_forwarding(&netlink, "container").await;

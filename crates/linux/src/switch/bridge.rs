@@ -32,7 +32,7 @@ use weft_wire::MacAddr;
 use crate::firewall::forward::routers;
 use crate::net::link_local;
 use crate::net::links::{
-    has_no_own_addresses, has_port_option, info_of, is_kind, mac_of, master_of, mtu_of, port_options,
+    has_port_option, info_of, is_ipv6_address_generation_disabled, is_kind, mac_of, master_of, mtu_of, port_options,
 };
 use crate::net::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
@@ -91,8 +91,8 @@ pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u
     let index = link.header.index;
     let changed = netlink.handle().link().change(settings_request(index, config.mac)).execute().await;
     changed.to(|| format!("set the bridge {name} up"))?;
-    netlink.set_no_own_addresses(name).await?;
-    if let Err(error) = routers::ignore(name) {
+    netlink.disable_ipv6_address_generation(name).await?;
+    if let Err(error) = routers::ignore_advertisements(name) {
         // The packet filter guard drops them instead.
         debug!(bridge = name, %error, "cannot make the bridge ignore router advertisements");
     }
@@ -126,12 +126,12 @@ pub(crate) fn is_configured_bridge(link: &LinkMessage, config: &BridgeConfig) ->
         && has_right_options
         && mac_of(link) == Some(config.mac)
         && mtu_of(link) == Some(config.mtu)
-        && has_no_own_addresses(link)
+        && is_ipv6_address_generation_disabled(link)
 }
 
 /// Returns whether a link is configured as the router's port on this bridge.
 pub(crate) fn is_router_port(link: &LinkMessage, bridge: u32) -> bool {
-    is_port(link, bridge, false) && mtu_of(link) == Some(TAP_MTU) && has_no_own_addresses(link)
+    is_port(link, bridge, false) && mtu_of(link) == Some(TAP_MTU) && is_ipv6_address_generation_disabled(link)
 }
 
 /// Returns whether a link is configured as a container's port on this bridge, and accepts frames of this MTU.
@@ -180,7 +180,7 @@ async fn pin_mtu(netlink: &Netlink, link: &LinkMessage, config: &BridgeConfig) -
 
 /// Makes the router's TAP a port of the bridge: no learning, isolated, flooded to, and up.
 pub async fn enslave_tap(netlink: &Netlink, tap: &str, bridge: &str) -> Result<(), NetlinkError> {
-    netlink.set_no_own_addresses(tap).await?;
+    netlink.disable_ipv6_address_generation(tap).await?;
     netlink.set_mtu(tap, TAP_MTU).await?;
     netlink.set_master(tap, bridge).await?;
     set_router_port(netlink, tap, true).await?;
@@ -256,12 +256,12 @@ pub async fn remove_address(netlink: &Netlink, name: &str, addr: IpAddr) -> Resu
 }
 
 /// Returns the alias that marks the default network's links as weft's.
-pub fn note(bridge: &str) -> String {
+pub fn default_network_alias(bridge: &str) -> String {
     format!("weft: {bridge}")
 }
 
 /// Returns the prefix of the aliases on other networks' links; `bridge` is the default network's bridge.
-pub fn note_of(bridge: &str) -> String {
+pub fn network_alias_prefix(bridge: &str) -> String {
     format!("weft network beside {bridge}: ")
 }
 

@@ -43,18 +43,18 @@ pub enum JoinError {
 }
 
 /// The name prefix of the veth end on weft's bridge; the tail of the other bridge's name follows.
-pub const NEAR: &str = "weftjn";
+pub const NEAR_PREFIX: &str = "weftjn";
 /// The name prefix of the veth end on the other bridge.
 const FAR_PREFIX: &str = "weftjf";
 /// The number of bytes of the other bridge's name that fit after a prefix: a link name has at most 15.
 const MAX_SUFFIX_LEN: usize = 9;
 
 /// The file name of the list of joined bridges.
-pub const LIST: &str = "joined";
+pub const LIST_FILE: &str = "joined";
 
 /// Returns the path of the list of joined bridges for the router with this socket.
 pub fn list_beside(socket: &Path) -> PathBuf {
-    socket.with_file_name(LIST)
+    socket.with_file_name(LIST_FILE)
 }
 
 /// Creates a symlink at `link_path` to the list of joined bridges in a state directory. A list that an older version
@@ -62,8 +62,8 @@ pub fn list_beside(socket: &Path) -> PathBuf {
 ///
 /// # Errors
 /// If one of the two directories cannot be written to; then nothing is lost.
-pub fn lead(link_path: &Path, state_dir: &Path) -> io::Result<()> {
-    let list = std::path::absolute(state_dir)?.join(LIST);
+pub fn symlink_list(link_path: &Path, state_dir: &Path) -> io::Result<()> {
+    let list = std::path::absolute(state_dir)?.join(LIST_FILE);
     let link_dir = canonical_parent(&std::path::absolute(link_path)?);
     if link_dir.is_some() && link_dir == canonical_parent(&list) {
         // A symlink would point to itself.
@@ -130,7 +130,7 @@ pub async fn join(netlink: &Netlink, list: &Path, (ours, other): (&str, &str)) -
 
 /// Creates the veth pair between two bridges, replacing an existing one.
 pub(crate) async fn create_pair(netlink: &Netlink, ours: &str, other: &str) -> Result<(), NetlinkError> {
-    let [near, far] = ends(other);
+    let [near, far] = veth_names(other);
     // An existing pair is disconnected if the other bridge was recreated.
     netlink.del_link(&near).await?;
     let our_bridge = netlink.link(ours).await?;
@@ -143,7 +143,7 @@ pub(crate) async fn create_pair(netlink: &Netlink, ours: &str, other: &str) -> R
             if let Some(mtu) = mtu_of(link) {
                 netlink.set_mtu(end, mtu).await?;
             }
-            netlink.set_no_own_addresses(end).await?;
+            netlink.disable_ipv6_address_generation(end).await?;
             netlink.set_master(end, bridge).await?;
             netlink.set_up(end).await?;
         }
@@ -161,24 +161,24 @@ pub(crate) async fn create_pair(netlink: &Netlink, ours: &str, other: &str) -> R
 ///
 /// # Errors
 /// If the kernel refuses, or the file cannot be written.
-pub async fn part(netlink: &Netlink, list: &Path, other: &str) -> Result<bool, JoinError> {
+pub async fn disconnect(netlink: &Netlink, list: &Path, other: &str) -> Result<bool, JoinError> {
     let mut bridges = read_list(list);
     // Update the list first, or the router would join the bridges again.
     if bridges.remove(other) {
         write_list(list, &bridges)?;
     }
-    let [near, _] = ends(other);
+    let [near, _] = veth_names(other);
     let joined = netlink.exists(&near).await?;
     netlink.del_link(&near).await?;
     Ok(joined)
 }
 
 /// Returns the names of the veth pair that joins the bridge `other`: the end on weft's bridge, then the end on `other`.
-pub fn ends(other: &str) -> [String; 2] {
+pub fn veth_names(other: &str) -> [String; 2] {
     // Bridges that Docker creates differ at the end of their names.
     let start = other.len().saturating_sub(MAX_SUFFIX_LEN);
     let suffix = other.get(start..).unwrap_or(other);
-    [format!("{NEAR}{suffix}"), format!("{FAR_PREFIX}{suffix}")]
+    [format!("{NEAR_PREFIX}{suffix}"), format!("{FAR_PREFIX}{suffix}")]
 }
 
 #[cfg(test)]
@@ -191,7 +191,7 @@ mod tests {
     fn joining_a_bridge_is_idempotent_and_can_be_undone() {
         testing::in_namespace(async |netlink, _| {
             let dir = tempfile::tempdir().unwrap();
-            let list = dir.path().join(LIST);
+            let list = dir.path().join(LIST_FILE);
             let join = async |other| join(&netlink, &list, ("weft", other)).await;
             for bridge in ["weft", "br-0123456789ab"] {
                 netlink.add_bridge(bridge).await.unwrap();
@@ -203,16 +203,16 @@ mod tests {
             assert!(ports("weft").await.unwrap().contains("weftjn3456789ab"));
             assert_eq!(ports("br-0123456789ab").await.unwrap().len(), 1);
             assert_eq!(read_list(&list), BTreeSet::from(["br-0123456789ab".to_owned()]));
-            assert!(part(&netlink, &list, "br-0123456789ab").await.unwrap());
-            assert!(!part(&netlink, &list, "br-0123456789ab").await.unwrap());
+            assert!(disconnect(&netlink, &list, "br-0123456789ab").await.unwrap());
+            assert!(!disconnect(&netlink, &list, "br-0123456789ab").await.unwrap());
             for (other, expected) in [("none", "no link"), ("lo", "not a bridge"), ("weft", "own")] {
                 let error = join(other).await.unwrap_err().to_string();
                 assert!(error.contains(expected), "{other}: {error}");
             }
             // The bridge of another weft network is refused too.
             netlink.add_bridge("weft-1").await.unwrap();
-            let note = crate::switch::bridge::note_of("weft") + "name:blue";
-            netlink.set_note("weft-1", &note).await.unwrap();
+            let note = crate::switch::bridge::network_alias_prefix("weft") + "name:blue";
+            netlink.set_alias("weft-1", &note).await.unwrap();
             assert!(join("weft-1").await.is_err());
             assert!(ports("weft").await.unwrap().is_empty());
         });
@@ -227,18 +227,18 @@ mod tests {
         fs::write(&link_path, "docker0\n").unwrap();
         let docker = BTreeSet::from(["docker0".to_owned()]);
         for _ in 0..2 {
-            lead(&link_path, state.path()).unwrap();
+            symlink_list(&link_path, state.path()).unwrap();
             assert_eq!(read_list(&link_path), docker);
         }
         fs::remove_file(&link_path).unwrap();
-        lead(&link_path, state.path()).unwrap();
+        symlink_list(&link_path, state.path()).unwrap();
         assert_eq!(read_list(&link_path), docker);
         write_list(&link_path, &BTreeSet::new()).unwrap();
-        assert_eq!(read_list(&state.path().join(LIST)), BTreeSet::new());
+        assert_eq!(read_list(&state.path().join(LIST_FILE)), BTreeSet::new());
         let elsewhere = tempfile::tempdir().unwrap();
-        lead(&link_path, elsewhere.path()).unwrap();
+        symlink_list(&link_path, elsewhere.path()).unwrap();
         write_list(&link_path, &docker).unwrap();
-        let list = elsewhere.path().join(LIST);
+        let list = elsewhere.path().join(LIST_FILE);
         assert_eq!(read_list(&list), docker);
         // The file is replaced, not overwritten: a power cut would leave half of it.
         let before = elsewhere.path().join("before");
@@ -259,9 +259,9 @@ mod tests {
         symlink(&link_path, &link_path).unwrap();
         let docker = BTreeSet::from(["docker0".to_owned()]);
         for state_dir in [&run, &state] {
-            lead(&link_path, state_dir).unwrap();
+            symlink_list(&link_path, state_dir).unwrap();
             write_list(&link_path, &docker).unwrap();
-            lead(&link_path, state_dir).unwrap();
+            symlink_list(&link_path, state_dir).unwrap();
             assert_eq!(read_list(&link_path), docker);
         }
     }

@@ -39,7 +39,7 @@ pub async fn fdb_pin(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), 
 
 /// Adds an entry like a learned one for a container's MAC, but without ageing. Otherwise frames to a silent container
 /// would be flooded, and policies cannot tell from a flooded copy whether this host sent it.
-pub async fn fdb_keep(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
+pub async fn fdb_add_static(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     replace_entry(netlink, mac, port, NeighbourFlags::Controller, STATIC).await
 }
 
@@ -82,7 +82,7 @@ pub enum EntryKind {
     Configured,
     /// The bridge has learned that the MAC is behind the port with this index.
     Learned(u32),
-    /// The MAC is behind the port with this index, and the entry does not age: see [`fdb_keep`].
+    /// The MAC is behind the port with this index, and the entry does not age: see [`fdb_add_static`].
     Static(u32),
 }
 
@@ -248,7 +248,7 @@ mod tests {
             fdb_del(&netlink, FAR, "weft-tap").await.unwrap();
             container.send(&[0; HEADER_LEN], &frame).unwrap();
             assert_eq!(find(FAR).await, Some(EntryKind::Learned(port)));
-            fdb_keep(&netlink, FAR, "container").await.unwrap();
+            fdb_add_static(&netlink, FAR, "container").await.unwrap();
             assert_eq!(find(FAR).await, Some(EntryKind::Static(port)));
         });
     }

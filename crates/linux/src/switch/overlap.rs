@@ -8,7 +8,7 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 use weft_api::Cidr;
 
-use crate::net::addresses::{MAIN, destination_of, link_of, table_of};
+use crate::net::addresses::{MAIN_TABLE, destination_of, link_of, table_of};
 use crate::net::links::name_of;
 use crate::net::netlink::attribute;
 use crate::switch::bridge_link;
@@ -18,9 +18,9 @@ use crate::{Netlink, NetlinkError};
 /// containers would take each other's addresses. Default routes are ignored, as are routes through `bridge` or a bridge
 /// that is joined to it.
 pub async fn overlapping_routes(netlink: &Netlink, pool: Cidr, bridge: &str) -> Result<Vec<String>, NetlinkError> {
-    let joined = netlink.list_links(bridge_link::NEAR).await?;
+    let joined = netlink.list_links(bridge_link::NEAR_PREFIX).await?;
     let found =
-        overlapping(netlink, pool, |link| link == bridge || joined.contains(&bridge_link::ends(link)[0])).await?;
+        overlapping(netlink, pool, |link| link == bridge || joined.contains(&bridge_link::veth_names(link)[0])).await?;
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
@@ -79,13 +79,13 @@ pub(crate) async fn overlapping(
 
 /// Returns the routing tables in which the host's own packets are looked up, up to and including the main table.
 fn consulted_tables(rules: &[RuleMessage]) -> BTreeSet<u32> {
-    let mut tables = BTreeSet::from([MAIN]);
+    let mut tables = BTreeSet::from([MAIN_TABLE]);
     for rule in rules.iter().filter(|rule| applies_to_own_packets(rule)) {
         let table =
             attribute!(rule.attributes, RuleAttribute::Table(table) => *table).unwrap_or(rule.header.table.into());
         tables.insert(table);
         // If the rule suppresses some routes of the main table, later rules are still consulted.
-        if table == MAIN && !rule.attributes.iter().any(suppresses_routes) {
+        if table == MAIN_TABLE && !rule.attributes.iter().any(suppresses_routes) {
             break;
         }
     }

@@ -6,7 +6,7 @@
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_api::Cidr;
 
-use crate::net::links::{has_no_own_addresses, is_kind, mac_of, master_of, mtu_of, name_of, note_at};
+use crate::net::links::{alias_of, is_ipv6_address_generation_disabled, is_kind, mac_of, master_of, mtu_of, name_of};
 use crate::switch::bridge::{BridgeConfig, BridgeError};
 use crate::{Netlink, NetlinkError};
 
@@ -76,7 +76,7 @@ fn is_unused(link: &LinkMessage, links: &[LinkMessage], addresses: &[(u32, Cidr)
 
 /// Returns whether a TAP, VXLAN or bridge is marked as weft's: by its alias, or by the MTU that the first release set.
 pub(crate) fn is_marked(link: &LinkMessage) -> bool {
-    match note_at(link) {
+    match alias_of(link) {
         Some(alias) => ALIAS_PREFIXES.iter().any(|prefix| alias.starts_with(prefix)),
         None => is_of_first_release(link),
     }
@@ -85,13 +85,13 @@ pub(crate) fn is_marked(link: &LinkMessage) -> bool {
 /// Returns whether weft created a link. A bridge of the first release has no mark, and is recognised by its ports.
 fn is_created_by_weft(link: &LinkMessage, links: &[LinkMessage]) -> bool {
     let mut ports = links.iter().filter(|port| master_of(port) == Some(link.header.index));
-    is_marked(link) || note_at(link).is_none() && ports.any(is_of_first_release)
+    is_marked(link) || alias_of(link).is_none() && ports.any(is_of_first_release)
 }
 
 fn is_of_first_release(link: &LinkMessage) -> bool {
-    note_at(link).is_none()
+    alias_of(link).is_none()
         && FIRST_RELEASE_MTUS.iter().any(|(kind, mtu)| is_kind(link, kind) && mtu_of(link) == Some(*mtu))
-        && has_no_own_addresses(link)
+        && is_ipv6_address_generation_disabled(link)
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
     use crate::sockets::tap::Tap;
-    use crate::switch::bridge::{enslave_tap, note};
+    use crate::switch::bridge::{default_network_alias, enslave_tap};
     use crate::testing;
 
     fn config() -> BridgeConfig {
@@ -127,11 +127,11 @@ mod tests {
             let error = check().await.unwrap_err().to_string();
             assert!(error.contains("--bridge"), "{error}");
             assert!(!remove(&netlink, "weft").await.unwrap());
-            netlink.set_note("weft", &note("weft")).await.unwrap();
+            netlink.set_alias("weft", &default_network_alias("weft")).await.unwrap();
             check().await.unwrap();
-            netlink.set_note("weft", "weft uplink").await.unwrap();
+            netlink.set_alias("weft", "weft uplink").await.unwrap();
             check().await.unwrap_err();
-            netlink.set_note("weft", "").await.unwrap();
+            netlink.set_alias("weft", "").await.unwrap();
             // The links as the first release leaves them, whether or not the peer's state survives.
             let tap = Tap::attach("weft-tap").unwrap();
             enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();

@@ -26,9 +26,9 @@ use rtnetlink::{LinkMessageBuilder, LinkVxlan};
 use thiserror::Error;
 use weft_wire::{MacAddr, Network};
 
-use crate::net::links::{checked, info_of, is_kind, name_of};
+use crate::net::links::{checked_link_name, info_of, is_kind, name_of};
 use crate::net::netlink::{NetlinkResultExt, attribute};
-use crate::switch::bridge::{note, set_router_port};
+use crate::switch::bridge::{default_network_alias, set_router_port};
 use crate::switch::fdb;
 use crate::switch::ownership::is_marked;
 use crate::{Netlink, NetlinkError};
@@ -88,8 +88,8 @@ pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig, bridge: &str)
         }
     }
 
-    netlink.set_note(name, &note(bridge)).await?;
-    netlink.set_no_own_addresses(name).await?;
+    netlink.set_alias(name, &default_network_alias(bridge)).await?;
+    netlink.disable_ipv6_address_generation(name).await?;
     netlink.set_mtu(name, MTU).await?;
     netlink.set_master(name, bridge).await?;
     let index = netlink.link_index(name).await?;
@@ -193,7 +193,7 @@ fn destination_of(entry: &NeighbourMessage) -> Option<(MacAddr, Ipv4Addr)> {
 }
 
 async fn create(netlink: &Netlink, config: &VxlanConfig) -> Result<(), NetlinkError> {
-    let name = checked(&config.name)?;
+    let name = checked_link_name(&config.name)?;
     let mut device = LinkMessageBuilder::<LinkVxlan>::new(name);
     for setting in settings(config) {
         device = device.append_info_data(setting);

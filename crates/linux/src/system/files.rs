@@ -11,9 +11,9 @@ use rustix::io::Errno;
 use tokio::net::UnixListener;
 
 /// The size limit of a file with settings, a password, a key or certificates, in bytes.
-pub const MAX_SETTINGS: u64 = 1 << 20;
+pub const MAX_SETTINGS_FILE_SIZE: u64 = 1 << 20;
 /// The size limit of a file that grows with containers or objects, such as the state, in bytes.
-pub const MAX_RECORDS: u64 = 128 << 20;
+pub const MAX_RECORDS_FILE_SIZE: u64 = 128 << 20;
 
 /// Reads a whole file of at most `limit` bytes. The file may be a pipe, or a device that never ends.
 pub fn read(path: impl AsRef<Path>, limit: u64) -> io::Result<Vec<u8>> {
@@ -130,9 +130,9 @@ mod tests {
 
     #[test]
     fn an_input_is_read_up_to_the_limit_and_refused_beyond_it() {
-        let longest = read_from(io::repeat(0).take(MAX_SETTINGS), MAX_SETTINGS);
-        assert_eq!(longest.unwrap().len() as u64, MAX_SETTINGS);
-        let error = read("/dev/zero", MAX_SETTINGS).unwrap_err();
+        let longest = read_from(io::repeat(0).take(MAX_SETTINGS_FILE_SIZE), MAX_SETTINGS_FILE_SIZE);
+        assert_eq!(longest.unwrap().len() as u64, MAX_SETTINGS_FILE_SIZE);
+        let error = read("/dev/zero", MAX_SETTINGS_FILE_SIZE).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     }
 

@@ -28,7 +28,7 @@ pub struct MountError {
 
 /// Stops mounts from propagating out of this mount namespace. The system's mounts and unmounts still propagate in, so
 /// this namespace does not keep an unmounted file system busy.
-pub fn cut_off() -> Result<(), MountError> {
+pub fn stop_mount_propagation() -> Result<(), MountError> {
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
     mount(None::<&str>, "/", None::<&str>, flags, None::<&str>).map_err(mount_error("the private root", Path::new("/")))
 }
@@ -112,9 +112,9 @@ fn mount_error<E: Into<io::Error>>(what: &str, target: &Path) -> impl FnOnce(E) 
 /// A file or directory that is held by a descriptor instead of its path, so that it can be bind-mounted elsewhere after
 /// something was mounted over that path.
 #[derive(Debug)]
-pub struct Held(File);
+pub struct PinnedPath(File);
 
-impl Held {
+impl PinnedPath {
     /// Opens the file or directory at `path` with `O_PATH`.
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = (OFlag::O_PATH | OFlag::O_CLOEXEC).bits();

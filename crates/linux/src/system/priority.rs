@@ -38,7 +38,7 @@ pub fn raise_highest() -> io::Result<()> {
 ///
 /// # Errors
 /// The capability `CAP_SYS_NICE` is missing.
-pub fn raise() -> io::Result<()> {
+pub fn raise_second_highest() -> io::Result<()> {
     set(SECOND_HIGHEST_NICE)
 }
 
@@ -93,7 +93,8 @@ mod tests {
     fn only_the_calling_thread_is_raised() {
         let before = nice();
         let changed = thread::spawn(|| {
-            [raise_highest, raise, raise_control, restore].map(|change| change().map(|()| nice()).unwrap())
+            [raise_highest, raise_second_highest, raise_control, restore]
+                .map(|change| change().map(|()| nice()).unwrap())
         });
         let expected = [HIGHEST_NICE.into(), SECOND_HIGHEST_NICE.into(), EVENT_LOOP_NICE.into(), before];
         assert_eq!(changed.join().unwrap(), expected);

@@ -131,7 +131,7 @@ pub(crate) fn remedy(kind: io::ErrorKind) -> &'static str {
 ///
 /// # Errors
 /// [`SandboxError::Forbidden`] and [`SandboxError::TooMany`] say what to change on the system.
-pub fn make_namespaces(kinds: &[Namespace]) -> Result<(), SandboxError> {
+pub fn create_namespaces(kinds: &[Namespace]) -> Result<(), SandboxError> {
     let user = geteuid();
     let group = getegid();
     let flags: CloneFlags = kinds.iter().map(|kind| kind.flag()).collect();
@@ -255,7 +255,7 @@ fn to_pid(pid: u32) -> io::Result<Pid> {
 /// The kernel refuses to block signals or to wait for them. The function never returns otherwise.
 pub fn reap_for_ever() -> io::Result<Infallible> {
     // Block signals before the first check, or a child that exits between check and wait would be missed.
-    let signals = Signals::hold()?;
+    let signals = Signals::block()?;
     loop {
         while let Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {}
         signals.next()?;
@@ -264,13 +264,13 @@ pub fn reap_for_ever() -> io::Result<Infallible> {
 
 /// A signal that [`Signals::next`] has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Caught {
+pub enum CaughtSignal {
     /// A child process exited (SIGCHLD).
     Child,
     /// The user pressed Ctrl-C or Ctrl-\. The terminal sends that signal to the child as well.
     Keyboard,
     /// Termination was requested (SIGTERM), or the terminal is gone (SIGHUP).
-    End(i32),
+    Terminate(i32),
 }
 
 /// A set of signals that are blocked and received one by one. Child processes inherit the signal mask, so it must be
@@ -280,7 +280,7 @@ pub struct Signals(SigSet);
 
 impl Signals {
     /// Blocks SIGCHLD, SIGINT, SIGQUIT, SIGTERM and SIGHUP in this thread.
-    pub fn hold() -> io::Result<Self> {
+    pub fn block() -> io::Result<Self> {
         let set =
             SigSet::from_iter([Signal::SIGCHLD, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGHUP]);
         set.thread_block()?;
@@ -288,20 +288,20 @@ impl Signals {
     }
 
     /// Waits for the next blocked signal.
-    pub fn next(&self) -> io::Result<Caught> {
+    pub fn next(&self) -> io::Result<CaughtSignal> {
         let signal = self.0.wait()?;
         if signal == Signal::SIGCHLD {
-            Ok(Caught::Child)
+            Ok(CaughtSignal::Child)
         } else if signal == Signal::SIGINT || signal == Signal::SIGQUIT {
-            Ok(Caught::Keyboard)
+            Ok(CaughtSignal::Keyboard)
         } else {
-            Ok(Caught::End(signal as i32))
+            Ok(CaughtSignal::Terminate(signal as i32))
         }
     }
 }
 
 /// Makes the command start with no signals blocked, whatever its parent blocks.
-pub fn with_open_signals(command: &mut Command) -> &mut Command {
+pub fn with_unblocked_signals(command: &mut Command) -> &mut Command {
     fn unblock_all() -> io::Result<()> {
         Ok(SigSet::empty().thread_set_mask()?)
     }
@@ -342,12 +342,12 @@ mod tests {
             let mut command = Command::new("grep");
             command.args(["SigBlk", "/proc/self/status"]);
             if unblock {
-                with_open_signals(&mut command);
+                with_unblocked_signals(&mut command);
             }
             String::from_utf8(command.output().unwrap().stdout).unwrap()
         }
         std::thread::spawn(|| {
-            let _signals = Signals::hold().unwrap();
+            let _signals = Signals::block().unwrap();
             let unblocked = child_mask(true);
             assert!(unblocked.ends_with("\t0000000000000000\n"), "{unblocked}");
             assert_ne!(child_mask(false), unblocked, "no signal is blocked");

@@ -48,7 +48,7 @@ const MAX_CONTAINER_WARNINGS: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Containers {
     pub(crate) endpoints: Endpoints,
-    pub(crate) wanted: DryRunLabels,
+    pub(crate) dry_run_labels: DryRunLabels,
     pub(crate) declared: DeclaredServices,
     projects: Projects,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
@@ -76,7 +76,7 @@ pub(crate) struct Changes {
     /// Changes of the local containers, as of the last [`Containers::rebuild`].
     pub(crate) local: u64,
     /// Changes of the containers of other hosts, as those publish them.
-    pub(crate) described: u64,
+    pub(crate) remote_as_published: u64,
     /// Changes of the containers of other hosts, after scopes are applied.
     pub(crate) remote: u64,
     /// Changes of the services that containers declare.
@@ -92,7 +92,7 @@ impl Containers {
     pub(crate) fn new(state: &Sections, ports: Option<&BTreeSet<String>>, mesh: &Mesh, now: Instant) -> Self {
         Self {
             endpoints: Endpoints::new(state, ports, mesh, now),
-            wanted: DryRunLabels::default(),
+            dry_run_labels: DryRunLabels::default(),
             declared: DeclaredServices::new(state),
             projects: Projects::default(),
             other_links: BTreeMap::new(),
@@ -110,7 +110,7 @@ impl Containers {
     pub(crate) fn changes(&self) -> Changes {
         Changes {
             local: self.rebuilds,
-            described: self.remote.changes(),
+            remote_as_published: self.remote.changes(),
             remote: self.remote.changes() + self.restricted.changes(),
             declared: self.declarations,
             stopped: self.endpoints.docker_services.changes(),
@@ -178,7 +178,7 @@ impl Containers {
     }
 
     /// Applies the scopes of all hosts. Call [`Self::rebuild`] afterwards.
-    pub(crate) fn review_scopes(&mut self, mesh: &Mesh, config: &Config, now: Instant) {
+    pub(crate) fn apply_scopes(&mut self, mesh: &Mesh, config: &Config, now: Instant) {
         let us = mesh.name();
         let scopes = mesh.scopes();
         if self.endpoints.scope.as_ref() != scopes.of(us) {
@@ -242,7 +242,7 @@ impl Containers {
     }
 
     /// Updates the records and the list of declared services. See [`DeclaredServices::update`].
-    pub(crate) fn review_declared(
+    pub(crate) fn update_declared(
         &mut self,
         running: RunningServices,
         is_added: impl Fn(&str) -> bool,
@@ -272,7 +272,7 @@ impl Containers {
         if ids.is_empty() {
             return;
         }
-        let filter = selectors.filter(&self.wanted);
+        let filter = selectors.filter(&self.dry_run_labels);
         for id in ids {
             match filter.as_ref().and_then(|filter| self.gossip_entry(&id, filter)) {
                 Some(entry) => mesh.publish(Entry::Container(id, entry), now),
@@ -381,7 +381,7 @@ impl Containers {
     }
 
     /// Returns whether the result of [`Self::clients`] can change by time alone.
-    pub(crate) fn have_clients_timers(&self) -> bool {
+    pub(crate) fn has_client_timers(&self) -> bool {
         self.projects.is_active()
     }
 

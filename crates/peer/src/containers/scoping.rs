@@ -120,15 +120,18 @@ impl Scoping {
             let namespace =
                 namespaces.get(&(host, record.addr)).copied().or(scope.map(|scope| scope.namespace_of(None)));
             let is_outside = scope.zip(namespace).is_some_and(|(scope, namespace)| !scope.contains(namespace));
-            if is_outside && config.keeps(Rule::Scopes) {
+            if is_outside && config.is_rule_enabled(Rule::Scopes) {
                 hidden.insert(Record::clone(record));
             } else if scope.is_some() || record.addr != CLAIM_ADDRESS {
                 uses.push(NameUse { host, name: record.name.to_string(), namespace });
             }
         }
 
-        self.refused =
-            if config.keeps(Rule::ScopedNames) { self.find_refused(&uses, mesh, now) } else { BTreeSet::new() };
+        self.refused = if config.is_rule_enabled(Rule::ScopedNames) {
+            self.find_refused(&uses, mesh, now)
+        } else {
+            BTreeSet::new()
+        };
         if !self.refused.is_empty() {
             let refused =
                 records.iter().filter(|record| self.refused.contains(&(record.origin, record.name.to_string())));
@@ -234,7 +237,7 @@ impl Scoping {
         let mut container = published.clone();
         container.addresses.retain(|addr| !is_taken(addr));
         if let Some(scope) = scope {
-            if config.keeps(Rule::Scopes) {
+            if config.is_rule_enabled(Rule::Scopes) {
                 container.labels = container.labels.and_then(|labels| scope.admit(labels));
             }
         }

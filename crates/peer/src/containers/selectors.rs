@@ -79,7 +79,7 @@ impl LabelFilter<'_> {
     pub(super) fn apply(&self, labels: &Labels) -> Labels {
         let mut labels = labels.clone();
         labels.retain(|key, _| self.keys.contains(key.as_str()));
-        self.negated.note_absent(&mut labels);
+        self.negated.add_absent_label(&mut labels);
         labels
     }
 }

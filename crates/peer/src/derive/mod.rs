@@ -36,7 +36,7 @@ use crate::mesh::{Key, Mesh};
 use crate::objects::service;
 use crate::services::{self, ServiceAllocator};
 use crate::state::Sections;
-use crate::trust::{Founding, Registrar};
+use crate::trust::{ConversionContext, Registrar};
 use crate::{Config, Effect, Now, Peer, Rule, endpoints};
 
 /// The time that a new run waits for its peers and the API server to bring it up to date. The tables of the last run
@@ -197,7 +197,7 @@ impl Peer {
         let state = self.outbox.disk.last_change();
         let hidden = self.containers.scoping.hidden.changes();
 
-        self.containers.review_scopes(&self.mesh, &self.config, now.instant);
+        self.containers.apply_scopes(&self.mesh, &self.config, now.instant);
         self.derive_selectors();
         self.derive_links(now.instant);
         self.derive_rules(now.instant);
@@ -233,12 +233,12 @@ impl Peer {
         ];
         if self.derived.steps.admission.begin(&inputs) {
             let admission = self.admission();
-            let from = Founding { admission, passwords: &self.passwords, is_node: self.cluster.is_node() };
+            let from = ConversionContext { admission, passwords: &self.passwords, is_node: self.cluster.is_node() };
             let can_save = self.outbox.disk.failure().is_none();
             self.trust.advance_conversion(from, can_save, &mut self.objects, &mut self.mesh, now);
-            self.trust.follow_keys(can_save, &mut self.objects, &mut self.mesh, &self.config, now);
+            self.trust.reconcile_keys(can_save, &mut self.objects, &mut self.mesh, &self.config, now);
             if can_save {
-                Registrar::follow(&self.trust, &mut self.objects, &self.mesh, &self.config, now);
+                Registrar::reconcile(&self.trust, &mut self.objects, &self.mesh, &self.config, now);
             }
             if admission == Admission::Password {
                 if let Some(warning) = self.membership(now).finish_rejoining() {
@@ -288,15 +288,15 @@ impl Peer {
         let mesh = self.mesh.changes();
         let containers = self.containers.changes();
         let is_alone = u64::from(self.mesh.links().info().is_empty());
-        let inputs = [mesh.scopes, mesh.names, mesh.owners, containers.local, containers.described, is_alone];
+        let inputs = [mesh.scopes, mesh.names, mesh.owners, containers.local, containers.remote_as_published, is_alone];
         if self.derived.steps.scopes.begin(&inputs) {
-            self.containers.review_scopes(&self.mesh, &self.config, at);
+            self.containers.apply_scopes(&self.mesh, &self.config, at);
             rebuilt.append(&mut self.containers.rebuild());
         }
 
         let objects = self.objects.changes();
         if self.derived.steps.reservations.begin(&[objects]) {
-            self.upkeep.reservations.follow(self.objects.addresses().collect(), &mut self.mesh.ipam, at);
+            self.upkeep.reservations.set_object_addresses(self.objects.addresses().collect(), &mut self.mesh.ipam, at);
         }
 
         let inputs = [
@@ -316,7 +316,7 @@ impl Peer {
         if self.derived.steps.services.begin(&inputs) {
             let allocator = ServiceAllocator {
                 knows_others: self.derived.is_up_to_date() && self.cluster.ensure_nodes_known(&self.mesh).is_ok(),
-                checks_addresses: self.config.keeps(Rule::ServiceAddresses),
+                checks_addresses: self.config.is_rule_enabled(Rule::ServiceAddresses),
                 reservations: &mut self.upkeep.reservations,
                 mesh: &mut self.mesh,
                 outbox: &mut self.outbox,
@@ -331,7 +331,7 @@ impl Peer {
             self.derive_selectors();
         }
 
-        let inputs = [self.derived.selectors.changes(), declared, self.containers.wanted.changes()];
+        let inputs = [self.derived.selectors.changes(), declared, self.containers.dry_run_labels.changes()];
         let republish_all = self.derived.steps.published_labels.begin(&inputs);
         self.containers.publish(rebuilt, &self.derived.selectors, republish_all, &mut self.mesh, at);
     }
@@ -377,7 +377,7 @@ impl Peer {
         if !self.derived.steps.gateways.begin(&inputs) {
             return;
         }
-        self.gateways.reconcile(all, &self.kernel, self.config.keeps(Rule::Ranks), &mut self.mesh, now);
+        self.gateways.reconcile(all, &self.kernel, self.config.is_rule_enabled(Rule::Ranks), &mut self.mesh, now);
         self.kernel.desired.gateways.set(self.gateways.instances(all, || self.containers.all(), now.instant));
         self.derived.roles.update(self.gateways.roles(all));
     }
@@ -396,8 +396,8 @@ impl Peer {
         self.services.expire(now);
         let inputs = [
             host,
-            if self.config.keeps(Rule::Counts) { containers.local } else { 0 },
-            if self.config.keeps(Rule::RemoteLabels) { containers.remote } else { 0 },
+            if self.config.is_rule_enabled(Rule::Counts) { containers.local } else { 0 },
+            if self.config.is_rule_enabled(Rule::RemoteLabels) { containers.remote } else { 0 },
             self.objects.changes(),
             self.cluster.policy_changes(),
             self.services.changes(),
@@ -506,7 +506,7 @@ impl Peer {
         let Some(dns) = &self.config.dns else {
             return;
         };
-        let refreshes = if self.containers.have_clients_timers() { self.upkeep.refreshes } else { 0 };
+        let refreshes = if self.containers.has_client_timers() { self.upkeep.refreshes } else { 0 };
         if !self.derived.steps.clients.begin(&[self.containers.changes().local, self.mesh.changes().names, refreshes]) {
             return;
         }
@@ -561,7 +561,7 @@ impl Peer {
         self.networks.save(&mut sections);
         self.exposure.save(&mut sections);
         self.cluster.save(self.mesh.name(), &mut sections);
-        if !self.config.keeps(Rule::Tombstones) {
+        if !self.config.is_rule_enabled(Rule::Tombstones) {
             for kind in Kind::ALL {
                 sections.objects_mut(kind).retain(|_, saved| saved.manifest.is_some());
             }

@@ -21,10 +21,10 @@ use weft_wire::NetworkKey;
 use super::interface::{self, INTERFACE_CREATION_TIMEOUT};
 use super::record::Reservation;
 use super::{EndpointCommands, check_labels};
-use crate::io::{Outcome, Registered};
+use crate::io::{AttachResult, Outcome};
 use crate::outbox::{Enforce, Save};
 use crate::warning::Warning;
-use crate::{Answer, Effect, Failure, Rule, Ticket, convert};
+use crate::{Effect, Failure, ReplyData, Rule, Ticket, convert};
 
 /// The attaches that are under way, by the ticket of the step that each waits for.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ struct PendingAttach {
     deadline: Option<Instant>,
     /// True if the caller has gone or was refused while the current step could not be cancelled.
     is_abandoned: bool,
-    registered: Registered,
+    registered: AttachResult,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl Attaches {
 }
 
 impl EndpointCommands<'_> {
-    /// Creates a container's record, or adds to it. The reply carries what was [`Registered`]; after a failure the
+    /// Creates a container's record, or adds to it. The reply carries an [`AttachResult`]; after a failure the
     /// record is as it was.
     pub fn attach(&mut self, container: ContainerId, request: Attach) -> Outcome<()> {
         check_labels(&request.labels)?;
@@ -113,7 +113,7 @@ impl EndpointCommands<'_> {
         }
 
         let deadline = request.timeout_ms.and_then(|ms| self.now.checked_add(Duration::from_millis(ms)));
-        let registered = Registered::default();
+        let registered = AttachResult::default();
         self.advance(PendingAttach { ticket, container, request, steps, deadline, is_abandoned: false, registered });
         Ok(ticket.with(()))
     }
@@ -155,7 +155,7 @@ impl EndpointCommands<'_> {
                 if attach.request.is_made && self.held_addresses(&container).contains(&cidr.addr()) =>
             {
                 let ticket = self.outbox.ticket();
-                self.outbox.hold(ticket, Answer::Address(cidr), Save::No, Enforce::No);
+                self.outbox.hold(ticket, ReplyData::Address(cidr), Save::No, Enforce::No);
                 Ok(ticket.with(()))
             }
             Step::Obtain { wanted, spec } => {
@@ -177,7 +177,7 @@ impl EndpointCommands<'_> {
     }
 
     /// Handles the reply to a step of an attach, and goes on to the next step or fails.
-    pub(crate) fn handle_step(&mut self, step: Ticket, result: Result<Answer, Failure>) {
+    pub(crate) fn handle_step(&mut self, step: Ticket, result: Result<ReplyData, Failure>) {
         let Some(mut attach) = self.attaches.0.remove(&step) else {
             return;
         };
@@ -193,7 +193,7 @@ impl EndpointCommands<'_> {
             }
             (Some(Step::Join) | None, Err(failure)) => self.fail(&attach, failure),
             (_, Ok(answer)) => {
-                if let Answer::Address(cidr) = answer {
+                if let ReplyData::Address(cidr) = answer {
                     if !attach.registered.addresses.contains(&cidr) {
                         attach.registered.addresses.push(cidr);
                     }
@@ -320,7 +320,7 @@ impl EndpointCommands<'_> {
                 self.endpoints.take_reservation(&attach.container);
             }
         }
-        self.effects.push_back(Effect::Reply(attach.ticket, Ok(Answer::Attached(attach.registered))));
+        self.effects.push_back(Effect::Reply(attach.ticket, Ok(ReplyData::Attached(attach.registered))));
     }
 
     fn fail(&mut self, attach: &PendingAttach, failure: Failure) {
@@ -339,7 +339,7 @@ impl EndpointCommands<'_> {
         let Some(before) = self.endpoints.take_reservation(container) else {
             return;
         };
-        if !self.config.keeps(Rule::Undo) {
+        if !self.config.is_rule_enabled(Rule::Undo) {
             return;
         }
 
@@ -421,7 +421,7 @@ impl EndpointCommands<'_> {
         }
         // A step that cannot be cancelled finishes by itself, and the attach is undone then.
         if self.cancel_allocation(step) || self.outbox.discard(step) {
-            self.handle_step(step, Ok(Answer::Done));
+            self.handle_step(step, Ok(ReplyData::Done));
         }
     }
 

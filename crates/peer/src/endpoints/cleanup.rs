@@ -62,7 +62,7 @@ impl EndpointCommands<'_> {
 
     /// Reconciles the records with the kernel's list of ports: removes missing interfaces, and frees CNI attachments
     /// without one.
-    pub(crate) fn follow_ports(&mut self) {
+    pub(crate) fn reconcile_ports(&mut self) {
         self.endpoints.apply_ports(self.mesh, self.now);
         self.reconcile(&[Owner::Cni], &BTreeSet::new(), |_| ContainerState::Gone);
     }
@@ -70,7 +70,7 @@ impl EndpointCommands<'_> {
     /// Expires reservations and idle records without addresses, and asks the host which processes and namespaces are
     /// gone.
     pub(crate) fn maintain(&mut self) {
-        self.follow_ports();
+        self.reconcile_ports();
         self.expire_reservations();
 
         let holders: BTreeSet<&str> = self.mesh.ipam.holders().map(|(holder, ..)| holder.as_str()).collect();
@@ -132,7 +132,7 @@ impl EndpointCommands<'_> {
                 info!(%container, "the container has stopped: its names are removed until it starts again");
                 self.suspend(container, &[]);
             }
-            ContainerState::Gone if self.config.keeps(Rule::Endings) => {
+            ContainerState::Gone if self.config.is_rule_enabled(Rule::Endings) => {
                 info!(%container, "the container is gone: its addresses and names are freed");
                 self.remove_record(container);
             }

@@ -27,9 +27,9 @@ use crate::mesh::Mesh;
 use crate::networks::Networks;
 use crate::objects::Objects;
 use crate::outbox::{Enforce, Outbox, Save};
-use crate::remembered_warnings::Warnings;
+use crate::remembered_warnings::RememberedWarnings;
 use crate::state::{NameState, UserState};
-use crate::{Answer, Config, Effect, Failure, Ticket, convert};
+use crate::{Config, Effect, Failure, ReplyData, Ticket, convert};
 
 /// The commands about the containers of this host. Each either fails and has changed nothing, or returns a pending result.
 pub struct EndpointCommands<'a> {
@@ -40,7 +40,7 @@ pub struct EndpointCommands<'a> {
     pub(crate) networks: &'a mut Networks,
     pub(crate) kernel: &'a mut Kernel,
     pub(crate) outbox: &'a mut Outbox,
-    pub(crate) warnings: &'a mut Warnings,
+    pub(crate) warnings: &'a mut RememberedWarnings,
     pub(crate) effects: &'a mut VecDeque<Effect>,
     pub(crate) config: &'a Config,
     pub(crate) cluster: &'a Cluster,
@@ -449,7 +449,7 @@ impl EndpointCommands<'_> {
         self.outbox.disk.ensure_writable()?;
         let ticket = self.outbox.ticket();
         if self.networks.join(key, user.to_string(), UserState { multicast: how.multicast }, ticket)? {
-            self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
+            self.outbox.hold(ticket, ReplyData::Done, Save::Required, Enforce::No);
         }
         self.edit(user);
         Ok(ticket.with(()))

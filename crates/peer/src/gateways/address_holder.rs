@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use weft_desired::GatewayTrouble;
-use weft_gossip::CarrierEntry;
+use weft_desired::GatewayFault;
+use weft_gossip::GatewayEntry;
 
 /// The time for which a formerly active host may still answer for the gateway's address.
 const ADDRESS_LINGER_TIME: Duration = Duration::from_secs(15);
@@ -24,15 +24,15 @@ impl AddressHolder {
     /// Updates the evidence from this host's own error and the entries of the other reachable candidates.
     pub(super) fn update<'a>(
         &mut self,
-        own: Option<&GatewayTrouble>,
-        others: impl Iterator<Item = &'a CarrierEntry>,
+        own: Option<&GatewayFault>,
+        others: impl Iterator<Item = &'a GatewayEntry>,
         now: Instant,
     ) {
         let mut is_other_active = false;
-        let mut has_conflict = own.is_some_and(GatewayTrouble::is_conflict);
+        let mut has_conflict = own.is_some_and(GatewayFault::is_conflict);
         for other in others {
-            is_other_active |= other.carries;
-            has_conflict |= other.trouble.as_deref().is_some_and(|text| GatewayTrouble::from_wire(text).is_conflict());
+            is_other_active |= other.is_active;
+            has_conflict |= other.error.as_deref().is_some_and(|text| GatewayFault::from_wire(text).is_conflict());
         }
         self.other_active_since = if is_other_active { self.other_active_since.or(Some(now)) } else { None };
 
@@ -58,10 +58,10 @@ mod tests {
     fn a_conflict_is_attributed_to_another_candidate_only_after_it_has_stayed_active() {
         let mut holder = AddressHolder::default();
         let start = crate::Now::for_test().instant;
-        let in_use = GatewayTrouble::AddressInUse { place: "192.0.2.9 on eth0".to_owned() };
+        let in_use = GatewayFault::AddressInUse { place: "192.0.2.9 on eth0".to_owned() };
         let mut may_be_rival = |seconds, own, carries| {
             let now = start + Duration::from_secs(seconds);
-            let other = CarrierEntry { ready: true, carries, since: 0, trouble: None };
+            let other = GatewayEntry { ready: true, is_active: carries, since: 0, error: None };
             holder.update(own, [&other].into_iter(), now);
             holder.may_be_rival(now)
         };

@@ -26,7 +26,7 @@ impl Backends {
         let Some(service) = published.find(|service| floating(service).as_ref() == Some(gateway)) else {
             return Self::Available;
         };
-        let balanced = balance(service, &rules.reached, &[]);
+        let balanced = balance(service, &rules.reachable, &[]);
         let is_usable = |addr| Ip::of(addr) == gateway.ip();
         if service.options().publish_local && !balanced.local.into_iter().any(is_usable) {
             Self::NoneLocal

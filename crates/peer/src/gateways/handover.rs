@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use weft_desired::{GatewayStatus, GatewayTrouble};
+use weft_desired::{GatewayFault, GatewayStatus};
 
 use super::candidacy::Candidacy;
 use super::{Gateways, LocalGateway};
@@ -27,7 +27,7 @@ impl Gateways {
                 continue;
             };
             let gateway = HandedGateway {
-                trouble: status.trouble.as_ref().map(ToString::to_string),
+                trouble: status.fault.as_ref().map(ToString::to_string),
                 is_ready: local.candidacy.is_ready(now),
                 carries: local.candidacy.is_chosen(),
                 is_active: local.is_active,
@@ -47,8 +47,8 @@ impl Gateways {
                 since: gateway.since,
                 ..LocalGateway::default()
             };
-            let trouble = gateway.trouble.as_deref().map(GatewayTrouble::from_wire);
-            let status = GatewayStatus { trouble, has_address: gateway.is_active, is_contested: false };
+            let trouble = gateway.trouble.as_deref().map(GatewayFault::from_wire);
+            let status = GatewayStatus { fault: trouble, has_address: gateway.is_active, is_contested: false };
             gateways.local.insert(name.clone(), local);
             gateways.status.insert(name, status);
         }

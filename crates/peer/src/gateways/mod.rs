@@ -26,8 +26,8 @@ use weft_desired::gateway::{Gateway, Rank};
 use weft_desired::nft::Ip;
 use weft_desired::policy::{Container, Labels};
 use weft_desired::service::Service;
-use weft_desired::{GatewayInstance, GatewayStatus, GatewayTrouble, Part, Subject};
-use weft_gossip::{CarrierEntry, Entry, Topic};
+use weft_desired::{GatewayFault, GatewayInstance, GatewayStatus, Part, Subject};
+use weft_gossip::{Entry, GatewayEntry, Topic};
 use weft_wire::PeerName;
 
 use self::address_holder::AddressHolder;
@@ -54,7 +54,7 @@ pub(crate) struct Gateways {
     /// The kernel's status of this host's gateways, by name.
     status: BTreeMap<String, GatewayStatus>,
     /// The entries that other candidates publish, by gateway and peer.
-    remote: BTreeMap<String, BTreeMap<PeerName, CarrierEntry>>,
+    remote: BTreeMap<String, BTreeMap<PeerName, GatewayEntry>>,
     /// The number of reports from the kernel and from peers so far.
     reports: u64,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Roles {
 struct LocalGateway {
     candidacy: Candidacy,
     /// The reason why this host cannot forward the gateway's traffic, or only as a last resort.
-    error: Option<GatewayTrouble>,
+    error: Option<GatewayFault>,
     backends: Backends,
     /// The first version of the gateways' table that has this gateway's rules, and the gateway as it was then.
     rules: Option<(u64, Arc<Gateway>)>,
@@ -109,7 +109,7 @@ impl Gateways {
     }
 
     /// Records the state that another peer has published for a gateway, or (`None`) its withdrawal.
-    pub(crate) fn set_remote(&mut self, peer: PeerName, name: String, entry: Option<CarrierEntry>) {
+    pub(crate) fn set_remote(&mut self, peer: PeerName, name: String, entry: Option<GatewayEntry>) {
         self.reports += u64::from(entry.is_some());
         let peers = self.remote.entry(name).or_default();
         match entry {
@@ -153,13 +153,13 @@ impl Gateways {
             local.holder.update(local.error.as_ref(), others, now.instant);
 
             if status.is_some() && !gateway.is_ingress() {
-                mesh.publish(Entry::Carrier(name.clone(), local.entry(now.instant)), now.instant);
+                mesh.publish(Entry::Gateway(name.clone(), local.entry(now.instant)), now.instant);
             }
             self.local.insert(name.clone(), local);
         }
 
         for name in before.into_keys() {
-            mesh.withdraw(&Topic::Carrier(name), now.instant);
+            mesh.withdraw(&Topic::Gateway(name), now.instant);
         }
         self.watch_active_hosts(mesh, now.instant);
     }
@@ -168,9 +168,9 @@ impl Gateways {
     fn watch_active_hosts(&self, mesh: &mut Mesh, now: Instant) {
         let entries = self.remote.values().flatten();
         let active_hosts: BTreeSet<PeerName> =
-            entries.filter(|(_, entry)| entry.carries).map(|(peer, _)| *peer).collect();
+            entries.filter(|(_, entry)| entry.is_active).map(|(peer, _)| *peer).collect();
         for peer in active_hosts {
-            mesh.router.watch_closely(peer, now);
+            mesh.router.check_liveness(peer, now);
             if self.is_candidate() {
                 mesh.router.handle_demand(peer, now);
             }
@@ -185,7 +185,7 @@ impl Gateways {
             let Some(rank) = effective_rank(gateway, peer, error.as_ref(), mesh) else {
                 continue;
             };
-            let is_ready = entry.ready || error == Some(GatewayTrouble::LastResort);
+            let is_ready = entry.ready || error == Some(GatewayFault::LastResort);
             rivals.push((Rival { rank, is_able: is_able(error.as_ref()), is_ready }, entry.since));
         }
         rivals
@@ -193,7 +193,7 @@ impl Gateways {
 
     /// Returns the entries that reachable peers publish for a gateway. A scoped host is left out unless the gateway
     /// names it.
-    fn reachable_candidates(&self, gateway: &Gateway, mesh: &Mesh) -> impl Iterator<Item = (PeerName, &CarrierEntry)> {
+    fn reachable_candidates(&self, gateway: &Gateway, mesh: &Mesh) -> impl Iterator<Item = (PeerName, &GatewayEntry)> {
         let entries = self.remote.get(&gateway.spec().name).into_iter().flatten();
         let routes = &mesh.router().routes().unicast;
         entries.map(|(peer, entry)| (*peer, entry)).filter(move |(peer, _)| routes.contains_key(peer)).filter(
@@ -212,7 +212,7 @@ impl Gateways {
     }
 
     /// Returns the reason why this host cannot forward a gateway's traffic, if there is one.
-    pub(crate) fn own_error(&self, gateway: &Gateway) -> Option<&GatewayTrouble> {
+    pub(crate) fn own_error(&self, gateway: &Gateway) -> Option<&GatewayFault> {
         self.local.get(&gateway.spec().name)?.error.as_ref()
     }
 
@@ -247,7 +247,7 @@ impl Gateways {
             .filter(|gateway| {
                 let name = &gateway.spec().name;
                 self.local.contains_key(name)
-                    && self.status.get(name).is_none_or(|status| is_able(status.trouble.as_ref()))
+                    && self.status.get(name).is_none_or(|status| is_able(status.fault.as_ref()))
             })
             .cloned()
             .collect()
@@ -257,7 +257,7 @@ impl Gateways {
     /// returned.
     pub(crate) fn active_host(&self, gateway: &Gateway, mesh: &Mesh) -> Option<api::Carrier> {
         let own = self.local.get(&gateway.spec().name).filter(|local| local.candidacy.is_chosen());
-        let others = self.reachable_candidates(gateway, mesh).filter(|(_, entry)| entry.carries);
+        let others = self.reachable_candidates(gateway, mesh).filter(|(_, entry)| entry.is_active);
         let (Rank(_, peer), since) = others
             .map(|(peer, entry)| (peer, entry.since))
             .chain(own.map(|local| (mesh.name(), local.since)))
@@ -304,8 +304,8 @@ impl Gateways {
             match error {
                 None => {}
                 // Having only a default route is no fault, unless the active host has a better one.
-                Some(GatewayTrouble::LastResort) if !is_active_host_sound => {}
-                Some(GatewayTrouble::NoBackend) if active.is_some() => {}
+                Some(GatewayFault::LastResort) if !is_active_host_sound => {}
+                Some(GatewayFault::NoBackend) if active.is_some() => {}
                 Some(why) => errors.push(format!("{} cannot carry it: {why}", mesh.nickname(peer))),
             }
         }
@@ -337,14 +337,14 @@ fn local_error(
     backends: Backends,
     kernel: &Kernel,
     mesh: &Mesh,
-) -> Option<GatewayTrouble> {
+) -> Option<GatewayFault> {
     let rules_error = kernel
         .error(Part::GatewayRules, &Subject::Host)
         .or_else(|| kernel.error(Part::GatewayRules, &Subject::Object(gateway.spec().name.clone())));
     if let Some(why) = rules_error {
-        return Some(GatewayTrouble::Other(why.to_owned()));
+        return Some(GatewayFault::Other(why.to_owned()));
     }
-    if let Some(error) = status.and_then(|status| status.trouble.clone()) {
+    if let Some(error) = status.and_then(|status| status.fault.clone()) {
         return Some(error);
     }
 
@@ -356,26 +356,26 @@ fn local_error(
             gateway.ip() == Ip::V6 && mesh.other_hosts().into_iter().any(|host| mesh.reach(host) == Reach::Unreachable)
         }
     };
-    if lacks_backends { Some(GatewayTrouble::NoBackend) } else { None }
+    if lacks_backends { Some(GatewayFault::NoBackend) } else { None }
 }
 
 /// Parses the error in another candidate's gossip entry.
-fn published_error(entry: &CarrierEntry) -> Option<GatewayTrouble> {
-    entry.trouble.as_deref().map(GatewayTrouble::from_wire)
+fn published_error(entry: &GatewayEntry) -> Option<GatewayFault> {
+    entry.error.as_deref().map(GatewayFault::from_wire)
 }
 
 /// Returns whether a host with this error can forward a gateway's traffic, if only as a last resort.
-fn is_able(error: Option<&GatewayTrouble>) -> bool {
-    error.is_none_or(|why| *why == GatewayTrouble::LastResort)
+fn is_able(error: Option<&GatewayFault>) -> bool {
+    error.is_none_or(|why| *why == GatewayFault::LastResort)
 }
 
 /// Returns a host's rank for a gateway, with the last resorts behind all others; `None` if the host is no candidate.
-fn effective_rank(gateway: &Gateway, peer: PeerName, error: Option<&GatewayTrouble>, mesh: &Mesh) -> Option<Rank> {
+fn effective_rank(gateway: &Gateway, peer: PeerName, error: Option<&GatewayFault>, mesh: &Mesh) -> Option<Rank> {
     if gateway.is_ingress() {
         return Some(Rank(0, peer));
     }
     let Rank(place, peer) = mesh.rank(&gateway.spec().hosts, peer)?;
-    let penalty = if error == Some(&GatewayTrouble::LastResort) { gateway.spec().hosts.len() + 1 } else { 0 };
+    let penalty = if error == Some(&GatewayFault::LastResort) { gateway.spec().hosts.len() + 1 } else { 0 };
     Some(Rank(place + penalty, peer))
 }
 
@@ -417,14 +417,14 @@ impl LocalGateway {
         self.is_active = is_chosen && (self.is_active || has_rules);
     }
 
-    fn entry(&self, now: Instant) -> CarrierEntry {
-        CarrierEntry {
+    fn entry(&self, now: Instant) -> GatewayEntry {
+        GatewayEntry {
             // A last resort never reports that it is ready: a host of release 0.2.0 would yield to it while it yields
             // to that host.
             ready: self.candidacy.is_ready(now) && self.error.is_none(),
-            carries: self.candidacy.is_chosen(),
+            is_active: self.candidacy.is_chosen(),
             since: self.since,
-            trouble: self.error.as_ref().map(ToString::to_string),
+            error: self.error.as_ref().map(ToString::to_string),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tracing::info;
-use weft_ipam::{Allocator, Listing};
+use weft_ipam::{Allocator, NodeListing};
 use weft_wire::PeerName;
 
 use super::ClusterView;
@@ -115,17 +115,17 @@ impl Nodes {
         let may_adopt_uid =
             self.own_uid.is_none() || is_in_sync_with_all || !mesh.ipam().iter().any(Allocator::is_owner);
         if view.are_nodes_current {
-            if view.uid.is_some() && (may_adopt_uid || !config.keeps(Rule::NodeUid)) {
+            if view.uid.is_some() && (may_adopt_uid || !config.is_rule_enabled(Rule::NodeUid)) {
                 self.own_uid.update(view.uid.clone());
             }
             self.is_fenced = *self.own_uid != view.uid && !is_in_sync_with_all;
         }
 
         let is_listed = view.are_nodes_current && view.uid.is_some() && !self.is_fenced;
-        let listing = Listing {
+        let listing = NodeListing {
             guarantors: if is_listed { self.peers().collect() } else { BTreeSet::new() },
             is_fenced: self.is_fenced,
-            defers_takeovers: !is_in_sync_with_all && config.keeps(Rule::NodesVote),
+            defers_takeovers: !is_in_sync_with_all && config.is_rule_enabled(Rule::NodesVote),
         };
         mesh.ipam.set_listing(listing, now);
     }
@@ -143,7 +143,7 @@ impl Nodes {
         let before_us = self.node_of_peer.range(..us).filter(|(peer, _)| reachable.contains(peer));
         let delay = NODE_TAKEOVER_DELAY + before_us.take(MAX_TAKEOVER_TURNS).map(|_| NODE_TAKEOVER_STAGGER).sum();
 
-        let may_take_over = self.is_in_sync_with_all(mesh, now) || !config.keeps(Rule::AllNodes);
+        let may_take_over = self.is_in_sync_with_all(mesh, now) || !config.is_rule_enabled(Rule::AllNodes);
         let all_reachable_since = self.all_reachable_since;
         self.departed.retain(|peer, _| gone.contains(peer));
         for peer in gone {

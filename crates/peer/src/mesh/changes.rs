@@ -10,7 +10,7 @@ use weft_wire::PeerName;
 
 use super::macs::ClaimContext;
 use super::runs::ClashResponse;
-use super::{Event, Mesh, Trouble, start_gossip};
+use super::{Event, Mesh, MeshError, start_gossip};
 
 impl Mesh {
     pub(crate) fn on_gossip(&mut self, event: GossipEvent, now: Instant) {
@@ -37,7 +37,7 @@ impl Mesh {
                     ClashResponse::HoldOff(why) => self.router.hold_off(&why, now),
                 }
             }
-            Change::Outrun { generation } => {
+            Change::Superseded { generation } => {
                 info!(generation, "other peers know a later run of this peer: starting a newer one");
                 self.restart_gossip(generation, now);
             }
@@ -59,7 +59,7 @@ impl Mesh {
             }
             Entry::Name { fqdn, container, addr, primary } => {
                 if let Err(error) = self.names.set(peer, &fqdn, container, addr, primary) {
-                    self.events.push_back(Trouble::from(error).into());
+                    self.events.push_back(MeshError::from(error).into());
                 }
             }
             Entry::Mac(network, mac, binding) => {
@@ -85,7 +85,7 @@ impl Mesh {
             | Entry::Trust(_)
             | Entry::Declared(..)
             | Entry::Ingress(_)
-            | Entry::Carrier(..) => {
+            | Entry::Gateway(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
         }
@@ -119,7 +119,7 @@ impl Mesh {
             | Entry::Trust(_)
             | Entry::Declared(..)
             | Entry::Ingress(_)
-            | Entry::Carrier(..) => {
+            | Entry::Gateway(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }
         }
@@ -196,7 +196,7 @@ impl Mesh {
                 return;
             }
         }
-        self.gossip.set_latest(self.runs.latest);
+        self.gossip.set_max_generation(self.runs.latest);
         if let Some(member) = &self.member {
             self.gossip.set_member(member.clone(), now);
         }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use weft_dns::{AddError, Filter, Name};
 use weft_gossip::Topic;
-use weft_router::frames::macs::local::{self, Full, Port};
+use weft_router::frames::macs::local::{self, Port, TooManyMacs};
 use weft_router::frames::macs::owners::Rights;
 use weft_router::frames::macs::table::Location;
 
@@ -37,7 +37,7 @@ impl Mesh {
     ///
     /// # Errors
     /// This host has too many MACs; the container is still reachable once it has sent a frame.
-    pub(crate) fn register_mac(&mut self, key: Key, addresses: Vec<IpAddr>, now: Instant) -> Result<(), Full> {
+    pub(crate) fn register_mac(&mut self, key: Key, addresses: Vec<IpAddr>, now: Instant) -> Result<(), TooManyMacs> {
         let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
         self.macs.register(key, addresses, &context, &mut self.events, now)
     }

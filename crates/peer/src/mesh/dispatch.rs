@@ -8,7 +8,7 @@ use weft_router::Event as RouterEvent;
 use weft_wire::PeerName;
 use weft_wire::control::RefusalReason;
 
-use super::{Event, Mesh, Trouble};
+use super::{Event, Mesh, MeshError};
 use crate::host_message::{HOST_MESSAGE, REVOCATION};
 
 impl Mesh {
@@ -82,7 +82,7 @@ impl Mesh {
             | RouterEvent::Limit { .. }
             | RouterEvent::Lanes { .. }
             | RouterEvent::InstallStream { .. }
-            | RouterEvent::Carrier { .. }
+            | RouterEvent::Transport { .. }
             | RouterEvent::Uninstall { .. }
             | RouterEvent::Message { .. }
             | RouterEvent::FastDatapath { .. }
@@ -138,7 +138,7 @@ impl Mesh {
             return;
         }
         if let Err(error) = self.ipam.handle_message(from, body, now) {
-            self.events.push_back(Trouble::Message(from, error).into());
+            self.events.push_back(MeshError::Message(from, error).into());
         }
     }
 

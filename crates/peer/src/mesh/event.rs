@@ -18,9 +18,9 @@ pub(crate) enum Event {
     /// An allocator event: something to persist, send or answer, or news of a pool or an address.
     Ipam(Box<weft_ipam::Event>),
     /// A MAC has moved in the MAC table or become registered, so the bridge must be updated.
-    Place(Key),
+    MacMoved(Key),
     /// An address has passed to this MAC of another host, whose own announcement of it was dropped.
-    Moved(Key, IpAddr),
+    AddressMoved(Key, IpAddr),
     /// A request to look up the bridge ports of these MACs, and to pass each to [`super::Mesh::handle_port`].
     FindPorts(Vec<Key>),
     /// A peer publishes an entry that the mesh does not handle itself, such as a network, a password or an object.
@@ -35,12 +35,12 @@ pub(crate) enum Event {
     /// The routes to peers have changed, or a peer has published new information about itself.
     PeersChanged,
     /// An error that the operator should know of.
-    Trouble(Trouble),
+    Error(MeshError),
 }
 
 /// An error in the mesh that is reported to the operator.
 #[derive(Debug, Error)]
-pub(crate) enum Trouble {
+pub(crate) enum MeshError {
     /// A peer's allocator sent a message that ours cannot parse.
     #[error("malformed address message of {0}")]
     Message(PeerName, #[source] Malformed),
@@ -55,8 +55,8 @@ pub(crate) enum Trouble {
     MacTableFull,
 }
 
-impl From<Trouble> for Event {
-    fn from(trouble: Trouble) -> Self {
-        Self::Trouble(trouble)
+impl From<MeshError> for Event {
+    fn from(trouble: MeshError) -> Self {
+        Self::Error(trouble)
     }
 }

@@ -235,10 +235,10 @@ impl Links {
             router.handle_peer_gone(peer, now);
             return;
         }
-        let reads_path_options = info.is_some_and(|info| info.cards.is_some());
+        let reads_path_options = info.is_some_and(|info| info.interface_addresses.is_some());
         router.handle_peer_info(
             peer,
-            weft_router::PeerInfo { addresses, datagrams, cards: far, reads_path_options },
+            weft_router::PeerInfo { addresses, datagrams, interfaces: far, reads_path_options },
             now,
         );
     }
@@ -246,8 +246,9 @@ impl Links {
     /// Returns the addresses of a peer's network interfaces that this host could reach.
     fn interface_addresses(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
         let info = self.info.get(&peer).into_iter();
-        let addresses =
-            info.flat_map(|info| info.cards.iter().flatten().map(|address| SocketAddr::new(*address, info.port)));
+        let addresses = info.flat_map(|info| {
+            info.interface_addresses.iter().flatten().map(|address| SocketAddr::new(*address, info.port))
+        });
         addresses.filter(|address| {
             let has_family = self.subnets.iter().any(|subnet| subnet.is_ipv6() == address.is_ipv6());
             has_family && !address.ip().is_loopback() && !self.own_addresses.contains(&address.ip())

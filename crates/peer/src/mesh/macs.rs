@@ -19,12 +19,12 @@ use weft_ipam::Pools;
 use weft_router::Router;
 use weft_router::frames::macs::bindings::Bindings;
 use weft_router::frames::macs::claims::{self, Claims, Grant};
-use weft_router::frames::macs::local::{Full, LocalMacs};
+use weft_router::frames::macs::local::{LocalMacs, TooManyMacs};
 use weft_router::frames::macs::owners::{Owners, Rights};
-use weft_router::frames::macs::table::{Kind, Learned, Location, MacTable};
+use weft_router::frames::macs::table::{ClaimKind, LearnOutcome, Location, MacTable};
 use weft_wire::PeerName;
 
-use super::{Event, Trouble};
+use super::{Event, MeshError};
 
 pub use weft_router::frames::macs::local::Key;
 
@@ -47,7 +47,7 @@ pub(super) struct ClaimContext<'a> {
     pub(super) us: PeerName,
 }
 
-impl claims::Witness for ClaimContext<'_> {
+impl claims::ClaimContext for ClaimContext<'_> {
     fn is_reachable(&self, host: PeerName) -> bool {
         self.router.routes().control.contains_key(&host)
     }
@@ -111,7 +111,7 @@ impl Macs {
         context: &ClaimContext<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
-    ) -> Result<(), Full> {
+    ) -> Result<(), TooManyMacs> {
         self.local.register(key, addresses.clone())?;
         self.claim(key, Location::Local, &addresses, context, events, now);
         Ok(())
@@ -153,7 +153,7 @@ impl Macs {
         }
         let grants = self.claims.remove(key, at, context);
         self.apply_grants(grants, events, now);
-        self.insert_claim(key, at, Kind::Learned, &[], events, now);
+        self.insert_claim(key, at, ClaimKind::Learned, &[], events, now);
     }
 
     /// Removes all MACs of a departed peer.
@@ -182,7 +182,7 @@ impl Macs {
     ) {
         let grants = match rights {
             Some(rights) => self.claims.set_rights(rights, context),
-            None => self.claims.review(context),
+            None => self.claims.recheck_contested(context),
         };
         if let Some(grants) = grants {
             self.owner_changes += 1;
@@ -226,7 +226,7 @@ impl Macs {
         self.owner_changes += 1;
         match self.claims.set(key, at, addresses, context) {
             Some(grants) => self.apply_grants(grants, events, now),
-            None => events.push_back(Trouble::MacTableFull.into()),
+            None => events.push_back(MeshError::MacTableFull.into()),
         }
     }
 
@@ -234,10 +234,10 @@ impl Macs {
         self.owner_changes += u64::from(!grants.is_empty());
         for Grant { key, at, addresses, won } in grants {
             match addresses {
-                Some(addresses) => self.insert_claim(key, at, Kind::Registered, &addresses, events, now),
+                Some(addresses) => self.insert_claim(key, at, ClaimKind::Registered, &addresses, events, now),
                 None => self.remove_claim(key, at, events, now),
             }
-            events.extend(won.into_iter().map(|addr| Event::Moved(key, addr)));
+            events.extend(won.into_iter().map(|addr| Event::AddressMoved(key, addr)));
         }
     }
 
@@ -246,7 +246,7 @@ impl Macs {
         &mut self,
         key: Key,
         at: Location,
-        kind: Kind,
+        kind: ClaimKind,
         addresses: &[IpAddr],
         events: &mut VecDeque<Event>,
         now: Instant,
@@ -255,7 +255,7 @@ impl Macs {
         let was_registered = self.table.is_registered(network, mac);
         let claimed = self.table.claim(network, mac, at, kind, now);
         self.handle_learned(key, claimed, events, now);
-        if claimed == Learned::Known && kind == Kind::Registered && !was_registered && at != Location::Local {
+        if claimed == LearnOutcome::Known && kind == ClaimKind::Registered && !was_registered && at != Location::Local {
             // The MAC has not moved, but from now on learning cannot move it.
             self.propagate_move(key, events, now);
         }
@@ -277,16 +277,16 @@ impl Macs {
     }
 
     /// Propagates the table's response to a sighting or a claim.
-    fn handle_learned(&mut self, key: Key, learned: Learned, events: &mut VecDeque<Event>, now: Instant) {
+    fn handle_learned(&mut self, key: Key, learned: LearnOutcome, events: &mut VecDeque<Event>, now: Instant) {
         let at = self.table.lookup(key.0, key.1);
         match learned {
-            Learned::Known | Learned::Kept { .. } | Learned::Group => return,
-            Learned::Full => {
-                events.push_back(Trouble::MacTableFull.into());
+            LearnOutcome::Known | LearnOutcome::Kept { .. } | LearnOutcome::Group => return,
+            LearnOutcome::Full => {
+                events.push_back(MeshError::MacTableFull.into());
                 return;
             }
-            Learned::New => debug!(mac = %key.1, ?at, "learned"),
-            Learned::Moved { from } => info!(mac = %key.1, ?at, ?from, "moved"),
+            LearnOutcome::New => debug!(mac = %key.1, ?at, "learned"),
+            LearnOutcome::Moved { from } => info!(mac = %key.1, ?at, ?from, "moved"),
         }
         self.propagate_move(key, events, now);
     }
@@ -295,13 +295,13 @@ impl Macs {
     fn propagate_move(&mut self, key: Key, events: &mut VecDeque<Event>, now: Instant) {
         self.changes += 1;
         let at = self.table.lookup(key.0, key.1);
-        self.local.handle_placed(key, at, now);
-        events.push_back(Event::Place(key));
+        self.local.handle_location_change(key, at, now);
+        events.push_back(Event::MacMoved(key));
     }
 }
 
 /// Returns the gossip entry for a MAC of this host.
-pub(super) fn entry((network, mac): Key, kind: Kind, addresses: &[IpAddr]) -> Entry {
-    let binding = Binding { registered: kind == Kind::Registered, addresses: addresses.to_vec() };
+pub(super) fn entry((network, mac): Key, kind: ClaimKind, addresses: &[IpAddr]) -> Entry {
+    let binding = Binding { registered: kind == ClaimKind::Registered, addresses: addresses.to_vec() };
     Entry::Mac(network, mac, binding)
 }

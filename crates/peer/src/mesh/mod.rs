@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::Cidr;
-use weft_desired::Cards;
+use weft_desired::InterfaceAddresses;
 use weft_dns::NameTable;
 use weft_gossip::{Entry, Gossip, HandedGossip, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
@@ -36,7 +36,7 @@ use weft_wire::PeerName;
 use crate::MeshConfig;
 use crate::scope::Scopes;
 
-pub(crate) use event::{Event, Trouble};
+pub(crate) use event::{Event, MeshError};
 pub use links::Links;
 pub use macs::{Key, Macs};
 pub(crate) use names::Names;
@@ -212,7 +212,7 @@ impl Mesh {
         if let Some(generation) = self.runs.expire_duplicate(self.settings.name, now) {
             self.restart_gossip(generation, now);
         }
-        self.router.dismiss_muted(now);
+        self.router.disconnect_muted(now);
         let metered = self.router.metered_neighbours().collect();
         self.gossip.set_metered(&metered);
         self.ipam.set_metered(&metered);
@@ -246,21 +246,26 @@ impl Mesh {
     }
 
     /// Publishes the addresses of this host's network interfaces, or only the one that the router `listens_at`.
-    pub(crate) fn set_cards(&mut self, cards: Cards, listens_at: Option<IpAddr>, now: Instant) {
+    pub(crate) fn set_network_interfaces(
+        &mut self,
+        cards: InterfaceAddresses,
+        listens_at: Option<IpAddr>,
+        now: Instant,
+    ) {
         self.links.set_overlay_addresses(cards.overlay);
         let usable = cards
             .underlay
             .into_iter()
             .filter(|address| listens_at.is_none_or(|only| only == *address))
-            .take(PeerInfo::MAX_CARDS)
+            .take(PeerInfo::MAX_INTERFACE_ADDRESSES)
             .collect();
-        self.update_info(|info| info.cards = Some(usable), now);
+        self.update_info(|info| info.interface_addresses = Some(usable), now);
     }
 
     /// Sets the highest run number that any peer can have by now. Higher ones are rejected.
-    pub(crate) fn set_latest(&mut self, generation: u64) {
+    pub(crate) fn set_max_generation(&mut self, generation: u64) {
         self.runs.latest = generation;
-        self.gossip.set_latest(generation);
+        self.gossip.set_max_generation(generation);
     }
 
     /// Stops using and publishing passwords, because this host has got a certificate. Handshakes use `psks` from now
@@ -410,9 +415,9 @@ impl Mesh {
     /// Returns how often data from other peers was ignored because of a limit, by consequence.
     pub fn left_out(&self) -> [(&'static str, u64); 3] {
         [
-            ("unrouted", self.router.topology().left_out()),
-            ("undialled", self.router.undialled()),
-            ("unshown", self.ipam.left_out()),
+            ("unrouted", self.router.topology().ignored_updates()),
+            ("undialled", self.router.peers_ignored_by_discovery()),
+            ("unshown", self.ipam.unrecorded_conflicts()),
         ]
     }
 
@@ -428,7 +433,7 @@ impl Mesh {
 
     fn gossip_entry(&mut self, entry: &Entry, now: Instant) {
         if let Err(error) = self.gossip.publish(entry, now) {
-            self.events.push_back(Trouble::from(error).into());
+            self.events.push_back(MeshError::from(error).into());
         }
     }
 }

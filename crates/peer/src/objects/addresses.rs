@@ -78,7 +78,12 @@ impl Reservations {
 
     /// Sets the addresses of the objects in force, and frees those that objects have given up, so that they can be
     /// allocated again at once.
-    pub(crate) fn follow(&mut self, of_objects: BTreeSet<(ContainerId, Cidr)>, ipam: &mut Pools, now: Instant) {
+    pub(crate) fn set_object_addresses(
+        &mut self,
+        of_objects: BTreeSet<(ContainerId, Cidr)>,
+        ipam: &mut Pools,
+        now: Instant,
+    ) {
         for (id, cidr) in self.of_objects.difference(&of_objects) {
             // The call fails for the many addresses that other peers hold.
             let _ = ipam.free(id, cidr.addr().into(), now);
@@ -88,7 +93,7 @@ impl Reservations {
 
     /// Claims the `wanted` addresses in this host's part of the pool, frees the other addresses of objects, and cancels
     /// open requests so that they can be made again.
-    pub(crate) fn review(
+    pub(crate) fn reconcile(
         &mut self,
         wanted: impl Iterator<Item = (ContainerId, Cidr)>,
         ipam: &mut Pools,

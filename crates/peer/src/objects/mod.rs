@@ -39,7 +39,7 @@ use crate::checksum::Checksum;
 use crate::mesh::Mesh;
 use crate::staging::{Committed, Staged};
 use crate::state::{History, Sections, SharedState, State, TrustState};
-use crate::time::horizon;
+use crate::time::max_peer_timestamp;
 use crate::warning::Warning;
 use crate::{Failure, Now, Ticket};
 
@@ -153,13 +153,13 @@ impl Objects {
 
     /// Returns the objects of a kind in the order of their ids, each with the time when it was applied, in Unix
     /// seconds.
-    pub(crate) fn dated<T: Object>(&self) -> impl Iterator<Item = (Arc<T>, u64)> {
+    pub(crate) fn all_with_timestamps<T: Object>(&self) -> impl Iterator<Item = (Arc<T>, u64)> {
         self.set(T::KIND).iter().filter_map(|(_, stored)| Some((downcast(stored)?, stored.revision.since)))
     }
 
     /// Returns the objects of a kind, in the order of their ids.
     pub(crate) fn all<T: Object>(&self) -> impl Iterator<Item = Arc<T>> {
-        self.dated().map(|(object, _)| object)
+        self.all_with_timestamps().map(|(object, _)| object)
     }
 
     pub(crate) fn get<T: Object>(&self, id: &str) -> Option<Arc<T>> {
@@ -389,7 +389,7 @@ impl Objects {
             return;
         }
         let set = &mut self.sets[kind as usize];
-        if revision.since > horizon(now.unix_seconds()) || (set.canonical_id)(&id).as_ref() != Some(&id) {
+        if revision.since > max_peer_timestamp(now.unix_seconds()) || (set.canonical_id)(&id).as_ref() != Some(&id) {
             return;
         }
         self.publishers.entry(kind).or_default().insert(peer, &id, &revision, set.max());

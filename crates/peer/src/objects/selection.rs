@@ -13,12 +13,12 @@ use crate::Failure;
 #[derive(Debug)]
 pub struct ChosenAddress {
     pub(crate) holder: ContainerId,
-    pub(crate) source: Source,
+    pub(crate) source: AddressSource,
 }
 
 /// The way in which an object gets its address.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum AddressSource {
     /// The object has this address already.
     Keep(Cidr),
     /// The operator has named this address.
@@ -90,16 +90,21 @@ pub(crate) fn subnets_for(
 
 /// Decides how an object gets its address of one family: by the `wanted` address or subnet, by keeping the one that it
 /// had `before`, or from a default subnet.
-fn source(wanted: Option<Cidr>, before: Option<Cidr>, is_ipv4: bool, defaults: &[Cidr]) -> Result<Source, Failure> {
+fn source(
+    wanted: Option<Cidr>,
+    before: Option<Cidr>,
+    is_ipv4: bool,
+    defaults: &[Cidr],
+) -> Result<AddressSource, Failure> {
     match (wanted, before) {
         (Some(subnet), before) if subnet == subnet.subnet() && subnet.size() > 2 => match before {
-            Some(before) if before.subnet() == subnet => Ok(Source::Keep(before)),
-            Some(_) | None => Ok(Source::Allocate(subnet)),
+            Some(before) if before.subnet() == subnet => Ok(AddressSource::Keep(before)),
+            Some(_) | None => Ok(AddressSource::Allocate(subnet)),
         },
-        (Some(wanted), before) if before != Some(wanted) => Ok(Source::Claim(wanted)),
-        (_, Some(before)) if before.addr().is_ipv4() == is_ipv4 => Ok(Source::Keep(before)),
+        (Some(wanted), before) if before != Some(wanted) => Ok(AddressSource::Claim(wanted)),
+        (_, Some(before)) if before.addr().is_ipv4() == is_ipv4 => Ok(AddressSource::Keep(before)),
         _ => match defaults.iter().find(|subnet| subnet.addr().is_ipv4() == is_ipv4) {
-            Some(subnet) => Ok(Source::Allocate(*subnet)),
+            Some(subnet) => Ok(AddressSource::Allocate(*subnet)),
             None => Err(Failure::missing("this host has no address range of that family")
                 .hint("specify the address that it should have in the network")),
         },
@@ -119,12 +124,12 @@ mod tests {
         let [default, held, other, subnet] =
             ["10.32.0.0/12", "10.32.0.7/12", "10.32.0.8/12", "10.50.0.0/24"].map(|text| text.parse::<Cidr>().unwrap());
         for (wanted, before, expected) in [
-            (None, None, Source::Allocate(default)),
-            (None, Some(held), Source::Keep(held)),
-            (Some(held), Some(held), Source::Keep(held)),
-            (Some(default), Some(held), Source::Keep(held)),
-            (Some(other), Some(held), Source::Claim(other)),
-            (Some(subnet), Some(held), Source::Allocate(subnet)),
+            (None, None, AddressSource::Allocate(default)),
+            (None, Some(held), AddressSource::Keep(held)),
+            (Some(held), Some(held), AddressSource::Keep(held)),
+            (Some(default), Some(held), AddressSource::Keep(held)),
+            (Some(other), Some(held), AddressSource::Claim(other)),
+            (Some(subnet), Some(held), AddressSource::Allocate(subnet)),
         ] {
             assert_eq!(source(wanted, before, true, &[default]).unwrap(), expected, "{wanted:?} after {before:?}");
         }

@@ -42,10 +42,10 @@ pub(crate) fn ensure_own_address(service: &Service, all: &[Arc<Service>]) -> Res
     let before = all.iter().find(|other| other.spec().name == service.spec().name);
     for other in all.iter().filter(|other| other.spec().name != service.spec().name) {
         // After two networks were merged, two services may have the same address. Both keep it.
-        if before.is_some_and(|before| before.shares(other).is_some()) {
+        if before.is_some_and(|before| before.shared_address(other).is_some()) {
             continue;
         }
-        if let Some(addr) = service.shares(other) {
+        if let Some(addr) = service.shared_address(other) {
             let error = format!("{addr} is the address of the service {}", other.spec().name);
             return Err(Failure::taken(error).hint("leave out --address, and the service gets a free one"));
         }

@@ -138,7 +138,7 @@ impl Set {
         let json = json(revision.manifest.as_deref());
         let is_same = known.is_some_and(|known| known.json == json);
         let overlooks_known =
-            known.is_some_and(|known| known.is_confirmed() && revision.overlooks(known.revision.since));
+            known.is_some_and(|known| known.is_confirmed() && revision.is_unaware_of(known.revision.since));
         let merged = if !is_same && overlooks_known { Merged::Overruled } else { Merged::Replaced };
         let object = match revision.manifest.as_deref().map(self.decode) {
             None => None,

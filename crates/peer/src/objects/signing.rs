@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use weft_gossip::{Kind, Revision};
-use weft_trust::{Admin, AdminSignature, Digest, Hasher, Member, Purpose, Rank, Signer, Verify, assume};
+use weft_trust::{Admin, AdminSignature, Digest, Hasher, Member, Purpose, Rank, Signer, Verify, assume_verified};
 use weft_wire::PeerName;
 
 use super::set::{json, revision};
@@ -56,20 +56,20 @@ impl Signing {
 
     /// Returns whether the signer of a signature that was verified earlier is still trusted.
     fn is_still_valid(&self, kind: Kind, signature: Option<&AdminSignature>) -> bool {
-        self.is_valid(kind, signature, &Digest::default(), assume)
+        self.is_valid(kind, signature, &Digest::default(), assume_verified)
     }
 
     /// Returns whether `peer` can publish an object in this host's place: every host that accepts this host's gossip
     /// accepts that peer's too, even a host without a roster.
     pub(super) fn can_stand_in(&self, peer: PeerName, mesh: &Mesh) -> bool {
         let authority = &self.member.authority;
-        if authority.check_chain(&self.member.certificate, assume).is_err() {
+        if authority.check_chain(&self.member.certificate, assume_verified).is_err() {
             return true;
         }
         mesh.router
             .certificates()
             .get(&peer)
-            .is_none_or(|certificate| authority.check_chain(certificate, assume).is_ok())
+            .is_none_or(|certificate| authority.check_chain(certificate, assume_verified).is_ok())
     }
 
     /// Returns whether revisions of a kind need a signature. A network that is being converted has unsigned policies.
@@ -103,7 +103,7 @@ impl Objects {
             return !is_trust_kind(kind) || self.signing.is_some();
         };
         let is_stored = self.set(kind).get(id).is_some_and(|stored| stored.revision == *revision);
-        let verify = if is_stored { assume } else { signing.member.verify };
+        let verify = if is_stored { assume_verified } else { signing.member.verify };
         signing.is_valid(kind, revision.signature.as_deref(), &signing.digest(kind, id, revision), verify)
     }
 

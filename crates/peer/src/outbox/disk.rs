@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info};
 use weft_dns::NameTable;
-use weft_ipam::{Saved, Subnet};
+use weft_ipam::{SavedPool, Subnet};
 
 use crate::state::{Changes, History, Sections, State};
 use crate::{Failure, Now};
@@ -61,7 +61,7 @@ impl Disk {
     }
 
     /// Saves a pool's ring and allocations, or their removal.
-    pub(crate) fn set_pool(&mut self, pool: Subnet, saved: Option<Saved>) {
+    pub(crate) fn set_pool(&mut self, pool: Subnet, saved: Option<SavedPool>) {
         self.changed += 1;
         self.pool_changed = self.changed;
         self.changes.pools.insert(pool, saved);

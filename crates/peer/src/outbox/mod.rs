@@ -18,7 +18,7 @@ use weft_wire::PeerName;
 
 pub(crate) use self::disk::Disk;
 use crate::kernel::Kernel;
-use crate::{AddressMessage, Answer, Failure, Now, Ticket};
+use crate::{AddressMessage, Failure, Now, ReplyData, Ticket};
 
 /// The time that a reply waits while writes fail. Callers give up after ten seconds.
 const REPLY_DISK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -74,7 +74,7 @@ pub(crate) enum Enforce {
 #[derive(Debug)]
 struct Reply {
     ticket: Ticket,
-    answer: Answer,
+    answer: ReplyData,
     save: Save,
     enforce: Enforce,
     /// The change and versions to wait for; `None` until the end of the command's round, when its changes are known.
@@ -101,7 +101,7 @@ impl Outbox {
     }
 
     /// Holds a reply until all that has changed by the end of this round is saved and enforced.
-    pub(crate) fn hold(&mut self, ticket: Ticket, answer: Answer, save: Save, enforce: Enforce) {
+    pub(crate) fn hold(&mut self, ticket: Ticket, answer: ReplyData, save: Save, enforce: Enforce) {
         self.replies.push(Reply { ticket, answer, save, enforce, condition: None });
     }
 
@@ -116,7 +116,7 @@ impl Outbox {
             Enforce::No | Enforce::Policies | Enforce::SharedPolicies | Enforce::Exposure | Enforce::Removal => {}
         }
         let ticket = self.ticket();
-        self.hold(ticket, Answer::Done, save, enforce);
+        self.hold(ticket, ReplyData::Done, save, enforce);
         ticket
     }
 
@@ -160,7 +160,7 @@ impl Outbox {
     }
 
     /// Ends a round; returns the replies that are due.
-    pub(crate) fn poll_replies(&mut self, kernel: &Kernel, now: Now) -> Vec<(Ticket, Result<Answer, Failure>)> {
+    pub(crate) fn poll_replies(&mut self, kernel: &Kernel, now: Now) -> Vec<(Ticket, Result<ReplyData, Failure>)> {
         let mut due = Vec::new();
         for mut reply in std::mem::take(&mut self.replies) {
             match reply.outcome(&self.disk, kernel, now) {
@@ -260,7 +260,7 @@ impl Enforce {
 
 #[cfg(test)]
 mod tests {
-    use weft_desired::{Applied, Trouble};
+    use weft_desired::{Applied, ReconcileFault};
 
     use super::*;
 
@@ -282,7 +282,7 @@ mod tests {
 
     fn hold(outbox: &mut Outbox, save: Save, enforce: Enforce) -> Ticket {
         let ticket = outbox.ticket();
-        outbox.hold(ticket, Answer::Done, save, enforce);
+        outbox.hold(ticket, ReplyData::Done, save, enforce);
         ticket
     }
 
@@ -338,7 +338,7 @@ mod tests {
         let mut kernel = Kernel::default();
         let mut outbox = outbox(now);
         kernel.desired.policies.set(Default::default());
-        let refused = vec![Trouble { subject: Subject::Host, why: "no module".to_owned() }];
+        let refused = vec![ReconcileFault { subject: Subject::Host, message: "no module".to_owned() }];
         for trouble in [Vec::new(), refused] {
             kernel.desired.policies.touch();
             let ticket = hold(&mut outbox, Save::No, Enforce::Policies);
@@ -346,7 +346,7 @@ mod tests {
             let part = Part::Policies;
             let is_ok = trouble.is_empty();
             let version = kernel.desired.version(part);
-            kernel.handle_applied(Applied { part, version, trouble });
+            kernel.handle_applied(Applied { part, version, faults: trouble });
             assert_eq!(replies(&mut outbox, &kernel, now), [(ticket, is_ok)]);
         }
     }

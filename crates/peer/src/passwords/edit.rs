@@ -3,7 +3,7 @@
 use tracing::info;
 use weft_router::{PasswordId, Psk, Reason};
 
-use super::origin::{self, NetworkView, Origin};
+use super::origin::{self, NetworkView, PasswordOrigin};
 use super::table::{MAX_PASSWORDS, PasswordTable};
 use crate::mesh::Mesh;
 use crate::{Failure, Now};
@@ -20,7 +20,7 @@ impl PasswordEdit {
     pub(super) fn add(
         passwords: &PasswordTable,
         psk: Psk,
-        origin: Origin,
+        origin: PasswordOrigin,
         mesh: &Mesh,
         now: Now,
     ) -> Result<Option<Self>, Failure> {

@@ -26,9 +26,9 @@ use weft_router::Psk;
 use weft_wire::PeerName;
 
 use self::edit::PasswordEdit;
-pub use self::origin::Origin;
-pub(crate) use self::revocation::Membership;
+pub use self::origin::PasswordOrigin;
 use self::revocation::Rejoining;
+pub(crate) use self::revocation::RevocationContext;
 use self::table::PasswordTable;
 use crate::admission::Admission;
 use crate::counted::Counted;
@@ -37,7 +37,7 @@ use crate::objects::Objects;
 use crate::outbox::Outbox;
 use crate::staging::{Committed, Staged};
 use crate::state::{History, PasswordState, Sections, State};
-use crate::time::horizon;
+use crate::time::max_peer_timestamp;
 use crate::warning::Warning;
 use crate::{Config, Failure, Now, Rule, Ticket};
 
@@ -57,7 +57,7 @@ impl Passwords {
     }
 
     /// Returns a warning if the `given` password has been removed from the network.
-    pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<Warning> {
+    pub(crate) fn warning_if_removed(&self, given: Option<&Psk>) -> Option<Warning> {
         self.table.warning_if_removed(given)
     }
 
@@ -76,7 +76,7 @@ impl Passwords {
         &mut self,
         ticket: Ticket,
         psk: Psk,
-        origin: Origin,
+        origin: PasswordOrigin,
         admission: Admission,
         mesh: &Mesh,
         now: Now,
@@ -114,21 +114,21 @@ impl Passwords {
     }
 
     /// Borrows the parts of the peer that a revocation or a rejoin acts on.
-    pub(crate) fn membership<'a>(
+    pub(crate) fn revocation_context<'a>(
         &'a mut self,
         mesh: &'a mut Mesh,
         objects: &'a mut Objects,
         outbox: &'a mut Outbox,
         config: &Config,
         now: Now,
-    ) -> Membership<'a> {
-        Membership {
+    ) -> RevocationContext<'a> {
+        RevocationContext {
             mesh,
             objects,
             outbox,
             passwords: &mut self.table,
             rejoining: &mut self.rejoining,
-            disconnects: config.keeps(Rule::DisconnectFirst),
+            disconnects: config.is_rule_enabled(Rule::DisconnectFirst),
             now,
         }
     }
@@ -143,7 +143,7 @@ impl Passwords {
         now: Now,
     ) {
         let password = PasswordState { key: entry.key.as_ref().map(|key| key.as_str().to_owned()), since: entry.since };
-        if entry.since <= horizon(now.unix_seconds()) && self.table.handle_published(peer, id, password) {
+        if entry.since <= max_peer_timestamp(now.unix_seconds()) && self.table.handle_published(peer, id, password) {
             info!(%peer, id, removed = entry.key.is_none(), "a password of the network has changed");
             self.publish(mesh, now.instant);
         }

@@ -5,7 +5,7 @@
 
 /// The source of a password that is to be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum PasswordOrigin {
     /// The password was generated for this call, so no other host has it.
     Generated,
     /// The password has the mark of those that `weft revoke` generates.
@@ -30,18 +30,20 @@ pub(crate) struct NetworkView {
 }
 
 /// Returns the reason why a password that is new to this host must not be added; `None` if it may be.
-pub(crate) fn refusal_reason(origin: Origin, view: NetworkView) -> Option<&'static str> {
+pub(crate) fn refusal_reason(origin: PasswordOrigin, view: NetworkView) -> Option<&'static str> {
     let is_split = match view.unreachable {
         0 => view.is_refused && !view.has_removed,
         _ => view.is_refused || view.is_refusing,
     };
     match origin {
-        Origin::Revocation => Some("this password is from a revocation that this host has missed"),
-        Origin::Unknown if is_split => Some("some hosts have another password than this one, as after a revocation"),
-        Origin::Unknown if view.unreachable >= view.reachable => {
+        PasswordOrigin::Revocation => Some("this password is from a revocation that this host has missed"),
+        PasswordOrigin::Unknown if is_split => {
+            Some("some hosts have another password than this one, as after a revocation")
+        }
+        PasswordOrigin::Unknown if view.unreachable >= view.reachable => {
             Some("this host reaches at most half of the network, and may have missed a revocation")
         }
-        Origin::Generated | Origin::Unknown => None,
+        PasswordOrigin::Generated | PasswordOrigin::Unknown => None,
     }
 }
 
@@ -66,9 +68,9 @@ mod tests {
             ((2, 0, true, false, false), false),
         ] {
             let view = NetworkView { reachable, unreachable, is_refused, is_refusing, has_removed };
-            assert_eq!(refusal_reason(Origin::Unknown, view).is_none(), is_added, "{view:?}");
-            assert!(refusal_reason(Origin::Generated, view).is_none());
-            assert!(refusal_reason(Origin::Revocation, view).is_some());
+            assert_eq!(refusal_reason(PasswordOrigin::Unknown, view).is_none(), is_added, "{view:?}");
+            assert!(refusal_reason(PasswordOrigin::Generated, view).is_none());
+            assert!(refusal_reason(PasswordOrigin::Revocation, view).is_some());
         }
     }
 }

@@ -11,7 +11,7 @@ use weft_router::Psk;
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
-use crate::state::{Displaced, PasswordHistory, PasswordState, key_from_hex};
+use crate::state::{DisplacedPasswords, PasswordHistory, PasswordState, key_from_hex};
 use crate::warning::Warning;
 
 /// The most passwords remembered, removed ones included. There are rarely more than two.
@@ -67,7 +67,7 @@ impl PasswordTable {
         }
         self.record_used();
         let displaced = &mut self.history.displaced;
-        displaced.push(Displaced { passwords: std::mem::take(&mut self.all), had_peer: false });
+        displaced.push(DisplacedPasswords { passwords: std::mem::take(&mut self.all), had_peer: false });
         displaced.drain(..displaced.len().saturating_sub(MAX_DISPLACED_TABLES));
     }
 

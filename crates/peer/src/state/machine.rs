@@ -21,7 +21,7 @@ pub struct Machine {
 
 impl Machine {
     /// Decides whether a state that was written on `self` belongs to the machine `here`.
-    pub fn compare(&self, here: &Self) -> Verdict {
+    pub fn compare(&self, here: &Self) -> MachineMatch {
         let comparisons = [
             IdComparison::of(self.id.as_deref(), here.id.as_deref()),
             IdComparison::of(self.hardware.as_deref(), here.hardware.as_deref()),
@@ -30,11 +30,11 @@ impl Machine {
         let differing = comparisons.iter().filter(|comparison| **comparison == IdComparison::Differs).count();
         let is_any_missing = comparisons.contains(&IdComparison::Missing);
         if differing >= 2 {
-            Verdict::Another
+            MachineMatch::Another
         } else if differing == 1 && is_any_missing {
-            Verdict::Open
+            MachineMatch::Undecided
         } else {
-            Verdict::Same
+            MachineMatch::Same
         }
     }
 
@@ -49,13 +49,13 @@ impl Machine {
 
 /// The result of checking whether a state belongs to the machine on which it was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum MachineMatch {
     /// The state was written on this machine.
     Same,
     /// The state was copied from another machine.
     Another,
     /// Undecided: one identifier differs, and another that would decide cannot be read, or not yet.
-    Open,
+    Undecided,
 }
 
 /// The result of comparing one saved identifier of a machine with its current value.

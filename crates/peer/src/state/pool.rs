@@ -6,7 +6,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
-use weft_ipam::Saved;
+use weft_ipam::SavedPool;
 use weft_wire::Malformed;
 use weft_wire::hex::{hex, unhex};
 
@@ -16,38 +16,38 @@ use super::readable::{Pool, ReadablePoolError};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PoolState {
-    /// The allocator's [`Saved`] state of the pool, in either form.
-    pub saved: Form,
+    /// The allocator's [`SavedPool`] state of the pool, in either form.
+    pub saved: PoolForm,
 }
 
 /// The two forms of a saved pool. Both are read; the router writes the first, the only one older releases know.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-pub enum Form {
+pub enum PoolForm {
     /// The bytes that the `ipam` crate writes and reads itself, in hex.
     Packed(String),
     /// The form that people read and edit with `weft state`.
     Readable(Box<Pool>),
 }
 
-impl<'de> Deserialize<'de> for Form {
+impl<'de> Deserialize<'de> for PoolForm {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct FormVisitor;
 
         impl<'de> Visitor<'de> for FormVisitor {
-            type Value = Form;
+            type Value = PoolForm;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("what is saved of an address pool")
             }
 
-            fn visit_str<E>(self, text: &str) -> Result<Form, E> {
-                Ok(Form::Packed(text.to_owned()))
+            fn visit_str<E>(self, text: &str) -> Result<PoolForm, E> {
+                Ok(PoolForm::Packed(text.to_owned()))
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Form, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<PoolForm, A::Error> {
                 let pool = Pool::deserialize(MapAccessDeserializer::new(map))?;
-                Ok(Form::Readable(Box::new(pool)))
+                Ok(PoolForm::Readable(Box::new(pool)))
             }
         }
 
@@ -57,23 +57,23 @@ impl<'de> Deserialize<'de> for Form {
 
 impl PoolState {
     /// Packs a pool into the form in which the router writes it.
-    pub fn new(saved: &Saved) -> Self {
-        Self { saved: Form::Packed(hex(&saved.emit())) }
+    pub fn new(saved: &SavedPool) -> Self {
+        Self { saved: PoolForm::Packed(hex(&saved.emit())) }
     }
 
     /// Decodes the pool for the allocator.
     ///
     /// # Errors
     /// Fails if the saved pool is damaged, or has an unknown format.
-    pub fn saved(&self) -> Result<Saved, RingError> {
+    pub fn saved(&self) -> Result<SavedPool, RingError> {
         let text = match &self.saved {
-            Form::Packed(text) => text,
-            Form::Readable(pool) => return Ok(pool.saved()?),
+            PoolForm::Packed(text) => text,
+            PoolForm::Readable(pool) => return Ok(pool.saved()?),
         };
         let bytes = unhex(text).unwrap_or_default();
-        match Saved::unknown_format(&bytes) {
+        match SavedPool::unknown_format(&bytes) {
             Some(found) => Err(RingError::Format { found }),
-            None => Ok(Saved::parse(&bytes)?),
+            None => Ok(SavedPool::parse(&bytes)?),
         }
     }
 }

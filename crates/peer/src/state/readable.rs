@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use weft_ipam::{Acceptor, Addr, Allocation, Decree, Entry, Quarantine, Saved, SavedRing, Subnet, Votes};
+use weft_ipam::{Acceptor, Addr, Allocation, Decree, Entry, Quarantine, SavedPool, SavedRing, Subnet, Votes};
 use weft_wire::PeerName;
 
 /// An error that prevents converting a readable form to a pool.
@@ -65,7 +65,7 @@ pub struct Promises {
 
 impl Pool {
     /// Converts a saved pool to its readable form.
-    pub fn new(saved: Saved) -> Self {
+    pub fn new(saved: SavedPool) -> Self {
         let mut ring = saved.ring;
         let entries = ring.as_mut().map(|ring| std::mem::take(&mut ring.entries)).unwrap_or_default();
         let lasts = last_addresses(entries.iter().map(|(first, _)| *first), saved.pool);
@@ -86,7 +86,7 @@ impl Pool {
     ///
     /// # Errors
     /// Fails if the ranges do not adjoin, or the promises are missing. The allocator checks whether the ring is valid.
-    pub fn saved(&self) -> Result<Saved, ReadablePoolError> {
+    pub fn saved(&self) -> Result<SavedPool, ReadablePoolError> {
         let lasts = last_addresses(self.ranges.iter().map(|range| range.first), self.range);
         for (range, expected) in self.ranges.iter().zip(lasts) {
             if range.last != expected {
@@ -96,7 +96,7 @@ impl Pool {
 
         let entries = self.ranges.iter().map(|range| (range.first, range.entry)).collect();
         let promises = self.promises.clone().ok_or(ReadablePoolError::Promises)?;
-        Ok(Saved {
+        Ok(SavedPool {
             us: self.peer,
             pool: self.range,
             ring: self.ring.clone().map(|ring| SavedRing { entries, ..ring }),

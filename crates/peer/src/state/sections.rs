@@ -14,7 +14,7 @@ use weft_router::Identity;
 use weft_wire::hex::hex;
 
 use super::machine::Machine;
-use super::pool::{Form, PoolState};
+use super::pool::{PoolForm, PoolState};
 use super::{
     AttachmentState, BindingState, ExposedState, NameState, NetworkState, PasswordState, SharedState, TrustState,
     unhex_key,
@@ -187,7 +187,7 @@ impl Sections {
     /// Fails if a pool in readable form is invalid; the error says which and why.
     pub fn pack(&mut self) -> Result<(), String> {
         for (range, pool) in &mut self.pools {
-            if let Form::Readable(readable) = &pool.saved {
+            if let PoolForm::Readable(readable) = &pool.saved {
                 let saved = readable.saved().map_err(|why| format!("pools: {range}: {why}"))?;
                 *pool = PoolState::new(&saved);
             }
@@ -204,7 +204,7 @@ mod tests {
     fn set_sections_keeps_format_machine_secret_pools_and_names() {
         let mut file = Sections::new(&Identity::from_secret(unhex_key(&"07".repeat(32)).unwrap()));
         file.machine = Some(Machine::default());
-        file.pools.insert("10.32.0.0/12".to_owned(), PoolState { saved: Form::Packed("57".to_owned()) });
+        file.pools.insert("10.32.0.0/12".to_owned(), PoolState { saved: PoolForm::Packed("57".to_owned()) });
         let addr = "10.32.0.1".parse().unwrap();
         file.names.push(NameState { name: "web.weft.local.".to_owned(), container: "c1".to_owned(), addr });
         assert_eq!(file.sections(), Sections { stopped_cleanly: true, ..Sections::default() });

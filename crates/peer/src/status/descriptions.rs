@@ -9,7 +9,7 @@ use weft_api::gateway::GatewayInfo;
 use weft_api::policy::{DeniedBy, PolicyInfo};
 use weft_api::service::{ServiceInfo, ServiceStatus, WithOptions};
 use weft_desired::policy::{Container, Denied, Packet, PolicyId, Verdict, compile};
-use weft_desired::service::{Service, balance, overshadowed};
+use weft_desired::service::{Service, address_conflict_warning, balance};
 
 use super::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
 
@@ -110,7 +110,7 @@ impl GatewayView {
         GatewayInfo {
             gateway: state.gateway.spec().clone(),
             since: state.since,
-            carrier: state.carrier.clone(),
+            carrier: state.active_host.clone(),
             containers: state.gateway.users(&self.containers).collect(),
             trouble: state.errors.clone(),
         }
@@ -135,28 +135,28 @@ impl ServiceView {
     fn status(&self, state: &ServiceState) -> ServiceStatus {
         let service = &state.service;
         let spec = service.spec();
-        let balanced = balance(service, &self.rules.reached, &self.rules.lost);
+        let balanced = balance(service, &self.rules.reachable, &self.rules.lost);
 
         let mut errors = Vec::new();
         // The errors of a service that is down already explain why it has no backends.
         if balanced.backends.is_empty() && !state.is_down {
-            if balanced.ill.is_empty() {
+            if balanced.unhealthy.is_empty() {
                 errors.push(self.no_backend_error(service));
             } else {
                 errors.push("connections are refused: none of its containers is healthy".to_owned());
             }
         }
-        for (addr, health) in balanced.ill.iter().take(MAX_LISTED_UNHEALTHY) {
+        for (addr, health) in balanced.unhealthy.iter().take(MAX_LISTED_UNHEALTHY) {
             errors.push(format!("{addr} gets no new connections: its weft.health is {health}"));
         }
         if service.publication().is_some() {
-            if let Some(addr) = balanced.backends.iter().find(|addr| self.rules.elsewhere.contains_key(addr)) {
+            if let Some(addr) = balanced.backends.iter().find(|addr| self.rules.other_networks.contains_key(addr)) {
                 errors.push(format!("{addr} gets no connections from outside: it is not on the default network"));
             }
         }
         errors.extend_from_slice(&state.errors);
         errors.extend_from_slice(&self.errors);
-        errors.extend(overshadowed(service, self.services.iter().map(|other| &other.service)));
+        errors.extend(address_conflict_warning(service, self.services.iter().map(|other| &other.service)));
 
         ServiceStatus {
             info: ServiceInfo {
@@ -185,7 +185,7 @@ impl ServiceView {
 
     /// Returns the address of a container that has a service's labels, in any subnet.
     fn first_selected(&self, service: &Service) -> Option<IpAddr> {
-        let containers = self.rules.reached.iter();
+        let containers = self.rules.reachable.iter();
         let selected =
             containers.filter(|container| container.labels.as_ref().is_some_and(|labels| service.selects(labels)));
         selected.flat_map(|container| &container.addresses).next().copied()

@@ -14,7 +14,7 @@ use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
 
 use super::Status;
-use crate::Site;
+use crate::AttachPoint;
 
 /// The prefix of ids that hold addresses or names but are no containers, such as the host itself.
 const INTERNAL_ID_PREFIX: &str = "weft:";
@@ -70,10 +70,10 @@ impl Status<'_> {
     }
 
     /// Returns the bridge, port and MAC of the local container with this address.
-    pub fn site(&self, address: IpAddr) -> Option<Site> {
+    pub fn attach_point(&self, address: IpAddr) -> Option<AttachPoint> {
         let interface =
             self.containers.endpoints.interfaces().find(|interface| interface.addresses.contains(&address))?;
-        Some(Site {
+        Some(AttachPoint {
             bridge: self.networks.bridge(&interface.network)?.to_owned(),
             port: interface.port.clone(),
             mac: interface.mac,

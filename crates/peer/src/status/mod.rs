@@ -40,7 +40,7 @@ use crate::networks::Networks;
 use crate::objects::Objects;
 use crate::outbox::Outbox;
 use crate::passwords::Passwords;
-use crate::remembered_warnings::Warnings;
+use crate::remembered_warnings::RememberedWarnings;
 use crate::services::Services;
 use crate::trust::{Trust, TrustReport};
 use crate::{Config, Failure, Key, Mesh, Now, Object, Upkeep, convert};
@@ -60,7 +60,7 @@ pub struct Status<'a> {
     pub(crate) passwords: &'a Passwords,
     pub(crate) trust: &'a Trust,
     pub(crate) upkeep: &'a Upkeep,
-    pub(crate) warnings: &'a Warnings,
+    pub(crate) warnings: &'a RememberedWarnings,
     pub(crate) derived: &'a Derived,
     pub(crate) kernel: &'a Kernel,
     pub(crate) outbox: &'a Outbox,
@@ -85,7 +85,7 @@ impl<'a> Status<'a> {
 
     /// Returns the number of messages, entries and MACs that the peer has dropped as malformed or too many. The log
     /// says which.
-    pub fn troubles(&self) -> u64 {
+    pub fn mesh_error_count(&self) -> u64 {
         self.upkeep.mesh_errors
     }
 
@@ -150,7 +150,7 @@ impl<'a> Status<'a> {
     /// Returns the names that the resolver answers: those of containers and services.
     pub fn resolvable_names(&self) -> NameTable {
         let mut names = self.mesh.names().clone();
-        names.fix(self.derived.service_names.clone());
+        names.set_fixed_names(self.derived.service_names.clone());
         names.hide(self.containers.scoping.hidden.clone());
         names
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use weft_api::paths::{self as api, HostPaths};
-use weft_router::routing::costs::HOP;
+use weft_router::routing::costs::HOP_COST;
 use weft_router::{Loss, PathStatus, Rank};
 use weft_wire::PeerName;
 
@@ -37,7 +37,7 @@ impl Status<'_> {
         let links = self.mesh.links();
         let (_, ours) = links.published().find(|(to, link)| *to == peer && link.established)?;
         let theirs = links.of(peer).find(|(to, _)| *to == self.mesh.name()).and_then(|(_, link)| link.cost);
-        Some(HOP + u32::from(ours.cost.max(theirs).unwrap_or_default()))
+        Some(HOP_COST + u32::from(ours.cost.max(theirs).unwrap_or_default()))
     }
 }
 
@@ -47,7 +47,7 @@ fn api_path(status: PathStatus, now: Now) -> api::Path {
         Rank::Better | Rank::OnTrial => api::Verdict::OnTrial,
         Rank::NotBetter => api::Verdict::NotBetter,
         Rank::HeldDown(_) => api::Verdict::HeldDown,
-        Rank::Blocked => api::Verdict::DropsLongPackets,
+        Rank::DropsLongDatagrams => api::Verdict::DropsLongPackets,
         Rank::Silent => api::Verdict::Silent,
         Rank::NotTried => api::Verdict::NotTried,
         Rank::OldRelease => api::Verdict::OldRelease,

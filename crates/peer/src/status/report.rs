@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use weft_api::codes::{Codes, Diagnosis, WithCodes};
 use weft_api::survey::Host;
 use weft_api::{ContainerId, Report, report as out};
-use weft_router::frames::macs::table::Kind;
+use weft_router::frames::macs::table::ClaimKind;
 
 use super::Status;
 use crate::convert::{self, Diagnosed, RemedySettings};
@@ -234,8 +234,8 @@ impl Status<'_> {
                     peer,
                     nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
                     known: match entry.claim {
-                        Some(Kind::Registered) => out::Known::Registered,
-                        Some(Kind::Learned) => out::Known::Told,
+                        Some(ClaimKind::Registered) => out::Known::Registered,
+                        Some(ClaimKind::Learned) => out::Known::Told,
                         None => out::Known::Seen,
                     },
                     addresses: macs.bindings().addresses(entry.network, entry.mac, entry.location).collect(),

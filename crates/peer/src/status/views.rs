@@ -36,7 +36,7 @@ pub struct PolicyView {
     /// The ingress addresses and ranges that distinguish outside clients from containers.
     pub outside: Outside,
     /// The reason why policies are not in force on this host, if they are not.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
 }
 
 /// A policy in force.
@@ -67,7 +67,7 @@ pub struct GatewayState {
     /// The time at which the gateway was applied, in Unix seconds.
     pub since: u64,
     /// The gateway's active host, if it has one.
-    pub carrier: Option<Carrier>,
+    pub active_host: Option<Carrier>,
     /// A message for each fault of the gateway.
     pub errors: Vec<String>,
 }
@@ -103,7 +103,11 @@ pub struct ServiceState {
 impl Status<'_> {
     /// Takes a snapshot of the policies.
     pub fn policy_view(&self) -> PolicyView {
-        let applied = self.objects.dated().map(|(policy, since)| PolicyInForce { policy, since, source: Source::Weft });
+        let applied = self.objects.all_with_timestamps().map(|(policy, since)| PolicyInForce {
+            policy,
+            since,
+            source: Source::Weft,
+        });
         let of_cluster = self.cluster.policies().iter().map(|entry| PolicyInForce {
             policy: entry.policy.clone(),
             since: entry.since,
@@ -117,14 +121,14 @@ impl Status<'_> {
             namespaces: self.cluster.namespaces(),
             host: self.derived.own_addresses(self.config, self.exposure, self.kernel),
             outside: self.outside(),
-            trouble: self.policy_warning().as_ref().map(Warning::to_string),
+            error: self.policy_warning().as_ref().map(Warning::to_string),
         }
     }
 
     /// Takes a snapshot of the gateways.
     pub fn gateway_view(&self) -> GatewayView {
-        let gateways = self.objects.dated::<Gateway>().map(|(gateway, since)| GatewayState {
-            carrier: self.gateways.active_host(&gateway, self.mesh),
+        let gateways = self.objects.all_with_timestamps::<Gateway>().map(|(gateway, since)| GatewayState {
+            active_host: self.gateways.active_host(&gateway, self.mesh),
             errors: self.gateways.errors(&gateway, self.mesh),
             gateway,
             since,
@@ -134,8 +138,11 @@ impl Status<'_> {
 
     /// Takes a snapshot of the services.
     pub fn service_view(&self) -> ServiceView {
-        let since: BTreeMap<_, _> =
-            self.objects.dated::<Service>().map(|(service, since)| (service.spec().name.clone(), since)).collect();
+        let since: BTreeMap<_, _> = self
+            .objects
+            .all_with_timestamps::<Service>()
+            .map(|(service, since)| (service.spec().name.clone(), since))
+            .collect();
         let states = services::all(self.objects, self.containers).into_iter().map(|service| ServiceState {
             since: since.get(&service.spec().name).copied(),
             active_host: floating(&service).and_then(|floating| self.gateways.active_host(&floating, self.mesh)),
@@ -272,8 +279,8 @@ impl Status<'_> {
     }
 
     /// Returns this host's progress in applying drains.
-    pub fn followed(&self) -> DrainProgress {
-        let containers = self.kernel.desired.containers.services.iter().flat_map(|rules| &rules.reached);
+    pub fn drain_progress(&self) -> DrainProgress {
+        let containers = self.kernel.desired.containers.services.iter().flat_map(|rules| &rules.reachable);
         let unhealthy =
             containers.filter(|container| is_unhealthy(container)).flat_map(|container| &container.addresses);
         DrainProgress {

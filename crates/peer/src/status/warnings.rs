@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_api::report::{ConnectionState, Reach};
-use weft_desired::service::overshadowed;
-use weft_desired::{Part, Subject, Trouble};
+use weft_desired::service::address_conflict_warning;
+use weft_desired::{Part, ReconcileFault, Subject};
 use weft_ipam::Allocator;
 use weft_router::{Reason, Target, TargetState};
 use weft_wire::weave;
@@ -21,7 +21,7 @@ const NODE_DISK_FAILURE_GRACE: Duration = Duration::from_secs(60);
 
 impl Status<'_> {
     /// Returns the reason why containers of this host may be without the network; `None` if the host is ready.
-    pub fn not_ready(&self, now: Now) -> Option<String> {
+    pub fn not_ready_reason(&self, now: Now) -> Option<String> {
         // A node that is not ready starts no pods, so a passing fault of its disk is ignored.
         let grace = if self.cluster.is_node() { NODE_DISK_FAILURE_GRACE } else { Duration::ZERO };
         if let Some(why) = self.outbox.disk.failure_lasting(grace, now) {
@@ -92,7 +92,7 @@ impl Status<'_> {
         let ephemeral_addresses: Vec<String> = self
             .mesh
             .router()
-            .unanswered()
+            .failed_discovery_dials()
             .filter(|(peer, _)| self.mesh.is_ephemeral(*peer))
             .map(|(_, address)| Target::from(address).to_string())
             .collect();
@@ -232,7 +232,7 @@ impl Status<'_> {
         let services = &self.derived.selectors.services;
         let mut warnings = Vec::new();
         for service in services {
-            if let Some(why) = overshadowed(service, services.iter()) {
+            if let Some(why) = address_conflict_warning(service, services.iter()) {
                 warnings.push(Warning::ServiceAddressTaken { why });
             }
         }
@@ -302,7 +302,7 @@ impl Status<'_> {
 }
 
 /// Returns the warning for a kernel error that concerns no single object or port.
-fn kernel_warning(part: Part, Trouble { subject, why }: &Trouble) -> Option<Warning> {
+fn kernel_warning(part: Part, ReconcileFault { subject, message: why }: &ReconcileFault) -> Option<Warning> {
     match subject {
         Subject::Tracking => Some(Warning::Conntrack { why: why.clone() }),
         Subject::Host if part == Part::Flows => Some(Warning::Conntrack { why: why.clone() }),

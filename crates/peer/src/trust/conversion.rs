@@ -28,7 +28,7 @@ use crate::{Failure, Now};
 
 /// The facts about a network without certificates that its conversion depends on.
 #[derive(Clone, Copy)]
-pub(crate) struct Founding<'a> {
+pub(crate) struct ConversionContext<'a> {
     /// The way in which hosts are admitted before the conversion.
     pub(crate) admission: Admission,
     pub(crate) passwords: &'a Passwords,
@@ -44,7 +44,7 @@ impl Trust {
         &self,
         force: bool,
         secrets: &[[u8; 32]; 2],
-        from: Founding<'_>,
+        from: ConversionContext<'_>,
         objects: &Objects,
         mesh: &Mesh,
     ) -> Result<Edit, Failure> {
@@ -72,7 +72,7 @@ impl Trust {
         &self,
         force: bool,
         [secret, psk]: &[[u8; 32]; 2],
-        from: Founding<'_>,
+        from: ConversionContext<'_>,
         mesh: &Mesh,
     ) -> Result<TrustState, Failure> {
         let is_open = from.admission == Admission::Open;
@@ -133,7 +133,7 @@ impl Trust {
     /// Publishes the granted certificates. If `can_save` is true, also stages the next step of the conversion.
     pub(crate) fn advance_conversion(
         &self,
-        from: Founding<'_>,
+        from: ConversionContext<'_>,
         can_save: bool,
         objects: &mut Objects,
         mesh: &mut Mesh,
@@ -156,7 +156,13 @@ impl Trust {
     }
 
     /// Returns the edits for this host's next step of the conversion; none if it has nothing to do yet.
-    fn next_edits(&self, from: Founding<'_>, objects: &Objects, mesh: &Mesh, now: Now) -> Result<Vec<Edit>, Failure> {
+    fn next_edits(
+        &self,
+        from: ConversionContext<'_>,
+        objects: &Objects,
+        mesh: &Mesh,
+        now: Now,
+    ) -> Result<Vec<Edit>, Failure> {
         let state = objects.trust.as_ref();
         if self.is_enforced() {
             let Some(unfinished) = state.filter(|state| state.converting.is_some()) else {

@@ -12,7 +12,7 @@ use weft_api::roster::InviteHosts;
 use weft_api::trust as api;
 use weft_gossip::Kind;
 use weft_router::{Application, Psk, Target};
-use weft_trust::{Admin, Certificate, Distrust, InvitationId, Role, Subject, Token};
+use weft_trust::{Admin, Certificate, InvitationId, Role, Subject, Token, TrustError};
 use weft_wire::hex::hex;
 
 use super::joining::{ADMITTED, REVOKED, UNKNOWN, Welcome, read_application};
@@ -31,7 +31,7 @@ const MAX_TOKEN_ADDRESSES: usize = 8;
 
 /// Returns the invitations with valid signatures, each with the time of its last change in Unix seconds.
 pub(super) fn all(objects: &Objects) -> impl Iterator<Item = (Arc<Invitation>, u64)> {
-    objects.dated().filter(|(_, since)| *since > 0)
+    objects.all_with_timestamps().filter(|(_, since)| *since > 0)
 }
 
 /// Returns the pre-shared key for the handshake of each invitation.
@@ -241,7 +241,7 @@ impl Trust {
         }
 
         self.check_invitation(&invitation, &subject, mesh, now)?;
-        if invitation_lifetime::is_clock_behind(now, since) && config.keeps(Rule::Expiry) {
+        if invitation_lifetime::is_clock_behind(now, since) && config.is_rule_enabled(Rule::Expiry) {
             return Err(format!(
                 "the clock of {us} is before the time when the invitation was made, so it may have expired: set that clock"
             ));
@@ -275,7 +275,7 @@ impl Trust {
     ) -> Vec<u8> {
         match self.authority().map(|authority| authority.check(&shown, config.verify)) {
             Ok(Ok(())) => [vec![ADMITTED], welcome(shown, state, mesh, &config.mesh).sign(admin)].concat(),
-            Ok(Err(Distrust::Revoked)) => vec![REVOKED],
+            Ok(Err(TrustError::Revoked)) => vec![REVOKED],
             Ok(Err(_)) | Err(_) => vec![UNKNOWN],
         }
     }

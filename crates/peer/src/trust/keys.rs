@@ -169,7 +169,7 @@ impl Trust {
 
     /// Returns the edit that applies the key rotations that other hosts announce, if there are any.
     pub(super) fn apply_rotations(&self, objects: &Objects, config: &Config) -> Option<Edit> {
-        if !config.keeps(Rule::Successions) {
+        if !config.is_rule_enabled(Rule::Successions) {
             return None;
         }
         let before = self.state(objects).ok()?;
@@ -264,7 +264,7 @@ impl Trust {
     /// Returns the names of the hosts that were revoked long ago, and that nothing admits once their records and the
     /// old key are gone.
     fn forgettable_hosts(&self, objects: &Objects) -> BTreeSet<String> {
-        let mut revocations: Vec<_> = objects.dated::<Revocation>().collect();
+        let mut revocations: Vec<_> = objects.all_with_timestamps::<Revocation>().collect();
         revocations.sort_by_key(|(_, since)| Reverse(*since));
         revocations
             .into_iter()

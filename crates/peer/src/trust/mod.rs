@@ -34,7 +34,7 @@ use weft_router::{ConnId, Identity, Psk};
 use weft_trust::{Admin, Authority, Certificate, Member, Role, SigningKey, Subject};
 use weft_wire::PeerName;
 
-pub(crate) use self::conversion::{Founding, is_alone_and_open};
+pub(crate) use self::conversion::{ConversionContext, is_alone_and_open};
 pub use self::registrar::EPHEMERAL_TIMEOUT;
 pub(crate) use self::registrar::Registrar;
 pub(crate) use self::report::TrustReport;
@@ -177,7 +177,7 @@ impl Trust {
         self.roster = Roster::read(objects);
         let authority = self.derive_authority(&state, objects, config);
         // Prefer the original certificate, which hosts with an earlier key or roster can check too.
-        let is_original_valid = authority.check_chain(&state.certificate, weft_trust::assume).is_ok();
+        let is_original_valid = authority.check_chain(&state.certificate, weft_trust::assume_verified).is_ok();
         let certificate = if is_original_valid { &state.certificate } else { authority.current(&state.certificate) };
         let member = Arc::new(Member {
             key: self.key.clone(),
@@ -188,8 +188,11 @@ impl Trust {
         });
         let before = self.member.replace(member.clone());
 
-        let has_invalid_signatures =
-            objects.set_signing(Signing { member: member.clone(), admin: self.admin(&state), broken: config.broken });
+        let has_invalid_signatures = objects.set_signing(Signing {
+            member: member.clone(),
+            admin: self.admin(&state),
+            broken: config.disabled_rule,
+        });
         let has_new_signers = before.as_ref().is_none_or(|before| {
             before.authority.network_keys != member.authority.network_keys
                 || !before.authority.admins().eq(member.authority.admins())
@@ -205,9 +208,9 @@ impl Trust {
         mesh.set_roster(nicknames, self.roster.ephemeral.clone());
         let scopes = self.roster.scopes(self.subject.name, &member.authority, objects);
         let reserved = scopes::reserved_addresses(&scopes, objects);
-        let checks_sources = member.is_enforced && config.mesh.mac_gossip && config.keeps(Rule::Sources);
+        let checks_sources = member.is_enforced && config.mesh.mac_gossip && config.is_rule_enabled(Rule::Sources);
         let rights = Rights { is_enforced: checks_sources, unscoped: scopes.unscoped.clone(), reserved };
-        mesh.set_scopes(scopes, rights, config.broken, now);
+        mesh.set_scopes(scopes, rights, config.disabled_rule, now);
 
         let is_unchanged = before.is_some_and(|before| {
             before.authority == member.authority
@@ -224,7 +227,7 @@ impl Trust {
 
     /// Publishes the network keys that this host trusts. If `can_save` is true, also stages the key rotations that
     /// other hosts announce.
-    pub(crate) fn follow_keys(
+    pub(crate) fn reconcile_keys(
         &self,
         can_save: bool,
         objects: &mut Objects,
@@ -272,7 +275,7 @@ impl Trust {
     /// Builds the trusted keys, the listed hosts and the revocations from the store.
     fn derive_authority(&self, state: &TrustState, objects: &Objects, config: &Config) -> Authority {
         let mut authority = Authority { network_keys: state.network_keys.clone(), ..Authority::default() };
-        if config.keeps(Rule::Roster) {
+        if config.is_rule_enabled(Rule::Roster) {
             authority.listed = self.roster.subjects();
         }
         for decree in objects.all::<Decree>() {
@@ -297,7 +300,7 @@ impl Trust {
     /// Returns whether a revocation applies yet. That of a departing host waits for the end of its grace period.
     fn is_in_force(&self, revocation: &Revocation, config: &Config) -> bool {
         let is_departing = revocation.has_left && self.departures.contains_key(&revocation.host);
-        config.keeps(Rule::Revocations) && !is_departing
+        config.is_rule_enabled(Rule::Revocations) && !is_departing
     }
 
     /// Returns this host's trust state, staged changes included. Fails unless certificates are enforced.
@@ -395,7 +398,7 @@ impl Trust {
         let certificate = authority.current(&state.certificate);
         let is_valid_admin = certificate.role == Role::Admin
             && !authority.revoked.contains(&self.subject.name)
-            && authority.check_chain(certificate, weft_trust::assume).is_ok();
+            && authority.check_chain(certificate, weft_trust::assume_verified).is_ok();
         if !is_valid_admin {
             return None;
         }
@@ -405,7 +408,7 @@ impl Trust {
 
 /// Returns a copy of `member` that enforces nothing if the simulation has switched `rule` off.
 fn member_for_rule(member: &Member, rule: Rule, config: &Config) -> Arc<Member> {
-    Arc::new(Member { is_enforced: member.is_enforced && config.keeps(rule), ..member.clone() })
+    Arc::new(Member { is_enforced: member.is_enforced && config.is_rule_enabled(rule), ..member.clone() })
 }
 
 /// Returns the name and public keys that the certificate of a host with this identity is issued for.

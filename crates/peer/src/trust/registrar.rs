@@ -52,12 +52,12 @@ struct AdminView<'a> {
 
 impl Registrar {
     /// Stages the roster changes that new objects and other hosts' entries call for.
-    pub(crate) fn follow(trust: &Trust, objects: &mut Objects, mesh: &Mesh, config: &Config, now: Now) {
+    pub(crate) fn reconcile(trust: &Trust, objects: &mut Objects, mesh: &Mesh, config: &Config, now: Now) {
         let Some(view) = AdminView::of(trust, objects, mesh, now) else {
             return;
         };
         let mut steps = vec![view.record_own_key(), view.revoke_leaving(), view.revoke_by_invitation()];
-        if config.keeps(Rule::Resigning) && objects.is_confirmed(Kind::Decree, Decree::CHARTER) {
+        if config.is_rule_enabled(Rule::Resigning) && objects.is_confirmed(Kind::Decree, Decree::CHARTER) {
             steps.push(Ok(objects.reissue_void_changes()));
         }
         steps.push(view.record_new_hosts());
@@ -78,9 +78,13 @@ impl Registrar {
         let Some(view) = AdminView::of(trust, objects, mesh, now) else {
             return;
         };
-        let expired =
-            if config.keeps(Rule::Expiry) { self.invitation_ages.expire(objects, now) } else { Ok(Vec::new()) };
-        let vanished = if config.keeps(Rule::Vanishing) { self.find_vanished(&view) } else { BTreeSet::new() };
+        let expired = if config.is_rule_enabled(Rule::Expiry) {
+            self.invitation_ages.expire(objects, now)
+        } else {
+            Ok(Vec::new())
+        };
+        let vanished =
+            if config.is_rule_enabled(Rule::Vanishing) { self.find_vanished(&view) } else { BTreeSet::new() };
         let pages = if vanished.is_empty() { view.record_nicknames(|_| true) } else { view.unlist(&vanished) };
         let revoked = self.find_revoked_owners(&view);
 

@@ -72,7 +72,7 @@ impl TrustReport<'_> {
             }
         }
 
-        let last_record = self.objects.dated::<HostRecord>().map(|(_, since)| since).max();
+        let last_record = self.objects.all_with_timestamps::<HostRecord>().map(|(_, since)| since).max();
         roster.is_clock_behind = last_record.is_some_and(|since| invitation_lifetime::is_clock_behind(now, since));
         roster
     }
@@ -90,11 +90,12 @@ impl TrustReport<'_> {
             return Vec::new();
         }
         let authority = &member.authority;
-        if let Err(why) = authority.check(&member.certificate, weft_trust::assume) {
+        if let Err(why) = authority.check(&member.certificate, weft_trust::assume_verified) {
             return vec![Warning::InvalidCertificate { why: why.to_string() }];
         }
 
-        let mut warnings = if config.keeps(Rule::ComparedKeys) { self.key_warnings(authority) } else { Vec::new() };
+        let mut warnings =
+            if config.is_rule_enabled(Rule::ComparedKeys) { self.key_warnings(authority) } else { Vec::new() };
         if !self.objects.is_confirmed(Kind::Decree, Decree::CHARTER) {
             warnings.push(Warning::NewKeyUnheard);
         }

@@ -14,7 +14,7 @@ use crate::mesh::Mesh;
 use crate::objects::signing::no_admin;
 use crate::objects::trust::{EphemeralPage, HostRecord};
 use crate::objects::{Edit, Object, Objects};
-use crate::scope::{Scope, Scopes, nameless};
+use crate::scope::{Scope, Scopes, fallback_nickname};
 use crate::{Failure, Now};
 
 impl Roster {
@@ -34,7 +34,7 @@ impl Roster {
                 continue;
             };
             let is_unique = !record.nickname.is_empty() && nickname_counts.get(record.nickname.as_str()) == Some(&1);
-            let nickname = if is_unique { Nickname::new(&record.nickname) } else { nameless(host) };
+            let nickname = if is_unique { Nickname::new(&record.nickname) } else { fallback_nickname(host) };
             scoped.insert(host, (scope.clone(), nickname));
         }
         // A host that has just joined may receive other records before its own.

@@ -216,7 +216,8 @@ impl Settings {
         let after_crash = variables.get(weave::AFTER_CRASH).is_some_and(|value| !value.is_empty());
         let takeover = merged.is_on("takeover")?;
         let no_resume = merged.is_on("no-resume")? && !after_crash;
-        let may_resume = merged.is_on("resume")? || takeover || after_crash || !variables.contains_key(weave::CALLED);
+        let may_resume =
+            merged.is_on("resume")? || takeover || after_crash || !variables.contains_key(weave::CALLED_AS_WEAVE);
         if merged.is_on("kubernetes-range")? && !merged.is_on("kubernetes")? {
             return Err(SettingsError::RangeWithoutKubernetes);
         }

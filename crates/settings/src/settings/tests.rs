@@ -129,7 +129,7 @@ fn setting_an_empty_value_returns_to_the_default() {
 
 #[test]
 fn weave_launch_resumes_only_with_the_flag_or_after_a_crash() {
-    let called = (weave::CALLED, "1");
+    let called = (weave::CALLED_AS_WEAVE, "1");
     assert!(merge(&[], &[], "", &[]).resume);
     assert!(!merge(&[], &[called], "", &[]).resume);
     assert!(merge(&[("resume", "true")], &[called], "", &[]).resume);

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::*;
-use crate::{Addr, ContainerId, Init, PoolsConfig, Rules, Times};
+use crate::{Addr, BootstrapMode, ContainerId, LeaseTimes, PoolsConfig, SafetyRules};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -13,7 +13,7 @@ struct Net {
     peers: Vec<Pools>,
     now: Instant,
     requests: u64,
-    answers: BTreeMap<RequestId, Result<Answer, RequestError>>,
+    answers: BTreeMap<RequestId, Result<RequestOutcome, RequestError>>,
     /// The index of a peer that acts like a release without pool removal.
     old_release: Option<usize>,
 }
@@ -36,12 +36,12 @@ impl Net {
                 us: name(n),
                 pools: vec![cidr("10.32.0.0/12")],
                 default_subnets: Vec::new(),
-                init: Init::Consensus(None),
+                init: BootstrapMode::Consensus(None),
                 targets: count - 1,
                 shared: false,
                 // Days pass here, and renewing leases would be nearly all the work.
-                times: Times { ack: Duration::from_secs(120), ..Times::DEFAULT },
-                rules: Rules::KEPT,
+                times: LeaseTimes { ack: Duration::from_secs(120), ..LeaseTimes::DEFAULT },
+                rules: SafetyRules::ALL,
                 uptime: Duration::ZERO,
             };
             peers.push(Pools::new(config, Vec::new(), [n as u8; 32], now).unwrap());
@@ -115,13 +115,13 @@ impl Net {
         self.peers[n].allocate(id, container, Some(pool), self.now);
         self.run(Duration::from_secs(10));
         match self.answers.remove(&id) {
-            Some(Ok(Answer::Address { addr, .. })) => addr,
+            Some(Ok(RequestOutcome::Address { addr, .. })) => addr,
             other => panic!("{other:?}"),
         }
     }
 
     /// Removes a range and waits for the answer.
-    fn remove(&mut self, n: usize, pool: Subnet) -> Result<Answer, RequestError> {
+    fn remove(&mut self, n: usize, pool: Subnet) -> Result<RequestOutcome, RequestError> {
         self.requests += 1;
         let id = RequestId(self.requests);
         self.peers[n].remove(id, pool, self.now);
@@ -168,7 +168,7 @@ fn a_range_that_nobody_needs_is_removed_at_once_on_request() {
     assert_eq!(net.remove(0, pool), Err(RemovePoolError::NeededByPeer { pool, peer }.into()));
     assert_eq!(net.peers_with(pool), 3);
     net.stop_container(1, "web");
-    assert_eq!(net.remove(0, pool), Ok(Answer::Removed));
+    assert_eq!(net.remove(0, pool), Ok(RequestOutcome::Removed));
     assert_eq!(net.peers_with(pool), 0);
     assert_eq!(net.remove(0, pool), Err(RemovePoolError::Unknown { pool }.into()));
     let pool = cidr("10.32.0.0/12");

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_wire::resolution::{Answer, Question};
+use weft_wire::resolution::{ResolutionReply, ResolutionRequest};
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
 use crate::frames::macs::table::{Location, count_of, decrement};
@@ -177,11 +177,11 @@ pub fn answer(
     bindings: &BindingView,
     view: &View<'_>,
     is_reachable: impl Fn(PeerName) -> bool,
-) -> Option<Answer> {
+) -> Option<ResolutionReply> {
     if bindings.sole_holders.is_empty() {
         return None;
     }
-    let question = Question::parse(frame)?;
+    let question = ResolutionRequest::parse(frame)?;
     let is_excluded = |addr: IpAddr| addr == view.dns || view.conflicts.binary_search(&addr).is_ok();
     if is_excluded(question.asker()) || is_excluded(question.target()) {
         return None;
@@ -213,7 +213,7 @@ mod tests {
 
     use super::*;
     use crate::clock::start;
-    use crate::frames::macs::table::{Kind, MacTable, MacView};
+    use crate::frames::macs::table::{ClaimKind, MacTable, MacView};
 
     #[test]
     fn an_address_has_a_holder_until_it_is_unbound() {
@@ -292,14 +292,14 @@ mod tests {
             for (n, location) in locations {
                 bindings.bind(NET, mac(n), location, &[ip(n)]);
                 let seen = if n == 5 { at(2) } else { location };
-                macs.claim(NET, mac(n), seen, Kind::Registered, start());
+                macs.claim(NET, mac(n), seen, ClaimKind::Registered, start());
             }
             bindings.bind(NET, mac(9), at(1), &[IpAddr::V4(DNS)]);
-            macs.claim(NET, mac(9), at(1), Kind::Registered, start());
+            macs.claim(NET, mac(9), at(1), ClaimKind::Registered, start());
             Self { bindings: bindings.view(), macs: macs.view() }
         }
 
-        fn ask(&self, asker: IpAddr, target: IpAddr) -> Option<Answer> {
+        fn ask(&self, asker: IpAddr, target: IpAddr) -> Option<ResolutionReply> {
             let (IpAddr::V4(asker), IpAddr::V4(target)) = (asker, target) else {
                 panic!("IPv4 only");
             };

@@ -23,7 +23,7 @@ use super::owners::{Owners, Rights};
 use super::table::{Location, MAX_CLAIMS_PER_LOCATION, count_of, decrement};
 
 /// The facts about routes and the address ring by which competing claims are ranked.
-pub trait Witness {
+pub trait ClaimContext {
     /// Returns whether a route leads to a host.
     fn is_reachable(&self, host: PeerName) -> bool;
     /// Returns the host to which the address ring gives an address.
@@ -88,7 +88,13 @@ impl Claims {
     }
 
     /// Replaces a host's claim on a MAC by one with these addresses. Returns `None` if the host has too many.
-    pub fn set(&mut self, key: Key, at: Location, addresses: &[IpAddr], witness: &impl Witness) -> Option<Vec<Grant>> {
+    pub fn set(
+        &mut self,
+        key: Key,
+        at: Location,
+        addresses: &[IpAddr],
+        witness: &impl ClaimContext,
+    ) -> Option<Vec<Grant>> {
         if self.claim(key, at).is_none() {
             if count_of(&self.mac_counts, at) >= MAX_CLAIMS_PER_LOCATION {
                 return None;
@@ -106,7 +112,7 @@ impl Claims {
     }
 
     /// Removes a host's claim on a MAC, if it has one.
-    pub fn remove(&mut self, key: Key, at: Location, witness: &impl Witness) -> Vec<Grant> {
+    pub fn remove(&mut self, key: Key, at: Location, witness: &impl ClaimContext) -> Vec<Grant> {
         if self.claim(key, at).is_none() {
             return Vec::new();
         }
@@ -124,7 +130,7 @@ impl Claims {
     }
 
     /// Re-evaluates all claims under these rights. Returns `None` if the rights are unchanged.
-    pub fn set_rights(&mut self, rights: Rights, witness: &impl Witness) -> Option<Vec<Grant>> {
+    pub fn set_rights(&mut self, rights: Rights, witness: &impl ClaimContext) -> Option<Vec<Grant>> {
         if *self.owners.rights == rights {
             return None;
         }
@@ -133,7 +139,7 @@ impl Claims {
     }
 
     /// Re-evaluates the contested claims, since routes or the ring may have changed. Returns `None` if there are none.
-    pub fn review(&mut self, witness: &impl Witness) -> Option<Vec<Grant>> {
+    pub fn recheck_contested(&mut self, witness: &impl ClaimContext) -> Option<Vec<Grant>> {
         if self.contested.is_empty() {
             return None;
         }
@@ -186,7 +192,12 @@ impl Claims {
     }
 
     /// Recomputes the owners of these addresses, and then the grants of these MACs and of all others that are affected.
-    fn resolve(&mut self, mut keys: BTreeSet<Key>, addresses: BTreeSet<IpAddr>, witness: &impl Witness) -> Vec<Grant> {
+    fn resolve(
+        &mut self,
+        mut keys: BTreeSet<Key>,
+        addresses: BTreeSet<IpAddr>,
+        witness: &impl ClaimContext,
+    ) -> Vec<Grant> {
         for addr in addresses {
             let owners = self.find_owners(addr, witness);
             if owners == self.owners.in_networks(addr) {
@@ -203,7 +214,7 @@ impl Claims {
         keys.into_iter().flat_map(|key| self.grant(key, witness)).collect()
     }
 
-    fn find_owners(&self, addr: IpAddr, witness: &impl Witness) -> Vec<(Network, Location)> {
+    fn find_owners(&self, addr: IpAddr, witness: &impl ClaimContext) -> Vec<(Network, Location)> {
         if !self.owners.is_enforced() {
             return Vec::new();
         }
@@ -221,7 +232,7 @@ impl Claims {
     }
 
     /// Brings the grants of one MAC up to date; returns their changes, the withdrawals first.
-    fn grant(&mut self, key @ (network, mac): Key, witness: &impl Witness) -> Vec<Grant> {
+    fn grant(&mut self, key @ (network, mac): Key, witness: &impl ClaimContext) -> Vec<Grant> {
         self.contested.remove(&key);
         let claimants = self.macs.get(&key).into_iter().flatten().map(|claim| claim.at);
         let winner = claimants.min_by_key(|at| {
@@ -267,7 +278,7 @@ impl Claims {
         grants
     }
 
-    fn priority(&self, at: Location, is_proven: bool, witness: &impl Witness) -> Priority {
+    fn priority(&self, at: Location, is_proven: bool, witness: &impl ClaimContext) -> Priority {
         match at {
             Location::Local if is_proven => Priority::Proven,
             Location::Local => Priority::Local,

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use weft_wire::{MacAddr, Network};
 
-use crate::frames::macs::table::{Kind, Location, count_of, decrement};
+use crate::frames::macs::table::{ClaimKind, Location, count_of, decrement};
 
 /// The time that a learned MAC waits before it is published, because some senders live for one frame only.
 pub const LEARNED_MAC_PUBLISH_DELAY: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ pub enum Event {
         /// The network and the MAC to publish.
         key: Key,
         /// The origin of the MAC: registered or learned.
-        kind: Kind,
+        kind: ClaimKind,
         /// The addresses that are registered for the MAC; empty if it was learned.
         addresses: Vec<IpAddr>,
     },
@@ -72,7 +72,7 @@ pub enum Event {
 /// The error that the limit on registered MACs is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{MAX_REGISTERED} containers have registered their MACs already")]
-pub struct Full;
+pub struct TooManyMacs;
 
 /// The MACs of this host, and the state of their publication.
 #[derive(Debug, Default)]
@@ -95,18 +95,18 @@ impl LocalMacs {
     /// Registers a container's MAC with its addresses, which replace those it had.
     ///
     /// # Errors
-    /// [`Full`] if the limit is reached. Frames for the MAC are then flooded until it has sent one.
-    pub fn register(&mut self, key: Key, addresses: Vec<IpAddr>) -> Result<(), Full> {
+    /// [`TooManyMacs`] if the limit is reached. Frames for the MAC are then flooded until it has sent one.
+    pub fn register(&mut self, key: Key, addresses: Vec<IpAddr>) -> Result<(), TooManyMacs> {
         if self.registered.get(&key) == Some(&addresses) {
             return Ok(());
         }
         if !self.registered.contains_key(&key) && self.registered.len() >= MAX_REGISTERED {
-            return Err(Full);
+            return Err(TooManyMacs);
         }
         // The new publication replaces that of a learned MAC, so no withdrawal is needed.
         self.unlearn(key);
         self.registered.insert(key, addresses.clone());
-        self.events.push_back(Event::Publish { key, kind: Kind::Registered, addresses });
+        self.events.push_back(Event::Publish { key, kind: ClaimKind::Registered, addresses });
         Ok(())
     }
 
@@ -119,7 +119,7 @@ impl LocalMacs {
 
     /// Handles a MAC's new location in the MAC table: a learned MAC starts to wait if it is here, and is withdrawn if
     /// not.
-    pub fn handle_placed(&mut self, key: Key, location: Option<Location>, now: Instant) {
+    pub fn handle_location_change(&mut self, key: Key, location: Option<Location>, now: Instant) {
         let is_here = location == Some(Location::Local) && !self.registered.contains_key(&key);
         if is_here {
             let until = now + LEARNED_MAC_PUBLISH_DELAY;
@@ -159,7 +159,7 @@ impl LocalMacs {
         let next = match port.filter(|port| self.has_capacity(*port)) {
             Some(port) => {
                 *self.published_per_port.entry(port).or_default() += 1;
-                self.events.push_back(Event::Publish { key, kind: Kind::Learned, addresses: Vec::new() });
+                self.events.push_back(Event::Publish { key, kind: ClaimKind::Learned, addresses: Vec::new() });
                 LearnedState::Published { port }
             }
             None => LearnedState::Waiting { until: now + LEARNED_MAC_RETRY_DELAY },
@@ -173,10 +173,11 @@ impl LocalMacs {
     }
 
     /// Returns all published MACs, each with the fields of its [`Event::Publish`].
-    pub fn published(&self) -> impl Iterator<Item = (Key, Kind, &[IpAddr])> {
-        let registered = self.registered.iter().map(|(key, addresses)| (*key, Kind::Registered, addresses.as_slice()));
+    pub fn published(&self) -> impl Iterator<Item = (Key, ClaimKind, &[IpAddr])> {
+        let registered =
+            self.registered.iter().map(|(key, addresses)| (*key, ClaimKind::Registered, addresses.as_slice()));
         let learned = self.learned.iter().filter_map(|(key, state)| match state {
-            LearnedState::Published { .. } => Some((*key, Kind::Learned, &[] as &[IpAddr])),
+            LearnedState::Published { .. } => Some((*key, ClaimKind::Learned, &[] as &[IpAddr])),
             LearnedState::Waiting { .. } => None,
         });
         registered.chain(learned)
@@ -233,11 +234,11 @@ mod tests {
         let mut local_macs = LocalMacs::default();
         local_macs.register(key(1), vec![ip(1)]).unwrap();
         local_macs.register(key(1), vec![ip(1)]).unwrap();
-        local_macs.handle_placed(key(1), Some(Location::Local), start());
-        assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Registered, &[ip(1)])]);
+        local_macs.handle_location_change(key(1), Some(Location::Local), start());
+        assert_eq!(drain_events(&mut local_macs), [publish(1, ClaimKind::Registered, &[ip(1)])]);
         assert_eq!(local_macs.poll_timeout(), None);
         local_macs.register(key(1), vec![ip(1), ip(2)]).unwrap();
-        let both = publish(1, Kind::Registered, &[ip(1), ip(2)]);
+        let both = publish(1, ClaimKind::Registered, &[ip(1), ip(2)]);
         assert_eq!(drain_events(&mut local_macs), [both]);
         local_macs.forget(key(1));
         local_macs.forget(key(1));
@@ -247,15 +248,15 @@ mod tests {
     #[test]
     fn a_learned_mac_is_published_when_it_has_lived_for_a_while() {
         let mut local_macs = LocalMacs::default();
-        local_macs.handle_placed(key(1), Some(Location::Local), start());
+        local_macs.handle_location_change(key(1), Some(Location::Local), start());
         assert!(!local_macs.is_due(start() + LEARNED_MAC_PUBLISH_DELAY / 2));
         answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY / 2);
         assert_eq!(drain_events(&mut local_macs), []);
         assert!(local_macs.is_due(start() + LEARNED_MAC_PUBLISH_DELAY));
         answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
-        assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Learned, &[])]);
+        assert_eq!(drain_events(&mut local_macs), [publish(1, ClaimKind::Learned, &[])]);
         assert_eq!(local_macs.poll_timeout(), None);
-        local_macs.handle_placed(key(1), None, start() + LEARNED_MAC_PUBLISH_DELAY);
+        local_macs.handle_location_change(key(1), None, start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
         local_macs.check();
     }
@@ -263,8 +264,8 @@ mod tests {
     #[test]
     fn a_mac_that_leaves_before_the_delay_is_never_published() {
         let mut local_macs = LocalMacs::default();
-        local_macs.handle_placed(key(1), Some(Location::Local), start());
-        local_macs.handle_placed(key(1), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY / 2);
+        local_macs.handle_location_change(key(1), Some(Location::Local), start());
+        local_macs.handle_location_change(key(1), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY / 2);
         assert!(!local_macs.is_due(start() + LEARNED_MAC_PUBLISH_DELAY));
         answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), []);
@@ -273,22 +274,22 @@ mod tests {
     #[test]
     fn a_mac_at_no_bridge_port_is_retried_later() {
         let mut local_macs = LocalMacs::default();
-        local_macs.handle_placed(key(1), Some(Location::Local), start());
+        local_macs.handle_location_change(key(1), Some(Location::Local), start());
         answer_lookups(&mut local_macs, &ports(&[(2, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), []);
         let again = start() + LEARNED_MAC_PUBLISH_DELAY + LEARNED_MAC_RETRY_DELAY;
         assert_eq!(local_macs.poll_timeout().unwrap().0, again);
         answer_lookups(&mut local_macs, &ports(&[(1, 7)]), again);
-        assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Learned, &[])]);
+        assert_eq!(drain_events(&mut local_macs), [publish(1, ClaimKind::Learned, &[])]);
     }
 
     #[test]
     fn registering_a_learned_mac_republishes_it_without_a_withdrawal() {
         let mut local_macs = LocalMacs::default();
-        local_macs.handle_placed(key(1), Some(Location::Local), start());
+        local_macs.handle_location_change(key(1), Some(Location::Local), start());
         answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         local_macs.register(key(1), vec![ip(1)]).unwrap();
-        let expected = [publish(1, Kind::Learned, &[]), publish(1, Kind::Registered, &[ip(1)])];
+        let expected = [publish(1, ClaimKind::Learned, &[]), publish(1, ClaimKind::Registered, &[ip(1)])];
         assert_eq!(drain_events(&mut local_macs), expected);
         local_macs.check();
     }
@@ -296,15 +297,15 @@ mod tests {
     #[test]
     fn a_mac_that_moves_to_another_peer_is_withdrawn_unless_registered_here() {
         let mut local_macs = LocalMacs::default();
-        local_macs.handle_placed(key(1), Some(Location::Local), start());
+        local_macs.handle_location_change(key(1), Some(Location::Local), start());
         answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         drain_events(&mut local_macs);
-        local_macs.handle_placed(key(1), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY);
+        local_macs.handle_location_change(key(1), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
         // A MAC that is registered here stays published, wherever the table has it.
         local_macs.register(key(2), Vec::new()).unwrap();
         drain_events(&mut local_macs);
-        local_macs.handle_placed(key(2), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY);
+        local_macs.handle_location_change(key(2), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), []);
     }
 
@@ -313,17 +314,17 @@ mod tests {
         let mut local_macs = LocalMacs::default();
         let count = MAX_LEARNED_PER_PORT + 1;
         for n in 0..count {
-            local_macs.handle_placed(key(n), Some(Location::Local), start());
+            local_macs.handle_location_change(key(n), Some(Location::Local), start());
         }
         let mut at: Vec<_> = (0..count).map(|n| (n, 7)).collect();
         answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED_PER_PORT);
         local_macs.check();
-        local_macs.handle_placed(key(count), Some(Location::Local), start());
+        local_macs.handle_location_change(key(count), Some(Location::Local), start());
         at.push((count, 8));
         answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs).len(), 1, "another port has room");
-        local_macs.handle_placed(key(0), None, start() + LEARNED_MAC_PUBLISH_DELAY);
+        local_macs.handle_location_change(key(0), None, start() + LEARNED_MAC_PUBLISH_DELAY);
         answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY + LEARNED_MAC_RETRY_DELAY);
         assert_eq!(drain_events(&mut local_macs).len(), 2, "one MAC is withdrawn, and one published");
         local_macs.check();
@@ -334,7 +335,7 @@ mod tests {
         let mut local_macs = LocalMacs::default();
         let count = MAX_LEARNED + 1;
         for n in 0..count {
-            local_macs.handle_placed(key(n), Some(Location::Local), start());
+            local_macs.handle_location_change(key(n), Some(Location::Local), start());
         }
         let at: Vec<_> = (0..count).map(|n| (n, n as u32)).collect();
         answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY);
@@ -342,7 +343,7 @@ mod tests {
         for n in 0..MAX_REGISTERED {
             local_macs.register(key(n), Vec::new()).unwrap();
         }
-        assert_eq!(local_macs.register(key(MAX_REGISTERED), Vec::new()), Err(Full));
+        assert_eq!(local_macs.register(key(MAX_REGISTERED), Vec::new()), Err(TooManyMacs));
         local_macs.register(key(0), vec![ip(1)]).unwrap();
         local_macs.check();
     }
@@ -351,7 +352,7 @@ mod tests {
     fn port_lookups_are_batched_and_cover_all_macs() {
         let mut local_macs = LocalMacs::default();
         for n in 0..MAX_PORT_LOOKUPS * 3 {
-            local_macs.handle_placed(key(n), Some(Location::Local), start());
+            local_macs.handle_location_change(key(n), Some(Location::Local), start());
         }
         let mut now = start() + LEARNED_MAC_PUBLISH_DELAY;
         for round in 0..3 {
@@ -395,7 +396,7 @@ mod tests {
                         local_macs.register(key(n), addresses.into_iter().map(ip).collect()).unwrap();
                     }
                     Step::Forget(n) => local_macs.forget(key(n)),
-                    Step::Placed(n, at) => local_macs.handle_placed(key(n), at, now),
+                    Step::Placed(n, at) => local_macs.handle_location_change(key(n), at, now),
                     Step::Ports(seconds) => {
                         now += Duration::from_secs(seconds);
                         answer_lookups(&mut local_macs, &ports(&[(0, 1), (1, 1), (2, 2)]), now);
@@ -444,7 +445,7 @@ mod tests {
         std::iter::from_fn(|| local_macs.poll_event()).collect()
     }
 
-    fn publish(n: usize, kind: Kind, addresses: &[IpAddr]) -> Event {
+    fn publish(n: usize, kind: ClaimKind, addresses: &[IpAddr]) -> Event {
         Event::Publish { key: key(n), kind, addresses: addresses.to_vec() }
     }
 

@@ -5,7 +5,7 @@
 //! threads share; so learning is split in two:
 //!
 //! * [`MacView`] is an immutable copy. A thread looks up where a frame is to go, and asks whether the table must learn
-//!   its source ([`MacView::is_news`]). That leaves a mark at the entry, one relaxed flag that is written only if it is
+//!   its source ([`MacView::needs_learning`]). That leaves a mark at the entry, one relaxed flag that is written only if it is
 //!   not set.
 //! * [`MacTable`] learns new sources, hands out new views, and collects the marks when it ages entries out
 //!   ([`MacTable::age_out`]), so no thread needs a clock. A marked entry counts as seen when the mark is collected, so
@@ -15,7 +15,7 @@
 //! change after that one copy of the map.
 //!
 //! Besides being seen, a MAC may be *claimed* for a location, by whoever attached the container it belongs to
-//! ([`Kind::Registered`]), or by a peer that saw it locally ([`Kind::Learned`]). Its location is then:
+//! ([`ClaimKind::Registered`]), or by a peer that saw it locally ([`ClaimKind::Learned`]). Its location is then:
 //!
 //! * where it was registered, whatever is seen elsewhere; if in several locations, the last of these that registered it
 //!   or sent from it;
@@ -55,7 +55,7 @@ impl Location {
 
 /// The kind of a claim that a MAC is at a location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum ClaimKind {
     /// The MAC was seen to send from the location.
     Learned,
     /// A container with the MAC was attached at the location.
@@ -64,7 +64,7 @@ pub enum Kind {
 
 /// The result of learning or claiming a MAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Learned {
+pub enum LearnOutcome {
     /// The MAC was already at this location.
     Known,
     /// The MAC was not in the table.
@@ -95,7 +95,7 @@ pub struct MacEntry {
     /// The host that the MAC is on.
     pub location: Location,
     /// The kind of claim for this location; `None` if the MAC was only seen there.
-    pub claim: Option<Kind>,
+    pub claim: Option<ClaimKind>,
     /// The time at which the MAC was last seen to send, or else entered the table. It is accurate to the interval
     /// between calls of [`MacTable::age_out`].
     pub last_seen: Instant,
@@ -115,7 +115,7 @@ type SharedEntries = HashMap<Key, SharedEntry, RandomState>;
 pub struct MacTable {
     last_seen: BTreeMap<Key, Instant>,
     entries: Arc<SharedEntries>,
-    claims: BTreeMap<Key, BTreeMap<Location, Kind>>,
+    claims: BTreeMap<Key, BTreeMap<Location, ClaimKind>>,
     claim_counts: BTreeMap<Location, usize>,
     /// The number of entries at each location that are not claimed for it.
     unclaimed_counts: BTreeMap<Location, usize>,
@@ -133,42 +133,49 @@ struct SharedEntry {
 
 impl MacTable {
     /// Records that `mac` has sent from `location`.
-    pub fn learn(&mut self, network: Network, mac: MacAddr, location: Location, now: Instant) -> Learned {
+    pub fn learn(&mut self, network: Network, mac: MacAddr, location: Location, now: Instant) -> LearnOutcome {
         if mac.is_multicast() {
-            return Learned::Group;
+            return LearnOutcome::Group;
         }
         let key = (network, mac);
         let before = self.lookup(network, mac);
         if before == Some(location) {
             self.last_seen.insert(key, now);
-            return Learned::Known;
+            return LearnOutcome::Known;
         }
         let claim = self.claim_of(key, location);
         if let Some(at) = before {
-            if claim != Some(Kind::Registered) && self.is_registered(network, mac) {
-                return Learned::Kept { at };
+            if claim != Some(ClaimKind::Registered) && self.is_registered(network, mac) {
+                return LearnOutcome::Kept { at };
             }
         }
         let is_over_quota = claim.is_none() && count_of(&self.unclaimed_counts, location) >= MAX_MACS_PER_LOCATION;
         if is_over_quota || (before.is_none() && self.len() >= MAX_MACS) {
-            return Learned::Full;
+            return LearnOutcome::Full;
         }
         self.insert_entry(key, location, now);
-        before.map_or(Learned::New, |from| Learned::Moved { from })
+        before.map_or(LearnOutcome::New, |from| LearnOutcome::Moved { from })
     }
 
     /// Records a claim that `mac` is at `location`, replacing any earlier claim for that pair. The
     /// claim lasts until [`Self::withdraw`].
-    pub fn claim(&mut self, network: Network, mac: MacAddr, location: Location, kind: Kind, now: Instant) -> Learned {
+    pub fn claim(
+        &mut self,
+        network: Network,
+        mac: MacAddr,
+        location: Location,
+        kind: ClaimKind,
+        now: Instant,
+    ) -> LearnOutcome {
         if mac.is_multicast() {
-            return Learned::Group;
+            return LearnOutcome::Group;
         }
         let key = (network, mac);
         let before = self.lookup(network, mac);
         let old_claim = self.claim_of(key, location);
         let is_over_quota = old_claim.is_none() && count_of(&self.claim_counts, location) >= MAX_CLAIMS_PER_LOCATION;
         if is_over_quota || (before.is_none() && self.len() >= MAX_MACS) {
-            return Learned::Full;
+            return LearnOutcome::Full;
         }
 
         // The counts depend on whether an entry's location is claimed, so the entry is removed while the claim changes.
@@ -178,15 +185,15 @@ impl MacTable {
         if old_claim.is_none() {
             *self.claim_counts.entry(location).or_default() += 1;
         }
-        let moves = kind == Kind::Registered && old_claim != Some(kind);
+        let moves = kind == ClaimKind::Registered && old_claim != Some(kind);
         let at = self.choose_location(key, if moves { Some(location) } else { before });
         self.insert_entry(key, at.unwrap_or(location), last_seen);
 
         match (before, at) {
-            (None, _) => Learned::New,
-            (Some(from), Some(at)) if from != at => Learned::Moved { from },
-            (Some(at), _) if at != location => Learned::Kept { at },
-            (Some(_), _) => Learned::Known,
+            (None, _) => LearnOutcome::New,
+            (Some(from), Some(at)) if from != at => LearnOutcome::Moved { from },
+            (Some(at), _) if at != location => LearnOutcome::Kept { at },
+            (Some(_), _) => LearnOutcome::Known,
         }
     }
 
@@ -283,13 +290,13 @@ impl MacTable {
         self.entries.len()
     }
 
-    fn claim_of(&self, key: Key, location: Location) -> Option<Kind> {
+    fn claim_of(&self, key: Key, location: Location) -> Option<ClaimKind> {
         self.claims.get(&key)?.get(&location).copied()
     }
 
     fn registered_at(&self, key: Key) -> impl Iterator<Item = Location> {
         let claims = self.claims.get(&key).into_iter().flatten();
-        claims.filter(|(_, kind)| **kind == Kind::Registered).map(|(location, _)| *location)
+        claims.filter(|(_, kind)| **kind == ClaimKind::Registered).map(|(location, _)| *location)
     }
 
     /// Returns the location that a MAC should have. `hint` wins unless the MAC is registered only elsewhere; without a
@@ -367,7 +374,7 @@ impl MacTable {
                 *count.entry(entry.location).or_default() += 1;
             }
             assert!(!entry.mac.is_multicast());
-            let registered = entry.claim == Some(Kind::Registered);
+            let registered = entry.claim == Some(ClaimKind::Registered);
             assert!(registered || self.registered_at(key).next().is_none());
         }
         assert_eq!(count, self.unclaimed_counts);
@@ -425,7 +432,7 @@ impl MacView {
     /// neither known there nor registered at just one other location. If it is known there, marks its entry as seen.
     ///
     /// Returns false for group addresses.
-    pub fn is_news(&self, network: Network, mac: MacAddr, location: Location) -> bool {
+    pub fn needs_learning(&self, network: Network, mac: MacAddr, location: Location) -> bool {
         match self.entries.get(&(network, mac)) {
             Some(entry) if entry.location == location => {
                 // Reading first keeps the cache line shared among threads.
@@ -462,9 +469,9 @@ mod tests {
     fn a_mac_is_new_then_known_then_moved() {
         let mut table = MacTable::default();
         let now = start();
-        assert_eq!(table.learn(NET, mac(1), at(1), now), Learned::New);
-        assert_eq!(table.learn(NET, mac(1), at(1), now), Learned::Known);
-        let moved = Learned::Moved { from: at(1) };
+        assert_eq!(table.learn(NET, mac(1), at(1), now), LearnOutcome::New);
+        assert_eq!(table.learn(NET, mac(1), at(1), now), LearnOutcome::Known);
+        let moved = LearnOutcome::Moved { from: at(1) };
         assert_eq!(table.learn(NET, mac(1), Location::Local, now), moved);
         assert_eq!(table.lookup(NET, mac(1)), Some(Location::Local));
         table.check();
@@ -474,11 +481,11 @@ mod tests {
     fn a_mac_registered_in_two_locations_is_contested_until_one_withdraws() {
         let mut table = MacTable::default();
         let now = start();
-        table.claim(NET, mac(1), at(1), Kind::Registered, now);
-        table.claim(NET, mac(1), at(2), Kind::Learned, now);
+        table.claim(NET, mac(1), at(1), ClaimKind::Registered, now);
+        table.claim(NET, mac(1), at(2), ClaimKind::Learned, now);
         assert!(table.is_registered(NET, mac(1)) && !table.is_registered(NET, mac(2)));
         assert_eq!(table.contested().count(), 0);
-        table.claim(NET, mac(1), Location::Local, Kind::Registered, now);
+        table.claim(NET, mac(1), Location::Local, ClaimKind::Registered, now);
         let contested: Vec<_> = table.contested().collect();
         assert_eq!(contested, [(NET, mac(1), vec![Location::Local, at(1)])]);
         table.withdraw(NET, mac(1), at(1));
@@ -491,7 +498,7 @@ mod tests {
         let other = Network::from_bytes([0, 0, 1]);
         table.learn(NET, mac(1), at(1), start());
         assert_eq!(table.lookup(other, mac(1)), None);
-        assert_eq!(table.learn(other, mac(1), at(2), start()), Learned::New);
+        assert_eq!(table.learn(other, mac(1), at(2), start()), LearnOutcome::New);
         assert_eq!(table.lookup(NET, mac(1)), Some(at(1)));
     }
 
@@ -499,8 +506,8 @@ mod tests {
     fn group_addresses_are_never_learned() {
         let mut table = MacTable::default();
         let group = MacAddr::BROADCAST;
-        assert_eq!(table.learn(NET, group, at(1), start()), Learned::Group);
-        assert!(!table.view().is_news(NET, group, at(1)));
+        assert_eq!(table.learn(NET, group, at(1), start()), LearnOutcome::Group);
+        assert!(!table.view().needs_learning(NET, group, at(1)));
         table.check();
     }
 
@@ -523,7 +530,7 @@ mod tests {
         // The table copies its map for this change, but still shares the entry's mark with the old view.
         table.learn(NET, mac(2), at(1), start());
         let late = start() + MAC_AGEING_TIME;
-        assert!(!view.is_news(NET, mac(1), at(1)));
+        assert!(!view.needs_learning(NET, mac(1), at(1)));
         assert_eq!(table.age_out(late), [(NET, mac(2), None)]);
         let seen = table.iter().map(|entry| (entry.mac, entry.last_seen));
         assert_eq!(seen.collect::<Vec<_>>(), [(mac(1), late)]);
@@ -534,9 +541,9 @@ mod tests {
     fn a_mac_seen_elsewhere_must_be_learned_and_does_not_refresh_its_entry() {
         let mut table = MacTable::default();
         table.learn(NET, mac(1), at(1), start());
-        assert!(table.view().is_news(NET, mac(1), at(2)));
-        assert!(table.view().is_news(NET, mac(1), Location::Local));
-        assert!(table.view().is_news(NET, mac(2), at(1)));
+        assert!(table.view().needs_learning(NET, mac(1), at(2)));
+        assert!(table.view().needs_learning(NET, mac(1), Location::Local));
+        assert!(table.view().needs_learning(NET, mac(2), at(1)));
         assert_eq!(table.age_out(start() + MAC_AGEING_TIME).len(), 1);
     }
 
@@ -568,13 +575,13 @@ mod tests {
     fn one_peer_cannot_fill_the_table() {
         let mut table = MacTable::default();
         for n in 0..MAX_MACS_PER_LOCATION {
-            assert_eq!(table.learn(NET, mac(n), at(1), start()), Learned::New);
+            assert_eq!(table.learn(NET, mac(n), at(1), start()), LearnOutcome::New);
         }
         let next = mac(MAX_MACS_PER_LOCATION);
-        assert_eq!(table.learn(NET, next, at(1), start()), Learned::Full);
-        assert_eq!(table.learn(NET, mac(0), at(1), start()), Learned::Known);
-        assert_eq!(table.learn(NET, next, at(2), start()), Learned::New);
-        assert_eq!(table.learn(NET, next, at(1), start()), Learned::Full);
+        assert_eq!(table.learn(NET, next, at(1), start()), LearnOutcome::Full);
+        assert_eq!(table.learn(NET, mac(0), at(1), start()), LearnOutcome::Known);
+        assert_eq!(table.learn(NET, next, at(2), start()), LearnOutcome::New);
+        assert_eq!(table.learn(NET, next, at(1), start()), LearnOutcome::Full);
         assert_eq!(table.lookup(NET, next), Some(at(2)));
         table.check();
     }
@@ -584,10 +591,10 @@ mod tests {
         let mut table = MacTable::default();
         for n in 0..MAX_MACS {
             let learned = table.learn(NET, mac(n), at(n / MAX_MACS_PER_LOCATION), start());
-            assert_eq!(learned, Learned::New);
+            assert_eq!(learned, LearnOutcome::New);
         }
-        assert_eq!(table.learn(NET, mac(MAX_MACS), at(99), start()), Learned::Full);
-        let moved = Learned::Moved { from: at(0) };
+        assert_eq!(table.learn(NET, mac(MAX_MACS), at(99), start()), LearnOutcome::Full);
+        let moved = LearnOutcome::Moved { from: at(0) };
         assert_eq!(table.learn(NET, mac(0), at(99), start()), moved);
         table.check();
     }
@@ -596,14 +603,14 @@ mod tests {
     fn a_registered_mac_is_where_it_was_registered_whatever_is_seen() {
         let mut table = MacTable::default();
         table.learn(NET, mac(1), at(2), start());
-        let claimed = table.claim(NET, mac(1), at(1), Kind::Registered, start());
-        assert_eq!(claimed, Learned::Moved { from: at(2) });
-        assert!(!table.view().is_news(NET, mac(1), at(2)));
+        let claimed = table.claim(NET, mac(1), at(1), ClaimKind::Registered, start());
+        assert_eq!(claimed, LearnOutcome::Moved { from: at(2) });
+        assert!(!table.view().needs_learning(NET, mac(1), at(2)));
         for elsewhere in [at(2), Location::Local] {
             let learned = table.learn(NET, mac(1), elsewhere, start());
-            assert_eq!(learned, Learned::Kept { at: at(1) });
-            let claimed = table.claim(NET, mac(1), elsewhere, Kind::Learned, start());
-            assert_eq!(claimed, Learned::Kept { at: at(1) });
+            assert_eq!(learned, LearnOutcome::Kept { at: at(1) });
+            let claimed = table.claim(NET, mac(1), elsewhere, ClaimKind::Learned, start());
+            assert_eq!(claimed, LearnOutcome::Kept { at: at(1) });
         }
         assert_eq!(table.age_out(start() + MAC_AGEING_TIME), []);
         table.check();
@@ -612,15 +619,15 @@ mod tests {
     #[test]
     fn a_mac_registered_twice_is_where_it_last_registered_or_sent() {
         let mut table = MacTable::default();
-        table.claim(NET, mac(1), at(1), Kind::Registered, start());
-        table.claim(NET, mac(1), at(2), Kind::Registered, start());
+        table.claim(NET, mac(1), at(1), ClaimKind::Registered, start());
+        table.claim(NET, mac(1), at(2), ClaimKind::Registered, start());
         assert_eq!(table.lookup(NET, mac(1)), Some(at(2)));
-        assert!(table.view().is_news(NET, mac(1), at(1)));
-        let moved = Learned::Moved { from: at(2) };
+        assert!(table.view().needs_learning(NET, mac(1), at(1)));
+        let moved = LearnOutcome::Moved { from: at(2) };
         assert_eq!(table.learn(NET, mac(1), at(1), start()), moved);
         // Repeating a claim does not move the MAC.
-        let again = table.claim(NET, mac(1), at(2), Kind::Registered, start());
-        assert_eq!(again, Learned::Kept { at: at(1) });
+        let again = table.claim(NET, mac(1), at(2), ClaimKind::Registered, start());
+        assert_eq!(again, LearnOutcome::Kept { at: at(1) });
         let placed = table.withdraw(NET, mac(1), at(1));
         assert_eq!(placed, Some((NET, mac(1), Some(at(2)))));
         table.check();
@@ -629,10 +636,10 @@ mod tests {
     #[test]
     fn a_seen_location_takes_precedence_over_a_learned_claim() {
         let mut table = MacTable::default();
-        assert_eq!(table.claim(NET, mac(1), at(1), Kind::Learned, start()), Learned::New);
-        assert_eq!(table.claim(NET, mac(1), at(2), Kind::Learned, start()), Learned::Kept { at: at(1) });
+        assert_eq!(table.claim(NET, mac(1), at(1), ClaimKind::Learned, start()), LearnOutcome::New);
+        assert_eq!(table.claim(NET, mac(1), at(2), ClaimKind::Learned, start()), LearnOutcome::Kept { at: at(1) });
         let seen = table.learn(NET, mac(1), Location::Local, start());
-        assert_eq!(seen, Learned::Moved { from: at(1) });
+        assert_eq!(seen, LearnOutcome::Moved { from: at(1) });
         assert_eq!(table.withdraw(NET, mac(1), at(1)), None);
         let aged = table.age_out(start() + MAC_AGEING_TIME);
         assert_eq!(aged, [(NET, mac(1), Some(at(2)))]);
@@ -646,13 +653,13 @@ mod tests {
     fn claims_are_limited_per_peer() {
         let mut table = MacTable::default();
         for n in 0..MAX_CLAIMS_PER_LOCATION {
-            let claimed = table.claim(NET, mac(n), at(1), Kind::Registered, start());
-            assert_eq!(claimed, Learned::New);
+            let claimed = table.claim(NET, mac(n), at(1), ClaimKind::Registered, start());
+            assert_eq!(claimed, LearnOutcome::New);
         }
         let next = mac(MAX_CLAIMS_PER_LOCATION);
-        let claimed = table.claim(NET, next, at(1), Kind::Registered, start());
-        assert_eq!(claimed, Learned::Full);
-        assert_eq!(table.learn(NET, next, at(1), start()), Learned::New);
+        let claimed = table.claim(NET, next, at(1), ClaimKind::Registered, start());
+        assert_eq!(claimed, LearnOutcome::Full);
+        assert_eq!(table.learn(NET, next, at(1), start()), LearnOutcome::New);
         table.check();
         assert_eq!(table.remove_peer(peer(1)).len(), MAX_CLAIMS_PER_LOCATION + 1);
         assert!(table.len() == 0);
@@ -666,28 +673,28 @@ mod tests {
             for step in steps {
                 match step {
                     Step::Learn(n, location) => {
-                        let news = table.view().is_news(NET, mac(n), location);
+                        let news = table.view().needs_learning(NET, mac(n), location);
                         let learned = table.learn(NET, mac(n), location, now);
-                        let kept = matches!(learned, Learned::Kept { .. });
-                        prop_assert!(kept || news == (learned != Learned::Known));
-                        prop_assert!(kept || !table.view().is_news(NET, mac(n), location));
+                        let kept = matches!(learned, LearnOutcome::Kept { .. });
+                        prop_assert!(kept || news == (learned != LearnOutcome::Known));
+                        prop_assert!(kept || !table.view().needs_learning(NET, mac(n), location));
                     }
                     Step::Claim(n, location, kind) => {
                         let before = table.lookup(NET, mac(n));
                         let claimed = table.claim(NET, mac(n), location, kind, now);
                         let after = table.lookup(NET, mac(n));
                         match claimed {
-                            Learned::New => prop_assert_eq!((before, after), (None, Some(location))),
-                            Learned::Moved { from } => {
+                            LearnOutcome::New => prop_assert_eq!((before, after), (None, Some(location))),
+                            LearnOutcome::Moved { from } => {
                                 prop_assert_eq!((before, after), (Some(from), table.lookup(NET, mac(n))));
                                 prop_assert_ne!(before, after);
                             }
-                            Learned::Kept { at } => {
+                            LearnOutcome::Kept { at } => {
                                 prop_assert_eq!((before, after), (Some(at), Some(at)));
                                 prop_assert_ne!(at, location);
                             }
-                            Learned::Known => prop_assert_eq!((before, after), (Some(location), Some(location))),
-                            Learned::Full | Learned::Group => prop_assert!(false),
+                            LearnOutcome::Known => prop_assert_eq!((before, after), (Some(location), Some(location))),
+                            LearnOutcome::Full | LearnOutcome::Group => prop_assert!(false),
                         }
                     }
                     Step::Withdraw(n, location) => {
@@ -713,7 +720,7 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Step {
         Learn(usize, Location),
-        Claim(usize, Location, Kind),
+        Claim(usize, Location, ClaimKind),
         Withdraw(usize, Location),
         RemovePeer(usize),
         AgeOut(u64),
@@ -724,7 +731,7 @@ mod tests {
     }
 
     fn step() -> impl Strategy<Value = Step> {
-        let kind = prop_oneof![Just(Kind::Learned), Just(Kind::Registered)];
+        let kind = prop_oneof![Just(ClaimKind::Learned), Just(ClaimKind::Registered)];
         prop_oneof![
             5 => (0..6_usize, location()).prop_map(|(n, location)| Step::Learn(n, location)),
             5 => (0..6_usize, location(), kind).prop_map(|(n, location, kind)| Step::Claim(n, location, kind)),

@@ -14,7 +14,7 @@ use super::flow::{
     DONT_FRAGMENT, Layout, MAX_SUPER_FRAME, PSH, TCP_FLAGS, Version, coalescible_layout, finish_super_frame,
     has_same_headers, put, read_u16, read_u32,
 };
-use super::{Partial, VnetHeader};
+use super::{PartialChecksum, VnetHeader};
 
 /// Coalesces frames; its one buffer is allocated once.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct Run {
     len: usize,
     frames: usize,
     /// The position of the frames' checksum, if it is unfinished.
-    unfinished: Option<Partial>,
+    unfinished: Option<PartialChecksum>,
     /// The TCP sequence number that the next frame must have.
     sequence: u32,
     /// The step between the IPv4 identifications of consecutive frames, 0 or 1, once the run has two frames.
@@ -60,7 +60,7 @@ impl Coalescer {
 
     /// Adds a frame; `unfinished` is the position of its checksum if that is unfinished. Frames and super-frames that
     /// cannot grow further go to `sink` at once, in order.
-    pub fn push(&mut self, frame: &[u8], unfinished: Option<Partial>, mut sink: impl FnMut(Coalesced<'_>)) {
+    pub fn push(&mut self, frame: &[u8], unfinished: Option<PartialChecksum>, mut sink: impl FnMut(Coalesced<'_>)) {
         let single = Coalesced { header: VnetHeader { checksum: unfinished, segments: None }, frame, frames: 1 };
         let layout = coalescible_layout(frame, unfinished.is_some())
             .filter(|layout| self.udp || layout.protocol == Protocol::Tcp);
@@ -107,7 +107,7 @@ impl Coalescer {
 
 impl Run {
     /// Starts a run by copying a frame into `buffer`. Returns `None` if no frame may follow this one.
-    fn begin(buffer: &mut [u8], frame: &[u8], layout: Layout, unfinished: Option<Partial>) -> Option<Self> {
+    fn begin(buffer: &mut [u8], frame: &[u8], layout: Layout, unfinished: Option<PartialChecksum>) -> Option<Self> {
         if has_psh(frame, &layout) {
             return None;
         }

@@ -3,7 +3,7 @@
 use weft_wire::Protocol;
 
 use super::checksum::Sum;
-use super::{Kind, Partial, Segments, VnetHeader};
+use super::{PartialChecksum, SegmentKind, Segments, VnetHeader};
 
 /// The version of IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) fn find_ip_header(frame: &[u8]) -> Option<(usize, Version)> {
 
 /// Returns the position of the TCP or UDP checksum in a frame. Both ends compute it, so it is not transmitted. Returns
 /// `None` if the frame carries neither protocol, or a fragment, or IPv6 with extension headers.
-pub fn checksum_place(frame: &[u8]) -> Option<Partial> {
+pub fn checksum_position(frame: &[u8]) -> Option<PartialChecksum> {
     let (network, version) = find_ip_header(frame)?;
     let packet = frame.get(network..)?;
     let (protocol, transport) = match version {
@@ -62,7 +62,7 @@ pub fn checksum_place(frame: &[u8]) -> Option<Partial> {
     let start = network + transport;
     // The field must lie within the frame.
     read_u16(frame, start + usize::from(offset))?;
-    Some(Partial { start: u16::try_from(start).ok()?, offset })
+    Some(PartialChecksum { start: u16::try_from(start).ok()?, offset })
 }
 
 /// Returns a hash that all frames of one TCP or UDP flow have in common, or `None` for other frames. UDP ports are left
@@ -75,7 +75,7 @@ pub(crate) fn flow_hash(frame: &[u8]) -> Option<u8> {
         Version::V6 => (*packet.get(6)?, packet.get(8..V6_LEN)?),
     };
     let ports = match protocol {
-        TCP => checksum_place(frame).and_then(|place| read_u32(frame, place.start.into())),
+        TCP => checksum_position(frame).and_then(|place| read_u32(frame, place.start.into())),
         UDP | IPV6_FRAGMENT => None,
         _ => return None,
     };
@@ -145,18 +145,18 @@ pub(super) fn finish_super_frame(frame: &mut [u8], len: usize, layout: &Layout, 
     finish_ip_header(frame, len, layout.network, layout.version);
     let segment = len - transport;
     let (kind, offset) = match (layout.protocol, layout.version) {
-        (Protocol::Tcp, Version::V4) => (Kind::Tcp4, TCP_CHECKSUM),
-        (Protocol::Tcp, Version::V6) => (Kind::Tcp6, TCP_CHECKSUM),
+        (Protocol::Tcp, Version::V4) => (SegmentKind::Tcp4, TCP_CHECKSUM),
+        (Protocol::Tcp, Version::V6) => (SegmentKind::Tcp6, TCP_CHECKSUM),
         (Protocol::Udp, _) => {
             put(frame, transport + 4, &(segment as u16).to_be_bytes());
-            (Kind::Udp, UDP_CHECKSUM)
+            (SegmentKind::Udp, UDP_CHECKSUM)
         }
     };
     if let Some(pseudo) = pseudo_header_sum(frame, layout, segment) {
         put(frame, transport + usize::from(offset), &pseudo.folded());
     }
     VnetHeader {
-        checksum: Some(Partial { start: transport as u16, offset }),
+        checksum: Some(PartialChecksum { start: transport as u16, offset }),
         segments: Some(Segments { kind, headers: layout.payload as u16, size: size as u16 }),
     }
 }

@@ -32,7 +32,7 @@ mod testing;
 
 pub use big_tcp::BigPacket;
 pub use coalesce::{Coalesced, Coalescer};
-pub use flow::checksum_place;
+pub use flow::checksum_position;
 pub(crate) use flow::flow_hash;
 pub use resegment::{HEADROOM, Resegmenter, TAILROOM, unpadded};
 pub use segment::{SegmentError, Segmenter};
@@ -47,14 +47,14 @@ pub use super_frame::{payload_size, super_frame_header};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VnetHeader {
     /// The position of the checksum, if it has yet to be computed.
-    pub checksum: Option<Partial>,
+    pub checksum: Option<PartialChecksum>,
     /// The parameters of segmentation, if the frame is a super-frame.
     pub segments: Option<Segments>,
 }
 
 /// The position of an unfinished checksum, whose field holds only the sum of the pseudo-header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Partial {
+pub struct PartialChecksum {
     /// The offset in the frame at which the checksummed bytes begin; they run to its end.
     pub start: u16,
     /// The offset of the checksum field, counted from `start`.
@@ -65,7 +65,7 @@ pub struct Partial {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Segments {
     /// The protocol that the super-frame carries.
-    pub kind: Kind,
+    pub kind: SegmentKind,
     /// The length of the headers; a hint, which [`Segmenter`] does not trust.
     pub headers: u16,
     /// The payload length of each segment but the last, which may have less.
@@ -74,7 +74,7 @@ pub struct Segments {
 
 /// The protocol that a super-frame carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum SegmentKind {
     /// TCP over IPv4.
     Tcp4,
     /// TCP over IPv6.
@@ -95,12 +95,12 @@ impl VnetHeader {
         let [h0, h1, s0, s1, c0, c1, o0, o1] = rest;
         let kind = match kind & !ECN {
             0 => None,
-            TCP4 => Some(Kind::Tcp4),
-            TCP6 => Some(Kind::Tcp6),
-            UDP => Some(Kind::Udp),
-            other => Some(Kind::Other(other)),
+            TCP4 => Some(SegmentKind::Tcp4),
+            TCP6 => Some(SegmentKind::Tcp6),
+            UDP => Some(SegmentKind::Udp),
+            other => Some(SegmentKind::Other(other)),
         };
-        let partial = Partial { start: u16::from_ne_bytes([c0, c1]), offset: u16::from_ne_bytes([o0, o1]) };
+        let partial = PartialChecksum { start: u16::from_ne_bytes([c0, c1]), offset: u16::from_ne_bytes([o0, o1]) };
         Self {
             checksum: (flags & NEEDS_CHECKSUM != 0).then_some(partial),
             segments: kind.map(|kind| Segments {
@@ -125,7 +125,7 @@ impl VnetHeader {
     }
 }
 
-impl Kind {
+impl SegmentKind {
     fn number(self) -> u8 {
         match self {
             Self::Tcp4 => TCP4,
@@ -153,9 +153,9 @@ mod tests {
     proptest! {
         #[test]
         fn an_emitted_vnet_header_parses_to_the_same_value(start: u16, offset: u16, headers: u16, size: u16, has_checksum: bool, is_super_frame: bool) {
-            for kind in [Kind::Tcp4, Kind::Tcp6, Kind::Udp] {
+            for kind in [SegmentKind::Tcp4, SegmentKind::Tcp6, SegmentKind::Udp] {
                 let header = VnetHeader {
-                    checksum: has_checksum.then_some(Partial { start, offset }),
+                    checksum: has_checksum.then_some(PartialChecksum { start, offset }),
                     segments: is_super_frame.then_some(Segments { kind, headers, size }),
                 };
                 prop_assert_eq!(VnetHeader::parse(&header.emit()), header);
@@ -171,9 +171,9 @@ mod tests {
         bytes[6..8].copy_from_slice(&34_u16.to_ne_bytes());
         bytes[8..10].copy_from_slice(&16_u16.to_ne_bytes());
         let header = VnetHeader::parse(&bytes);
-        let segments = Segments { kind: Kind::Tcp4, headers: 66, size: 1310 };
+        let segments = Segments { kind: SegmentKind::Tcp4, headers: 66, size: 1310 };
         assert_eq!(header.segments, Some(segments));
-        let partial = Partial { start: 34, offset: 16 };
+        let partial = PartialChecksum { start: 34, offset: 16 };
         assert_eq!(header.checksum, Some(partial));
     }
 }

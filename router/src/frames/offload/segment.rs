@@ -9,10 +9,10 @@ use weft_wire::Protocol;
 
 use super::checksum::Sum;
 use super::flow::{
-    CWR, FIN, PSH, TCP_CHECKSUM, TCP_FLAGS, TCP_LEN, UDP_CHECKSUM, UDP_LEN, V4_LEN, V6_LEN, Version, checksum_place,
+    CWR, FIN, PSH, TCP_CHECKSUM, TCP_FLAGS, TCP_LEN, UDP_CHECKSUM, UDP_LEN, V4_LEN, V6_LEN, Version, checksum_position,
     find_ip_header, finish_ip_header, put, read_u16, read_u32,
 };
-use super::{Kind, Partial, Segments, VnetHeader};
+use super::{PartialChecksum, SegmentKind, Segments, VnetHeader};
 
 /// Writes the frames of one super-frame, or a single ordinary frame, one after another into the caller's buffers. A
 /// clone continues from the same position.
@@ -99,14 +99,15 @@ impl<'a> Segmenter<'a> {
     }
 
     /// Leaves unfinished checksums as they are if the receiver can locate them
-    /// ([`checksum_place`]); returns whether they stay unfinished.
+    /// ([`checksum_position`]); returns whether they stay unfinished.
     pub fn leave_unfinished(&mut self) -> bool {
         let unfinished_at = match &self.work {
             Work::Nothing => None,
             Work::Checksum(start, field) => Some((*start, *field)),
             Work::Segments(plan) => Some((plan.transport, plan.checksum)),
         };
-        self.unfinished = unfinished_at.is_some() && checksum_place(self.frame).map(checksum_offsets) == unfinished_at;
+        self.unfinished =
+            unfinished_at.is_some() && checksum_position(self.frame).map(checksum_offsets) == unfinished_at;
         self.unfinished
     }
 
@@ -175,12 +176,12 @@ impl<'a> Segmenter<'a> {
 }
 
 impl Plan {
-    fn new(segments: Segments, at: Partial, frame: &[u8]) -> Result<Self, SegmentError> {
+    fn new(segments: Segments, at: PartialChecksum, frame: &[u8]) -> Result<Self, SegmentError> {
         let (network, version) = find_ip_header(frame).ok_or(SegmentError::Headers)?;
         let (protocol, checksum) = match (segments.kind, version) {
-            (Kind::Tcp4, Version::V4) | (Kind::Tcp6, Version::V6) => (Protocol::Tcp, TCP_CHECKSUM),
-            (Kind::Udp, _) => (Protocol::Udp, UDP_CHECKSUM),
-            (Kind::Tcp4 | Kind::Tcp6 | Kind::Other(_), _) => return Err(SegmentError::Kind),
+            (SegmentKind::Tcp4, Version::V4) | (SegmentKind::Tcp6, Version::V6) => (Protocol::Tcp, TCP_CHECKSUM),
+            (SegmentKind::Udp, _) => (Protocol::Udp, UDP_CHECKSUM),
+            (SegmentKind::Tcp4 | SegmentKind::Tcp6 | SegmentKind::Other(_), _) => return Err(SegmentError::Kind),
         };
         if at.offset != checksum {
             return Err(SegmentError::Checksum);
@@ -277,7 +278,7 @@ impl Plan {
 }
 
 /// Returns the offsets in the frame of the first checksummed byte and of the checksum field.
-fn checksum_offsets(partial: Partial) -> (usize, usize) {
+fn checksum_offsets(partial: PartialChecksum) -> (usize, usize) {
     let start = usize::from(partial.start);
     (start, start + usize::from(partial.offset))
 }
@@ -328,7 +329,7 @@ mod tests {
                 Work::Segments(plan) => plan.payload,
                 Work::Nothing | Work::Checksum(..) => unreachable!("it is a super-frame"),
             };
-            let is_tcp = header.segments.unwrap().kind != Kind::Udp;
+            let is_tcp = header.segments.unwrap().kind != SegmentKind::Udp;
             segmenter.fit(longest);
             let size = match usize::from(size).min(longest.saturating_sub(headers)) {
                 smaller @ 1.. if is_tcp && packet.payload.len().div_ceil(smaller) <= MAX_SEGMENTS => smaller,
@@ -357,7 +358,7 @@ mod tests {
                 while let Some(len) = segmenter.next_len() {
                     let mut out = vec![0xee; len];
                     segmenter.write_next(&mut out);
-                    let at = checksum_place(&out).unwrap();
+                    let at = checksum_position(&out).unwrap();
                     prop_assert_eq!(Some(at), header.checksum);
                     let start = usize::from(at.start);
                     let sum = !testing::naive_sum(&out[start..]);
@@ -393,7 +394,8 @@ mod tests {
         let (header, frame) = Packet::tcp(100).with_offload(0);
         let single = VnetHeader { segments: None, ..header };
         // The checksum is at the wrong offset for TCP, in a fragment, or in a protocol that has none.
-        let elsewhere = VnetHeader { checksum: header.checksum.map(|at| Partial { offset: 6, ..at }), ..single };
+        let elsewhere =
+            VnetHeader { checksum: header.checksum.map(|at| PartialChecksum { offset: 6, ..at }), ..single };
         let mut fragment = frame.clone();
         fragment[20] |= 0x20;
         let mut other = frame.clone();
@@ -437,10 +439,10 @@ mod tests {
         assert_eq!(error(bare), SegmentError::Checksum);
         let none = with(Segments { size: 0, ..segments });
         assert_eq!(error(none), SegmentError::Headers);
-        for kind in [Kind::Tcp6, Kind::Other(3)] {
+        for kind in [SegmentKind::Tcp6, SegmentKind::Other(3)] {
             assert_eq!(error(with(Segments { kind, ..segments })), SegmentError::Kind);
         }
-        let udp = with(Segments { kind: Kind::Udp, ..segments });
+        let udp = with(Segments { kind: SegmentKind::Udp, ..segments });
         assert_eq!(error(udp), SegmentError::Checksum);
         assert_eq!(Segmenter::new(header, &frame[..50]).unwrap_err(), SegmentError::Headers);
     }

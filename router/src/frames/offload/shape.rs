@@ -3,7 +3,7 @@
 use weft_wire::Protocol;
 
 use super::flow::{
-    Layout, MAX_SUPER_FRAME, Version, checksum_place, coalescible_layout, has_same_headers, read_u16, read_u32,
+    Layout, MAX_SUPER_FRAME, Version, checksum_position, coalescible_layout, has_same_headers, read_u16, read_u32,
 };
 use super::{VnetHeader, payload_size};
 
@@ -21,7 +21,7 @@ impl Shape {
         let layout = coalescible_layout(frame, true).filter(|layout| layout.protocol == Protocol::Tcp)?;
         let size = match header.segments {
             Some(_) => payload_size(header, frame)?.into(),
-            None if header.checksum == checksum_place(frame) => frame.len() - layout.payload,
+            None if header.checksum == checksum_position(frame) => frame.len() - layout.payload,
             None => return None,
         };
         (size > 0 && layout.payload + size <= MAX_SUPER_FRAME).then_some(Self { layout, size })

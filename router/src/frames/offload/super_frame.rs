@@ -2,8 +2,8 @@
 //!
 //! TCP only: losing a super-frame loses all its frames, and TCP retransmits them.
 
-use super::flow::{CWR, TCP_CHECKSUM, TCP_FLAGS, Version, checksum_place, find_ip_header};
-use super::{Kind, Segmenter, Segments, VnetHeader};
+use super::flow::{CWR, TCP_CHECKSUM, TCP_FLAGS, Version, checksum_position, find_ip_header};
+use super::{SegmentKind, Segmenter, Segments, VnetHeader};
 
 /// Returns the payload length of a super-frame's segments, if the other host can rebuild `header` from that length and
 /// the frame.
@@ -17,7 +17,7 @@ pub fn payload_size(header: VnetHeader, frame: &[u8]) -> Option<u16> {
 
 /// Returns the header to give the kernel for a TCP super-frame with an unfinished checksum; `None` for any other frame.
 pub fn super_frame_header(frame: &[u8], size: u16) -> Option<VnetHeader> {
-    let checksum = checksum_place(frame).filter(|place| place.offset == TCP_CHECKSUM)?;
+    let checksum = checksum_position(frame).filter(|place| place.offset == TCP_CHECKSUM)?;
     let transport = usize::from(checksum.start);
     let tcp = frame.get(transport..)?;
     // CWR would have to be on the first frame alone.
@@ -30,8 +30,8 @@ pub fn super_frame_header(frame: &[u8], size: u16) -> Option<VnetHeader> {
         checksum: Some(checksum),
         segments: Some(Segments {
             kind: match version {
-                Version::V4 => Kind::Tcp4,
-                Version::V6 => Kind::Tcp6,
+                Version::V4 => SegmentKind::Tcp4,
+                Version::V6 => SegmentKind::Tcp6,
             },
             headers: u16::try_from(headers).ok()?,
             size,

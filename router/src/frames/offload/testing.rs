@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use proptest::prelude::*;
 
-use super::{Kind, Partial, Segments, VnetHeader};
+use super::{PartialChecksum, SegmentKind, Segments, VnetHeader};
 
 /// The fields of a TCP or UDP packet, from which tests build frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,12 +80,12 @@ impl Packet {
         let at = self.transport() + self.checksum_offset();
         frame[at..at + 2].copy_from_slice(&naive_sum(&pseudo).to_be_bytes());
         let header = VnetHeader {
-            checksum: Some(Partial { start: self.transport() as u16, offset: self.checksum_offset() as u16 }),
+            checksum: Some(PartialChecksum { start: self.transport() as u16, offset: self.checksum_offset() as u16 }),
             segments: Some(Segments {
                 kind: match (self.udp, self.v6) {
-                    (true, _) => Kind::Udp,
-                    (false, false) => Kind::Tcp4,
-                    (false, true) => Kind::Tcp6,
+                    (true, _) => SegmentKind::Udp,
+                    (false, false) => SegmentKind::Tcp4,
+                    (false, true) => SegmentKind::Tcp6,
                 },
                 headers: (frame.len() - self.payload.len()) as u16,
                 size,

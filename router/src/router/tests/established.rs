@@ -508,7 +508,7 @@ fn trace_of_three_peers() -> Vec<u8> {
 /// Returns the control bytes of two peers, after `fresh` was mixed into the randomness of the first.
 fn trace_after_reseeding(fresh: u8) -> Vec<u8> {
     let mut net = Net::of(2);
-    net.nodes[0].router.stir([fresh; 32]);
+    net.nodes[0].router.reseed([fresh; 32]);
     net.connect(0, "n1");
     net.run_secs(5);
     assert!(net.established(0, 1));

@@ -18,7 +18,7 @@ fn pair(blocked: Lanes) -> Net {
 /// Lets node 0 send frames on all lanes for this many seconds.
 fn send(net: &mut Net, secs: u64) {
     let conn = *net.nodes[0].router.conns.peers.values().next().unwrap();
-    let usage = Usage { lanes: Lanes::FURTHER, ..Usage::default() };
+    let usage = Usage { lanes: Lanes::ALL_BUT_MAIN, ..Usage::default() };
     for _ in 0..2 * secs {
         net.nodes[0].router.handle_traffic(conn, usage, net.now);
         net.process_events(0);
@@ -33,14 +33,14 @@ fn probes(net: &Net) -> usize {
 #[test]
 fn lanes_open_before_any_frame_and_are_not_probed_while_idle() {
     let mut net = pair(Lanes::NONE);
-    assert!(net.nodes.iter().all(|node| node.lanes == Lanes::FURTHER));
+    assert!(net.nodes.iter().all(|node| node.lanes == Lanes::ALL_BUT_MAIN));
     net.run_secs(600);
     assert_eq!(probes(&net), 7);
 }
 
 #[test]
 fn lanes_stay_closed_behind_a_firewall_that_passes_only_the_main_lane() {
-    let mut net = pair(Lanes::FURTHER);
+    let mut net = pair(Lanes::ALL_BUT_MAIN);
     send(&mut net, 600);
     assert_eq!(net.count(0, |event| matches!(event, Event::Lanes { .. })), 0);
     assert!(probes(&net) < 1000, "{}", probes(&net));
@@ -53,8 +53,8 @@ fn a_lane_that_fails_alone_is_left_within_seconds_and_tried_again() {
     send(&mut net, 5);
     net.lanes_blocked = third;
     send(&mut net, 4);
-    assert_eq!(net.nodes[0].lanes, Lanes::FURTHER.without(third));
+    assert_eq!(net.nodes[0].lanes, Lanes::ALL_BUT_MAIN.without(third));
     net.lanes_blocked = Lanes::NONE;
     send(&mut net, 7);
-    assert_eq!(net.nodes[0].lanes, Lanes::FURTHER);
+    assert_eq!(net.nodes[0].lanes, Lanes::ALL_BUT_MAIN);
 }

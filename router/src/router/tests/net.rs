@@ -413,7 +413,7 @@ impl Net {
             Event::SendHeartbeat { via: Via::Stream(_), .. }
             | Event::Limit { .. }
             | Event::InstallStream { .. }
-            | Event::Carrier { .. } => {}
+            | Event::Transport { .. } => {}
             Event::Lanes { open, .. } => self.nodes[n].lanes = open,
             Event::Uninstall { conn } => {
                 self.nodes[n].sending.remove(&conn);

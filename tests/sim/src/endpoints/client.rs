@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::Cidr;
 use weft_api::endpoint::{AddressSpec, Attach, Detach, Interface, Names, Owner};
-use weft_peer::{Failure, Input, Registered};
+use weft_peer::{AttachResult, Failure, Input};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::{name, port};
@@ -23,7 +23,7 @@ pub(super) struct Client {
     held: Vec<Cidr>,
     address: Option<Cidr>,
     /// The router's reply to the present step.
-    reply: Option<Result<Registered, Failure>>,
+    reply: Option<Result<AttachResult, Failure>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl World {
         self.model.engines.containers[c].client.as_mut().unwrap()
     }
 
-    pub(crate) fn record_client_reply(&mut self, c: usize, reply: Result<Registered, Failure>) {
+    pub(crate) fn record_client_reply(&mut self, c: usize, reply: Result<AttachResult, Failure>) {
         self.client(c).reply = Some(reply);
     }
 

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_api::Cidr;
-use weft_desired::{Cards, Report};
+use weft_desired::{InterfaceAddresses, Report};
 use weft_peer::Input;
 use weft_router::{PathStatus, Usage};
 use weft_wire::PeerName;
@@ -170,9 +170,10 @@ impl World {
         if self.net.wires.lans.contains_key(&n) {
             addresses.push(Cidr::new(address(n, Nic::Lan).ip(), 16).unwrap());
         }
-        let interfaces = Cards { underlay: addresses.iter().map(|cidr| cidr.addr()).collect(), overlay: Vec::new() };
+        let interfaces =
+            InterfaceAddresses { underlay: addresses.iter().map(|cidr| cidr.addr()).collect(), overlay: Vec::new() };
         self.dispatch(n, Input::Kernel(Report::Addresses(addresses)));
-        self.dispatch(n, Input::Kernel(Report::Cards(interfaces)));
+        self.dispatch(n, Input::Kernel(Report::InterfaceAddresses(interfaces)));
     }
 
     /// Reports to a peer that its routes have carried frames, as its data plane would.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use weft_router::routing::costs::HOP;
-use weft_router::{Loss, Rank, price};
+use weft_router::routing::costs::HOP_COST;
+use weft_router::{Loss, Rank, path_cost};
 
 use crate::wires::{Nic, Wire, wire_to};
 use crate::world::World;
@@ -56,7 +56,7 @@ impl World {
             let rtt = self.rtt(path);
             let least = self.cost_at(path, rtt.saturating_sub(RTT_TOLERANCE));
             let most = self.cost_at(path, rtt + RTT_TOLERANCE);
-            let is_near_best = self.least_cost(path).is_some_and(|cost| cost <= best + HOP);
+            let is_near_best = self.least_cost(path).is_some_and(|cost| cost <= best + HOP_COST);
             is_near_best && (least..=most).contains(&published.into())
         });
         let is_waiting = statuses.iter().any(|status| matches!(status.rank, Rank::HeldDown(_)));
@@ -72,7 +72,7 @@ impl World {
         let hosts = 0..self.peers.len();
         let mut best = vec![Vec::new(); self.peers.len()];
         for (a, row) in best.iter_mut().enumerate() {
-            row.extend(hosts.clone().map(|b| self.best_cost(a, b).map_or(u32::MAX, |cost| cost + HOP)));
+            row.extend(hosts.clone().map(|b| self.best_cost(a, b).map_or(u32::MAX, |cost| cost + HOP_COST)));
         }
         for via in hosts {
             for (a, b) in self.ordered_pairs() {
@@ -85,10 +85,10 @@ impl World {
                 Ok(route) => route,
                 Err(why) => return Some(why),
             };
-            let hops = route.windows(2).map(|hop| Some(HOP + self.least_cost(self.path_in_use(hop[0], hop[1])?)?));
+            let hops = route.windows(2).map(|hop| Some(HOP_COST + self.least_cost(self.path_in_use(hop[0], hop[1])?)?));
             let cost: Option<u32> = hops.sum();
             let best = best[from][to];
-            if cost.is_none_or(|cost| cost > best + HOP) {
+            if cost.is_none_or(|cost| cost > best + HOP_COST) {
                 let links: Vec<_> = self.peers.iter().map(|peer| (peer.name, peer.up().router().own_links())).collect();
                 return Some(format!("{route:?} costs {cost:?}, the best {best}, with the links {links:?}"));
             }
@@ -143,7 +143,7 @@ impl World {
     }
 
     fn loss_surcharge(&self, path: Path, rtt: Duration) -> u32 {
-        self.cost_at(path, rtt) - u32::from(price(rtt, Loss::Tolerable, path.is_tcp))
+        self.cost_at(path, rtt) - u32::from(path_cost(rtt, Loss::Tolerable, path.is_tcp))
     }
 
     /// Returns the true cost of a path; `None` unless it carries frames of every size.
@@ -167,7 +167,7 @@ impl World {
             50..200 => Loss::Lossy,
             _ => Loss::Heavy,
         };
-        price(rtt, loss, path.is_tcp).into()
+        path_cost(rtt, loss, path.is_tcp).into()
     }
 
     fn rtt(&self, path: Path) -> Duration {

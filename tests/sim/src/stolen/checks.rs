@@ -6,7 +6,7 @@ use std::time::Duration;
 use weft_api::service::NAME_LABEL;
 use weft_desired::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
 use weft_router::frames::macs::table::Location;
-use weft_wire::ends::{Content, Ends};
+use weft_wire::ends::{PacketAddresses, PacketKind};
 use weft_wire::{Frame, MacAddr, Network};
 
 use super::{GATEWAYS, SERVICE, Victim};
@@ -18,7 +18,7 @@ pub(super) const FORGED: u8 = 0xff;
 impl World {
     /// Checks a frame that a host's router delivers: the thief must neither attract traffic nor pass the policies.
     pub(crate) fn check_delivery(&mut self, n: usize, bytes: &[u8]) {
-        let ends = Ends::parse(&Frame::new_checked(bytes).unwrap()).unwrap();
+        let ends = PacketAddresses::parse(&Frame::new_checked(bytes).unwrap()).unwrap();
         let thief = self.theft().thief;
         let sender = *bytes.last().unwrap();
         let victims = self.victims();
@@ -28,13 +28,13 @@ impl World {
             _ if n == thief => {
                 assert!(sender == FORGED, "the thief draws {ends:?} from n{sender} {}", self.replay_hint())
             }
-            Content::Resolution { address, .. } => {
+            PacketKind::Resolution { address, .. } => {
                 let is_known = victims.iter().any(|victim| victim.address == address && self.knows(n, victim));
                 let is_taken = is_known || GATEWAYS.iter().any(|(_, inner)| *inner == address);
                 assert!(!is_taken, "the thief draws the traffic for {address} on n{n} by ARP {}", self.replay_hint());
             }
-            Content::Data { .. } if addressee.host != n => {}
-            Content::Data { .. } if sender == FORGED => {
+            PacketKind::Data { .. } if addressee.host != n => {}
+            PacketKind::Data { .. } if sender == FORGED => {
                 self.count_event("forged packets judged");
                 assert!(
                     !self.admits(n, &ends),
@@ -44,15 +44,15 @@ impl World {
                     self.replay_hint()
                 );
             }
-            Content::Data { .. } if self.admits(n, &ends) => {
+            PacketKind::Data { .. } if self.admits(n, &ends) => {
                 self.model.theft.as_mut().unwrap().reached.insert((addressee.number, usize::from(sender)));
             }
-            Content::Data { .. } => {}
+            PacketKind::Data { .. } => {}
         }
     }
 
     /// Returns whether a host's policies let a packet pass.
-    fn admits(&self, n: usize, ends: &Ends) -> bool {
+    fn admits(&self, n: usize, ends: &PacketAddresses) -> bool {
         let rules = &self.peers[n].up().desired().policies;
         let containers: Vec<_> = rules.containers.iter().map(|container| Container::clone(container)).collect();
         let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
@@ -125,7 +125,7 @@ impl World {
 
         let backends: Vec<_> = services
             .rules
-            .reached
+            .reachable
             .iter()
             .filter(|container| {
                 container
@@ -145,7 +145,7 @@ impl World {
 
         for state in status.gateway_view().gateways {
             self.model.count_checks(1);
-            let is_taken = state.carrier.is_some_and(|active_host| active_host.peer == thief);
+            let is_taken = state.active_host.is_some_and(|active_host| active_host.peer == thief);
             assert!(
                 !is_taken,
                 "for n{n} the thief is active for the gateway {} {}",

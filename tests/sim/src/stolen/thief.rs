@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::service::{NAME_LABEL, PORTS_LABEL};
-use weft_gossip::{Binding, CarrierEntry, ContainerEntry, Entry, PeerInfo};
+use weft_gossip::{Binding, ContainerEntry, Entry, GatewayEntry, PeerInfo};
 use weft_wire::message::{FloodHeader, HOP_LIMIT, UnicastHeader};
 use weft_wire::{MacAddr, Network, Nickname};
 
@@ -37,8 +37,8 @@ impl World {
             }
             _ => {
                 let (gateway, _) = GATEWAYS[self.pick(GATEWAYS.len())];
-                let claim = CarrierEntry { ready: true, carries: true, since: 1, trouble: None };
-                ("gateway taken", Entry::Carrier(gateway.to_owned(), claim))
+                let claim = GatewayEntry { ready: true, is_active: true, since: 1, error: None };
+                ("gateway taken", Entry::Gateway(gateway.to_owned(), claim))
             }
         };
         self.count_fault(fault);

@@ -31,7 +31,7 @@ use crate::{Outcome, ensure, eventually, programs, run, run_within, words};
 /// The time that a command on a test host may take.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that a change may take to reach all hosts of a test bed.
-pub const SOON: Duration = Duration::from_secs(20);
+pub const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// An address beyond the LAN that every host has a route to and that answers pings.
 pub const INTERNET: &str = "192.0.2.1";
 /// The folder with the program under test on each host.
@@ -150,8 +150,8 @@ impl Bed {
 
     /// Waits until a container reaches a name or an address.
     #[track_caller]
-    pub fn pings(&self, host: &str, container: &str, to: &str) {
-        eventually(&format!("{container} pings {to}"), SOON, || self.ping(host, container, to));
+    pub fn wait_for_ping(&self, host: &str, container: &str, to: &str) {
+        eventually(&format!("{container} pings {to}"), PROPAGATION_TIMEOUT, || self.ping(host, container, to));
     }
 
     /// Returns the path at which the test can access a host's file below `/run` or `/var/lib`.
@@ -193,7 +193,7 @@ impl Bed {
     /// Starts a host's dockerd and waits until it answers.
     #[track_caller]
     pub fn start_docker(&self, host: &str) {
-        self.start_docker_within(host, SOON);
+        self.start_docker_within(host, PROPAGATION_TIMEOUT);
     }
 
     /// Starts a host's dockerd, and waits up to `timeout` until it answers.
@@ -226,7 +226,7 @@ impl Bed {
     pub fn stop_docker(&self, host: &str) {
         self.sh(host, "kill $(cat /run/docker.pid)");
         let pid = self.path(host, "/run/docker.pid");
-        eventually("dockerd is gone", SOON, || ensure(!pid.exists(), "its pid file is there"));
+        eventually("dockerd is gone", PROPAGATION_TIMEOUT, || ensure(!pid.exists(), "its pid file is there"));
     }
 
     /// Kills all processes of a host at once, as a power failure would.
@@ -279,7 +279,7 @@ impl Bed {
         let lan = self.lan.id().to_string();
         // `unshare` becomes `sleep`, in its new namespace, a moment after it was started.
         let namespace_link = format!("/proc/{lan}/ns/net");
-        eventually("the LAN has its namespace", SOON, || {
+        eventually("the LAN has its namespace", PROPAGATION_TIMEOUT, || {
             let differs = fs::read_link(&namespace_link).ok() != fs::read_link("/proc/self/ns/net").ok();
             ensure(differs, "it is still in the test's namespace")
         });
@@ -309,7 +309,7 @@ impl Bed {
         let parent = command.stderr(log).spawn().unwrap();
 
         let children = format!("/proc/{0}/task/{0}/children", parent.id());
-        let first_pid = eventually(&format!("{name} is up"), SOON, || {
+        let first_pid = eventually(&format!("{name} is up"), PROPAGATION_TIMEOUT, || {
             let output = fs::read_to_string(folder.join("host.log")).unwrap_or_default();
             ensure(folder.join("run/ready").exists(), output)?;
             let children = fs::read_to_string(&children).unwrap_or_default();

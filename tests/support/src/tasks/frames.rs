@@ -6,7 +6,7 @@
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
-use weft_router::frames::offload::{Kind, Partial, Segments, VnetHeader};
+use weft_router::frames::offload::{PartialChecksum, SegmentKind, Segments, VnetHeader};
 
 /// A frame or super-frame, with the header that describes its pending offloads. Its MAC addresses are all zeroes.
 pub(super) struct TestFrame {
@@ -90,7 +90,7 @@ impl Packet {
         self.frame.extend(bytes(12, rng));
         // Length of the header; ACK, and PSH now and then; window.
         self.frame.extend([0x50, 0x10 | rng.next_u32() as u8 & 8, 1, 2]);
-        let kind = if version == Version::V4 { Kind::Tcp4 } else { Kind::Tcp6 };
+        let kind = if version == Version::V4 { SegmentKind::Tcp4 } else { SegmentKind::Tcp6 };
         self.push_partial_checksum(version, (transport, 16), TCP, TCP_LEN + payload);
         self.frame.extend([0; 2]);
         self.frame.extend(bytes(payload, rng));
@@ -106,7 +106,7 @@ impl Packet {
         self.frame.extend(length(UDP_LEN + payload));
         self.push_partial_checksum(version, (transport, 6), UDP, UDP_LEN + payload);
         self.frame.extend(bytes(payload, rng));
-        self.offloaded((transport, 6), (segments > 1).then_some((Kind::Udp, size, UDP_LEN)))
+        self.offloaded((transport, 6), (segments > 1).then_some((SegmentKind::Udp, size, UDP_LEN)))
     }
 
     /// Chooses the payload size of each segment: the largest that fits, or a random smaller one.
@@ -161,9 +161,9 @@ impl Packet {
         TestFrame { header: VnetHeader::default(), frame: self.frame }
     }
 
-    fn offloaded(self, (transport, offset): (usize, u16), segments: Option<(Kind, usize, usize)>) -> TestFrame {
+    fn offloaded(self, (transport, offset): (usize, u16), segments: Option<(SegmentKind, usize, usize)>) -> TestFrame {
         let header = VnetHeader {
-            checksum: Some(Partial { start: transport as u16, offset }),
+            checksum: Some(PartialChecksum { start: transport as u16, offset }),
             segments: segments.map(|(kind, size, headers)| Segments {
                 kind,
                 headers: (transport + headers) as u16,

@@ -97,7 +97,7 @@ impl Machine {
             let netlink = Netlink::new().unwrap();
             netlink.add_bridge(BRIDGE).await.unwrap();
             for link in [BRIDGE, DEVICE] {
-                netlink.set_no_own_addresses(link).await.unwrap();
+                netlink.disable_ipv6_address_generation(link).await.unwrap();
             }
             for link in ["ethwe", DEVICE] {
                 netlink.set_master(link, BRIDGE).await.unwrap();

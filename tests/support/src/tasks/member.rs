@@ -92,7 +92,7 @@ fn publish(to: &str, password: &str, publisher: PeerName, generation: u64, mut e
         uid: PeerUid(7),
         port: PORT,
         addresses: Vec::new(),
-        cards: None,
+        interface_addresses: None,
         mtu: 1376,
         version: "0.1.0".to_owned(),
         started: 1_800_000_000,

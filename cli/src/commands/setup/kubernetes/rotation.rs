@@ -10,7 +10,7 @@ use weft_api::types::{AddPassword, RemovePassword};
 use weft_settings::password::read_password;
 
 use crate::caller::Caller;
-use crate::commands::missed::Missed;
+use crate::commands::missed::MissedHosts;
 
 /// The interval at which the password file is read, and an unfinished rotation is continued.
 const PASSWORD_ROTATION_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ impl Rotation {
         // If the password is missing, a newer one has replaced it, which this node's copy of the Secret will soon show.
         if let Some(ours) = all.passwords.iter().find(|entry| Some(&entry.id) == unfinished.as_ref()) {
             for older in all.passwords.iter().filter(|entry| entry.since < ours.since) {
-                if let Some(missed) = Missed::find(client).await.except_departed().summary() {
+                if let Some(missed) = MissedHosts::find(client).await.except_departed().summary() {
                     anyhow::bail!("{missed}");
                 }
                 anyhow::ensure!(ours.hosts == all.hosts, "not all hosts accept it yet");

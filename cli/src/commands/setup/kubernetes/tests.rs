@@ -58,7 +58,7 @@ fn the_router_accepts_the_arguments_and_variables_of_the_manifest() {
         }
     }
     let matches = command.clone().try_get_matches_from(&words).unwrap();
-    let args = Settings::merge(Layers { flags: flags::typed(&matches), ..Layers::default() }).unwrap();
+    let args = Settings::merge(Layers { flags: flags::from_command_line(&matches), ..Layers::default() }).unwrap();
     assert!(args.foreground && args.takeover && args.kubernetes);
     let page = args.status_addr.unwrap();
     assert!(page.ip().is_unspecified() && args.status_private);

@@ -24,8 +24,8 @@ use super::take_over::plug_into;
 use super::weave_net::{Report, WeaveNet};
 use super::{BRIDGE, OLD_BRIDGE, SECOND_BRIDGE, settings};
 use crate::caller::Caller;
-use crate::commands::reset::{end_router, reset};
-use crate::commands::weave::{programs, their_holder};
+use crate::commands::reset::{hand_over_and_stop, reset};
+use crate::commands::weave::{programs, to_weave_holder};
 use crate::{Output, with_causes};
 
 /// The name prefix of Weave Net's ports for attached containers, and how many characters follow it.
@@ -53,7 +53,7 @@ pub(super) async fn run(
     let Caller { client, output } = caller;
     let links = Netlink::new()?;
     let name = &record.container;
-    let service = docker.service(name).await?.with_context(|| {
+    let service = docker.container_settings(name).await?.with_context(|| {
         format!("Docker has no container {name} any more: launch Weave Net with `weave.before-weft launch`")
     })?;
     snapshot.residents.forget_ended(docker).await?;
@@ -92,7 +92,7 @@ pub(super) async fn run(
         Some(mtu) => mtu,
         None => links.mtu(BRIDGE).await?,
     };
-    ports::refit(&links, &ports, mtu).await?;
+    ports::adapt_to_bridge(&links, &ports, mtu).await?;
     let present = links.list_addresses(BRIDGE).await?;
     for cidr in snapshot.exposed.iter().filter(|cidr| !present.contains(cidr)) {
         if let Err(error) = weave.expose(*cidr, !record.unmasqueraded.contains(cidr)).await {
@@ -127,7 +127,7 @@ async fn remove_weft(client: &Client, output: &mut Output, docker: &Docker, link
 
     // A running router would restore the names and the bridge of its ports.
     output.note("stopping weft");
-    end_router(client, &args).await?;
+    hand_over_and_stop(client, &args).await?;
 
     output.note("moving the containers' ports");
     if has_weft_bridge {
@@ -177,7 +177,7 @@ async fn weave_ports(links: &Netlink) -> anyhow::Result<BTreeSet<String>> {
 /// Registers this host's names with Weave Net, and reports those that it refuses.
 async fn restore_names(output: &mut Output, weave: &WeaveNet, snapshot: &WeftSnapshot) -> anyhow::Result<()> {
     for record in &snapshot.residents.names {
-        let holder = their_holder(record.container.as_str());
+        let holder = to_weave_holder(record.container.as_str());
         if let Err(error) = weave.name("PUT", holder, (&record.name, record.addr)).await {
             // If Weave Net has gone again, the name is not lost: the next run registers it.
             weave.report().await?;

@@ -21,9 +21,9 @@ pub(super) struct Boot {
 impl Boot {
     /// Plans the changes for a Weave Net with this restart policy. Also returns whether weft then starts at boot.
     pub(super) fn plan(restart: &str) -> (Self, bool) {
-        let disables_theirs = service::enablement(WEAVE_UNIT) == "enabled";
+        let disables_theirs = service::enabled_state(WEAVE_UNIT) == "enabled";
         let was_started = disables_theirs || ["always", "unless-stopped"].contains(&restart);
-        let ours = service::enablement(WEFT_UNIT);
+        let ours = service::enabled_state(WEFT_UNIT);
         let enables_ours = was_started && ours == "disabled";
         let boot = Self { disables_theirs, enables_ours };
         (boot, enables_ours || ours == "enabled")

@@ -157,7 +157,7 @@ pub(super) async fn leave(client: &Client) -> anyhow::Result<()> {
     }
     let links = Netlink::new()?;
     let list = bridge_link::list_beside(client.socket());
-    bridge_link::part(&links, &list, BRIDGE).await?;
+    bridge_link::disconnect(&links, &list, BRIDGE).await?;
     Ok(links.del_link(SECOND_BRIDGE).await?)
 }
 

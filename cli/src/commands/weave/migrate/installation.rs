@@ -8,7 +8,7 @@ use weft_api::{Cidr, ContainerId};
 use weft_engines::Container;
 use weft_engines::attach::IFNAME;
 use weft_engines::docker::adopt::waiting::waits;
-use weft_engines::docker_client::{Docker, ListedContainer, Service};
+use weft_engines::docker_client::{ContainerSettings, Docker, ListedContainer};
 use weft_linux::Netlink;
 use weft_linux::container::attach::inspect;
 
@@ -24,7 +24,7 @@ pub(super) struct Installation {
     pub(super) report: Report,
     /// The name of the router's container.
     pub(super) container: String,
-    pub(super) service: Service,
+    pub(super) service: ContainerSettings,
     pub(super) docker: Docker,
     /// The addresses of the host on the bridge.
     pub(super) exposed: Vec<Cidr>,
@@ -67,7 +67,7 @@ impl Installation {
     pub(super) async fn detect() -> anyhow::Result<Self> {
         let container = weave::invocation::container_name();
         let docker = open_docker().await?;
-        let service = docker.service(&container).await?.filter(|service| service.running).with_context(|| {
+        let service = docker.container_settings(&container).await?.filter(|service| service.running).with_context(|| {
             format!(
                 "Docker has no running container {container}: start Weave Net first. Only what `weave launch` has started can be moved, and not Kubernetes' Weave Net"
             )
@@ -112,7 +112,7 @@ pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
         } else if of_plugin.contains(&name) {
             Some(State::StoppedOfPlugin)
         } else {
-            let service = docker.service(id.as_str()).await?;
+            let service = docker.container_settings(id.as_str()).await?;
             service.filter(waits).map(|_| State::StoppedOfProxy)
         };
         members.extend(state.map(|state| Member { id, name, state }));
@@ -127,8 +127,8 @@ async fn running_state(docker: &Docker, id: &ContainerId, all: &[ListedContainer
     if addresses.is_empty() {
         return Ok(None);
     }
-    let service = docker.service(id.as_str()).await?;
-    let Some(owner) = service.as_ref().and_then(Service::namespace_owner) else {
+    let service = docker.container_settings(id.as_str()).await?;
+    let Some(owner) = service.as_ref().and_then(ContainerSettings::namespace_owner) else {
         return Ok(Some(State::Running(addresses)));
     };
     let listed = all.iter().find(|container| container.id.as_str() == owner);

@@ -36,7 +36,7 @@ use weft_api::codes::Code;
 use weft_linux::Netlink;
 use weft_wire::weave::BRIDGE;
 
-use crate::caller::{Caller, Done};
+use crate::caller::{Caller, CommandResult};
 use crate::output::count;
 use crate::with_causes;
 use first_host::FirstHost;
@@ -99,7 +99,7 @@ pub enum Step {
     Names,
 }
 
-pub(crate) async fn run(caller: &mut Caller, args: MigrateArgs) -> Done {
+pub(crate) async fn run(caller: &mut Caller, args: MigrateArgs) -> CommandResult {
     match args.step {
         Step::Start => start(caller, args.dry_run).await,
         Step::Move { first } => move_host(caller, &first, args.dry_run).await,
@@ -119,7 +119,7 @@ pub(crate) fn with_advice(error: anyhow::Error) -> anyhow::Error {
     error.context(text)
 }
 
-async fn start(caller: &mut Caller, dry_run: bool) -> Done {
+async fn start(caller: &mut Caller, dry_run: bool) -> CommandResult {
     match Journal::read()? {
         None | Some(Journal::Start) => {}
         Some(other) => bail!(other.advice()),
@@ -144,7 +144,7 @@ async fn start(caller: &mut Caller, dry_run: bool) -> Done {
     Ok(())
 }
 
-async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> Done {
+async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> CommandResult {
     if resume(caller, Some(first), dry_run).await? {
         return Ok(());
     }
@@ -170,7 +170,7 @@ async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> Done {
     complete_take_over(caller, &record, snapshot).await
 }
 
-async fn finish(caller: &mut Caller, dry_run: bool) -> Done {
+async fn finish(caller: &mut Caller, dry_run: bool) -> CommandResult {
     if resume(caller, None, dry_run).await? {
         return Ok(());
     }
@@ -205,7 +205,7 @@ async fn detect_for_take_over() -> anyhow::Result<Installation> {
 }
 
 /// Fails with the names of the other hosts that `finish` would leave behind.
-async fn ensure_all_have_moved(client: &Client, installation: &Installation, here: &weft_api::Report) -> Done {
+async fn ensure_all_have_moved(client: &Client, installation: &Installation, here: &weft_api::Report) -> CommandResult {
     let mut half_moved = Vec::new();
     for host in client.survey_with_codes().await?.hosts {
         let has_warning = host.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::HalfMoved);
@@ -270,7 +270,7 @@ async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) ->
     Ok(true)
 }
 
-async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: WeaveSnapshot) -> Done {
+async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: WeaveSnapshot) -> CommandResult {
     let docker = open_docker().await.map_err(with_advice)?;
     let moved = take_over::run(caller, &docker, record, snapshot).await.map_err(with_advice)?;
     ensure!(
@@ -286,12 +286,12 @@ async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: Weav
     }
     caller.output.note(&format!(
         "weft has taken over from Weave Net on this host, with {containers}. Its settings are in {}; `weft migrate back` goes back",
-        weft_settings::file::USUAL
+        weft_settings::file::DEFAULT_CONFIG_PATH
     ));
     Ok(())
 }
 
-async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
+async fn move_back(caller: &mut Caller, dry_run: bool) -> CommandResult {
     let journal = Journal::read()?;
     let Some(record) = Record::read()? else {
         return undo_start(caller, journal, dry_run).await;
@@ -302,7 +302,7 @@ async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
         journal => {
             let name = &record.container;
             ensure!(
-                docker.service(name).await?.is_some(),
+                docker.container_settings(name).await?.is_some(),
                 "Docker has no container {name} any more: run `weft reset`, and launch Weave Net anew"
             );
             let residents = match journal {
@@ -331,7 +331,7 @@ async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
 }
 
 /// Runs `back` on a host that has no record of a move.
-async fn undo_start(caller: &mut Caller, journal: Option<Journal>, dry_run: bool) -> Done {
+async fn undo_start(caller: &mut Caller, journal: Option<Journal>, dry_run: bool) -> CommandResult {
     let network = caller.client.network().await.ok();
     let is_beside = network.as_ref().is_some_and(first_host::is_beside);
     if is_beside || matches!(journal, Some(Journal::Start | Journal::UndoStart)) {
@@ -361,13 +361,13 @@ fn announce(caller: &mut Caller, plan: &Plan, dry_run: bool) -> anyhow::Result<b
     if dry_run {
         caller.show(plan, Plan::table)?;
     } else {
-        caller.explain(&plan.warnings());
+        caller.print_notes(&plan.warnings());
     }
     Ok(!dry_run)
 }
 
 /// Removes the journal of a step that has passed its check, and waits until the router no longer warns of it.
-async fn end_step(client: &Client) -> Done {
+async fn end_step(client: &Client) -> CommandResult {
     Journal::remove()?;
     router::wait_until_not_half_moved(client).await;
     Ok(())

@@ -43,7 +43,7 @@ pub(super) fn own(report: &Report) -> Vec<AddName> {
         .filter_map(|name| {
             Some(AddName {
                 name: name.hostname.clone(),
-                container: ContainerId::new(weave::holder(&name.container)).ok()?,
+                container: ContainerId::new(weave::to_weft_holder(&name.container)).ok()?,
                 addr: name.address.parse().ok()?,
             })
         })

@@ -44,7 +44,7 @@ pub(super) async fn relay() -> Infallible {
 
 async fn relay_until_link_ends() -> anyhow::Result<()> {
     let links = Netlink::new()?;
-    let [ours, theirs] = bridge_link::ends(BRIDGE);
+    let [ours, theirs] = bridge_link::veth_names(BRIDGE);
     let mtu = links.mtu(&ours).await?;
     if links.mtu(&theirs).await? <= mtu {
         return Ok(());

@@ -112,7 +112,7 @@ fn path(file: &str) -> PathBuf {
 
 fn read<T: DeserializeOwned>(file: &str) -> anyhow::Result<Option<T>> {
     let path = path(file);
-    let content = match files::read(&path, files::MAX_RECORDS) {
+    let content = match files::read(&path, files::MAX_RECORDS_FILE_SIZE) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.and_then(|text| serde_json::from_slice(&text).map_err(io::Error::from)),
     };

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde_json::json;
-use weft_engines::docker_client::Service;
+use weft_engines::docker_client::ContainerSettings;
 use weft_linux::system::files::{self, remove_if_present};
 use weft_settings::weave::is_off;
 use weft_settings::{Flags, Layers, file, table};
@@ -66,7 +66,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Translates the settings of the Weave Net router in this container.
-    pub(super) fn of(service: &Service, report: &Report) -> Self {
+    pub(super) fn of(service: &ContainerSettings, report: &Report) -> Self {
         let mut settings = Self {
             peers: report.router.targets.clone().unwrap_or_default(),
             password: service.variable("WEAVE_PASSWORD").map(str::to_owned),
@@ -101,7 +101,7 @@ impl Settings {
     }
 
     /// Sets weft's equivalent of one flag, if there is one.
-    fn translate_flag(&mut self, name: &str, value: &str, service: &Service) -> FlagOutcome {
+    fn translate_flag(&mut self, name: &str, value: &str, service: &ContainerSettings) -> FlagOutcome {
         match name {
             "H" => self.listeners.push(value.to_owned()),
             "password" => self.password = Some(value.to_owned()).filter(|text| !text.is_empty()),
@@ -199,7 +199,7 @@ impl Settings {
     /// # Errors
     /// If the file cannot be written, or exists and was not written by a migration.
     pub(super) fn write(&self) -> anyhow::Result<()> {
-        let path = Path::new(file::USUAL);
+        let path = Path::new(file::DEFAULT_CONFIG_PATH);
         if path.exists() && !is_generated(path) {
             bail!(
                 "there is a {} already: move it away, and put into the new one afterwards what it should say",
@@ -239,7 +239,7 @@ fn validation_error(name: &str, value: &str) -> Option<String> {
 }
 
 /// Returns the host's path of a file in a container, if the file is mounted from the host.
-fn on_host(file: &Path, service: &Service) -> Option<String> {
+fn on_host(file: &Path, service: &ContainerSettings) -> Option<String> {
     let mounts = service.mounts.iter().filter(|(inside, _)| file.starts_with(inside));
     let (inside, source) = mounts.max_by_key(|(inside, _)| inside.as_os_str().len())?;
     let below = file.strip_prefix(inside).ok()?;
@@ -249,7 +249,7 @@ fn on_host(file: &Path, service: &Service) -> Option<String> {
 
 /// Removes the configuration and password files, if a migration wrote them.
 pub(super) fn remove() -> anyhow::Result<()> {
-    let path = Path::new(file::USUAL);
+    let path = Path::new(file::DEFAULT_CONFIG_PATH);
     if !is_generated(path) {
         return Ok(());
     }
@@ -261,7 +261,7 @@ pub(super) fn remove() -> anyhow::Result<()> {
 
 /// Returns whether a migration has written this configuration file.
 fn is_generated(path: &Path) -> bool {
-    files::read(path, files::MAX_SETTINGS).is_ok_and(|text| text.starts_with(HEADER.as_bytes()))
+    files::read(path, files::MAX_SETTINGS_FILE_SIZE).is_ok_and(|text| text.starts_with(HEADER.as_bytes()))
 }
 
 fn write_file(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
@@ -278,12 +278,12 @@ mod tests {
 
     fn settings(arguments: &str) -> Settings {
         let report = include_str!("../../../../tests/weave-net-report.json");
-        let service = Service {
+        let service = ContainerSettings {
             restart: "always".to_owned(),
             variables: vec!["WEAVE_PASSWORD=a \"good\" one".to_owned()],
             arguments: arguments.split(' ').map(str::to_owned).collect(),
             mounts: vec![("/home/weave/tls/key.pem".into(), "/etc/docker/k.pem".into())],
-            ..Service::default()
+            ..ContainerSettings::default()
         };
         Settings::of(&service, &serde_json::from_str(report).unwrap())
     }

@@ -120,7 +120,7 @@ pub(super) async fn run(
 
     output.note("taking over the containers' addresses");
     let adopted = adopt(client, docker, snapshot.multicast_route).await?;
-    faults.extend(adopted.left);
+    faults.extend(adopted.failed);
     faults.extend(addresses::claim_foreign(client, &snapshot.foreign).await?);
     launching.finish()?;
 
@@ -186,7 +186,7 @@ async fn plug_in(client: &Client, links: &Netlink) -> anyhow::Result<()> {
 
     let report =
         wait_for_report(client, CONNECT_TIMEOUT, |router| router.targets.is_empty() || is_connected(router)).await?;
-    Ok(ports::refit(links, &moved, report.network.mtu.into()).await?)
+    Ok(ports::adapt_to_bridge(links, &moved, report.network.mtu.into()).await?)
 }
 
 /// Returns the containers' ports on Weave Net's old bridge, which does not survive a reboot.

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use weft_api::Cidr;
-use weft_engines::docker_client::Service;
+use weft_engines::docker_client::ContainerSettings;
 
 use crate::LaunchArgs;
 use crate::commands::weave::variable;
@@ -184,7 +184,7 @@ fn has_name(arg: &Arg, name: &str) -> bool {
 
 impl WeaveNet {
     /// Creates a client for the Weave Net router in this container.
-    pub(super) fn of(service: &Service) -> Self {
+    pub(super) fn of(service: &ContainerSettings) -> Self {
         let given =
             flags(&service.arguments).into_iter().rfind(|(name, _)| name == "http-addr").map(|(_, address)| address);
         let address = variable("WEAVE_HTTP_ADDR").or(given);

@@ -285,7 +285,7 @@ fn an_unpublished_label_is_not_taken_for_absent_until_its_host_confirms_that() {
     for (known, expected) in [(0, "ingress of default/p"), (1, "")] {
         let mut client = container("10.0.0.1", "");
         let keys = crate::policy::NegatedKeys::of(policies[..known].iter());
-        keys.note_absent(client.labels.as_mut().unwrap());
+        keys.add_absent_label(client.labels.as_mut().unwrap());
         let containers = [client, container("10.0.0.2", "")];
         let verdicts = compile(&policies, &containers, &Namespaces::new());
         assert_eq!(denials(&verdicts, "10.0.0.1 > 10.0.0.2:80"), expected);

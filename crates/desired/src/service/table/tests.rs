@@ -26,7 +26,7 @@ fn addr(text: &str) -> IpAddr {
 fn rules(services: &[serde_json::Value], reached: &[Arc<Container>]) -> ServiceRules {
     ServiceRules {
         services: services.iter().map(|more| Arc::new(service(more).unwrap())).collect(),
-        reached: reached.to_vec(),
+        reachable: reached.to_vec(),
         ..ServiceRules::default()
     }
 }
@@ -57,10 +57,10 @@ fn a_client_gets_the_backends_of_its_own_networks() {
     let blue = Network::from_bytes([7; 3]);
     let red = Network::from_bytes([8; 3]);
     let mut all = rules(&[json!({})], &["10.32.0.1", "10.32.0.2"].map(|addr| backend("web", "healthy", &[addr])));
-    all.elsewhere.insert(addr("10.32.0.2"), blue);
+    all.other_networks.insert(addr("10.32.0.2"), blue);
     let backends = |networks: &[Network]| {
-        let rules = all.on(&networks.iter().copied().collect());
-        Some(balance(rules.services.first()?, &rules.reached, &rules.lost).backends)
+        let rules = all.for_networks(&networks.iter().copied().collect());
+        Some(balance(rules.services.first()?, &rules.reachable, &rules.lost).backends)
     };
     assert_eq!(backends(&[Network::DEFAULT]), Some(vec![addr("10.32.0.1")]));
     assert_eq!(backends(&[blue]), Some(vec![addr("10.32.0.2")]));
@@ -95,10 +95,10 @@ fn a_drain_rewrites_one_chain_however_many_services_there_are() {
     let mut rules = rules(&services, &backends);
     let mut builder = Builder::default();
     let before = builder.build(&rules).unwrap();
-    rules.reached.push(numbered_backend(1000, 999, "healthy"));
+    rules.reachable.push(numbered_backend(1000, 999, "healthy"));
     assert!(Arc::ptr_eq(&builder.build(&rules).unwrap(), &before));
 
-    rules.reached[14] = numbered_backend(14, 7, "no");
+    rules.reachable[14] = numbered_backend(14, 7, "no");
     let after = builder.build(&rules).unwrap();
     let changes = diff(&before, &after);
     assert!(
@@ -128,7 +128,7 @@ proptest! {
             let (reached, lost): (Vec<_>, Vec<_>) = containers.values().partition(|(is_reached, _)| *is_reached);
             let rules = ServiceRules {
                 services: services.values().cloned().collect(),
-                reached: reached.into_iter().map(|(_, container)| container.clone()).collect(),
+                reachable: reached.into_iter().map(|(_, container)| container.clone()).collect(),
                 lost: lost.into_iter().map(|(_, container)| container.clone()).collect(),
                 ..ServiceRules::default()
             };

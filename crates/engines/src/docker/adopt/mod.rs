@@ -19,7 +19,7 @@ use crate::attach::{AttachError, AttachOptions, IFNAME, addresses_of, attach_fou
 use crate::calls::{add_name, remove_names};
 use crate::docker::driver::{adopt_endpoint, host_end};
 use crate::docker::runtime::files;
-use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, names_holder};
+use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, endpoint_names_id};
 use crate::{AddressSpec, Container, Target};
 
 /// The time allowed for claiming the address that an adopted container already has.
@@ -33,7 +33,7 @@ pub struct Adopted {
     /// The Docker names of the adopted containers.
     pub containers: Vec<String>,
     /// The containers that were not adopted, each with the reason.
-    pub left: Vec<String>,
+    pub failed: Vec<String>,
 }
 
 impl Adopted {
@@ -42,7 +42,7 @@ impl Adopted {
         match result {
             Ok(false) => {}
             Ok(true) => self.containers.push(name),
-            Err(error) => self.left.push(format!("{name}: {error}")),
+            Err(error) => self.failed.push(format!("{name}: {error}")),
         }
     }
 }
@@ -76,7 +76,7 @@ async fn adopt_container(
     id: &ContainerId,
     multicast_route: bool,
 ) -> Option<(String, Result<bool, AttachError>)> {
-    if docker.service(id.as_str()).await.ok()??.namespace_owner().is_some() {
+    if docker.container_settings(id.as_str()).await.ok()??.namespace_owner().is_some() {
         return None;
     }
     let container = Container::of_id(id, Some(docker)).await?;
@@ -89,7 +89,7 @@ async fn adopt_container(
 async fn hand_names_over(router: &Client, docker: &Docker, endpoint: &RunningEndpoint) -> anyhow::Result<()> {
     let records = router.endpoints().await?;
     let container = docker.inspect(&endpoint.container).await?;
-    let (Some(domain), Some(holder)) = (&records.network.domain, names_holder(&endpoint.id)) else {
+    let (Some(domain), Some(holder)) = (&records.network.domain, endpoint_names_id(&endpoint.id)) else {
         return Ok(());
     };
     let docker_names = of_container(&container.names.at(&endpoint.id), domain);

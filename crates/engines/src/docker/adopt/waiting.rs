@@ -6,10 +6,10 @@ use std::time::Duration;
 use tracing::warn;
 use weft_api::{Cidr, Client, ContainerId};
 
-use crate::attach::{make_ranges, obtain};
+use crate::attach::{ensure_ranges, obtain};
 use crate::docker::runtime::bundle::{addresses, wanted_cidr};
 use crate::docker::runtime::hosts;
-use crate::docker_client::{Docker, Service};
+use crate::docker_client::{ContainerSettings, Docker};
 
 /// The entry point that Weave Net's proxy gives a container; it waits for the interface.
 const PROGRAM: &str = "/w/w";
@@ -17,7 +17,7 @@ const PROGRAM: &str = "/w/w";
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether a container has Weave Net's waiting entry point and a network namespace of its own.
-pub fn waits(container: &Service) -> bool {
+pub fn waits(container: &ContainerSettings) -> bool {
     container.program == PROGRAM && container.network_mode != "host" && container.namespace_owner().is_none()
 }
 
@@ -29,7 +29,7 @@ pub(crate) async fn prepare(
     router: &Client,
     docker: &Docker,
     id: &ContainerId,
-    container: &Service,
+    container: &ContainerSettings,
 ) -> anyhow::Result<Vec<Cidr>> {
     let mut held = router.addresses(id).await?;
     if !waits(container) {
@@ -43,7 +43,7 @@ pub(crate) async fn prepare(
 
     if held.is_empty() {
         let wanted = addresses(wanted_cidr(container.variables.iter().map(String::as_str)))?;
-        make_ranges(router, &wanted).await?;
+        ensure_ranges(router, &wanted).await?;
         let request = obtain::request(&wanted, &network, Some(ADDRESS_TIMEOUT))?;
         held = obtain::send(router, id, &request, &[]).await?.addresses;
     }

@@ -42,7 +42,7 @@ pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) 
     }
     let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();
     let alias = format!("{} {}", endpoint.sandbox, addresses.join(" "));
-    links.set_note(&host, &alias).await?;
+    links.set_alias(&host, &alias).await?;
     // If this fails, other peers learn the endpoint's location from the frames that it sends.
     let _ = router.attach(&holder, &request.made(&[])).await;
     Ok(true)
@@ -81,7 +81,7 @@ mod tests {
             }
             assert_eq!(router.held(), [cidr("10.32.0.9/16")]);
             assert_eq!(router.bindings()[0].port, "weftplcb91aa370");
-            let alias = links.note("weftplcb91aa370").await.unwrap();
+            let alias = links.alias("weftplcb91aa370").await.unwrap();
             assert_eq!(alias.as_deref(), Some("/run/docker/netns/c 10.32.0.9/16"));
         });
     }

@@ -9,12 +9,12 @@ use tracing::{debug, warn};
 
 use super::pool::AddressSpace;
 use super::swarm;
-use super::{Answer, Plugin, PluginError, READY};
+use super::{Plugin, PluginError, PluginResponse, READY};
 
 impl Plugin {
     /// Handles one request from dockerd. `path` is the URL's path, such as `/NetworkDriver.Join`; `body` is JSON or
     /// empty.
-    pub async fn answer(&self, path: &str, body: &[u8]) -> Answer {
+    pub async fn answer(&self, path: &str, body: &[u8]) -> PluginResponse {
         let call = path.trim_start_matches('/');
         let result = timeout(self.time_limit, self.dispatch(call, body))
             .await
@@ -94,7 +94,7 @@ fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, PluginError> {
     Ok(serde_json::from_slice(body)?)
 }
 
-fn json_response(status: u16, value: &Value) -> Answer {
+fn json_response(status: u16, value: &Value) -> PluginResponse {
     let body = value.to_string().into_bytes();
-    Answer { status, body }
+    PluginResponse { status, body }
 }

@@ -70,7 +70,7 @@ pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &s
 
     let mut ours = Vec::new();
     let mut foreign = None;
-    for network in docker.networks_called(name).await? {
+    for network in docker.networks_named(name).await? {
         if is_our_driver(&network.driver) {
             ours.push(Candidate::of(docker, network).await?);
         } else {
@@ -131,7 +131,7 @@ pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<
             Err(DockerError::Absent { .. }) => return Ok(()),
             opened => opened?,
         };
-        for network in docker.networks_called(name).await? {
+        for network in docker.networks_named(name).await? {
             if network.driver == DRIVER {
                 docker.remove_network(&network.id).await?;
             }

@@ -69,7 +69,7 @@ mod tests {
         docker.contents().networks = vec![network("a", "local", "10.50.0.0/16"), network("b", "swarm", "10.60.0.0/16")];
         let ids = register_all(&docker.open().await, &router.client).await.unwrap();
         assert_eq!(ids, ["docker-network:a".parse().unwrap()]);
-        let users = router.books().users.clone();
+        let users = router.state().users.clone();
         let known: Vec<_> = users.keys().map(|(user, key)| format!("{user} {key}")).collect();
         assert_eq!(known, ["docker-network:a subnet:10.50.0.0/16"]);
     }

@@ -4,7 +4,7 @@
 //! Both names are derived from the endpoint's id, so an end left behind by a crash can be found. The host's end has
 //! weft's usual prefix, so `weft reset` finds it too.
 //!
-//! The alias of the host's end lists the endpoint's addresses, and is a [`SandboxNote`] once a container has joined.
+//! The alias of the host's end lists the endpoint's addresses, and is a [`SandboxAlias`] once a container has joined.
 //! The alias of the container's end records what Docker will configure, so that it can be restored.
 
 use std::collections::BTreeSet;
@@ -12,8 +12,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use weft_api::Cidr;
 use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
-use weft_linux::container::sandboxes::SandboxNote;
-use weft_linux::switch::fdb::fdb_keep;
+use weft_linux::container::sandboxes::SandboxAlias;
+use weft_linux::switch::fdb::fdb_add_static;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
 
@@ -75,23 +75,23 @@ impl VethPair {
         addresses: &[Cidr],
     ) -> Result<(), NetlinkError> {
         let texts: Vec<String> = addresses.iter().map(Cidr::to_string).collect();
-        links.set_note(&self.host, &texts.join(" ")).await?;
+        links.set_alias(&self.host, &texts.join(" ")).await?;
         for end in [&self.host, &self.guest] {
             links.set_mtu(end, mtu.into()).await?;
         }
-        links.set_no_own_addresses(&self.host).await?;
+        links.disable_ipv6_address_generation(&self.host).await?;
         links.allow_big_tcp(&self.host).await;
         links.set_master(&self.host, bridge).await?;
         links.set_up(&self.host).await?;
         expect_addresses(links, &self.guest, mac, mtu.into(), addresses).await?;
-        fdb_keep(links, mac, &self.host).await
+        fdb_add_static(links, mac, &self.host).await
     }
 
     /// Records the container's sandbox in the alias of the host's end. Returns whether the sandbox already has another
     /// weft endpoint, and this endpoint's addresses; or `None` if the veth pair does not exist.
     pub(super) async fn join(&self, sandbox: &str, role: Role) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
         let links = Netlink::new()?;
-        let Some(alias) = links.note(&self.host).await? else {
+        let Some(alias) = links.alias(&self.host).await? else {
             return Ok(None);
         };
         let addresses: Vec<Cidr> = addresses_in_alias(&alias).collect();
@@ -100,10 +100,10 @@ impl VethPair {
         }
 
         let sandbox_prefix = format!("{sandbox} ");
-        let sandbox_ports = links.list_noted(&sandbox_prefix).await?;
+        let sandbox_ports = links.list_links_by_alias_prefix(&sandbox_prefix).await?;
         for end in sandbox_ports.iter().filter(|end| **end != self.host) {
             // dockerd would refuse a second route to the subnet, without saying what to do about it.
-            let other = links.note(end).await?.unwrap_or_default();
+            let other = links.alias(end).await?.unwrap_or_default();
             if let Some(existing) =
                 addresses_in_alias(&other).find(|existing| addresses.iter().any(|new| overlap(*existing, *new)))
             {
@@ -113,8 +113,8 @@ impl VethPair {
 
         if !alias.starts_with(&sandbox_prefix) {
             let joined =
-                SandboxNote { key: sandbox.to_owned(), addresses: addresses.clone(), is_local: role == Role::Host };
-            links.set_note(&self.host, &joined.to_string()).await?;
+                SandboxAlias { key: sandbox.to_owned(), addresses: addresses.clone(), is_local: role == Role::Host };
+            links.set_alias(&self.host, &joined.to_string()).await?;
         }
         Ok(Some((sandbox_ports.iter().any(|end| *end != self.host), addresses)))
     }
@@ -137,7 +137,7 @@ pub fn host_end(endpoint: &str) -> Option<String> {
 
 /// Returns the addresses of all Docker endpoints on this host, read from the aliases of their interfaces.
 pub(crate) async fn addresses_in_use() -> Result<BTreeSet<IpAddr>, NetlinkError> {
-    let aliases = Netlink::new()?.list_notes(HOST_PREFIX).await?;
+    let aliases = Netlink::new()?.list_aliases(HOST_PREFIX).await?;
     let addresses = aliases.iter().flat_map(|alias| addresses_in_alias(alias));
     Ok(addresses.map(Cidr::addr).collect())
 }

@@ -95,7 +95,7 @@ pub struct Plugin {
 
 /// The plugin's HTTP response to dockerd.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct PluginResponse {
     /// HTTP status. Errors use 200 too, because only then does dockerd show their text unchanged.
     pub status: u16,
     /// The response body, in JSON.

@@ -59,7 +59,7 @@ impl NetworkOptions {
     pub(super) fn key(&self, subnet: Option<Cidr>, default: &Network) -> Result<NetworkKey, NetworkKeyError> {
         let own_subnet = subnet.filter(|subnet| default.default_subnets().all(|other| other != *subnet));
         match (&self.name, own_subnet) {
-            (Some(name), _) => NetworkKey::typed(name),
+            (Some(name), _) => NetworkKey::from_user_input(name),
             (None, Some(subnet)) => NetworkKey::of_subnet(subnet.addr(), subnet.prefix()),
             (None, None) => Ok(NetworkKey::Default),
         }

@@ -35,7 +35,7 @@ impl Dockerd {
 
     fn created(router: &FakeRouter, role: Role) -> Self {
         let user = super::network_options::user(NETWORK, role).unwrap();
-        router.books().users.insert((user, NetworkKey::Default), true);
+        router.state().users.insert((user, NetworkKey::Default), true);
         Self(Plugin::new(router.client.clone(), role))
     }
 
@@ -173,7 +173,7 @@ fn a_container_gets_an_interface_an_address_and_a_route_to_the_resolver() {
         assert_eq!(joined.get("Gateway"), None, "the gateway is Docker's own");
         assert_eq!(veth_names().await, ["weftpgcb91aa370", "weftplcb91aa370"]);
         // The alias records the configuration, so that it can be restored if the container loses it.
-        let alias = Netlink::new().unwrap().note("weftpgcb91aa370").await;
+        let alias = Netlink::new().unwrap().alias("weftpgcb91aa370").await;
         let given = "10.32.0.1/16 multicast awaited dns=169.254.67.83 mtu=1376";
         assert_eq!(alias.unwrap().unwrap(), format!("weft: 02:57:0a:20:00:01 {given}"));
 
@@ -222,7 +222,7 @@ fn a_missing_interface_or_bridge_and_invalid_ids_are_refused() {
         let dockerd = Dockerd::of(&router);
         let message = dockerd.refused("NetworkDriver.Join", join()).await;
         assert!(message.contains("there is no interface for the endpoint"), "{message}");
-        router.books().network.bridge = "other".to_owned();
+        router.state().network.bridge = "other".to_owned();
         let endpoint = json!({ "NetworkID": NETWORK, "EndpointID": ENDPOINT, "Interface": null });
         let message = dockerd.refused("NetworkDriver.CreateEndpoint", endpoint).await;
         assert!(message.contains("no bridge other"), "{message}");
@@ -248,22 +248,22 @@ fn options_and_subnet_select_the_routers_network() {
         ] {
             let router = FakeRouter::start();
             let dockerd = Dockerd::of(&router);
-            router.books().users.clear();
+            router.state().users.clear();
             let pool = dockerd.pool(subnet, "").await;
             let mut created = network();
             created["IPv4Data"][0]["Pool"] = subnet.into();
             created["Options"]["com.docker.network.generic"] = options;
             dockerd.ok("NetworkDriver.CreateNetwork", created).await;
-            let keys: Vec<_> = router.books().users.keys().map(|(_, key)| key.to_string()).collect();
+            let keys: Vec<_> = router.state().users.keys().map(|(_, key)| key.to_string()).collect();
             assert_eq!(keys, [key]);
             dockerd.endpoint(&dockerd.address(&pool, "").await).await;
-            assert_eq!(router.books().pools, [cidr(subnet)]);
+            assert_eq!(router.state().pools, [cidr(subnet)]);
             let other = if key == "default" { "weft" } else { "weft-other" };
             let ports = links.list_ports(other).await.unwrap();
             assert!(ports.contains("weftplcb91aa370"), "{ports:?}");
             dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
             dockerd.ok("NetworkDriver.DeleteNetwork", join()).await;
-            assert!(router.books().users.is_empty());
+            assert!(router.state().users.is_empty());
             // The container must not come up on another network.
             let message = dockerd.refused("NetworkDriver.Join", join()).await;
             assert!(message.contains("no interface") || message.contains("does not know"), "{message}");
@@ -274,13 +274,13 @@ fn options_and_subnet_select_the_routers_network() {
 #[tokio::test]
 async fn the_default_network_is_known_by_its_ipv6_subnet_too() {
     let router = FakeRouter::start();
-    router.books().network.default_subnet6 = Some(cidr("fd57:1::/64"));
+    router.state().network.default_subnet6 = Some(cidr("fd57:1::/64"));
     let dockerd = Dockerd::of(&router);
-    router.books().users.clear();
+    router.state().users.clear();
     let data = json!([{ "AddressSpace": "weftlocal", "Pool": "fd57:1::/64" }]);
     let created = json!({ "NetworkID": NETWORK, "IPv4Data": null, "IPv6Data": data });
     dockerd.ok("NetworkDriver.CreateNetwork", created).await;
-    let books = router.books();
+    let books = router.state();
     let keys: Vec<_> = books.users.keys().map(|(_, key)| key).collect();
     assert_eq!(keys, [&NetworkKey::Default]);
 }
@@ -302,7 +302,7 @@ async fn options_that_cannot_be_met_are_refused_and_multicast_may_be_left_out() 
     let mut created = network();
     created["Options"]["com.docker.network.generic"] = json!({ "weft.multicast": "false" });
     dockerd.ok("NetworkDriver.CreateNetwork", created).await;
-    assert_eq!(router.books().users.values().collect::<Vec<_>>(), [&false]);
+    assert_eq!(router.state().users.values().collect::<Vec<_>>(), [&false]);
 }
 
 #[tokio::test]
@@ -362,7 +362,7 @@ async fn an_ipv6_network_without_a_subnet_needs_a_default_ipv6_subnet() {
     let body = || json!({ "AddressSpace": "weftlocal", "V6": true });
     let message = dockerd.refused("IpamDriver.RequestPool", body()).await;
     assert!(message.contains("--ipalloc-range"), "{message}");
-    router.books().network.default_subnet6 = Some(cidr("fd57:1::/64"));
+    router.state().network.default_subnet6 = Some(cidr("fd57:1::/64"));
     let created = dockerd.ok("IpamDriver.RequestPool", body()).await;
     assert_eq!(created["Pool"], "fd57:1::/64");
 }

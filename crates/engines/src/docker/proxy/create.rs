@@ -28,7 +28,7 @@ impl Proxy {
         let Some(mut container) = CreateRequest::parse(&body) else {
             return self.forward(with_body(&parts, body.to_vec())).await;
         };
-        if self.options.only_asked && container.wanted_cidr().is_none() {
+        if self.options.only_with_cidr && container.wanted_cidr().is_none() {
             return self.forward(with_body(&parts, body.to_vec())).await;
         }
         match self.additions_for(&container).await? {

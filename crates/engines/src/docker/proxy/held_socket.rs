@@ -10,7 +10,7 @@ use tokio::net::UnixListener;
 use weft_linux::system::files;
 
 use super::own_socket;
-use crate::cannot;
+use crate::io_error_context;
 
 /// The file of a listening unix socket that this process created. Dropping this value deletes the file.
 #[derive(Debug)]
@@ -36,10 +36,11 @@ impl HeldSocket {
     /// Fails if the path has a file that is not weft's, or the socket cannot be created.
     pub fn bind(path: &Path) -> anyhow::Result<(Self, UnixListener)> {
         if fs::symlink_metadata(path).is_ok() && !own_socket::is_own(path) {
-            return Err(own_socket::foreign(path));
+            return Err(own_socket::foreign_file_error(path));
         }
         let temporary = path.with_file_name(format!(".{}", std::process::id()));
-        let (listener, file) = files::replace_socket(path, &temporary, None).map_err(cannot("listen on", path))?;
+        let (listener, file) =
+            files::replace_socket(path, &temporary, None).map_err(io_error_context("listen on", path))?;
         let held = Self { path: path.to_owned(), file: (file.dev(), file.ino()) };
         own_socket::mark_as_ours(&held.path)?;
         Ok((held, listener))

@@ -27,7 +27,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
-use weft_linux::system::files::{MAX_SETTINGS, read};
+use weft_linux::system::files::{MAX_SETTINGS_FILE_SIZE, read};
 
 /// The path of dockerd's PID file.
 const DOCKERD_PID: &str = "/var/run/docker.pid";
@@ -197,7 +197,7 @@ impl Connection {
 
 fn tls_config(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
     let chain = read_certificates(&files.certificate)?;
-    let key = read(&files.key, MAX_SETTINGS).map_err(file_error(&files.key))?;
+    let key = read(&files.key, MAX_SETTINGS_FILE_SIZE).map_err(file_error(&files.key))?;
     let key = PrivateKeyDer::from_pem_slice(&key).map_err(file_error(&files.key))?;
 
     #[expect(deprecated, reason = "ring builds much faster than the alternative; see the import")]
@@ -220,7 +220,7 @@ fn tls_config(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
 }
 
 fn read_certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let pem = read(file, MAX_SETTINGS).map_err(file_error(file))?;
+    let pem = read(file, MAX_SETTINGS_FILE_SIZE).map_err(file_error(file))?;
     CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().map_err(file_error(file))
 }
 

@@ -9,7 +9,7 @@ use weft_wire::MacAddr;
 #[derive(Debug, Clone, Default)]
 pub struct CreateOptions {
     /// Attach only containers whose environment requests an address.
-    pub only_asked: bool,
+    pub only_with_cidr: bool,
     /// Leave containers' name servers as Docker sets them.
     pub without_dns: bool,
     /// Add no multicast route, so that multicast goes over Docker's networks.

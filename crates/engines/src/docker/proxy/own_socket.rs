@@ -16,7 +16,7 @@ use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket, sockopt};
 use weft_linux::system::files::remove_if_present;
 
-use crate::{beside, cannot};
+use crate::{io_error_context, with_name_suffix};
 
 /// Clears the path for a new socket by deleting the existing one, if it is weft's. The caller must ensure that no other
 /// weft process still uses it.
@@ -29,12 +29,12 @@ pub fn remove(path: &Path) -> anyhow::Result<()> {
             delete(path)?;
             delete(&marker_path(path))
         }
-        Ok(_) => Err(foreign(path)),
+        Ok(_) => Err(foreign_file_error(path)),
         Err(error) if error.kind() == ErrorKind::NotFound => match fs::read(marker_path(path)) {
             Ok(marker) if is_marker(&marker) => delete(&marker_path(path)),
             Ok(_) | Err(_) => Ok(()),
         },
-        Err(error) => Err(cannot("look at", path)(error)),
+        Err(error) => Err(io_error_context("look at", path)(error)),
     }
 }
 
@@ -43,13 +43,13 @@ pub fn remove(path: &Path) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if the marker cannot be written. A later run may then not recognise the socket as weft's.
 pub fn mark_as_ours(path: &Path) -> anyhow::Result<()> {
-    let metadata = fs::symlink_metadata(path).map_err(cannot("look at", path))?;
+    let metadata = fs::symlink_metadata(path).map_err(io_error_context("look at", path))?;
     let marker = marker_path(path);
-    fs::write(&marker, marker_text(&metadata)).map_err(cannot("write", &marker))
+    fs::write(&marker, marker_text(&metadata)).map_err(io_error_context("write", &marker))
 }
 
 /// Returns the error for a path occupied by a file that may be another program's.
-pub fn foreign(path: &Path) -> anyhow::Error {
+pub fn foreign_file_error(path: &Path) -> anyhow::Error {
     anyhow!(
         "{} is there, and weft did not make it: choose another path, or delete it if nothing uses it",
         path.display()
@@ -92,7 +92,7 @@ fn is_marker(text: &[u8]) -> bool {
 
 fn marker_path(path: &Path) -> PathBuf {
     // The marker is safe in dockerd's plugin directory: dockerd takes only sockets there for plugins.
-    beside(path, ".weft")
+    with_name_suffix(path, ".weft")
 }
 
 /// The process that listens on a socket.
@@ -142,7 +142,7 @@ fn has_weft_name(path: &Path) -> bool {
 }
 
 fn delete(path: &Path) -> anyhow::Result<()> {
-    remove_if_present(path).map_err(cannot("delete", path))
+    remove_if_present(path).map_err(io_error_context("delete", path))
 }
 
 /// The name prefixes of weft's sockets. Scripts for Weave Net use the second: `launch -H

@@ -23,17 +23,17 @@ use weft_linux::system::files::{try_lock, try_lock_shared};
 
 use super::held_socket::HeldSocket;
 use super::own_socket;
-use crate::cannot;
+use crate::io_error_context;
 
 /// The proxy's socket together with its lock. Dropping this value deletes the socket and releases the lock.
 #[derive(Debug)]
-pub struct Place {
+pub struct LockedSocket {
     socket: HeldSocket,
     // Declared last, so that the lock is released after the socket is deleted.
     _lock: File,
 }
 
-impl Place {
+impl LockedSocket {
     /// Takes the lock and listens on the socket. The socket gets the group and mode of Docker's, so the same users have
     /// access; until Docker's exists, only root does. If this proxy `replaces` one that is running, that one notices,
     /// and ends after its last call.
@@ -44,17 +44,17 @@ impl Place {
             socket.display()
         );
         if let Some(dir) = socket.parent() {
-            fs::create_dir_all(dir).map_err(cannot("make", dir))?;
+            fs::create_dir_all(dir).map_err(io_error_context("make", dir))?;
         }
 
-        let path = lock_of(socket);
+        let path = lock_path(socket);
         ensure!(
             !path.exists() || read_lock_file(&path).is_some(),
             "{} is there, and is not the lock of a proxy of weft's: give --socket another folder",
             path.display()
         );
         if replaces && is_taken(socket) {
-            fs::remove_file(&path).map_err(cannot("delete", &path))?;
+            fs::remove_file(&path).map_err(io_error_context("delete", &path))?;
         }
 
         let open = File::options()
@@ -65,18 +65,20 @@ impl Place {
             // Keep the file private: anybody who can open it can lock it.
             .mode(0o600)
             .open(&path);
-        let mut lock = open.map_err(cannot("open", &path))?;
-        if !try_lock(&lock).map_err(cannot("lock", &path))? {
+        let mut lock = open.map_err(io_error_context("open", &path))?;
+        if !try_lock(&lock).map_err(io_error_context("lock", &path))? {
             bail!("a proxy listens on {} already", socket.display());
         }
-        lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id())).map_err(cannot("write", &path))?;
+        lock.set_len(0)
+            .and_then(|()| writeln!(lock, "{}", std::process::id()))
+            .map_err(io_error_context("write", &path))?;
 
         let (held, listener) = listen(socket, docker)?;
         Ok((Self { socket: held, _lock: lock }, listener))
     }
 }
 
-impl AsRef<HeldSocket> for Place {
+impl AsRef<HeldSocket> for LockedSocket {
     fn as_ref(&self) -> &HeldSocket {
         &self.socket
     }
@@ -88,10 +90,10 @@ impl AsRef<HeldSocket> for Place {
 /// See [`HeldSocket::bind`].
 pub fn listen(socket: &Path, docker: &Path) -> anyhow::Result<(HeldSocket, UnixListener)> {
     if let Some(dir) = socket.parent() {
-        fs::create_dir_all(dir).map_err(cannot("make", dir))?;
+        fs::create_dir_all(dir).map_err(io_error_context("make", dir))?;
     }
     let listening = HeldSocket::bind(socket)?;
-    copy_access(docker, socket).map_err(cannot("open", socket))?;
+    copy_access(docker, socket).map_err(io_error_context("open", socket))?;
     Ok(listening)
 }
 
@@ -126,7 +128,7 @@ pub fn is_taken(socket: &Path) -> bool {
 
 /// Stops the proxy on this socket, if there is one, and waits until it has exited. A socket that is not a proxy's
 /// stays.
-pub fn end(socket: &Path) {
+pub fn stop_proxy(socket: &Path) {
     let deadline = Instant::now() + PROXY_STOP_TIMEOUT;
     while let Some(pid) = holder(socket) {
         if Instant::now() >= deadline {
@@ -136,15 +138,15 @@ pub fn end(socket: &Path) {
         let _ = kill(pid, Signal::SIGTERM);
         thread::sleep(STOP_POLL_INTERVAL);
     }
-    if lock_of(socket).exists() {
+    if lock_path(socket).exists() {
         let _ = own_socket::remove(socket);
     }
 }
 
 /// Stops the proxy on this socket, and deletes its socket and lock file.
-pub fn clear(socket: &Path) {
-    end(socket);
-    let lock = lock_of(socket);
+pub fn remove_proxy(socket: &Path) {
+    stop_proxy(socket);
+    let lock = lock_path(socket);
     if read_lock_file(&lock).is_some() {
         let _ = fs::remove_file(lock);
     }
@@ -152,7 +154,7 @@ pub fn clear(socket: &Path) {
 
 /// Returns whether the proxy on this socket must be replaced: it runs another executable than this process, as after an
 /// upgrade, or a router started it with other arguments than these.
-pub fn is_other(socket: &Path, arguments: &[OsString]) -> bool {
+pub fn is_outdated(socket: &Path, arguments: &[OsString]) -> bool {
     is_other_program(socket) || has_other_arguments(socket, arguments)
 }
 
@@ -178,7 +180,7 @@ fn is_other_program(socket: &Path) -> bool {
 
 /// Returns the process that holds the lock of this socket.
 fn holder(socket: &Path) -> Option<Pid> {
-    let path = lock_of(socket);
+    let path = lock_path(socket);
     let lock = File::open(&path).ok()?;
     if try_lock_shared(&lock).ok()? {
         return None;
@@ -202,7 +204,7 @@ fn read_lock_file(lock: &Path) -> Option<Option<i32>> {
 }
 
 /// Returns the path of the lock file for the proxy on this socket.
-pub fn lock_of(socket: &Path) -> PathBuf {
+pub fn lock_path(socket: &Path) -> PathBuf {
     socket.with_extension("lock")
 }
 
@@ -220,13 +222,13 @@ mod tests {
         let docker = dir.path().join("d.sock");
         let socket = dir.path().join("docker.sock");
         assert!(!is_taken(&socket));
-        let first = Place::take(&socket, &docker, false).unwrap();
+        let first = LockedSocket::take(&socket, &docker, false).unwrap();
         assert!(is_taken(&socket));
-        let error = Place::take(&socket, &docker, false).unwrap_err();
+        let error = LockedSocket::take(&socket, &docker, false).unwrap_err();
         assert!(error.to_string().ends_with("already"), "{error}");
         drop(first);
         assert!(!is_taken(&socket) && !socket.exists());
-        drop(Place::take(&socket, &docker, false).unwrap());
+        drop(LockedSocket::take(&socket, &docker, false).unwrap());
     }
 
     #[tokio::test]
@@ -236,17 +238,17 @@ mod tests {
         let socket = dir.path().join("docker.sock");
         let _daemon = UnixListener::bind(&docker).unwrap();
         fs::set_permissions(&docker, fs::Permissions::from_mode(0o660)).unwrap();
-        let first = Place::take(&socket, &docker, false).unwrap();
+        let first = LockedSocket::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o660);
         drop(first);
         fs::remove_file(&docker).unwrap();
-        let _place = Place::take(&socket, &docker, false).unwrap();
+        let _place = LockedSocket::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]
     fn stopping_a_proxy_that_is_not_running_does_nothing() {
         let dir = tempfile::TempDir::new().unwrap();
-        end(&dir.path().join("docker.sock"));
+        stop_proxy(&dir.path().join("docker.sock"));
     }
 }

@@ -20,7 +20,7 @@ use super::record::{DockerNetwork, Record};
 use super::resolv_conf::with_resolver;
 use crate::attach::{AttachOptions, attach_found, has_plugin_interface};
 use crate::docker::driver::is_our_driver;
-use crate::docker_client::{Docker, is_made_up};
+use crate::docker_client::{Docker, is_generated_name};
 use crate::{Container, DockerNames, Target};
 
 /// Returns the failed call to the router that caused an error, if there is one.
@@ -146,7 +146,7 @@ fn network_lookup_timeout(networks: &[DockerNetwork]) -> Duration {
 /// Derives a container's names from its host name, for use when Docker's record of it cannot be read.
 fn names_from_hostname(hostname: &str, id: &str) -> DockerNames {
     DockerNames {
-        name: if is_made_up(hostname, id) { id.chars().take(12).collect() } else { hostname.to_owned() },
+        name: if is_generated_name(hostname, id) { id.chars().take(12).collect() } else { hostname.to_owned() },
         ..DockerNames::default()
     }
 }

@@ -14,7 +14,7 @@ use weft_api::values::{listed, unquoted};
 use weft_linux::system::files::{self, Durability};
 use weft_wire::NetworkKey;
 
-use crate::{AddressSpec, ParseAddressError, cannot, take_object};
+use crate::{AddressSpec, ParseAddressError, io_error_context, take_object};
 
 /// The `config.json` of an OCI bundle.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ impl Bundle {
     /// Fails if the file cannot be read or is not a JSON object.
     pub fn open(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join("config.json");
-        let text = files::read(&path, files::MAX_RECORDS).map_err(cannot("read", &path))?;
+        let text = files::read(&path, files::MAX_RECORDS_FILE_SIZE).map_err(io_error_context("read", &path))?;
         let config = serde_json::from_slice(&text)
             .map_err(|error| anyhow!("{} is not a JSON object: {error}", path.display()))?;
         Ok(Self { path, config })
@@ -113,7 +113,7 @@ impl Bundle {
             file.set_permissions(fs::metadata(&self.path)?.permissions())?;
             file.write_all(Value::Object(self.config.clone()).to_string().as_bytes())
         })
-        .map_err(cannot("write", &self.path))
+        .map_err(io_error_context("write", &self.path))
     }
 }
 
@@ -149,7 +149,7 @@ fn last_value<'a>(entries: impl DoubleEndedIterator<Item = &'a str>, name: &str)
 pub(crate) fn network(wanted: Option<&str>) -> anyhow::Result<NetworkKey> {
     match wanted {
         None | Some("") => Ok(NetworkKey::Default),
-        Some(text) => NetworkKey::typed(text).map_err(|error| anyhow!("WEFT_NETWORK: {error}")),
+        Some(text) => NetworkKey::from_user_input(text).map_err(|error| anyhow!("WEFT_NETWORK: {error}")),
     }
 }
 

@@ -221,7 +221,7 @@ mod tests {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let user = ContainerId::new("docker-network:e4cd").unwrap();
-            router.books().users.insert((user, weft_wire::NetworkKey::Default), true);
+            router.state().users.insert((user, weft_wire::NetworkKey::Default), true);
             let ns = container().ns;
             let process = Sleeper::in_namespace(&ns);
             let dir = docker_container(false, &[]);
@@ -259,15 +259,15 @@ mod tests {
             let away = Client::new(dir.path().join("run").join("weft.sock"));
             let state = state(&dir, Some(process.id()));
             attach(&away, state.clone()).await.unwrap();
-            assert!(late::is_any_left(away.socket()));
+            assert!(late::has_pending_containers(away.socket()));
             assert_eq!(on_interface(&ns).await, None);
             late::add_pending(router.client.socket(), &state).unwrap();
             late::attach_all(&router.client).await;
             assert_eq!(on_interface(&ns).await, Some(vec![cidr("10.32.0.1/16")]));
-            assert!(!late::is_any_left(router.client.socket()));
+            assert!(!late::has_pending_containers(router.client.socket()));
             drop(process);
             late::forget_all(away.socket());
-            assert!(!late::is_any_left(away.socket()));
+            assert!(!late::has_pending_containers(away.socket()));
         });
     }
 }

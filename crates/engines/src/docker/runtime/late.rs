@@ -19,7 +19,7 @@ use weft_api::values::one_line;
 use weft_linux::system::files::{self, Durability};
 
 use super::attach_at_start::{State, attach_container, is_absence};
-use crate::{beside, read_json};
+use crate::{read_json, with_name_suffix};
 
 /// The file that the hook writes for a container that is waiting for a router.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ impl PendingContainer {
 }
 
 /// Returns whether any container is waiting to be attached by the router with this socket.
-pub fn is_any_left(router_socket: &Path) -> bool {
+pub fn has_pending_containers(router_socket: &Path) -> bool {
     dir_entries(&folder(router_socket)).any(|entry| !is_temporary(&entry.file_name()))
 }
 
@@ -118,7 +118,7 @@ pub(super) async fn attach_all(client: &Client) {
                 logged.insert(id, message);
             }
         }
-        if !is_any_left(router_socket) {
+        if !has_pending_containers(router_socket) {
             return;
         }
         tokio::time::sleep(LATE_ATTACH_RETRY_INTERVAL).await;
@@ -151,7 +151,7 @@ fn namespace(pid: Option<u32>) -> io::Result<u64> {
 }
 
 fn folder(router_socket: &Path) -> PathBuf {
-    beside(router_socket, ".late")
+    with_name_suffix(router_socket, ".late")
 }
 
 fn path(router_socket: &Path, id: &str) -> PathBuf {

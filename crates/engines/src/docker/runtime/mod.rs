@@ -34,7 +34,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, anyhow, ensure};
 
-use crate::cannot;
+use crate::io_error_context;
 pub(crate) use attach_at_start::address_timeout;
 pub use bundle::Bundle;
 use command::RuncCommand;
@@ -49,7 +49,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     let error = match prepare(&command).and_then(|()| runc()) {
         Ok(runc) => {
             let error = Command::new(&runc).args(arguments).exec();
-            cannot("start", &runc)(error)
+            io_error_context("start", &runc)(error)
         }
         Err(error) => error,
     };

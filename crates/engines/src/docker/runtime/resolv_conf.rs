@@ -11,7 +11,7 @@ use weft_linux::system::files;
 
 /// Reads a `resolv.conf` in any encoding. Returns an empty text if the file cannot be read.
 pub(crate) fn read(path: &Path) -> String {
-    decoded(&files::read(path, files::MAX_SETTINGS).unwrap_or_default())
+    decoded(&files::read(path, files::MAX_SETTINGS_FILE_SIZE).unwrap_or_default())
 }
 
 /// Returns a `resolv.conf` with weft's resolver as the only server, or `None` if no change is needed. weft's domain is

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use weft_linux::system::files::{self, Durability};
 
 use super::Setup;
-use crate::{beside, cannot};
+use crate::{io_error_context, with_name_suffix};
 
 /// The suffix of the backup copy that each change of dockerd's configuration leaves.
 pub(super) const BACKUP_SUFFIX: &str = ".before-weft";
@@ -29,7 +29,7 @@ pub(super) struct File {
 impl File {
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let json = match read(&path).map_err(cannot("read", &path))? {
+        let json = match read(&path).map_err(io_error_context("read", &path))? {
             None => None,
             // dockerd takes an empty file for one without settings.
             Some(text) if text.trim().is_empty() => Some(Map::new()),
@@ -40,7 +40,7 @@ impl File {
                 )
             })?),
         };
-        let before = files::read(&path, files::MAX_SETTINGS).unwrap_or_default();
+        let before = files::read(&path, files::MAX_SETTINGS_FILE_SIZE).unwrap_or_default();
         Ok(Self { path, json, before })
     }
 
@@ -50,9 +50,9 @@ impl File {
             return Ok(Setup::Unchanged);
         }
         if let Some(dir) = self.path.parent() {
-            fs::create_dir_all(dir).map_err(cannot("make", dir))?;
+            fs::create_dir_all(dir).map_err(io_error_context("make", dir))?;
         }
-        let copy = beside(&self.path, BACKUP_SUFFIX);
+        let copy = with_name_suffix(&self.path, BACKUP_SUFFIX);
         if self.json.is_some() {
             self.put(&copy, &self.before)?;
         }
@@ -70,13 +70,13 @@ impl File {
     pub(super) fn restore(&self) -> anyhow::Result<()> {
         match self.json {
             Some(_) => self.put(&self.path, &self.before),
-            None => fs::remove_file(&self.path).map_err(cannot("delete", &self.path)),
+            None => fs::remove_file(&self.path).map_err(io_error_context("delete", &self.path)),
         }
     }
 
     /// Writes `text` to `path` atomically, with the owner and mode of the configuration file.
     pub(super) fn put(&self, path: &Path, text: &[u8]) -> anyhow::Result<()> {
-        let temporary = beside(&self.path, ".weft-new");
+        let temporary = with_name_suffix(&self.path, ".weft-new");
         files::replace(path, &temporary, 0o666, Durability::Synced, |file| {
             if self.json.is_some() {
                 let metadata = fs::metadata(&self.path)?;
@@ -86,14 +86,14 @@ impl File {
             }
             file.write_all(text)
         })
-        .map_err(cannot("write", path))
+        .map_err(io_error_context("write", path))
     }
 }
 
 /// Reads a file in the encoding that its byte order mark names, as dockerd does since version 23. Returns `None` if
 /// there is no file. weft writes it back in UTF-8, which all versions read.
 fn read(path: &Path) -> io::Result<Option<String>> {
-    let bytes = match files::read(path, files::MAX_SETTINGS) {
+    let bytes = match files::read(path, files::MAX_SETTINGS_FILE_SIZE) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read?,
     };

@@ -20,7 +20,7 @@ use weft_linux::system::files;
 
 use crate::docker::proxy::{RUNTIME, is_runc};
 use crate::docker::runtime::NAME;
-use crate::{beside, cannot, take_object};
+use crate::{io_error_context, take_object, with_name_suffix};
 
 pub use file::settings;
 use file::{BACKUP_SUFFIX, File};
@@ -56,7 +56,7 @@ pub enum Setup {
 /// Fails if another program has that name, or the directory cannot be written.
 pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
     let link = program.with_file_name(NAME);
-    let own = fs::metadata(program).map_err(cannot("read", program))?;
+    let own = fs::metadata(program).map_err(io_error_context("read", program))?;
     match fs::metadata(&link) {
         Ok(found) if (found.dev(), found.ino()) == (own.dev(), own.ino()) => Ok(link),
         Ok(_) if !stand_in::is_script(&link) => {
@@ -67,7 +67,7 @@ pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
             let temporary = link.with_extension(format!("{}", std::process::id()));
             let name = program.file_name().unwrap_or_default();
             files::replace_entry(&link, &temporary, |temporary| symlink(name, temporary))
-                .map_err(cannot("make", &link))?;
+                .map_err(io_error_context("make", &link))?;
             Ok(link)
         }
     }
@@ -87,7 +87,7 @@ impl Installed {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn give_up(&self) -> anyhow::Result<()> {
+    pub fn roll_back(&self) -> anyhow::Result<()> {
         self.resolver_record.write(self.resolver_record.added.as_ref())?;
         if !self.file.json.as_ref().is_some_and(has_runtime) {
             original::remove(&self.file.path)?;
@@ -152,7 +152,7 @@ pub fn install(config: &Path, wanted: DaemonSettings<'_>, flags: &[String]) -> a
     let installed = Installed { file, resolver_record, done };
     if let Some(added) = &added {
         if let Err(error) = installed.resolver_record.write(Some(added)) {
-            installed.give_up()?;
+            installed.roll_back()?;
             return Err(error);
         }
     }
@@ -198,8 +198,9 @@ fn default_of(config: &Map<String, Value>) -> Option<&str> {
 
 /// Returns the default runtime that weft's replaced, from the latest backup in which weft's is not the default.
 fn former_default(current: &Map<String, Value>, path: &Path) -> Option<String> {
-    let mut copies =
-        [File::open(&beside(path, BACKUP_SUFFIX)).ok(), original::load(path)].into_iter().filter_map(|copy| copy?.json);
+    let mut copies = [File::open(&with_name_suffix(path, BACKUP_SUFFIX)).ok(), original::load(path)]
+        .into_iter()
+        .filter_map(|copy| copy?.json);
     let copy = copies.find(|copy| default_of(copy) != Some(RUNTIME))?;
     let former = default_of(&copy)?;
     // dockerd does not start with a default that it does not know. A name with dots is a shim's, and needs no entry.
@@ -301,14 +302,14 @@ impl Undo {
         }
         if wanted.is_empty() && self.file.json.as_ref().is_some_and(|json| !json.is_empty()) {
             let path = &self.file.path;
-            fs::remove_file(path).map_err(cannot("delete", path))?;
+            fs::remove_file(path).map_err(io_error_context("delete", path))?;
             return Ok(Setup::Removed);
         }
         self.file.replace(wanted)
     }
 
     /// Restores dockerd's configuration to its state before the removal began.
-    pub fn give_up(self) -> anyhow::Result<()> {
+    pub fn roll_back(self) -> anyhow::Result<()> {
         self.file.restore()
     }
 }
@@ -502,11 +503,11 @@ mod tests {
         let resolver = ours();
         let with_resolver = DaemonSettings { resolver: Some(&resolver), ..runtime(true) };
         let files = || fs::read_dir(dir.path()).unwrap().count();
-        super::install(&path, with_resolver, &[]).unwrap().give_up().unwrap();
+        super::install(&path, with_resolver, &[]).unwrap().roll_back().unwrap();
         assert_eq!(files(), 0);
         let before = "{ \"debug\": true }";
         fs::write(&path, before).unwrap();
-        super::install(&path, with_resolver, &[]).unwrap().give_up().unwrap();
+        super::install(&path, with_resolver, &[]).unwrap().roll_back().unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), before);
     }
 
@@ -584,7 +585,7 @@ mod tests {
         current["default-runtime"] = json!("weft");
         current["runtimes"]["weft"] = json!({ "path": RUNC });
         let (_dir, path) = file(Some(&current.to_string()));
-        fs::write(beside(&path, BACKUP_SUFFIX), before.to_string()).unwrap();
+        fs::write(with_name_suffix(&path, BACKUP_SUFFIX), before.to_string()).unwrap();
         undo(&path, &ours()).unwrap();
         assert_eq!(read(&path), before);
     }

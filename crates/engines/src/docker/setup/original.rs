@@ -8,28 +8,28 @@ use serde_json::{Map, Value};
 use weft_linux::system::files::remove_if_present;
 
 use super::file::File;
-use crate::{beside, cannot};
+use crate::{io_error_context, with_name_suffix};
 
 const SUFFIX: &str = ".weft-original";
 
 /// Loads the saved original of a configuration. Returns `None` if there was no file, or setup ran in a release that
 /// kept none.
 pub(super) fn load(config: &Path) -> Option<File> {
-    File::open(&beside(config, SUFFIX)).ok().filter(|original| original.json.is_some())
+    File::open(&with_name_suffix(config, SUFFIX)).ok().filter(|original| original.json.is_some())
 }
 
 /// Keeps a configuration, as it was when it was opened, as the original.
 pub(super) fn save(config: &File) -> anyhow::Result<()> {
     match config.json {
-        Some(_) => config.put(&beside(&config.path, SUFFIX), &config.before),
+        Some(_) => config.put(&with_name_suffix(&config.path, SUFFIX), &config.before),
         None => remove(&config.path),
     }
 }
 
 /// Deletes the original of a configuration, if there is one.
 pub(super) fn remove(config: &Path) -> anyhow::Result<()> {
-    let path = beside(config, SUFFIX);
-    remove_if_present(&path).map_err(cannot("delete", &path))
+    let path = with_name_suffix(config, SUFFIX);
+    remove_if_present(&path).map_err(io_error_context("delete", &path))
 }
 
 /// Returns whether two configurations are equal, treating an empty list or object like a missing key.

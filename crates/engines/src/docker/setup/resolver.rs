@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use weft_linux::system::files::{self, remove_if_present};
 
 use crate::docker::runtime::resolv_conf::{self, name_servers, search_domains};
-use crate::{beside, cannot, read_json};
+use crate::{io_error_context, read_json, with_name_suffix};
 
 /// weft's resolver, with the fallback servers and search domains that containers get along with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,7 +154,7 @@ pub(super) struct ResolverRecord {
 
 impl ResolverRecord {
     pub(super) fn of(config: &Path) -> Self {
-        let path = beside(config, ".weft-dns");
+        let path = with_name_suffix(config, ".weft-dns");
         let added = read_json(&path);
         Self { path, added }
     }
@@ -165,7 +165,7 @@ impl ResolverRecord {
             Some(added) => files::write(&self.path, 0o644, json!(added).to_string().as_bytes()),
             None => remove_if_present(&self.path),
         };
-        done.map_err(cannot("write", &self.path))
+        done.map_err(io_error_context("write", &self.path))
     }
 }
 

@@ -11,12 +11,12 @@ use weft_linux::system::files;
 
 use super::RUNTIMES_KEY;
 use super::file::File;
-use crate::cannot;
 use crate::docker::proxy::RUNTIME;
 use crate::docker::runtime::NAME;
+use crate::io_error_context;
 
 /// Returns the path at which dockerd runs weft's runtime: the one in its configuration, or else beside the program.
-pub fn place(config: &Path, program: &Path) -> PathBuf {
+pub fn runtime_path(config: &Path, program: &Path) -> PathBuf {
     let json = File::open(config).ok().and_then(|file| file.json);
     json.and_then(|json| {
         let path = json.get(RUNTIMES_KEY)?.get(RUNTIME)?.get("path")?.as_str()?;
@@ -30,13 +30,13 @@ pub fn place(config: &Path, program: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Fails if the script cannot be written.
-pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
+pub fn install_script(place: &Path, program: &Path) -> anyhow::Result<()> {
     // If setup never ran, there is no link, and no script is needed.
     let is_dangling = fs::metadata(place).is_err() && fs::symlink_metadata(place).is_ok();
     if !is_same_file(place, program) && !is_dangling {
         return Ok(());
     }
-    files::write(place, 0o755, SCRIPT.as_bytes()).map_err(cannot("write", place))
+    files::write(place, 0o755, SCRIPT.as_bytes()).map_err(io_error_context("write", place))
 }
 
 /// Deletes the runtime's link at `place` if it points to this program, which is about to be removed.
@@ -46,7 +46,7 @@ pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
 pub fn unlink(place: &Path, program: &Path) -> anyhow::Result<()> {
     let is_link = fs::symlink_metadata(place).is_ok_and(|found| found.is_symlink());
     if is_link && is_same_file(place, program) {
-        fs::remove_file(place).map_err(cannot("delete", place))
+        fs::remove_file(place).map_err(io_error_context("delete", place))
     } else {
         Ok(())
     }
@@ -103,11 +103,11 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let [program, config] = ["weft", "daemon.json"].map(|name| dir.path().join(name));
         fs::write(&program, "").unwrap();
-        assert_eq!(place(&config, &program), dir.path().join(NAME));
-        leave(&dir.path().join(NAME), &program).unwrap();
+        assert_eq!(runtime_path(&config, &program), dir.path().join(NAME));
+        install_script(&dir.path().join(NAME), &program).unwrap();
         let link = super::super::link(&program).unwrap();
         assert!(!is_script(&link));
-        leave(&link, &program).unwrap();
+        install_script(&link, &program).unwrap();
         fs::remove_file(&program).unwrap();
         assert_eq!(fs::metadata(&link).unwrap().mode() & 0o777, 0o755);
         let call = |runc: &str, words: &[&str]| {
@@ -139,13 +139,13 @@ mod tests {
         let named = json!({ "runtimes": { "weft": { "path": other } } });
         fs::write(&config, named.to_string()).unwrap();
         fs::write(&other, "another").unwrap();
-        assert_eq!(place(&config, &program), other);
-        leave(&other, &program).unwrap();
+        assert_eq!(runtime_path(&config, &program), other);
+        install_script(&other, &program).unwrap();
         unlink(&other, &program).unwrap();
         assert_eq!(fs::read(&other).unwrap(), b"another");
         fs::remove_file(&other).unwrap();
         symlink("/nonexistent", &other).unwrap();
-        leave(&other, &program).unwrap();
+        install_script(&other, &program).unwrap();
         assert!(is_script(&other));
     }
 }

@@ -23,7 +23,7 @@ type Retries = BTreeMap<String, (Instant, Backoff)>;
 
 /// Periodically starts the containers that Docker failed to start because weft was not ready. Never returns. `network`
 /// is the name of weft's Docker network.
-pub async fn start_given_up(router: Client, network: &str) {
+pub async fn retry_failed_starts(router: Client, network: &str) {
     let mut retries = Retries::new();
     loop {
         sleep(FAILED_START_CHECK_INTERVAL).await;
@@ -52,7 +52,7 @@ async fn retry(retries: &mut Retries, network: &str) -> Result<(), DockerError> 
 }
 
 pub(super) async fn start(docker: &Docker, retries: &mut Retries, network: &str) -> Result<(), DockerError> {
-    let given_up = docker.given_up(network).await?;
+    let given_up = docker.failed_restarts(network).await?;
     retries.retain(|id, _| given_up.iter().any(|(other, _)| other == id));
     for (id, name) in given_up {
         let mut backoff = match retries.get(&id) {

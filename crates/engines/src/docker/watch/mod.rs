@@ -22,7 +22,7 @@ use weft_linux::Netlink;
 
 use super::driver::{Plugin, Upkeep, addresses_in_use, needed};
 use crate::attach::HOST_PREFIX;
-use crate::docker_client::{Docker, Event, ListedContainer, NO_EVENTS};
+use crate::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
 
 mod claims;
 mod failed_starts;
@@ -31,7 +31,7 @@ mod naming;
 mod reattach;
 mod restarts;
 
-pub use failed_starts::start_given_up;
+pub use failed_starts::retry_failed_starts;
 pub use local_names::LocalNames;
 use naming::Naming;
 use reattach::attach_again;
@@ -82,7 +82,7 @@ struct RecentEvents {
 
 impl RecentEvents {
     fn record(&mut self, event: Event) {
-        if let Event::Began(id) | Event::Ended(id) = &event {
+        if let Event::Started(id) | Event::Stopped(id) = &event {
             self.signals.retain(|(signalled, _)| signalled != id);
             self.pending.insert(id.clone(), Instant::now());
         }
@@ -90,10 +90,10 @@ impl RecentEvents {
             Event::Signalled(id, signal) => {
                 self.signals.insert((id, signal));
             }
-            Event::Ended(id) => {
+            Event::Stopped(id) => {
                 self.ended.insert(id, Instant::now());
             }
-            Event::Began(id) => {
+            Event::Started(id) => {
                 self.ended.remove(&id);
             }
             Event::Renamed(id, before) => self.renamed.push((id, before)),
@@ -130,7 +130,7 @@ impl Watch {
             wakeup.notify_one();
         });
         tokio::select! {
-            ended = ended => ended.map_or_else(anyhow::Error::from, |()| anyhow!(NO_EVENTS)),
+            ended = ended => ended.map_or_else(anyhow::Error::from, |()| anyhow!(EVENT_STREAM_ENDED)),
             never = self.reconcile_forever(docker, &wakeup) => never,
         }
     }
@@ -174,7 +174,7 @@ impl Watch {
         let records = self.router.endpoints().await?;
         let links = Netlink::new()?;
         let host_ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
-        let attached = links.list_notes(HOST_PREFIX).await?.into_iter().collect();
+        let attached = links.list_aliases(HOST_PREFIX).await?.into_iter().collect();
         let mut containers = docker.containers().await?;
         // Docker's list lags behind its events.
         for container in &mut containers {
@@ -218,7 +218,7 @@ fn report(
 ) -> Sync {
     let mut report = Sync::new([Owner::Docker, Owner::DockerEndpoint, Owner::DockerAddress]);
     for container in containers {
-        report.declared.extend(container.declares.clone());
+        report.declared.extend(container.declared_service.clone());
         if !container.running {
             report.stopped.push(container.id.clone());
             continue;

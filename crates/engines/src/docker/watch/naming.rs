@@ -15,10 +15,10 @@ use weft_api::{CallError, Client, ContainerId};
 
 use super::{LocalNames, claims};
 use crate::DockerNames;
-use crate::attach::names::{of_container, primary};
+use crate::attach::names::{of_container, primary_name};
 use crate::calls::{add_name, remove_names};
 use crate::docker::driver::host_end;
-use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer, names_holder};
+use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer, endpoint_names_id};
 
 /// The labels that change while a container runs.
 const CHANGING_LABELS: [&str; 2] = [HEALTH_LABEL, PAUSED_LABEL];
@@ -120,7 +120,7 @@ impl Naming {
         }
 
         let primary_names =
-            self.docker_names.values().filter_map(|docker_names| primary(docker_names, domain)).collect();
+            self.docker_names.values().filter_map(|docker_names| primary_name(docker_names, domain)).collect();
         self.apply_changes(router, &wanted, &registered, &primary_names).await?;
         self.previous = current;
         // Keep the former names of a stopped container: they apply when it gets its names back at its next start.
@@ -264,7 +264,7 @@ fn plugin_endpoints<'a>(
         .endpoints
         .iter()
         .filter(move |endpoint| is_plugin_endpoint(endpoint, host_ends))
-        .filter_map(|endpoint| Some((names_holder(&endpoint.id)?, endpoint)))
+        .filter_map(|endpoint| Some((endpoint_names_id(&endpoint.id)?, endpoint)))
 }
 
 /// Returns whether a Docker endpoint has an interface that the plugin created.

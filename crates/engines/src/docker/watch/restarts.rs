@@ -9,7 +9,7 @@ use tracing::{info, warn};
 use weft_api::{CallError, Client, ContainerId};
 use weft_linux::Netlink;
 use weft_linux::container::attach::inspect;
-use weft_linux::container::ports::NotedPorts;
+use weft_linux::container::ports::AliasedPorts;
 use weft_linux::net::netns::NetNs;
 
 use super::reattach::attach_again;
@@ -51,8 +51,8 @@ fn waits_for_address(error: &anyhow::Error) -> bool {
 async fn handle_start_or_exit(router: &Client, docker: &Docker, id: &ContainerId) -> anyhow::Result<()> {
     let links = Netlink::new()?;
     // List the ports first: Docker answers only once a start is over, so no port of a later run is among these.
-    let ports = NotedPorts::list(&links, id.as_str()).await?;
-    let running = docker.service(id.as_str()).await?;
+    let ports = AliasedPorts::list(&links, id.as_str()).await?;
+    let running = docker.container_settings(id.as_str()).await?;
     let Some(service) = running.filter(|service| service.running) else {
         return Ok(ports.remove_stale(&links, None).await?);
     };

@@ -23,7 +23,7 @@ const DB: &str = "2f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e
 async fn interface(name: &str, alias: &str) {
     let links = Netlink::new().unwrap();
     links.add_veth(name, "other").await.unwrap();
-    links.set_note(name, alias).await.unwrap();
+    links.set_alias(name, alias).await.unwrap();
 }
 
 fn id(text: &str) -> ContainerId {
@@ -115,16 +115,16 @@ fn health_is_reported_to_the_router_only_when_it_changes() {
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
         let api = docker.open().await;
         watch.reconcile(&api).await.unwrap();
-        assert_eq!(router.books().labels, BTreeMap::new());
+        assert_eq!(router.state().labels, BTreeMap::new());
         let endpoint = id(&format!("{ENDPOINT_PREFIX}{ENDPOINT}"));
         for health in ["starting", "healthy", "unhealthy"] {
             docker.set_health(WEB, health);
             watch.reconcile(&api).await.unwrap();
-            let published = std::mem::take(&mut router.books().labels);
+            let published = std::mem::take(&mut router.state().labels);
             let labels = [(HEALTH_LABEL.to_owned(), health.to_owned())].into();
             assert_eq!(published, [(endpoint.clone(), labels)].into());
             watch.reconcile(&api).await.unwrap();
-            assert_eq!(router.books().labels, BTreeMap::new());
+            assert_eq!(router.state().labels, BTreeMap::new());
         }
     });
 }
@@ -147,17 +147,17 @@ fn the_report_lists_running_stopped_and_just_ended_containers() {
         interface("weftpl0", "10.32.0.8/16").await;
         let api = docker.open().await;
         watch.reconcile(&api).await.unwrap();
-        let report = router.books().report.clone();
+        let report = router.state().report.clone();
         let endpoint = id(&format!("{ENDPOINT_PREFIX}{ENDPOINT}"));
         assert_eq!(report.running, [id(WEB), endpoint, id("docker:1"), id("docker:2")]);
         assert_eq!((report.stopped, report.just_ended), (vec![id(DB)], vec![]));
 
         // Docker's list lags behind its events, and no new address can be allocated.
         watch.events.lock().unwrap().ended.insert(id(WEB), Instant::now());
-        router.books().leased = false;
-        router.books().synced.again_in_ms = Some(1500);
+        router.state().leased = false;
+        router.state().synced.again_in_ms = Some(1500);
         assert_eq!(watch.reconcile(&api).await.unwrap(), Some(Duration::from_millis(1500)));
-        let report = router.books().report.clone();
+        let report = router.state().report.clone();
         assert_eq!(report.running, ["docker:1", "docker:2", "docker:3"].map(id));
         assert_eq!((report.stopped, report.just_ended), (vec![id(WEB), id(DB)], vec![id(WEB)]));
     });
@@ -190,7 +190,7 @@ fn each_event_triggers_a_check_until_the_event_stream_ends() {
             drop(sender);
         };
         let (ended, ()) = tokio::join!(listening, happening);
-        assert_eq!(ended.to_string(), NO_EVENTS);
+        assert_eq!(ended.to_string(), EVENT_STREAM_ENDED);
     });
 }
 
@@ -275,7 +275,7 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
         router.client.detach(&id(WEB), &Detach::Stop { of_engine: Vec::new() }).await.unwrap();
         assert_eq!(router.names(), []);
         let (ns, _process) = run();
-        router.books().synced.unplugged.push(id(WEB));
+        router.state().synced.unplugged.push(id(WEB));
         watch.reconcile(&api).await.unwrap();
         assert_eq!((interfaces(&ns).await, router.names()), (vec!["ethwe-blue".to_owned()], names.to_vec()));
     });

@@ -195,7 +195,7 @@ async fn events_may_be_split_over_chunks_and_hours_apart() {
     ended.unwrap();
     let id = ContainerId::new("a").unwrap();
     let renamed = Event::Renamed(id.clone(), "b".to_owned());
-    assert_eq!(received.take(), [Event::Began(id), Event::Network, renamed]);
+    assert_eq!(received.take(), [Event::Started(id), Event::Network, renamed]);
 }
 
 #[tokio::test]

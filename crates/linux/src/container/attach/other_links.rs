@@ -49,7 +49,7 @@ fn leads_out(link: &LinkMessage) -> bool {
 
 async fn link_at(host: &Netlink, index: Option<u32>) -> Result<Option<LinkMessage>, NetlinkError> {
     match index {
-        Some(index) => host.link_at(index).await,
+        Some(index) => host.link_by_index(index).await,
         None => Ok(None),
     }
 }

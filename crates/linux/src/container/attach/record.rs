@@ -14,7 +14,7 @@ use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use super::AttachSpec;
-use crate::net::links::note_at;
+use crate::net::links::alias_of;
 use crate::{Netlink, NetlinkError};
 
 /// The configuration that weft gave a container's interface.
@@ -24,8 +24,8 @@ pub(crate) struct Record {
     pub(crate) addresses: Vec<Cidr>,
     pub(crate) multicast: bool,
     pub(crate) dns: Option<Ipv4Addr>,
-    /// True if the bridge port has hairpin mode, see [`AttachSpec::reflect`].
-    pub(crate) reflect: bool,
+    /// True if the bridge port has hairpin mode, see [`AttachSpec::hairpin`].
+    pub(crate) hairpin: bool,
     /// The MTU that weft set. The container may have set another one since.
     pub(crate) mtu: u32,
     /// The rate limit in bits per second, for each direction.
@@ -39,7 +39,7 @@ pub(crate) struct Record {
 impl Record {
     /// Reads a link's record; `None` if weft did not configure the link.
     pub(crate) fn read(link: &LinkMessage) -> Option<Self> {
-        let mut words = note_at(link)?.strip_prefix(PREFIX)?.split(' ');
+        let mut words = alias_of(link)?.strip_prefix(PREFIX)?.split(' ');
         let mut record = Self { mac: words.next()?.parse().ok()?, ..Self::default() };
         for word in words {
             if let Ok(address) = word.parse() {
@@ -54,7 +54,7 @@ impl Record {
                 record.dns = record.dns.or(addr.parse().ok());
             } else {
                 record.multicast |= word == MULTICAST;
-                record.reflect |= word == REFLECT;
+                record.hairpin |= word == REFLECT;
                 record.is_awaited |= word == AWAITED;
             }
         }
@@ -63,13 +63,13 @@ impl Record {
 
     /// Stores the record in an interface's alias. Addresses and routes that do not fit are left out.
     pub(crate) async fn write(&self, inside: &Netlink, ifname: &str) -> Result<(), NetlinkError> {
-        inside.set_note(ifname, &self.text()).await
+        inside.set_alias(ifname, &self.text()).await
     }
 
     fn text(&self) -> String {
         // Writing to a string cannot fail.
         let mut options = String::new();
-        for (flag, is_set) in [(MULTICAST, self.multicast), (REFLECT, self.reflect), (AWAITED, self.is_awaited)] {
+        for (flag, is_set) in [(MULTICAST, self.multicast), (REFLECT, self.hairpin), (AWAITED, self.is_awaited)] {
             if is_set {
                 let _ = write!(options, " {flag}");
             }
@@ -115,7 +115,7 @@ pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Re
     record.addresses.extend(&spec.addresses);
     record.multicast |= spec.multicast_route;
     record.dns = spec.dns.or(record.dns);
-    record.reflect |= spec.reflect;
+    record.hairpin |= spec.hairpin;
     record.rate = spec.bandwidth.or(record.rate);
     record.routes.retain(|route| !spec.routes.contains(route));
     record.routes.extend(&spec.routes);
@@ -161,7 +161,7 @@ mod tests {
             addresses: vec!["10.32.0.1/12".parse().unwrap(), "fd00::1/64".parse().unwrap()],
             multicast: true,
             dns: Some([169, 254, 67, 83].into()),
-            reflect: true,
+            hairpin: true,
             mtu: 1376,
             rate: Some(8000),
             routes: vec![("0.0.0.0/0".parse().unwrap(), [10, 32, 0, 9].into())],

@@ -10,12 +10,12 @@ use super::record::Record;
 use super::{
     ATTACH_LOCK, AttachError, INTERFACE_PREFIX, Namespaces, enable_ipv6, host_namespace, multicast_range, train_len,
 };
-use crate::net::addresses::{MAIN, Route, destination_of, link_of, table_of};
+use crate::net::addresses::{MAIN_TABLE, Route, destination_of, link_of, table_of};
 use crate::net::links::{mac_of, mtu_of, name_of};
 use crate::net::netlink::attribute;
 use crate::net::netns::{NetNs, with_netlink};
 use crate::switch::bridge::has_hairpin_mode;
-use crate::switch::fdb::fdb_keep;
+use crate::switch::fdb::fdb_add_static;
 use crate::{Netlink, NetlinkError};
 
 /// A container's interface that is to be restored.
@@ -81,18 +81,18 @@ pub(crate) async fn restore(
     repairs.extend(restorer.restore_addresses(&current_addresses).await?);
     repairs.extend(restorer.restore_routes().await?);
     if !repairs.is_empty() {
-        fdb_keep(host, record.mac, &target.port).await?;
+        fdb_add_static(host, record.mac, &target.port).await?;
         // If this fails, neighbours learn the MAC from the container's first frame.
         let _ = inside.announce(restorer.ifname, record.mac).await;
     }
-    if record.reflect && !has_hairpin_mode(&host.link(&target.port).await?) {
-        host.reflect(&target.port).await?;
+    if record.hairpin && !has_hairpin_mode(&host.link(&target.port).await?) {
+        host.enable_hairpin(&target.port).await?;
         repairs.push("hairpin mode of its bridge port".to_owned());
     }
     if let Some(bits) = record.rate {
         for (netlink, end) in [(host, target.port.as_str()), (inside, restorer.ifname)] {
-            if netlink.rate(end).await?.is_none() {
-                netlink.limit(end, bits).await?;
+            if netlink.rate_limit(end).await?.is_none() {
+                netlink.set_rate_limit(end, bits).await?;
                 repairs.push(format!("the rate limit of {end}"));
             }
         }
@@ -200,7 +200,7 @@ impl Restorer<'_> {
         if self.record.routes.iter().any(|(to, _)| to.addr().is_ipv6()) {
             existing.extend(self.inside.all_routes(false).await?);
         }
-        existing.retain(|route| table_of(route) == MAIN && route.header.kind == RouteType::Unicast);
+        existing.retain(|route| table_of(route) == MAIN_TABLE && route.header.kind == RouteType::Unicast);
 
         let mut wanted = Vec::new();
         if self.record.multicast {
@@ -238,7 +238,7 @@ async fn is_configured(
     if !is_up || !record.addresses.iter().all(|cidr| current_addresses.contains(cidr)) {
         return Ok(false);
     }
-    let routes = inside.list_routes(MAIN).await?;
+    let routes = inside.list_routes(MAIN_TABLE).await?;
     let multicast = !record.multicast || has_route_to(&routes, multicast_range());
     Ok(multicast && record.dns.is_none_or(|dns| has_route_to(&routes, Cidr::of(dns.into(), 32))))
 }
@@ -261,7 +261,7 @@ async fn read_or_create_record(inside: &Netlink, link: &LinkMessage) -> Result<O
     if addresses.is_empty() || !link.header.flags.contains(LinkFlags::Up) {
         return Ok(None);
     }
-    let mut routes = inside.list_routes(MAIN).await?;
+    let mut routes = inside.list_routes(MAIN_TABLE).await?;
     routes.retain(|route| link_of(route) == Some(link.header.index));
     let dns = routes.iter().map(destination_of).find_map(|to| match to.addr() {
         IpAddr::V4(addr) if to.prefix() == 32 && addr.is_link_local() => Some(addr),

@@ -11,10 +11,10 @@ use weft_api::Cidr;
 
 use super::*;
 use crate::net::addresses::{destination_of, link_of};
-use crate::net::links::{info_of, mtu_of, note_at};
+use crate::net::links::{alias_of, info_of, mtu_of};
 use crate::net::netlink::attribute;
 use crate::net::netns::run_in;
-use crate::resolver_address::dns_address;
+use crate::resolver_address::add_dns_address;
 use crate::sockets::tap::Tap;
 use crate::switch::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
 use crate::testing;
@@ -39,8 +39,8 @@ fn spec(number: u8, addresses: &[&str]) -> AttachSpec {
         dns: Some(DNS),
         bandwidth: None,
         routes: Vec::new(),
-        note: "c1".to_owned(),
-        reflect: false,
+        alias: "c1".to_owned(),
+        hairpin: false,
     }
 }
 
@@ -162,7 +162,7 @@ fn broadcast_and_multicast_leave_by_the_interface() {
 fn the_resolver_is_reachable_from_any_subnet() {
     testing::in_namespace(async |netlink, host| {
         create_bridge(&netlink).await;
-        dns_address(&netlink, &["weft"], DNS, &[cidr("10.32.0.0/12")]).await.unwrap();
+        add_dns_address(&netlink, &["weft"], DNS, &[cidr("10.32.0.0/12")]).await.unwrap();
         let ns = NetNs::create().unwrap();
         attach(&ns, &spec(1, &["10.33.7.1/24"])).await.unwrap();
         let server = udp_in(&host, "169.254.67.83:53");
@@ -474,13 +474,13 @@ fn attach_sets_extra_routes_the_alias_and_hairpin_mode() {
         let by_neighbour = cidr("198.18.0.0/24");
         let wanted = AttachSpec {
             routes: vec![(by_neighbour, Ipv4Addr::new(10, 32, 0, 9).into())],
-            reflect: true,
+            hairpin: true,
             ..spec(1, &["10.32.0.1/12"])
         };
         attach(&ns, &wanted).await.unwrap();
         assert!(routes(&ns).await.contains(&by_neighbour));
         let port = netlink.link("weftpl1").await.unwrap();
-        assert_eq!(note_at(&port), Some("c1"));
+        assert_eq!(alias_of(&port), Some("c1"));
         assert!(info_of(&port).iter().any(|info| {
             let LinkInfo::PortData(InfoPortData::BridgePort(options)) = info else {
                 return false;

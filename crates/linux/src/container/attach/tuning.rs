@@ -7,7 +7,7 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
 use weft_api::Cidr;
 
 use super::AttachError;
-use crate::net::addresses::{MAIN, Route};
+use crate::net::addresses::{MAIN_TABLE, Route};
 use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{NetNs, with_netlink};
 
@@ -53,13 +53,14 @@ pub async fn tune(ns: &NetNs, ifname: &str, port: &str, tuning: Tuning) -> Resul
         }
         for (netlink, end, rate) in [(&host, &port, tuning.ingress_rate), (&inside, &ifname, tuning.egress_rate)] {
             if let Some(bits) = rate {
-                netlink.limit(end, bits).await?;
+                netlink.set_rate_limit(end, bits).await?;
             }
         }
 
         let index = inside.link_index(&ifname).await?;
         for (subnet, gateway, options) in tuning.routes {
-            let route = Route { table: options.table.unwrap_or(MAIN), ..Route::new(subnet, Some(gateway), index) };
+            let route =
+                Route { table: options.table.unwrap_or(MAIN_TABLE), ..Route::new(subnet, Some(gateway), index) };
             let metrics = options.mtu.map(RouteMetric::Mtu).into_iter().chain(options.advmss.map(RouteMetric::Advmss));
             let mut message = route.message();
             message.attributes.extend(options.priority.map(RouteAttribute::Priority));

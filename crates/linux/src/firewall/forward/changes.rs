@@ -18,17 +18,17 @@ use weft_desired::nft::Ip;
 use super::ip_forwarding::{self, ALL, EnabledBy, enabled_by};
 use super::xtables::{FAMILIES, Family};
 use crate::firewall::nftables::NFTABLES_GROUP;
-use crate::net::notices::Notices;
+use crate::net::notices::NotificationSocket;
 
 /// Detects changes that other programs make to the packet filter of this network namespace.
 #[derive(Debug)]
-pub(crate) struct Changes {
+pub(crate) struct FilterWatcher {
     /// The notifications of nftables changes; silent if the kernel has no nftables.
-    nftables: Notices,
+    nftables: NotificationSocket,
     /// The polled state at the last snapshot.
     snapshot: Fingerprint,
     /// The kernel's notifications of added and deleted links, and of changes to their forwarding.
-    netconf: Notices,
+    netconf: NotificationSocket,
     /// The forwarding settings at the last snapshot. `None` unless the host is exposed, since no other host's rules
     /// depend on them.
     routing_snapshot: Option<Routing>,
@@ -45,7 +45,7 @@ struct Routing {
     links: Vec<(EnabledBy, String)>,
 }
 
-impl Changes {
+impl FilterWatcher {
     /// Subscribes to the kernel's notifications of nftables and forwarding changes.
     pub(crate) fn watch() -> Self {
         Self {
@@ -57,7 +57,7 @@ impl Changes {
     }
 
     /// Takes a snapshot of the current state, against which later changes are detected.
-    pub(crate) fn note(&mut self, is_exposed: bool) {
+    pub(crate) fn take_snapshot(&mut self, is_exposed: bool) {
         self.nftables.drain();
         self.snapshot = fingerprint();
         self.netconf.drain();
@@ -95,8 +95,8 @@ impl Routing {
     }
 }
 
-fn listen(protocol: SockProtocol, groups: u32) -> Notices {
-    Notices::listen(protocol, groups)
+fn listen(protocol: SockProtocol, groups: u32) -> NotificationSocket {
+    NotificationSocket::listen(protocol, groups)
         .inspect_err(|error| debug!(%error, ?protocol, "cannot subscribe to notifications, so changes on the host are detected late"))
         .unwrap_or_default()
 }

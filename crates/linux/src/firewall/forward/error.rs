@@ -40,10 +40,10 @@ pub enum ForwardError {
     #[error(
         "containers cannot reach external networks through this host, because IP forwarding is off and cannot be enabled ({0}): run `sysctl -w net.ipv4.ip_forward=1`"
     )]
-    Switched(String),
+    CannotEnableForwarding(String),
     /// The IP forwarding that weft has enabled cannot be disabled, so the rules that guard it stay.
     #[error("IP forwarding cannot be disabled again ({0}): change that setting to 0 on the host")]
-    StillSwitched(String),
+    CannotDisableForwarding(String),
     /// The rules or settings of an exposed host cannot be applied.
     #[error("traffic between containers and external networks may be blocked: {0}")]
     Exposed(String),
@@ -51,5 +51,5 @@ pub enum ForwardError {
     #[error(
         "containers could make themselves this host's IPv6 router: /proc/sys/net/ipv6 cannot be written, and router advertisements cannot be dropped instead ({0}); if weft runs in a container, start that with `--security-opt apparmor=unconfined --security-opt systempaths=unconfined`"
     )]
-    Routers(String),
+    RouterAdvertisements(String),
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 
 /// Makes the host ignore router advertisements on a bridge. Does nothing without IPv6.
-pub(crate) fn ignore(bridge: &str) -> io::Result<()> {
+pub(crate) fn ignore_advertisements(bridge: &str) -> io::Result<()> {
     let path = format!("/proc/sys/net/ipv6/conf/{bridge}/accept_ra");
     match fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

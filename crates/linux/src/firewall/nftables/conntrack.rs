@@ -186,7 +186,14 @@ fn read_flow(message: Message<'_>) -> Option<Flow> {
     } else {
         Stage::Open
     };
-    Some(Flow { protocol, client: client.ip(), asked, server, seen_as: seen_as.ip(), stage })
+    Some(Flow {
+        protocol,
+        client: client.ip(),
+        original_destination: asked,
+        server,
+        translated_source: seen_as.ip(),
+        stage,
+    })
 }
 
 /// Returns the source and the destination in a tuple. The ports are 0 if its protocol has none.

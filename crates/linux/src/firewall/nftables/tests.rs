@@ -335,7 +335,8 @@ fn a_reverse_path_check_stops_an_admitted_address_on_another_link() {
 
         let mut writer = TableWriter::new(vxlan_guard::TABLE);
         let mut checked = 0;
-        for variant in vxlan_guard::Variant::all().filter(|variant| variant.check != vxlan_guard::Check::Address) {
+        for variant in vxlan_guard::Variant::all().filter(|variant| variant.check != vxlan_guard::SenderCheck::Address)
+        {
             writer.sync(None).unwrap();
             if writer.sync(Some(&Arc::new(vxlan_guard::table(6784, &[peer].into(), variant)))).is_err() {
                 continue;

@@ -20,13 +20,13 @@ use crate::container::attach::{AttachError, AttachSpec, attach, other_links};
 use crate::container::big_tcp::allows_big_tcp;
 use crate::container::gateway_routes::{self, Routes};
 use crate::container::netns_lookup::Location;
-use crate::container::sandboxes::SandboxNote;
+use crate::container::sandboxes::SandboxAlias;
 use crate::container::{docker_queries, return_routes};
 use crate::firewall::nftables::conntrack::{SweepError, Usage};
 use crate::firewall::nftables::{Batches, TableWriter};
-use crate::net::links::{group_at, group_of, master_of, note_at, peer_namespace_of, peer_of};
+use crate::net::links::{alias_of, group_for_bridge, link_group_of, master_of, peer_namespace_of, peer_of};
 use crate::net::netlink::attribute;
-use crate::net::netns::{NetNs, Tour};
+use crate::net::netns::{NamespaceVisitor, NetNs};
 use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::links::Switches;
@@ -56,12 +56,12 @@ impl Port {
         let mut bridges = switches.values().map(|switch| &switch.bridge.name);
         Self {
             index: link.header.index,
-            bridge: bridges.find(|name| group_of(name) == group_at(link)).cloned(),
+            bridge: bridges.find(|name| group_for_bridge(name) == link_group_of(link)).cloned(),
             master: master_of(link),
             allows_big_tcp: allows_big_tcp(link),
             peer: peer_namespace_of(link).zip(peer_of(link)),
             carrier_changes: attribute!(link.attributes, LinkAttribute::CarrierChanges(count) => *count),
-            alias: note_at(link).unwrap_or_default().to_owned(),
+            alias: alias_of(link).unwrap_or_default().to_owned(),
         }
     }
 }
@@ -226,7 +226,7 @@ impl Container {
     /// Enters the container's namespace, writes the settings that are due, and makes the checks that `visit` asks for.
     pub(super) async fn visit(
         &mut self,
-        tour: &Tour,
+        tour: &NamespaceVisitor,
         name: &str,
         visit: Visit,
         config: &KernelConfig,
@@ -269,7 +269,7 @@ impl Container {
         };
         if visit.interface {
             self.check_interface(&tour.host, &inside, name, config.mtu).await;
-            let is_sandbox = SandboxNote::parse(&self.port.alias).is_some_and(|note| note.has_ipv4());
+            let is_sandbox = SandboxAlias::parse(&self.port.alias).is_some_and(|note| note.has_ipv4());
             if config.has_docker_names && is_sandbox && !docker_queries::are_redirected() {
                 self.unredirected_since.get_or_insert_with(Instant::now);
             } else {
@@ -329,14 +329,14 @@ impl Container {
         if !self.is_present() || self.checked_at.saturating_duration_since(since) < PLUGIN_START_TIMEOUT {
             return None;
         }
-        let address = SandboxNote::parse(&self.port.alias)?.addresses.first()?.addr();
+        let address = SandboxAlias::parse(&self.port.alias)?.addresses.first()?.addr();
         Some(format!(
             "the Docker container with the address {address} does not resolve the names of other hosts, because `weft plugin` does not get its queries: the router's log says why"
         ))
     }
 
     /// Deletes the container's tracked flows that contradict its new table of services.
-    pub(super) fn sweep_flows(&mut self, tour: &Tour) {
+    pub(super) fn sweep_flows(&mut self, tour: &NamespaceVisitor) {
         if self.client.is_swept() {
             return;
         }
@@ -370,7 +370,7 @@ impl Container {
                     self.return_routes.make_due();
                 }
                 // If the interface was deleted just now, keep its old configuration to recreate it from.
-                if restored.is_some() || matches!(inside.link_at(index).await, Ok(Some(_))) {
+                if restored.is_some() || matches!(inside.link_by_index(index).await, Ok(Some(_))) {
                     self.intact = restored;
                 }
             }
@@ -419,13 +419,13 @@ impl Container {
             dns: intact.record.dns,
             bandwidth: intact.record.rate,
             routes: intact.record.routes,
-            note: self.port.alias.clone(),
-            reflect: intact.record.reflect,
+            alias: self.port.alias.clone(),
+            hairpin: intact.record.hairpin,
         };
         self.backoff.record(name, now);
         match attach_again(&ns, &spec).await {
             Ok(true) => {
-                info!(container = spec.note, "restored: the interface {}", spec.ifname);
+                info!(container = spec.alias, "restored: the interface {}", spec.ifname);
                 self.is_reattached = true;
             }
             Ok(false) => return false,

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 use weft_desired::service::ReturnRoute;
-use weft_desired::{self as desired, OtherLink, Ports, Report, Subject, Tracker, Trouble, Versioned};
+use weft_desired::{self as desired, OtherLink, Ports, ReconcileFault, Report, Subject, Tracker, Versioned};
 use weft_wire::Network;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
@@ -32,7 +32,7 @@ use crate::container::netns_lookup::{Location, locate};
 use crate::firewall::nftables::Batches;
 use crate::net::link_cache::LinkCache;
 use crate::net::links::name_of;
-use crate::net::netns::Tour;
+use crate::net::netns::NamespaceVisitor;
 use crate::switch::fdb::{self, EntryKind};
 use container::{Container, NAMESPACE_NOT_FOUND, Port, Visit};
 use services::{ServiceTable, ServiceTables};
@@ -175,7 +175,7 @@ impl Containers {
             return;
         };
         if let Ok(None | Some(EntryKind::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await {
-            if let Err(error) = fdb::fdb_keep(&self.netlink, port.mac, name).await {
+            if let Err(error) = fdb::fdb_add_static(&self.netlink, port.mac, name).await {
                 debug!(mac = %port.mac, %error, "frames for a silent container are flooded");
             }
         }
@@ -287,7 +287,7 @@ impl Containers {
 
         let config = &self.config;
         let deadline = Instant::now() + VISIT_TIME_SLICE;
-        let toured = Tour::run(async |tour| {
+        let toured = NamespaceVisitor::run(async |tour| {
             let batches = Batches::default();
             let mut is_cut_short = false;
             for (name, container, visit) in &mut due {
@@ -351,7 +351,7 @@ impl Containers {
         self.containers.iter().filter(|(_, container)| condition(container)).map(|(name, _)| name.clone()).collect()
     }
 
-    fn errors(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
+    fn errors(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<ReconcileFault> {
         let interfaces = self.containers.values().filter_map(Container::error);
         let mut errors: Vec<_> = interfaces.map(|message| error_for(Subject::Host, &message)).collect();
         let without_names = self.containers.values().filter_map(Container::names_warning).take(MAX_NAME_WARNINGS);
@@ -366,7 +366,7 @@ impl Containers {
     }
 
     /// Returns the errors for the routes and services that a namespace lacks. Empty settings cause none.
-    fn setting_errors(&self, first_port: &str, namespace: &Namespace) -> Vec<Trouble> {
+    fn setting_errors(&self, first_port: &str, namespace: &Namespace) -> Vec<ReconcileFault> {
         let mut errors = Vec::new();
         let container = self.containers.get(first_port);
         if namespace.return_routes.as_ref().is_some_and(|routes| !routes.is_empty()) {

@@ -7,7 +7,7 @@ use tracing::debug;
 use weft_desired::flows::{ServiceFlows, Stage};
 use weft_desired::nft::Table;
 use weft_desired::service::{self, Builder};
-use weft_desired::{ServiceRules, Trouble};
+use weft_desired::{ReconcileFault, ServiceRules};
 use weft_wire::Network;
 
 use crate::firewall::nftables::conntrack::{self, SweepError};
@@ -51,7 +51,7 @@ impl ServiceTables {
                 Some(built) if is_same => built,
                 outdated => {
                     let mut builder = outdated.map(|(builder, _)| builder).unwrap_or_default();
-                    let rules = rules.on(networks);
+                    let rules = rules.for_networks(networks);
                     let table = builder.build(&rules);
                     (builder, Arc::new(ServiceTable { table, rules }))
                 }
@@ -75,7 +75,7 @@ impl ServiceTables {
     }
 
     /// Returns the kernel's error for each service that is closed.
-    pub(super) fn errors(&self) -> impl Iterator<Item = Trouble> {
+    pub(super) fn errors(&self) -> impl Iterator<Item = ReconcileFault> {
         self.refused.errors()
     }
 

@@ -29,7 +29,7 @@ use weft_api::Cidr;
 use weft_desired::gateway::Gateway;
 use weft_desired::nft::Ip;
 use weft_desired::tables::expose;
-use weft_desired::{GatewayInstance, GatewayStatus, GatewayTrouble, Report, Versioned};
+use weft_desired::{GatewayFault, GatewayInstance, GatewayStatus, Report, Versioned};
 use weft_wire::resolution::announcement;
 
 use super::Context;
@@ -37,7 +37,7 @@ use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::flows::TranslationChanged;
 use crate::firewall::forward::ip_forwarding;
 use crate::firewall::nftables;
-use crate::net::addresses::MAIN;
+use crate::net::addresses::MAIN_TABLE;
 use crate::net::link_local;
 use crate::net::routing_rules::{self, Rule};
 use crate::sockets::packet::PacketSender;
@@ -80,7 +80,7 @@ struct OpenFailure {
     until: Instant,
     /// The gateway as it was at the attempt. A changed one is tried again at once.
     gateway: Arc<Gateway>,
-    error: GatewayTrouble,
+    error: GatewayFault,
 }
 
 impl Reconcile for Gateways {
@@ -156,7 +156,7 @@ impl Gateways {
             // meanwhile.
             inner_addresses.extend(gateway.inner().filter(|inner| host_routes.has_temporary(inner.addr())));
 
-            let mut result = host_routes.uplink(gateway, &mut self.neighbours).await.map_err(GatewayTrouble::Other);
+            let mut result = host_routes.uplink(gateway, &mut self.neighbours).await.map_err(GatewayFault::Other);
             if let (Ok(uplink), true) = (&result, instance.is_active) {
                 rules.extend(self.detours(instance, uplink));
                 if let Err(error) = self.open(instance, uplink, host_routes, &mut temporary).await {
@@ -178,7 +178,7 @@ impl Gateways {
             }
 
             let error = match result {
-                Ok(uplink) if uplink.is_last_resort => Some(GatewayTrouble::LastResort),
+                Ok(uplink) if uplink.is_last_resort => Some(GatewayFault::LastResort),
                 Ok(_) => None,
                 Err(error) => Some(error),
             };
@@ -187,7 +187,7 @@ impl Gateways {
             }
             statuses.insert(
                 name.clone(),
-                GatewayStatus { trouble: error, has_address, is_contested: self.contested.contains(name) },
+                GatewayStatus { fault: error, has_address, is_contested: self.contested.contains(name) },
             );
         }
 
@@ -236,7 +236,7 @@ impl Gateways {
                     ..Rule::default()
                 };
                 // Packets to other containers and to the host's own subnets still use the main table.
-                rules.push(Rule { priority: DETOUR_PRIORITY, table: MAIN, skips_default: true, ..rule.clone() });
+                rules.push(Rule { priority: DETOUR_PRIORITY, table: MAIN_TABLE, skips_default: true, ..rule.clone() });
                 rules.push(rule);
             }
         }
@@ -251,7 +251,7 @@ impl Gateways {
         uplink: &Uplink,
         host_routes: &HostRoutes,
         temporary: &mut BTreeSet<TemporaryAddress>,
-    ) -> Result<(), GatewayTrouble> {
+    ) -> Result<(), GatewayFault> {
         let gateway = &instance.gateway;
         let outer = gateway.spec().address.zip(uplink.link.as_ref());
         if let Some((addr, link)) = outer.filter(|(_, link)| instance.probes && link.is_on_link) {
@@ -265,7 +265,7 @@ impl Gateways {
                 }
             };
             if is_in_use {
-                return Err(GatewayTrouble::AddressInUse { place: format!("{addr} on {}", link.name) });
+                return Err(GatewayFault::AddressInUse { place: format!("{addr} on {}", link.name) });
             }
         } else {
             self.contested.remove(&gateway.spec().name);
@@ -279,7 +279,7 @@ impl Gateways {
                     return Ok(());
                 }
             } else if let Err(error) = ip_forwarding::enable_ipv4() {
-                return Err(GatewayTrouble::Other(format!(
+                return Err(GatewayFault::Other(format!(
                     "this host does not forward packets, and cannot be told to ({error}): run `sysctl -w net.ipv4.ip_forward=1`"
                 )));
             }

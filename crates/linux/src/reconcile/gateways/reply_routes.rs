@@ -14,7 +14,7 @@ use weft_api::Cidr;
 use weft_desired::gateway::uplinks;
 
 use crate::firewall::nftables::{self, TableWriter};
-use crate::net::addresses::MAIN;
+use crate::net::addresses::MAIN_TABLE;
 use crate::net::links::name_of;
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
@@ -80,7 +80,7 @@ impl ReplyRoutes {
                 ..Rule::default()
             };
             // Replies to clients on the host's own links, such as Docker's containers, still use the main table.
-            rules.insert(Rule { priority: PRIORITY, table: MAIN, skips_default: true, ..rule.clone() });
+            rules.insert(Rule { priority: PRIORITY, table: MAIN_TABLE, skips_default: true, ..rule.clone() });
             rules.insert(rule);
         }
 
@@ -101,7 +101,7 @@ impl ReplyRoutes {
         for address in netlink.host_addresses().await? {
             let addr = address.cidr.addr();
             if addr.is_ipv4() && sources.iter().any(|(source, _)| source.contains(addr)) {
-                let Some(link) = netlink.link_at(address.index).await? else { continue };
+                let Some(link) = netlink.link_by_index(address.index).await? else { continue };
                 if effective_setting(name_of(&link), "rp_filter") == 1 {
                     strict_links.insert(name_of(&link).to_owned());
                 }
@@ -160,4 +160,4 @@ fn effective_setting(link: &str, name: &str) -> u8 {
 /// The priority of the first rule: before all others of weft's, so that a gateway's detour does not take a reply.
 const PRIORITY: u32 = 6780;
 /// The tables whose rules are not mirrored: `main`, and the tables of weft's resolver and gateways.
-const IGNORED_TABLES: [u32; 3] = [MAIN, 6783, 6784];
+const IGNORED_TABLES: [u32; 3] = [MAIN_TABLE, 6783, 6784];

@@ -11,7 +11,7 @@ use weft_desired::nft::Ip;
 use super::neighbours::{Neighbours, Presence};
 use super::route::{self, MatchedRoute};
 use crate::firewall::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
-use crate::net::addresses::{HostAddress, MAIN, destination_of};
+use crate::net::addresses::{HostAddress, MAIN_TABLE, destination_of};
 use crate::net::links::name_of;
 use crate::{Netlink, NetlinkError};
 
@@ -152,8 +152,9 @@ impl HostRoutes {
             // No container has the subnet's first address, so the rules for detours do not match it.
             let forwarded = route::forwarded(&self.netlink, sample, inner.subnet().addr(), self.bridge).await;
             let own = if source.is_some() { route::sent(&self.netlink, sample, source).await } else { None };
-            let detour =
-                own.filter(|own| own.table != MAIN && forwarded.is_none_or(|forwarded| forwarded.table != own.table));
+            let detour = own.filter(|own| {
+                own.table != MAIN_TABLE && forwarded.is_none_or(|forwarded| forwarded.table != own.table)
+            });
             let Some(matched) = detour.or(forwarded) else {
                 continue;
             };
@@ -230,7 +231,7 @@ fn sample_address(subnet: Cidr, host_bits: u8) -> IpAddr {
 }
 
 fn is_temporary(address: &HostAddress) -> bool {
-    address.valid.is_some_and(|left| left <= GATEWAY_ADDRESS_LIFETIME)
+    address.remaining_lifetime.is_some_and(|left| left <= GATEWAY_ADDRESS_LIFETIME)
 }
 
 fn ensure_up(link: &LinkMessage) -> Result<(), String> {

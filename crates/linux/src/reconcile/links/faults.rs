@@ -8,7 +8,7 @@ use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use super::{Switch, Switches};
-use crate::net::links::{group_at, group_of, is_kind, mac_of, master_of, name_of};
+use crate::net::links::{group_for_bridge, is_kind, link_group_of, mac_of, master_of, name_of};
 use crate::reconcile::KernelConfig;
 use crate::switch::bridge::{BridgeConfig, is_configured_bridge, is_container_port, is_router_port};
 use crate::switch::bridge_link::{self, read_list};
@@ -120,7 +120,7 @@ impl Comparison<'_> {
         let (Some(our_bridge), Some(other_bridge)) = (self.link(bridge), self.link(other)) else {
             return false;
         };
-        let [near, far] = bridge_link::ends(other);
+        let [near, far] = bridge_link::veth_names(other);
         !self.is_active_port(&near, our_bridge) || !self.is_active_port(&far, other_bridge)
     }
 
@@ -178,7 +178,7 @@ impl Comparison<'_> {
             .collect();
         for link in self.links.values().filter(|link| self.config.is_port(link)) {
             let end = name_of(link).to_owned();
-            let by_group = bridges.iter().find(|(bridge, _)| group_of(&bridge.name) == group_at(link));
+            let by_group = bridges.iter().find(|(bridge, _)| group_for_bridge(&bridge.name) == link_group_of(link));
             let by_master = bridges.iter().find(|(_, index)| index.is_some() && *index == master_of(link));
             if let Some((bridge, index)) = by_group {
                 let is_configured = index.is_some_and(|index| is_container_port(link, index, bridge.mtu));

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use tracing::debug;
-use weft_desired::{Cards, Report};
+use weft_desired::{InterfaceAddresses, Report};
 
 use super::{IPVS_LINK, Links};
 use crate::NetlinkError;
@@ -18,7 +18,7 @@ impl Links {
     /// Reports the host's underlay and overlay addresses to the peer. After an error, the next run tries again.
     pub(super) async fn report_interfaces(&mut self) {
         match self.classify_addresses().await {
-            Ok(addresses) => self.reports.send(Report::Cards(addresses)).await,
+            Ok(addresses) => self.reports.send(Report::InterfaceAddresses(addresses)).await,
             Err(error) => {
                 debug!(%error, "the links of the host's addresses cannot be read");
                 self.addresses = None;
@@ -26,14 +26,14 @@ impl Links {
         }
     }
 
-    async fn classify_addresses(&self) -> Result<Cards, NetlinkError> {
+    async fn classify_addresses(&self) -> Result<InterfaceAddresses, NetlinkError> {
         let ipvs = self.netlink.link_index(IPVS_LINK).await.ok();
-        let mut addresses = Cards::default();
+        let mut addresses = InterfaceAddresses::default();
         for (index, cidr) in self.netlink.addresses_by_link().await? {
             if Some(index) == ipvs {
                 continue;
             }
-            let Some(link) = self.netlink.link_at(index).await? else {
+            let Some(link) = self.netlink.link_by_index(index).await? else {
                 continue;
             };
             let name = name_of(&link);

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 use weft_api::Cidr;
-use weft_desired::{self as desired, LinkNames, Report, Subject, Trouble, Versioned};
+use weft_desired::{self as desired, LinkNames, ReconcileFault, Report, Subject, Versioned};
 use weft_wire::NetworkKey;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
@@ -56,9 +56,9 @@ impl Switch {
             bridge: BridgeConfig { name: names.bridge.clone(), mac: config.mac, mtu: config.mtu },
             tap: names.tap.clone(),
             alias: if *key == NetworkKey::Default {
-                bridge::note(default)
+                bridge::default_network_alias(default)
             } else {
-                format!("{}{key}", bridge::note_of(default))
+                format!("{}{key}", bridge::network_alias_prefix(default))
             },
             exposed: Vec::new(),
             resets: 0,
@@ -74,7 +74,7 @@ impl Switch {
     ) -> Result<Arc<Tap>, StartError> {
         ownership::refuse_foreign(netlink, &self.bridge, &self.tap).await?;
         bridge::ensure_bridge(netlink, &self.bridge).await?;
-        netlink.set_note(&self.bridge.name, &self.alias).await?;
+        netlink.set_alias(&self.bridge.name, &self.alias).await?;
 
         let tap = match inherited {
             Some(tap) if tap.name() == self.tap && tap.queues().len() == queues.get() => tap,
@@ -91,7 +91,7 @@ impl Switch {
                 )
             }
         };
-        netlink.set_note(&self.tap, &self.alias).await?;
+        netlink.set_alias(&self.tap, &self.alias).await?;
         bridge::enslave_tap(netlink, &self.tap, &self.bridge.name).await?;
         Ok(tap)
     }
@@ -213,7 +213,7 @@ impl Links {
             for link in [&names.bridge, &names.tap] {
                 let alias = self
                     .netlink
-                    .note(link)
+                    .alias(link)
                     .await
                     .map_err(|error| format!("cannot read the links of this host: {error}"))?;
                 is_free &= alias.is_none_or(|alias| alias == own_alias);
@@ -242,7 +242,7 @@ impl Links {
     }
 
     /// Adds and removes the host's own addresses.
-    async fn set_exposed(&mut self, desired: &BTreeSet<Cidr>) -> Vec<Trouble> {
+    async fn set_exposed(&mut self, desired: &BTreeSet<Cidr>) -> Vec<ReconcileFault> {
         let Some(switch) = self.switches.get_mut(&NetworkKey::Default) else {
             return Vec::new();
         };

@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV4_RULE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE};
 use tracing::{debug, info};
 use weft_api::Cidr;
-use weft_desired::{Subject, Trouble};
+use weft_desired::{ReconcileFault, Subject};
 
 use super::faults::{Comparison, Fault, KnownLinks};
 use super::{Switch, Switches};
 use crate::net::link_cache::LinkCache;
 use crate::net::link_local;
-use crate::net::links::{group_of, name_of};
+use crate::net::links::{group_for_bridge, name_of};
 use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::driver::error_for;
@@ -61,7 +61,7 @@ impl Repairs {
     }
 
     /// Compares and repairs until nothing more can be repaired now; returns the remaining faults as errors.
-    pub(super) async fn run(&mut self, switches: &mut Switches) -> Result<Vec<Trouble>, NetlinkError> {
+    pub(super) async fn run(&mut self, switches: &mut Switches) -> Result<Vec<ReconcileFault>, NetlinkError> {
         let mut tried = BTreeSet::new();
         let faults = loop {
             self.cache.refresh(&self.netlink).await?;
@@ -150,7 +150,7 @@ impl Repairs {
                 open_port(netlink, tap).await?;
                 if let Some(switch) = switch_of(switches, bridge) {
                     switch.resets += 1;
-                    netlink.set_note(tap, &switch.alias).await?;
+                    netlink.set_alias(tap, &switch.alias).await?;
                 }
             }
             Fault::Vxlan { device, bridge } => {
@@ -160,7 +160,7 @@ impl Repairs {
                     switch.resets += 1;
                 }
             }
-            Fault::Unmarked { end, bridge, .. } => netlink.set_group(end, group_of(bridge)).await?,
+            Fault::Unmarked { end, bridge, .. } => netlink.set_group(end, group_for_bridge(bridge)).await?,
             Fault::End { end, bridge } => {
                 netlink.set_master(end, bridge).await?;
                 set_container_port(netlink, end).await?;
@@ -214,7 +214,7 @@ impl Repairs {
             let repaired = if !link_local::is_reconciled(link, &addresses) {
                 link_local::reconcile(&self.netlink, bridge).await.map(|()| true)
             } else if let Some(addr) = link_local::wanted(link, &addresses) {
-                self.netlink.add_subnet_route(bridge, Cidr::of(addr.into(), link_local::PREFIX)).await
+                self.netlink.add_subnet_route(bridge, Cidr::of(addr.into(), link_local::PREFIX_LEN)).await
             } else {
                 continue;
             };
@@ -237,7 +237,7 @@ impl Repairs {
             self.netlink.add_bridge_again(name, index).await?;
         }
         ensure_bridge(&self.netlink, &switch.bridge).await?;
-        self.netlink.set_note(name, &switch.alias).await?;
+        self.netlink.set_alias(name, &switch.alias).await?;
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use super::*;
 use crate::container::attach::by_engine::{expect_addresses, expect_routes};
 use crate::container::attach::{AttachSpec, attach};
 
-async fn set_ports(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<Trouble> {
+async fn set_ports(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<ReconcileFault> {
     let port = ContainerPort {
         return_routes: None,
         network: Some(weft_wire::Network::DEFAULT),
@@ -98,7 +98,7 @@ fn a_link_that_a_slow_detach_has_deleted_causes_no_error() {
         set_ports(&mut host, &[] as &[&str], None).await;
         let reports = host.reports.lock().unwrap();
         let with_errors =
-            reports.iter().find(|report| matches!(report, Report::Applied(applied) if !applied.trouble.is_empty()));
+            reports.iter().find(|report| matches!(report, Report::Applied(applied) if !applied.faults.is_empty()));
         assert_eq!(with_errors, None);
     });
 }
@@ -124,8 +124,8 @@ fn full_spec() -> AttachSpec {
         dns: Some([169, 254, 67, 83].into()),
         bandwidth: Some(80_000_000),
         routes: Vec::new(),
-        note: "netns:c1".to_owned(),
-        reflect: false,
+        alias: "netns:c1".to_owned(),
+        hairpin: false,
     }
 }
 
@@ -178,7 +178,7 @@ fn a_containers_interface_is_restored_and_its_own_addresses_are_kept() {
         let elsewhere = NetNs::create().unwrap();
         netlink.set_ns(CONTAINER_PORT, &elsewhere).await.unwrap();
         wait_until_restored("its other end was moved").await;
-        while netlink.note(CONTAINER_PORT).await.unwrap().as_deref() != Some("netns:c1") {
+        while netlink.alias(CONTAINER_PORT).await.unwrap().as_deref() != Some("netns:c1") {
             sleep(Duration::from_millis(50)).await;
         }
         // An address that the container added itself stays, and a detached interface is not restored.
@@ -207,7 +207,7 @@ fn a_docker_interface_is_restored_only_after_docker_has_configured_it() {
         let mac = MacAddr::from_bytes([2, 0, 0, 0, 0, 1]);
         let dns = [169, 254, 67, 83].into();
         netlink.add_veth(CONTAINER_PORT, "guest").await.unwrap();
-        netlink.set_note(CONTAINER_PORT, "sandbox 10.32.0.1/12").await.unwrap();
+        netlink.set_alias(CONTAINER_PORT, "sandbox 10.32.0.1/12").await.unwrap();
         netlink.set_master(CONTAINER_PORT, BRIDGE).await.unwrap();
         netlink.set_up(CONTAINER_PORT).await.unwrap();
         let addresses = ["10.32.0.1/12".parse().unwrap()];
@@ -250,7 +250,7 @@ fn a_docker_interface_is_restored_only_after_docker_has_configured_it() {
             let result = timeout(Duration::from_secs(20), restored).await;
             assert!(result.is_ok(), "after {damage}: {}", snapshot());
         }
-        while netlink.note(CONTAINER_PORT).await.unwrap().as_deref() != Some("sandbox 10.32.0.1/12") {
+        while netlink.alias(CONTAINER_PORT).await.unwrap().as_deref() != Some("sandbox 10.32.0.1/12") {
             sleep(Duration::from_millis(50)).await;
         }
     });

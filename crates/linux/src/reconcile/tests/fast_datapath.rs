@@ -11,7 +11,7 @@ const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 const OTHER_PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);
 const AT_PEER: Placement = Placement::Vxlan { to: (PEER, 6784), is_pinned: true };
 
-async fn admit(host: &mut Host, hosts: &[Ipv4Addr]) -> Vec<Trouble> {
+async fn admit(host: &mut Host, hosts: &[Ipv4Addr]) -> Vec<ReconcileFault> {
     let spec = weft_desired::FastDatapath { is_enabled: true, admitted: hosts.iter().copied().collect() };
     host.apply(Part::FastDatapath, |all| all.fast_datapath.set(spec)).await
 }
@@ -87,7 +87,7 @@ fn a_failure_to_create_the_vxlan_is_still_reported_after_the_last_host_has_left(
         let mut host = Host::start().await;
         netlink.add_bridge(VXLAN).await.unwrap();
         let errors = admit(&mut host, &[PEER]).await;
-        assert!(errors[0].why.contains("not a VXLAN"), "{errors:?}");
+        assert!(errors[0].message.contains("not a VXLAN"), "{errors:?}");
         assert_eq!(admit(&mut host, &[]).await, errors);
         assert!(netlink.exists(VXLAN).await.unwrap());
         assert_eq!(sh("nft list ruleset"), "");

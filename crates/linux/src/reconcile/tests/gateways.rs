@@ -32,7 +32,7 @@ fn ip(arguments: &str) -> String {
 }
 
 fn has_error(host: &Host, text: &str) -> bool {
-    host.gateway("out").unwrap().trouble.is_some_and(|why| why.to_string().contains(text))
+    host.gateway("out").unwrap().fault.is_some_and(|why| why.to_string().contains(text))
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_gateway_with_the_hosts_own_address_is_refused() {
         assert!(has_error(&host, "is this host's own address"));
         let all = netlink.host_addresses().await.unwrap();
         let address = all.iter().find(|address| address.cidr.addr() == own).unwrap();
-        assert_eq!((address.cidr.prefix(), address.valid), (24, None));
+        assert_eq!((address.cidr.prefix(), address.remaining_lifetime), (24, None));
     });
 }
 

@@ -4,7 +4,7 @@ use rtnetlink::packet_route::link::LinkFlags;
 use weft_desired::Subject;
 
 use super::*;
-use crate::net::links::{group_at, group_of};
+use crate::net::links::{group_for_bridge, link_group_of};
 use crate::switch::bridge::{is_configured_bridge, is_container_port, is_router_port};
 use crate::switch::bridge_link;
 use crate::switch::fdb::fdb_dump_extern;
@@ -52,7 +52,10 @@ fn changes_to_bridge_tap_and_container_ports_are_repaired() {
         netlink.add_veth(CONTAINER_PORT, "inside").await.unwrap();
         netlink.set_master(CONTAINER_PORT, BRIDGE).await.unwrap();
         netlink.set_up(CONTAINER_PORT).await.unwrap();
-        until("marked", async || group_at(&netlink.link(CONTAINER_PORT).await.unwrap()) == group_of(BRIDGE)).await;
+        until("marked", async || {
+            link_group_of(&netlink.link(CONTAINER_PORT).await.unwrap()) == group_for_bridge(BRIDGE)
+        })
+        .await;
         let index = netlink.link_index(BRIDGE).await.unwrap();
         for line in [
             "ip link del weft",
@@ -136,7 +139,7 @@ fn a_missing_tap_is_reported_until_it_is_recreated() {
         let mut host = exposed_host().await;
         host.tap = None;
         netlink.del_link(TAP).await.unwrap();
-        until("reported", async || host.errors(Part::Links).iter().any(|error| error.why.contains(TAP))).await;
+        until("reported", async || host.errors(Part::Links).iter().any(|error| error.message.contains(TAP))).await;
         let _tap = Tap::attach(TAP).unwrap();
         wait_until_repaired(&host, "the TAP is there again").await;
     });
@@ -156,7 +159,7 @@ fn repairs_leave_foreign_addresses_and_ports_alone() {
         let addresses = netlink.list_addresses(BRIDGE).await.unwrap();
         assert!(addresses.contains(&theirs), "{addresses:?}");
         let port = netlink.link("theirs").await.unwrap();
-        assert_eq!(group_at(&port), 0);
+        assert_eq!(link_group_of(&port), 0);
         // Nothing is repaired after the driver has stopped.
         drop(host);
         sleep(QUIET_PERIOD).await;
@@ -197,7 +200,7 @@ fn the_link_to_a_joined_bridge_is_repaired_until_it_is_disconnected() {
             let is_up_at = |end, bridge| sh(&format!("ip -o link show up master {bridge}")).contains(end);
             until(damage, async || is_up_at("weftjndocker0@", BRIDGE) && is_up_at("weftjfdocker0@", "docker0")).await;
         }
-        assert!(bridge_link::part(&netlink, &list, "docker0").await.unwrap());
+        assert!(bridge_link::disconnect(&netlink, &list, "docker0").await.unwrap());
         sleep(QUIET_PERIOD).await;
         assert!(netlink.list_ports("docker0").await.unwrap().is_empty());
     });
@@ -211,7 +214,7 @@ fn an_exposed_address_is_added_and_removed_unless_it_shadows_a_route() {
         sh("ip link add eth0 up type bridge; ip addr add 192.0.2.1/24 dev eth0");
         let refused = host.expose(&["10.32.0.9/12", "192.0.2.9/24"]).await;
         assert_eq!(refused[0].subject, Subject::Exposed);
-        assert!(refused[0].why.contains("own network 192.0.2.0/24 through eth0"), "{refused:?}");
+        assert!(refused[0].message.contains("own network 192.0.2.0/24 through eth0"), "{refused:?}");
         assert_eq!(netlink.list_addresses(BRIDGE).await.unwrap().len(), 1);
         assert_eq!(host.expose(&["10.32.0.9/16"]).await, []);
         let changed: Cidr = "10.32.0.9/16".parse().unwrap();

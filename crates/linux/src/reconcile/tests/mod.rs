@@ -12,7 +12,7 @@ use std::process::{Child, Command};
 use std::sync::Mutex;
 
 use tokio::time::{Instant, sleep};
-use weft_desired::{Applied, GatewayStatus, Ports, Trouble};
+use weft_desired::{Applied, GatewayStatus, Ports, ReconcileFault};
 
 use super::*;
 use crate::net::netns::NetNs;
@@ -71,7 +71,7 @@ impl Host {
     }
 
     /// Changes the desired state, waits until the part has applied it, and returns the part's errors.
-    async fn apply(&mut self, part: Part, change: impl FnOnce(&mut Desired)) -> Vec<Trouble> {
+    async fn apply(&mut self, part: Part, change: impl FnOnce(&mut Desired)) -> Vec<ReconcileFault> {
         change(&mut self.desired);
         self.kernel.set(&self.desired);
 
@@ -82,7 +82,7 @@ impl Host {
         self.errors(part)
     }
 
-    async fn expose(&mut self, cidrs: &[&str]) -> Vec<Trouble> {
+    async fn expose(&mut self, cidrs: &[&str]) -> Vec<ReconcileFault> {
         let links = weft_desired::Links {
             exposed: cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
             networks: self.desired.links.networks.clone(),
@@ -104,8 +104,8 @@ impl Host {
         })
     }
 
-    fn errors(&self, part: Part) -> Vec<Trouble> {
-        self.applied(part).unwrap().trouble
+    fn errors(&self, part: Part) -> Vec<ReconcileFault> {
+        self.applied(part).unwrap().faults
     }
 
     fn ports(&self) -> Ports {

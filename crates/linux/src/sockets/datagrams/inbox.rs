@@ -24,7 +24,7 @@ const TRAIN_BUFFER_SIZE: usize = 65_536 + 256;
 
 /// The length and addresses of one received train of datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Received {
+pub struct ReceivedTrain {
     /// The total length of the train's datagrams in bytes.
     pub len: usize,
     /// The length of each datagram but the last, which may be shorter.
@@ -43,7 +43,7 @@ pub struct Inbox {
     buffers: Box<[u8]>,
     slots: Box<[Slot]>,
     messages: Box<[libc::mmsghdr]>,
-    received: Vec<Received>,
+    received: Vec<ReceivedTrain>,
     /// The maximum number of trains to receive in the next call.
     max_trains: usize,
 }
@@ -136,7 +136,7 @@ impl Inbox {
     }
 
     /// Returns the received trains in order of arrival, each with its consecutive datagrams.
-    pub fn trains(&mut self) -> impl ExactSizeIterator<Item = (Received, &mut [u8])> {
+    pub fn trains(&mut self) -> impl ExactSizeIterator<Item = (ReceivedTrain, &mut [u8])> {
         let buffers = self.buffers.chunks_exact_mut(TRAIN_BUFFER_SIZE);
         let trains = self.received.iter().zip(buffers);
         trains.map(|(train, buffer)| (*train, buffer.get_mut(..train.len).unwrap_or_default()))
@@ -144,7 +144,7 @@ impl Inbox {
 }
 
 /// Reads the metadata of a received train.
-fn read_metadata(message: &libc::mmsghdr, slot: &Slot) -> io::Result<Received> {
+fn read_metadata(message: &libc::mmsghdr, slot: &Slot) -> io::Result<ReceivedTrain> {
     let mut sender = SockAddrStorage::zeroed();
     // SAFETY: the storage has space for such an address, and the kernel has written one of this length.
     let sender_addr = unsafe {
@@ -153,13 +153,13 @@ fn read_metadata(message: &libc::mmsghdr, slot: &Slot) -> io::Result<Received> {
     };
     let from = sender_addr.as_socket().ok_or(io::ErrorKind::InvalidData)?;
     let len = message.msg_len as usize;
-    let mut received = Received { len, size: len, from: canonical(from), to: None };
+    let mut received = ReceivedTrain { len, size: len, from: canonical(from), to: None };
     read_control_messages(&message.msg_hdr, &mut received);
     Ok(received)
 }
 
 /// Reads the control messages: the length of each datagram in a train, and the destination address.
-fn read_control_messages(message: &libc::msghdr, received: &mut Received) {
+fn read_control_messages(message: &libc::msghdr, received: &mut ReceivedTrain) {
     // SAFETY: the message is one that the kernel has filled in, and its control buffer still exists. The `CMSG_…`
     // functions stay inside that buffer, and each value that is read is as long as the kernel writes it for its type.
     unsafe {

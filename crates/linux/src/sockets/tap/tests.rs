@@ -114,7 +114,7 @@ fn a_bridge_with_the_taps_name_is_refused_and_kept() {
 /// Makes these links ports of the bridge `lan`, and waits until it forwards their frames.
 async fn connect_to_lan(netlink: &Netlink, links: &[&str]) {
     for link in links {
-        netlink.set_no_own_addresses(link).await.unwrap();
+        netlink.disable_ipv6_address_generation(link).await.unwrap();
         netlink.set_master(link, "lan").await.unwrap();
         netlink.set_up(link).await.unwrap();
         crate::net::links::wait_until_forwarding(netlink, link).await;
@@ -123,7 +123,7 @@ async fn connect_to_lan(netlink: &Netlink, links: &[&str]) {
 
 async fn add_lan_bridge(netlink: &Netlink) {
     netlink.add_bridge("lan").await.unwrap();
-    netlink.set_no_own_addresses("lan").await.unwrap();
+    netlink.disable_ipv6_address_generation("lan").await.unwrap();
     netlink.set_up("lan").await.unwrap();
 }
 
@@ -134,7 +134,7 @@ fn frames_pass_in_both_directions_with_blocking_and_polled_reads() {
         testing::in_namespace(async |netlink, _| {
             let [one, other] = ["one", "other"].map(|name| {
                 let tap = Tap::attach(name).unwrap();
-                if is_polled { tap.older_way().unwrap() } else { tap }
+                if is_polled { tap.with_polled_reads().unwrap() } else { tap }
             });
             add_lan_bridge(&netlink).await;
             connect_to_lan(&netlink, &["one", "other"]).await;
@@ -163,7 +163,7 @@ fn a_full_queue_blocks_the_sender_if_the_kernel_has_backpressure() {
         let probe = device::open("probe", SINGLE_QUEUE | IFF_BACKPRESSURE).unwrap();
         let has_backpressure = device::flags(&probe).unwrap() & IFF_BACKPRESSURE != 0;
         let tap = Tap::attach("tap").unwrap();
-        netlink.set_no_own_addresses("tap").await.unwrap();
+        netlink.disable_ipv6_address_generation("tap").await.unwrap();
         netlink.set_up("tap").await.unwrap();
         let own = [10, 0, 0, 1].into();
         netlink.add_address("tap", Cidr::of(own, 24)).await.unwrap();
@@ -251,7 +251,7 @@ fn is_asleep(thread: Pid) -> bool {
 #[ignore = "needs root"]
 fn a_polled_queue_waits_for_a_frame_and_then_reads_once() {
     testing::in_namespace(async |netlink, _| {
-        let [one, other] = ["one", "other"].map(|name| Tap::attach(name).unwrap().older_way().unwrap());
+        let [one, other] = ["one", "other"].map(|name| Tap::attach(name).unwrap().with_polled_reads().unwrap());
         add_lan_bridge(&netlink).await;
         connect_to_lan(&netlink, &["one", "other"]).await;
         let (id_sender, id_receiver) = mpsc::channel();
@@ -279,7 +279,7 @@ fn reattaching_recreates_a_deleted_device_behind_the_same_handle() {
     for is_polled in [false, true] {
         testing::in_namespace(async |netlink, _| {
             let tap = Tap::attach("weft-tap").unwrap();
-            let tap = if is_polled { tap.older_way().unwrap() } else { tap };
+            let tap = if is_polled { tap.with_polled_reads().unwrap() } else { tap };
             let other = Tap::attach("other").unwrap();
             add_lan_bridge(&netlink).await;
             connect_to_lan(&netlink, &["weft-tap", "other"]).await;
@@ -311,7 +311,7 @@ fn the_error_for_a_missing_driver_suggests_modprobe() {
     testing::in_namespace(async |_, _| {
         // Hide the driver's device file from this thread only.
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
-        crate::system::mounts::cut_off().unwrap();
+        crate::system::mounts::stop_mount_propagation().unwrap();
         crate::system::mounts::mount_tmpfs(std::path::Path::new("/dev/net")).unwrap();
         let error = Tap::attach("weft-tap").unwrap_err();
         assert!(matches!(error, TapError::NoDriver(_)), "{error}");

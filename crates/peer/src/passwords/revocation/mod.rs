@@ -38,7 +38,7 @@ use crate::outbox::Outbox;
 use crate::passwords::publish;
 use crate::passwords::table::PasswordTable;
 use crate::state::key_from_hex;
-use crate::time::horizon;
+use crate::time::max_peer_timestamp;
 use crate::{Failure, Now};
 
 /// The longest time that a revocation takes to reach a host: three times as long as a silent connection lasts.
@@ -104,7 +104,7 @@ impl Revocation {
 }
 
 /// The parts of a peer that a revocation acts on, borrowed for one step.
-pub(crate) struct Membership<'a> {
+pub(crate) struct RevocationContext<'a> {
     pub(super) mesh: &'a mut Mesh,
     pub(super) objects: &'a mut Objects,
     pub(super) outbox: &'a mut Outbox,
@@ -115,7 +115,7 @@ pub(crate) struct Membership<'a> {
     pub(super) now: Now,
 }
 
-impl Membership<'_> {
+impl RevocationContext<'_> {
     /// Revokes hosts by name or nickname, and switches all others to this password.
     pub(crate) fn revoke(&mut self, hosts: &[String], psk: &Psk, force: bool) -> Result<api::Revoked, Failure> {
         let us = self.mesh.name();
@@ -182,7 +182,7 @@ impl Membership<'_> {
             Relevance::Stale => {}
             Relevance::Conflicting => {
                 warn!(peer = %from, "a neighbour has applied a different revocation: launch it with this host's password");
-                self.mesh.router.dismiss(from, now);
+                self.mesh.router.refuse_outdated_password(from, now);
             }
         }
     }
@@ -229,7 +229,7 @@ impl Membership<'_> {
         }
 
         let removed = revocation.removed.iter().filter_map(|id| Some(PasswordId::parse(id)?.to_string()));
-        let since = revocation.since.min(horizon(self.now.unix_seconds()));
+        let since = revocation.since.min(max_peer_timestamp(self.now.unix_seconds()));
         self.passwords.replace(removed.collect(), psk, since);
         publish(self.passwords, self.mesh, now);
     }

@@ -19,14 +19,14 @@ use serde::{Deserialize, Serialize};
 use tracing::{debug, info};
 use weft_wire::PeerName;
 
-use super::Membership;
+use super::RevocationContext;
 use super::summary::PasswordSummary;
 use crate::Now;
-use crate::host_message::{STANDING, header, is_understood_by};
+use crate::host_message::{PASSWORD_SUMMARY, header, is_understood_by};
 use crate::passwords::publish;
 use crate::passwords::table::MAX_PASSWORDS;
 use crate::state::key_from_hex;
-use crate::time::horizon;
+use crate::time::max_peer_timestamp;
 use crate::warning::Warning;
 
 /// The progress of this host's rejoin, and the neighbours that can take part in one.
@@ -75,9 +75,9 @@ impl Rejoining {
     }
 }
 
-impl Membership<'_> {
+impl RevocationContext<'_> {
     /// Sends this host's password summary to a new neighbour, if its release understands it.
-    pub(crate) fn greet(&mut self, peer: PeerName, version: &str) {
+    pub(crate) fn handle_new_neighbour(&mut self, peer: PeerName, version: &str) {
         self.rejoining.forget(peer);
         self.passwords.record_peer();
         if is_understood_by(version) {
@@ -94,7 +94,7 @@ impl Membership<'_> {
         let Ok(text) = serde_json::to_vec(&message) else {
             return;
         };
-        let body = [header(STANDING, 0), text].concat();
+        let body = [header(PASSWORD_SUMMARY, 0), text].concat();
         // The message holds keys, so it must not be routed to a peer whose connection a revocation has just ended.
         for peer in self.mesh.router.connected().into_iter().filter(|peer| to.contains(peer)) {
             if let Err(error) = self.mesh.router.send_urgent(peer, body.clone(), self.now.instant) {
@@ -105,7 +105,7 @@ impl Membership<'_> {
 
     /// Compares a neighbour's password summary with this host's. Rejoins if this host has missed a revocation, and
     /// mutes a neighbour that has missed one.
-    pub(crate) fn handle_standing(&mut self, from: PeerName, text: &[u8]) {
+    pub(crate) fn handle_password_summary(&mut self, from: PeerName, text: &[u8]) {
         let Some(message) = parse(text, self.now) else {
             debug!(peer = %from, "malformed password summary");
             return;
@@ -187,7 +187,7 @@ fn parse(text: &[u8], now: Now) -> Option<SummaryMessage> {
         let key = password.key.as_deref();
         weft_router::PasswordId::parse(id).is_some_and(|read| read.to_string() == *id)
             && key.is_none_or(|key| key_from_hex(key).is_some())
-            && password.since <= horizon(now.unix_seconds())
+            && password.since <= max_peer_timestamp(now.unix_seconds())
     });
     if !is_valid || passwords.len() > MAX_PASSWORDS {
         return None;

@@ -3,7 +3,7 @@
 use zeroize::Zeroizing;
 
 use super::*;
-use crate::time::horizon;
+use crate::time::max_peer_timestamp;
 
 /// Returns a key for a short name, without the cost of deriving one.
 pub(crate) fn psk(password: &str) -> Psk {
@@ -158,7 +158,10 @@ fn a_revocation_replaces_all_passwords_even_after_a_peer_has_filled_the_table() 
     for published_key in [None, fake] {
         let mut passwords = launched("old");
         for number in 0..2 * MAX_PASSWORDS {
-            passwords.merge(&format!("{number:08x}"), PasswordState { key: published_key.clone(), since: horizon(0) });
+            passwords.merge(
+                &format!("{number:08x}"),
+                PasswordState { key: published_key.clone(), since: max_peer_timestamp(0) },
+            );
         }
         passwords.replace(BTreeSet::from([id("old")]), &psk("new"), 10);
         let left: Vec<_> = passwords.live().collect();

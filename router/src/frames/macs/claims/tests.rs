@@ -15,7 +15,7 @@ struct FakeWitness {
     allocator: Option<u8>,
 }
 
-impl Witness for FakeWitness {
+impl ClaimContext for FakeWitness {
     fn is_reachable(&self, host: PeerName) -> bool {
         self.unreachable.map(name) != Some(host)
     }
@@ -32,8 +32,11 @@ fn the_first_claimant_keeps_a_mac_until_it_withdraws_or_is_unreachable() {
     assert_eq!(claims.set(key(1), at(2), &[address(1)], &witness), Some(vec![Grant { won: Vec::new(), ..granted(2) }]));
     assert_eq!(claims.set(key(1), at(1), &[address(1)], &witness), Some(vec![]));
     assert!(claims.refused().eq([(at(1), key(1), None)]));
-    assert_eq!(claims.review(&FakeWitness { unreachable: Some(2), ..witness }).unwrap(), [withdrawn(2), granted(1)]);
-    assert_eq!(claims.review(&witness).unwrap(), [withdrawn(1), granted(2)]);
+    assert_eq!(
+        claims.recheck_contested(&FakeWitness { unreachable: Some(2), ..witness }).unwrap(),
+        [withdrawn(2), granted(1)]
+    );
+    assert_eq!(claims.recheck_contested(&witness).unwrap(), [withdrawn(1), granted(2)]);
     assert_eq!(claims.remove(key(1), at(2), &witness), [withdrawn(2), granted(1)]);
 }
 
@@ -44,7 +47,7 @@ fn claiming_an_address_early_or_cutting_its_host_off_wins_a_scoped_host_nothing(
         let witness = FakeWitness { unreachable: None, allocator };
         claims.set(key(9), at(3), &[address(1)], &witness);
         claims.set(key(1), at(victim), &[address(1)], &witness);
-        claims.review(&FakeWitness { unreachable: Some(victim), allocator });
+        claims.recheck_contested(&FakeWitness { unreachable: Some(victim), allocator });
         assert!(claims.owners().of(address(1)).eq([at(victim)]), "{victim}");
         assert!(claims.refused().eq([(at(3), key(9), Some(address(1)))]));
     }
@@ -83,7 +86,7 @@ proptest! {
         let mut table = BTreeMap::new();
         for (host, mac, claimed, unreachable, allocator) in steps {
             let witness = FakeWitness { unreachable: Some(unreachable), allocator: Some(allocator) };
-            let mut grants = claims.review(&witness).unwrap_or_default();
+            let mut grants = claims.recheck_contested(&witness).unwrap_or_default();
             grants.extend(match claimed {
                 Some(number) => claims.set(key(mac), at(host), &[address(number)], &witness).unwrap(),
                 None => claims.remove(key(mac), at(host), &witness),

@@ -127,7 +127,7 @@ fn a_fragment_or_a_packet_with_ip_options_is_not_coalesced() {
 
 #[test]
 fn frames_with_unfinished_checksums_are_coalesced_only_with_each_other() {
-    fn counts(frames: [(&Vec<u8>, Option<Partial>); 2]) -> Vec<(usize, Option<Partial>)> {
+    fn counts(frames: [(&Vec<u8>, Option<PartialChecksum>); 2]) -> Vec<(usize, Option<PartialChecksum>)> {
         let mut coalescer = Coalescer::new(true);
         let mut out = Vec::new();
         let mut sink = |output: Coalesced<'_>| out.push((output.frames, output.header.checksum));

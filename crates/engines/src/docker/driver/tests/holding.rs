@@ -176,7 +176,7 @@ fn restarting_containers_reuse_their_addresses_when_allocation_is_fenced() {
             dockerd.address(&pool, "10.32.7.7").await,
         ];
         // The host boots without its peers, and Docker releases its containers' addresses.
-        router.books().leased = false;
+        router.state().leased = false;
         let dockerd = Dockerd::of(&router);
         for address in &before {
             let gone = released(&pool, without_prefix(address));
@@ -193,7 +193,7 @@ fn restarting_containers_reuse_their_addresses_when_allocation_is_fenced() {
         assert_eq!(router.held().len(), 3);
 
         // Docker shuts down and stops its containers.
-        router.books().leased = true;
+        router.state().leased = true;
         dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
         let gone = released(&pool, without_prefix(&now[0]));
         dockerd.ok("IpamDriver.ReleaseAddress", gone.clone()).await;
