@@ -4,14 +4,18 @@ use std::fs;
 
 use crate::{failed_at, project_root};
 
-/// The code blocks of the manual's pages on installing, Docker, joining and the network key.
+/// The pages whose commands are run, in the order in which they are searched.
+const PAGES: [&str; 5] =
+    ["docs/install.md", "docs/docker.md", "docs/joining.md", "docs/network-key.md", "docs/first-host.md"];
+
+/// The code blocks of the manual's [`PAGES`].
 #[derive(Debug)]
 pub(super) struct Manual(Vec<String>);
 
 impl Manual {
     pub(super) fn read() -> Result<Self, String> {
         let mut all_blocks = Vec::new();
-        for page in ["docs/install.md", "docs/docker.md", "docs/joining.md", "docs/network-key.md"] {
+        for page in PAGES {
             let path = project_root().join(page);
             all_blocks.extend(blocks(&fs::read_to_string(&path).map_err(failed_at(&path))?));
         }
