@@ -27,7 +27,7 @@ fn lab_with_roles(name: &str) -> (Lab, Vec<Vec<String>>) {
         let stdout = lab.ok(host, &["weft", "attach", "--name", container, &label, &target]);
         addresses.push(stdout.split_whitespace().map(str::to_owned).collect());
     }
-    lab.pings("c1", "c3", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c1", "c3", PROPAGATION_TIMEOUT);
     (lab, addresses)
 }
 
@@ -58,7 +58,7 @@ fn a_policy_spares_open_connections_and_isolates_new_containers_without_a_gap() 
     let output = call.stdout.as_mut().unwrap();
     output.read_exact(&mut first).unwrap();
     assert_eq!(&first, b"x\n");
-    lab.pings("c1", "c4", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c1", "c4", PROPAGATION_TIMEOUT);
     apply_policy(&lab, "host1", &json!({ "podSelector": { "matchLabels": { "role": "db" } } }));
     eventually("the policy holds", PROPAGATION_TIMEOUT, || ensure(lab.ping("c1", "c4").is_err(), "it answers"));
     let answers = support::finish(call, "the call").success();
@@ -74,8 +74,8 @@ fn a_policy_spares_open_connections_and_isolates_new_containers_without_a_gap() 
 
     // An isolated container is still reachable from its host, and resolves names even when its egress is denied.
     lab.ok("host2", &["weft", "expose"]);
-    lab.pings("host2", db, PROPAGATION_TIMEOUT);
-    lab.pings("c4", "c1", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("host2", db, PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c4", "c1", PROPAGATION_TIMEOUT);
     // The host reaches it even after the bridge has aged out the MACs of silent containers.
     let forget = "port=$(bridge -o link show | grep -o 'weftpl[^@: ]*' | head -n1); bridge fdb add 02:00:00:00:00:77 dev $port master dynamic; ip link set weft type bridge ageing_time 100";
     lab.ok("host2", &["sh", "-c", forget]);
@@ -96,7 +96,7 @@ fn a_policy_spares_open_connections_and_isolates_new_containers_without_a_gap() 
     lab.crash("host2");
     assert!(lab.ping("c1", "c4").is_err());
     lab.ok("host2", &["weft", "launch", "--ipalloc-range=10.32.0.0/16,fd57:1::/64"]);
-    lab.pings("c3", "c1", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c3", "c1", PROPAGATION_TIMEOUT);
     assert!(lab.ping("c3", "c4").is_err());
     lab.ok("host2", &["nft", "flush", "ruleset"]);
     eventually("the rules are back", PROPAGATION_TIMEOUT, || ensure(lab.ping("c3", "c4").is_err(), "it answers"));
@@ -147,7 +147,7 @@ fn a_selected_container_is_not_attached_while_policy_rules_cannot_be_written() {
     assert_eq!(lab.ok("host2", &["weft", "ps", "netns:c3"]), "");
     // Containers that no policy selects can still be attached.
     lab.ok("host2", &["weft", "attach", "netns:c4"]);
-    lab.pings("c4", "c1", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c4", "c1", PROPAGATION_TIMEOUT);
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn client_and_server(name: &str) -> Lab {
         let cidr = format!("{addr}/24");
         lab.ok(host, &["weft", "attach", "--label", role, &cidr, target]);
     }
-    lab.pings("c1", SERVER, PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c1", SERVER, PROPAGATION_TIMEOUT);
     lab
 }
 
@@ -78,7 +78,7 @@ fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
     // host2 stops first under a policy that allows everything, and then under no policy.
     apply_policy(&lab, "host2", &isolate("server", "Ingress", &json!([{}])));
     for _ in 0..2 {
-        lab.pings("c1", SERVER, PROPAGATION_TIMEOUT);
+        lab.wait_for_ping("c1", SERVER, PROPAGATION_TIMEOUT);
         lab.ok("host2", &["weft", "stop"]);
         let manifest = json!({ "metadata": { "name": "p" }, "spec": isolate("server", "Ingress", &json!([])) });
         let script = format!("echo '{manifest}' | weft policy apply -");
@@ -86,7 +86,7 @@ fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
         assert!(applied.stderr.contains("host2"), "{applied:?}");
         let client = lab.helper("c1", &["probe", "knock", SERVER]);
         lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
-        lab.pings("c2", CLIENT, PROPAGATION_TIMEOUT);
+        lab.wait_for_ping("c2", CLIENT, PROPAGATION_TIMEOUT);
         wait_for_denial(&lab);
         assert_eq!(client.end(), [""; 0]);
         lab.ok("host2", &["weft", "policy", "remove", "p"]);
@@ -113,11 +113,11 @@ fn a_firewall_reload_lets_no_denied_client_in() {
     }
     wait_for_denial(&lab);
     assert_eq!(client.end(), [""; 0]);
-    lab.pings("c2", CLIENT, PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c2", CLIENT, PROPAGATION_TIMEOUT);
     let status = lab.ok("host2", &["weft", "status"]);
     assert!(!status.contains("packet filter"), "{status}");
     lab.ok("host2", &["weft", "policy", "remove", "p"]);
-    lab.pings("c1", SERVER, PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c1", SERVER, PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -128,11 +128,11 @@ fn an_isolated_container_reaches_its_hosts_addresses_but_not_an_ipvs_service_add
                 weft launch; weft expose 10.99.0.100/24; weft attach 10.99.0.1/24 netns:c1";
     lab.ok("host1", &["sh", "-ec", host]);
     lab.ok("c1", &["sh", "-c", "ip route replace default via 10.99.0.100"]);
-    lab.pings("c1", "10.96.0.1", PROPAGATION_TIMEOUT);
+    lab.wait_for_ping("c1", "10.96.0.1", PROPAGATION_TIMEOUT);
     let all = json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] });
     apply_policy(&lab, "host1", &all);
     for addr in ["10.99.0.100", "198.19.0.1"] {
-        lab.pings("c1", addr, PROPAGATION_TIMEOUT);
+        lab.wait_for_ping("c1", addr, PROPAGATION_TIMEOUT);
         lab.ok("host1", &["weft", "policy", "test", CLIENT, addr]);
     }
     assert!(lab.ping("c1", "10.96.0.1").is_err());

@@ -2,7 +2,7 @@
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use support::lab::{Lab, PROPAGATION_TIMEOUT};
+use support::lab::PROPAGATION_TIMEOUT;
 use support::tasks::mirror::PORTS;
 use support::{Helper, ensure, eventually, volume};
 
