@@ -61,6 +61,7 @@ pub(crate) fn pages(daemon: Handle, flows: RecentFlows) -> Router {
         .route("/", get(status_page::html_page))
         .route("/status/brief", get(brief))
         .route(status_page::FLOWS, get(flows))
+        .route(status_page::DENIED, get(policies::denied_traffic))
         .with_state(daemon)
 }
 
@@ -161,6 +162,7 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
         ServiceStatuses { services: services::statuses(&daemon).await? },
         gateways::list(State(daemon.clone())).await?.0,
         policies::policies(State(daemon.clone())).await?.0,
+        daemon.call(|daemon, now| daemon.peer.status().roster(now)).await?.hosts,
     )))
 }
 

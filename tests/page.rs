@@ -16,6 +16,10 @@ const FLOWS: &str = r#"[
     { "time_ms": 2000, "from": "web1", "to": "db", "port": 5432, "protocol": "tcp", "verdict": "unanswered", "answer_us": null, "why": "host2 is not reached" },
     { "time_ms": 1000, "from": "web1", "to": "web2", "port": null, "protocol": "ping", "verdict": "answered", "answer_us": 310, "why": null }
 ]"#;
+const DENIED: &str = r#"{ "flows": [{
+    "from": "10.32.0.2", "to": "10.32.0.1", "protocol": "tcp", "port": 6379, "frames": 12,
+    "denied": [{ "direction": "ingress", "policies": ["default/db"] }]
+}] }"#;
 const DARK: &str = "--blink-settings=preferredColorScheme=0";
 const LIGHT: &str = "--blink-settings=preferredColorScheme=1";
 
@@ -40,6 +44,19 @@ fn hosts_that_are_down_are_listed_first_in_small_and_large_networks() {
             assert!(rows[0].contains(first), "{}", rows[0]);
         }
     }
+}
+
+#[test]
+fn roles_published_ports_and_denials_are_shown_and_harmless_drops_are_not() {
+    let mut report = report(3, false);
+    report["router"]["drops"] = json!({ "local_destination": 7 });
+    let page = browse(serve(report, ""), &[]);
+    let rows = host_rows(&page);
+    assert!(rows[0].contains(">admin<") && rows[1].contains(">member<"), "{rows:?}");
+    for cells in [">8443 → 80/tcp on all hosts<", ">app=shop<", "<td>web2</td><td>web1</td><td>6379/tcp</td>"] {
+        assert!(page.contains(cells), "{cells}: {page}");
+    }
+    assert!(page.contains("<tbody id=\"drops\"></tbody>"), "{page}");
 }
 
 #[test]
@@ -82,9 +99,11 @@ fn report(hosts: usize, is_broken: bool) -> Value {
     report["router"]["down"] = down.iter().map(|n| peer(*n, hosts)).collect();
     report["router"]["connections"] = up.into_iter().filter(|n| (2..=20).contains(n)).map(connection).collect();
     report["containers"] = (1..=hosts).map(|n| container(n, is_down(n))).collect();
+    report["roster"] = (1..=hosts).map(roster_entry).collect();
     report["policy_list"] = json!([{ "name": "default/db", "source": "weft", "selects": 1 }]);
     report["services"] = json!([{
-        "service": { "name": "shop", "addresses": ["10.47.0.1/12"], "ports": [{ "port": 80, "target": 8080, "protocol": "tcp" }] },
+        "service": { "name": "shop", "addresses": ["10.47.0.1/12"], "ports": [{ "port": 80, "target": 8080, "protocol": "tcp" }], "labels": { "app": "shop" } },
+        "publish": { "ports": [{ "port": 8443, "target": 80, "protocol": "tcp" }] },
         "backends": ["10.32.0.3"], "trouble": [],
     }]);
     report["gateways"] = json!([{
@@ -121,6 +140,11 @@ fn peer(n: usize, hosts: usize) -> Value {
     })
 }
 
+fn roster_entry(n: usize) -> Value {
+    let role = if n == 1 { "admin" } else { "member" };
+    json!({ "name": peer_name(n), "nickname": format!("host{n}"), "role": role, "namespaces": [] })
+}
+
 fn connection(n: usize) -> Value {
     json!({ "peer": peer_name(n), "state": "established", "cipher": "aegis-256", "rtt_us": 400 + n, "info": "" })
 }
@@ -145,6 +169,7 @@ fn serve(report: Value, script: &str) -> SocketAddr {
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
             let (kind, body) = match head.split(' ').nth(1) {
                 Some("/status/brief") => ("application/json", report.as_str()),
+                Some("/status/denied") => ("application/json", DENIED),
                 Some("/status/flows") => ("application/json", FLOWS),
                 _ => ("text/html; charset=utf-8", page.as_str()),
             };

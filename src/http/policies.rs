@@ -96,7 +96,7 @@ async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>)
     Ok(Json(api::TestedPolicies { denied }))
 }
 
-async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedTraffic>> {
+pub(super) async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedTraffic>> {
     let mut flows: Vec<_> = elements(denied::DENIED_SETS).await?.iter().filter_map(denied::denied_flow).collect();
     let spoofed = elements(denied::SPOOFED_SETS).await?;
     let packets: Vec<_> = flows

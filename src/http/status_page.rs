@@ -31,9 +31,11 @@ use weft_api::codes::WithCodes;
 use weft_api::directory::Container;
 use weft_api::gateway::Gateways;
 use weft_api::policy::{Policies, Source};
+use weft_api::roster::{HostRole, ListedHost};
 use weft_api::service::ServiceStatuses;
 use weft_api::{Report, report, routes};
 use weft_peer::Failure;
+use weft_wire::PeerName;
 
 use super::Refusal;
 use crate::metrics::Format;
@@ -47,6 +49,8 @@ const CACHE_LIFETIME: Duration = Duration::from_secs(1);
 const MAX_PEERS_WITH_LINKS: usize = 100;
 /// The path of the flows, which only clients on this host are given.
 pub(crate) const FLOWS: &str = "/status/flows";
+/// The path of the flows that policies have denied, which is restricted in the same way.
+pub(crate) const DENIED: &str = "/status/denied";
 /// The HTML status page, which fetches the report by itself.
 const PAGE: &str = include_str!("status_page/page.html");
 /// The page's content security policy: it is self-contained, and may contact only this router.
@@ -74,6 +78,17 @@ pub(crate) struct Overview {
     gateways: Gateways,
     /// A summary of each policy. The key `policies` is taken by the report, for their number.
     policy_list: Vec<PolicySummary>,
+    /// The hosts that may connect; empty in a network without certificates.
+    roster: Vec<RosterEntry>,
+}
+
+/// A host of the roster, without the invitation that it came by and without the places of the network key.
+#[derive(Serialize)]
+struct RosterEntry {
+    name: PeerName,
+    nickname: String,
+    role: HostRole,
+    namespaces: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -93,6 +108,7 @@ impl Overview {
         services: ServiceStatuses,
         gateways: Gateways,
         policies: Policies,
+        roster: Vec<ListedHost>,
     ) -> Self {
         for container in &mut containers {
             container.labels = None;
@@ -104,7 +120,13 @@ impl Overview {
             selects: policy.containers.len(),
         });
         report.value = brief(report.value);
-        Self { report, containers, services, gateways, policy_list: policies.collect() }
+        let roster = roster.into_iter().map(|host| RosterEntry {
+            name: host.name,
+            nickname: host.nickname,
+            role: host.role,
+            namespaces: host.namespaces,
+        });
+        Self { report, containers, services, gateways, policy_list: policies.collect(), roster: roster.collect() }
     }
 }
 
@@ -222,7 +244,7 @@ async fn restrict_flows_to_loopback(
     request: Request,
     next: Next,
 ) -> Response {
-    if request.uri().path() != FLOWS || from.ip().to_canonical().is_loopback() {
+    if ![FLOWS, DENIED].contains(&request.uri().path()) || from.ip().to_canonical().is_loopback() {
         return next.run(request).await;
     }
     let refusal = Failure::bad("flows are shown only to clients at a loopback address");
