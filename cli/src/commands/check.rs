@@ -18,6 +18,9 @@ use crate::output::{Paint, count, joined, lines};
 
 type Host = WithCodes<weft_api::survey::Host>;
 
+/// The released spelling of `weft host remove`, which scripts take from the output. A terminal shows the present one.
+const REMOVE_FOR_SCRIPTS: &str = "weft rmpeer";
+
 /// Check all hosts and their connections for problems
 ///
 /// Asks every host for its connections, MTU, clock, names and warnings. Prints each problem on one line, with
@@ -52,7 +55,11 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> CommandResult 
             let before = std::mem::replace(&mut outcome, survey(caller, args).await?);
             outcome.findings.retain(|finding| before.findings.iter().any(|old| finding.is_same_problem(old)));
         }
-        caller.output.show(&outcome, CheckResult::text)?;
+        let is_terminal = caller.output.is_terminal();
+        caller.output.show(&outcome, |outcome, paint| {
+            let text = outcome.text(paint);
+            if is_terminal { text.replace(REMOVE_FOR_SCRIPTS, "weft host remove") } else { text }
+        })?;
         match args.every {
             Some(pause) => tokio::time::sleep(pause).await,
             None => return fail_silently_unless(outcome.findings.is_empty()),
@@ -198,9 +205,8 @@ fn silent_host(host: &weft_api::survey::Silent, port: u16) -> Finding {
         nickname => nickname.to_owned(),
     };
     let problem = match host.why {
-        // Scripts take the command from this line, so it keeps its spelling.
         Silence::Unreachable => format!(
-            "unreachable: is weft running on it, and does its firewall let TCP and UDP port {port} in? If it is permanently gone: weft rmpeer {name}"
+            "unreachable: is weft running on it, and does its firewall let TCP and UDP port {port} in? If it is permanently gone: {REMOVE_FOR_SCRIPTS} {name}"
         ),
         Silence::TooOld => "its version does not support this query: upgrade weft there".to_owned(),
         Silence::NoAnswer => "connected, but it does not answer: look at its log".to_owned(),

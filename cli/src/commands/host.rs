@@ -95,7 +95,7 @@ pub(super) async fn run(caller: &mut Caller, command: HostCommand) -> CommandRes
 
 /// A row of `weft host list`: a host, or a target that has not answered yet.
 #[derive(Debug, Default, Serialize)]
-struct Host {
+pub(super) struct Host {
     name: String,
     /// The host's peer name; `None` if the target has never answered.
     id: Option<PeerName>,
@@ -125,9 +125,15 @@ struct Record {
 }
 
 pub(super) async fn list(caller: &mut Caller) -> CommandResult {
-    let mut hosts = hosts(&caller.client.status().await?.router);
-    add_roster(&mut hosts, caller.client.roster().await?.hosts);
+    let hosts = with_roster(&caller.client, &caller.client.status().await?.router).await?;
     caller.list(&hosts, &table(&hosts))
+}
+
+/// Returns a row for each host that the router knows or the roster lists.
+pub(super) async fn with_roster(client: &weft_api::Client, router: &Router) -> anyhow::Result<Vec<Host>> {
+    let mut hosts = hosts(router);
+    add_roster(&mut hosts, client.roster().await?.hosts);
+    Ok(hosts)
 }
 
 /// Adds each host's roster record to its row, and adds a row for each host that only the roster lists.
@@ -211,7 +217,7 @@ pub(super) fn transport(connection: &Connection) -> &'static str {
     }
 }
 
-fn table(hosts: &[Host]) -> Table {
+pub(super) fn table(hosts: &[Host]) -> Table {
     let has_roster = hosts.iter().any(|host| host.record.is_some());
     let has_scopes = hosts.iter().flat_map(|host| &host.record).any(|record| !record.namespaces.is_empty());
     let rows = hosts.iter().map(|host| {

@@ -10,7 +10,7 @@ mod attach;
 mod capture;
 mod check;
 mod dns;
-mod earlier;
+pub(crate) mod earlier;
 mod env;
 mod gateway;
 mod host;

@@ -34,7 +34,8 @@ const HIDDEN_LABEL_PREFIXES: [&str; 8] = [
 
 /// List containers: name, address, host, network, labels
 ///
-/// Without --all, a pipe or a file gets each container's id, MAC and addresses, as in earlier releases.
+/// Without --all, a pipe or a file gets each container's id, MAC and addresses, as in earlier releases. To search by
+/// name in a pipe, use --all.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:

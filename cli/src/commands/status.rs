@@ -7,11 +7,13 @@ use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::weave;
 use crate::status;
 
-/// Show this host's state and warnings
+/// Show problems, the hosts and this host's state
+///
+/// A pipe or a file gets the labelled lines of earlier releases, which scripts read.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
-  weft status   for the whole network, see `weft host list` and `weft check`")]
+  weft status   as this host sees it; `weft check` asks all hosts")]
 pub struct StatusArgs {
     /// The same as `weft check --local`
     #[arg(long, conflicts_with = "part", hide = true)]
@@ -47,6 +49,10 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Comma
     let output = &mut caller.output;
     let shown = match part {
         None if weave::is_called_as_weave() => output.show(&report, |report, _| weave::status::overview(report)),
+        None if output.is_terminal() && !output.is_json() => {
+            let hosts = host::table(&host::with_roster(&caller.client, router).await?).text(true);
+            output.show(&report, |report, paint| status::terminal::overview(report, &hosts, paint))
+        }
         None => output.show(&report, |report, paint| status::overview(report, paint)),
         Some(StatusPart::Connections) if weave::is_called_as_weave() => {
             output.show(&*router.connections, |all, _| weave::status::connections(all))

@@ -86,7 +86,7 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
     let usual_setups = if is_real_host { Some(record::usual()) } else { None };
     for command in record::recorded().chain(usual_setups.into_iter().flatten()) {
         let entry = record::Entry::of(&command);
-        if needs_undoing(&command, docker.is_some()) {
+        if needs_undoing(&command, docker.as_ref()).await {
             let undone = setup::carry_out(caller, command).await;
             tolerate(caller, args.force, undone)?;
         }
@@ -157,10 +157,13 @@ async fn other_attached_containers(client: &Client, names: &[&String]) -> Vec<St
 }
 
 /// Returns false for a setup whose target is gone, so that undoing it would fail.
-fn needs_undoing(command: &SetupCommand, has_docker: bool) -> bool {
+async fn needs_undoing(command: &SetupCommand, docker: Option<&Docker>) -> bool {
     match command {
         SetupCommand::Docker(args) => args.config.exists(),
-        SetupCommand::DockerPlugin(_) => has_docker,
+        SetupCommand::DockerPlugin(args) => match docker {
+            Some(docker) => !matches!(docker.plugin_is_enabled(&args.name).await, Ok(None)),
+            None => false,
+        },
         SetupCommand::Weave(args) => super::weave::setup::is_set_up(args),
         SetupCommand::Cni(_) | SetupCommand::Kubernetes(_) | SetupCommand::Nomad(_) | SetupCommand::Podman(_) => true,
     }

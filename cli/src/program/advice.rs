@@ -4,10 +4,11 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use clap::CommandFactory;
 use clap::error::ErrorKind;
+use clap::{CommandFactory, Subcommand};
 use weft_settings::{Layers, Settings, SettingsError};
 
+use crate::commands::earlier::EarlierCommand;
 use crate::program::Weft;
 use crate::values;
 
@@ -23,6 +24,8 @@ fn every_command_in_messages_and_docs_parses() {
             count += 1;
             if let Err(why) = check_command(&command) {
                 wrong.push(format!("{}: {command}\n    {why}", path.display()));
+            } else if is_earlier_spelling(&command) && !EXPLAIN_SPELLINGS.iter().any(|file| path.ends_with(file)) {
+                wrong.push(format!("{}: {command}\n    the help does not list this spelling", path.display()));
             }
         }
     }
@@ -45,6 +48,15 @@ fn every_command_has_an_example_that_parses() {
             }
         }
     }
+}
+
+/// The files that define or list the spellings that have left the help.
+const EXPLAIN_SPELLINGS: [&str; 2] = ["commands/earlier.rs", "docs/weave.md"];
+
+/// Returns whether a command line begins with a spelling that has left the help.
+fn is_earlier_spelling(command: &str) -> bool {
+    let name = command.split_whitespace().nth(1).unwrap_or_default();
+    EarlierCommand::has_subcommand(name)
 }
 
 /// Returns the paths of all Rust sources except tests, and of all Markdown pages for users.
@@ -84,6 +96,11 @@ fn commands_in_page(text: &str) -> Vec<String> {
         }
         let lines = part.replace("\\\n", " ");
         for line in lines.lines() {
+            // In a transcript, a prompt such as `host1# ` comes before the command.
+            let line = match line.split_once(' ') {
+                Some((prompt, command)) if prompt.len() > 1 && prompt.ends_with(['#', '$']) => command,
+                _ => line,
+            };
             let line = line.split(" #").next().unwrap().trim();
             commands.extend(line.split("; ").filter(|c| c.starts_with("weft ")).map(str::to_owned));
             commands.extend(command_substitution(line));

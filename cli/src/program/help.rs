@@ -6,13 +6,13 @@ use clap::Command;
 
 /// The headings of the help, each with the commands that are listed under it.
 const HEADINGS: [(&str, &[&str]); 4] = [
-    ("Get started", &["launch", "invite", "join", "setup", "status", "stop", "reset"]),
-    ("Containers", &["ps", "attach", "detach", "env"]),
-    ("Manage", &["host", "network", "dns", "service", "policy", "gateway", "admin", "password", "settings"]),
+    ("Get started", &["launch", "invite", "join", "status", "restart", "stop", "uninstall"]),
+    ("Containers", &["ps", "setup", "attach", "detach", "env"]),
+    ("Manage", &["host", "network", "dns", "service", "policy", "gateway", "admin", "settings", "reset"]),
     ("Diagnose", &["check", "trace", "debug"]),
 ];
 /// The other commands that are not hidden, which share one line.
-const MORE: [&str; 6] = ["restart", "uninstall", "migrate", "lab", "completion", "version"];
+const MORE: [&str; 5] = ["password", "migrate", "lab", "completion", "version"];
 
 /// An extension of [`Command`], so that the `#[command]` attribute can apply the grouped help layout.
 pub(crate) trait Headings {

@@ -4,6 +4,7 @@
 //! goes on separate lines or in trailing columns.
 
 mod lines;
+pub(crate) mod terminal;
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
@@ -19,7 +20,7 @@ use weft_wire::{NetworkKey, PeerName};
 pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
 
-/// Formats the output of `weft status`: a one-line summary, then each section.
+/// Formats the output of `weft status` for a pipe: a one-line summary, then each section.
 pub fn overview(report: &Report, paint: Paint) -> String {
     let mut text = Lines::default();
     text.0.push_str(&headline(report, paint));
@@ -51,24 +52,29 @@ pub fn overview(report: &Report, paint: Paint) -> String {
     text.0
 }
 
-/// Formats the summary line, with the numbers of connected peers and of containers.
-fn headline(report: &Report, paint: Paint) -> String {
-    let others: Vec<Reach> =
-        report.router.hosts().map(|(.., reach)| reach).filter(|reach| *reach != Reach::Us).collect();
-    let known = others.len();
-    let reached = others.iter().filter(|reach| **reach != Reach::Unreachable).count();
+/// Counts the containers that hold addresses on this host.
+fn container_count(report: &Report) -> usize {
     let containers: BTreeSet<&ContainerId> = report
         .holders()
         .map(|holder| &holder.container)
         // The host itself and gateways hold addresses, too.
         .filter(|id| !id.as_str().starts_with("weft:"))
         .collect();
+    containers.len()
+}
+
+/// Formats the summary line, with the numbers of connected peers and of containers.
+fn headline(report: &Report, paint: Paint) -> String {
+    let others: Vec<Reach> =
+        report.router.hosts().map(|(.., reach)| reach).filter(|reach| *reach != Reach::Us).collect();
+    let known = others.len();
+    let reached = others.iter().filter(|reach| **reach != Reach::Unreachable).count();
 
     let peers = match known {
         0 => "no other peers".to_owned(),
         known => format!("{reached} of {known} peers connected"),
     };
-    let containers = output::count(containers.len(), "container");
+    let containers = output::count(container_count(report), "container");
     let line = format!("weft is up: {peers}, {containers}");
     let line = if reached == known { paint.good(&line) } else { paint.fair(&line) };
     line + "\n"

@@ -88,7 +88,13 @@ fn announcement(report: &Report) -> Option<String> {
 
 /// Returns advice on the command with which another host joins.
 fn invitation(router: &Router) -> String {
-    if router.certificates || router.encryption == Encryption::Open {
+    if router.encryption == Encryption::Open && !router.certificates {
+        return format!(
+            "anybody who reaches port {} can join it until `weft invite`, which prints the line that adds a host",
+            router.port
+        );
+    }
+    if router.certificates {
         return "`weft invite` prints the line that adds a host".to_owned();
     }
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname")

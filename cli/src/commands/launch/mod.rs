@@ -33,9 +33,9 @@ use crate::env_file::{EnvFileRecord, PasswordState};
 use crate::values::{LAUNCH, lenient};
 use crate::{GlobalArgs, Output, flags, summary};
 
-/// Start weft on this host and connect to others
+/// Start weft on this host (also: `up`)
 ///
-/// Returns once the router answers, and prints the host's id. Containers can be attached from then on, even before
+/// Returns once the router answers; a pipe gets the host's id. Containers can be attached from then on, even before
 /// other hosts are reached. If a router is already running, the exit code is 3.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
@@ -113,7 +113,9 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
         });
     }
 
-    for warning in &warnings {
+    // A new host without peers is about to invite others, which the greeting tells it to do.
+    let is_first_host = settings.peers.is_empty() && last.is_none() && !settings.kubernetes;
+    for warning in warnings.iter().filter(|warning| !is_first_host || *warning != warnings::OPEN_NETWORK) {
         print_note(warning);
     }
     let report = background::start(&global.socket, settings, password)?;
@@ -178,7 +180,12 @@ fn print_started(global: &GlobalArgs, settings: &Settings, is_certified: bool, r
     }
     let name = report.router.name.to_string();
     let line = if global.json { serde_json::json!({ "name": name }).to_string() } else { name };
-    Ok(Output::new(global.json).text(&format!("{line}\n"))?)
+    let mut output = Output::new(global.json);
+    // Scripts keep the id. A person is told the host's name by the greeting.
+    if output.is_terminal() && !global.json && !weft_settings::weave::is_called_as_weave() {
+        return Ok(());
+    }
+    Ok(output.text(&format!("{line}\n"))?)
 }
 
 /// Returns the targets that were not given this time, but were resumed from the last run.

@@ -43,12 +43,13 @@ pub(super) fn about_settings(
     warnings
 }
 
+/// The warning for a router with neither a password nor a certificate.
+pub(super) const OPEN_NETWORK: &str = "no password: traffic is encrypted, but anybody who reaches the port can join. On a host that is alone, `weft invite` closes the network; otherwise give all hosts a password from `weft password new`.";
+
 /// Returns a warning if the password is missing or easy to guess.
 fn weak_password_warning(password: Option<&Password>) -> Option<&'static str> {
     match password {
-        None => Some(
-            "no password: traffic is encrypted, but anybody who reaches the port can join. On a host that is alone, `weft invite` closes the network; otherwise give all hosts a password from `weft password new`.",
-        ),
+        None => Some(OPEN_NETWORK),
         Some(password) if strength_bits(password.as_str()) < WEAK_PASSWORD_BITS => Some(
             "this password can be guessed by an attacker who gets a router to connect to them. `weft password` makes a better one.",
         ),

@@ -150,7 +150,7 @@ pub(super) async fn list(caller: &mut Caller) -> CommandResult {
     if let Some(error) = &found.trouble {
         caller.output.note(error);
     }
-    caller.list(&found.policies, &table(&found.policies))
+    caller.list(&found.policies, &table(&found.policies, caller.output.is_terminal()))
 }
 
 async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> CommandResult {
@@ -175,7 +175,7 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> CommandRe
     let bypasses = caller.client.bypasses().await.unwrap_or_default();
     caller.print_notes(&bypass_notes(&bypasses, &policies, &applied.policies));
     MissedHosts::note(caller, "policies").await;
-    caller.list(&applied.policies, &table(&applied.policies))
+    caller.list(&applied.policies, &table(&applied.policies, caller.output.is_terminal()))
 }
 
 async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> CommandResult {
@@ -263,16 +263,20 @@ pub(crate) fn bypass(all: &Bypasses, by: &DeniedBy, tested: &TestPolicies) -> Op
     all.containers.iter().find(|container| container.addresses.contains(&end))?.round(egress)
 }
 
-fn table(policies: &[PolicyInfo]) -> Table {
-    Table::new(&["NAME", "CONTAINERS"], policies.iter().map(policy_row))
+fn table(policies: &[PolicyInfo], is_terminal: bool) -> Table {
+    Table::new(&["NAME", "CONTAINERS"], policies.iter().map(|policy| policy_row(policy, is_terminal)))
 }
 
-fn policy_row(policy: &PolicyInfo) -> Vec<String> {
+fn policy_row(policy: &PolicyInfo, is_terminal: bool) -> Vec<String> {
     let count = policy.containers.len();
     let noun = if count == 1 { "address" } else { "addresses" };
     let shown = joined(policy.containers.iter().take(MAX_SHOWN_ADDRESSES), ", ");
     let more = if count > MAX_SHOWN_ADDRESSES { ", …" } else { "" };
-    let selection = format!("selects {count} {noun}: {shown}{more}");
+    let selection = if count == 0 && is_terminal {
+        "no running container has its labels".to_owned()
+    } else {
+        format!("selects {count} {noun}: {shown}{more}")
+    };
     let source = match policy.source {
         Source::Weft => "",
         Source::Kubernetes => "of Kubernetes",
