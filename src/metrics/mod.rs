@@ -165,13 +165,13 @@ fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
         deployed.gateways.iter().map(|info| (&info.gateway.name, info.carrier.as_ref().map(|host| host.peer)));
     page.gauges(
         "gateway_active",
-        "1 while some host carries a gateway",
+        "1 while a gateway has an active host",
         "gateway",
         active_hosts.clone().map(|(name, host)| (name, u8::from(host.is_some()))),
     );
     page.gauges(
         "gateway_local",
-        "1 while this host carries a gateway",
+        "1 while this host is the active host of a gateway",
         "gateway",
         active_hosts.map(|(name, host)| (name, u8::from(host == Some(report.router.name)))),
     );

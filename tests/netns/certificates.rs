@@ -41,7 +41,7 @@ pub(super) fn last_release_with_certificates() -> String {
     released()
         .into_iter()
         .rfind(|program| run(Command::new(program).args(["invite", "--help"])).code == Some(0))
-        .expect("WEFT_RELEASED names no release that invites")
+        .unwrap_or_else(|| panic!("WEFT_RELEASED names no release that invites"))
 }
 
 #[test]

@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn gateway_faults_keep_the_wire_texts_of_released_routers() {
-        for (trouble, text) in [
+        for (fault, text) in [
             (GatewayFault::LastResort, "only its default route leads to the destination"),
             (
                 GatewayFault::AddressInUse { place: "192.0.2.9 on eth0".to_owned() },
@@ -197,8 +197,8 @@ mod tests {
             ),
             (GatewayFault::Other("eth0 is down".to_owned()), "eth0 is down"),
         ] {
-            assert_eq!(trouble.to_string(), text);
-            assert_eq!(GatewayFault::from_wire(text), trouble);
+            assert_eq!(fault.to_string(), text);
+            assert_eq!(GatewayFault::from_wire(text), fault);
         }
     }
 }

@@ -308,12 +308,12 @@ impl Peer {
                 self.datapaths.forget(peer);
                 self.containers.dry_run_labels.set(peer, None);
             }
-            Event::Error(trouble) => {
+            Event::Error(error) => {
                 self.upkeep.mesh_errors += 1;
-                match (&trouble, trouble.source()) {
+                match (&error, error.source()) {
                     (MeshError::MacTableFull, _) => self.warnings.add(Warning::MacTableFull),
-                    (_, Some(cause)) => warn!("{trouble}: {cause}"),
-                    (_, None) => warn!("{trouble}"),
+                    (_, Some(cause)) => warn!("{error}: {cause}"),
+                    (_, None) => warn!("{error}"),
                 }
             }
         }

@@ -47,8 +47,8 @@ impl Gateways {
                 since: gateway.since,
                 ..LocalGateway::default()
             };
-            let trouble = gateway.trouble.as_deref().map(GatewayFault::from_wire);
-            let status = GatewayStatus { fault: trouble, has_address: gateway.is_active, is_contested: false };
+            let fault = gateway.trouble.as_deref().map(GatewayFault::from_wire);
+            let status = GatewayStatus { fault, has_address: gateway.is_active, is_contested: false };
             gateways.local.insert(name.clone(), local);
             gateways.status.insert(name, status);
         }

@@ -23,8 +23,8 @@ use crate::state::Sections;
 use crate::warning::{MAX_NAMED, Warning};
 use crate::{Config, Rule};
 
-/// The time for which all listed nodes must have been reachable before a node relies on that. A link that has died is
-/// noticed in this time.
+/// The time for which all listed nodes must have been reachable before this node ends its fence or takes a
+/// deleted node over. A link that has died is noticed in this time.
 const ALL_NODES_REACHABLE_TIME: Duration = Duration::from_secs(20);
 /// The time for which the peer of a deleted node must be unreachable before its addresses are taken over.
 const NODE_TAKEOVER_DELAY: Duration = Duration::from_secs(20);

@@ -56,7 +56,7 @@ pub(crate) enum MeshError {
 }
 
 impl From<MeshError> for Event {
-    fn from(trouble: MeshError) -> Self {
-        Self::Error(trouble)
+    fn from(error: MeshError) -> Self {
+        Self::Error(error)
     }
 }

@@ -89,7 +89,7 @@ impl Macs {
         self.local.published().map(|(key, kind, addresses)| entry(key, kind, addresses)).collect()
     }
 
-    /// Counts the changes of the table and of the bindings.
+    /// Returns a counter that grows with each change of the MAC table, or of the owner of a MAC or an address.
     pub(super) fn changes(&self) -> u64 {
         self.changes + self.owner_changes
     }

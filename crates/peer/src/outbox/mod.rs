@@ -339,14 +339,14 @@ mod tests {
         let mut outbox = outbox(now);
         kernel.desired.policies.set(Default::default());
         let refused = vec![ReconcileFault { subject: Subject::Host, message: "no module".to_owned() }];
-        for trouble in [Vec::new(), refused] {
+        for faults in [Vec::new(), refused] {
             kernel.desired.policies.touch();
             let ticket = hold(&mut outbox, Save::No, Enforce::Policies);
             assert_eq!(replies(&mut outbox, &kernel, now), []);
             let part = Part::Policies;
-            let is_ok = trouble.is_empty();
+            let is_ok = faults.is_empty();
             let version = kernel.desired.version(part);
-            kernel.handle_applied(Applied { part, version, faults: trouble });
+            kernel.handle_applied(Applied { part, version, faults });
             assert_eq!(replies(&mut outbox, &kernel, now), [(ticket, is_ok)]);
         }
     }

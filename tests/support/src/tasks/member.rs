@@ -67,7 +67,7 @@ fn retry_joining(to: &str, password: &str, cluster: &str, pause: &str) {
 }
 
 /// Publishes a policy with the latest possible timestamp, and more passwords than a router remembers. One of the
-/// passwords is `spoilt`.
+/// passwords is the word `spoilt`, so that a test can try to join with it.
 fn publish_extreme_entries(to: &str, password: &str) {
     let revision = Revision { signature: None, since: u64::MAX, manifest: None, after: Vec::new() };
     let passwords = (0..40_u8).map(|number| {
