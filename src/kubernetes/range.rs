@@ -15,13 +15,12 @@ use std::time::Duration;
 use std::{env, thread};
 
 use anyhow::{Context, bail};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 use weft_api::Cidr;
 use weft_ipam::Subnet;
-use weft_kubernetes::{Account, ApiError, Client, Node, Object, Pod, ServiceCidr};
+use weft_kubernetes::{Account, ApiError, Client, Node, Object, Page, Pod, ServiceCidr};
 use weft_linux::system::executor::block_on;
 use weft_settings::Settings;
 
@@ -211,18 +210,12 @@ async fn configured(client: &Client) -> Result<Option<String>, ApiError> {
     Ok(None)
 }
 
-/// The items of a list response. Further pages are never requested, so the list's metadata is not read.
-#[derive(Deserialize)]
-struct FirstPage<T> {
-    items: Vec<T>,
-}
-
 /// Returns the first page of a list, which is empty if the cluster lacks the kind, or weft's role is too old to read
 /// it.
 async fn list<T: Object>(client: &Client, query: &str) -> Result<Vec<T>, ApiError> {
-    match get::<FirstPage<T>>(client, &format!("{}?{query}", T::PATH)).await {
+    match get::<Page<T>>(client, &format!("{}?{query}", T::PATH)).await {
         Err(ApiError::Refused { status: 403 | 404, .. }) => Ok(Vec::new()),
-        page => Ok(page?.items),
+        page => Ok(page?.items.unwrap_or_default()),
     }
 }
 

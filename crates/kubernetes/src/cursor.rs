@@ -62,11 +62,11 @@ pub(crate) enum NextRequest {
 
 /// One page of the response to a list request.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Page<T> {
+pub struct Page<T> {
     #[serde(default)]
     pub(crate) metadata: PageMetadata,
     /// The objects on this page. A server may send `null` for an empty list.
-    pub(crate) items: Option<Vec<T>>,
+    pub items: Option<Vec<T>>,
 }
 
 #[derive(Debug, Default, Deserialize)]

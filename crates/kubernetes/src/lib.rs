@@ -19,6 +19,7 @@ mod update;
 
 pub use account::{Account, AccountError};
 pub use connection::Client;
+pub use cursor::Page;
 pub use error::ApiError;
 pub use objects::{ClusterNetworkPolicy, Metadata, Namespace, NetworkPolicy, Node, Object, Pod, Port, ServiceCidr};
 pub use reflector::{WatchTimeouts, reflect};
