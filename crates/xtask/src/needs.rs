@@ -39,7 +39,7 @@ impl Need {
             Self::Prometheus => &["alerts::each_alert_fires", "alerts::a_real_prometheus"],
             Self::AnyRelease => &["released_commands::the_list_has_all"],
             Self::FirstRelease => &["missed_hosts::a_host_that_is_too_old"],
-            Self::ReleaseWithCertificates => &["certificates::a_released_network"],
+            Self::ReleaseWithCertificates => &["certificates::a_released_network", "scopes::a_released_router"],
         }
     }
 
