@@ -57,7 +57,7 @@ fn install(machine: &Machine<'_>, program: &Path) -> Result<(), String> {
 
 /// Runs each command of a block on the machine that its prompt names. A command with `…` is replaced by the output of
 /// the previous one.
-fn run_commands(machines: &[Machine<'_>], block: &str) -> Result<(), String> {
+pub(super) fn run_commands(machines: &[Machine<'_>], block: &str) -> Result<(), String> {
     let mut last_stdout = String::new();
     for (prompt, command) in block.lines().filter_map(|line| line.split_once("# ")) {
         let Some(machine) = machines.iter().find(|machine| prompt == format!("host{}", machine.number)) else {

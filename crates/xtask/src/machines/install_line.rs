@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::machine::{Clock, Lan, Machine};
 use super::manual::Manual;
-use super::{IMPORT_BUSYBOX, image};
+use super::{IMPORT_BUSYBOX, image, recipes};
 use crate::capture::stdout_of;
 use crate::in_parallel;
 use crate::release::{self, Platform, Program};
@@ -63,6 +63,8 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     second.sh(&format!("apt-get remove -y weft; ! systemctl is-active weft; {install}; systemctl is-enabled weft"))?;
     second.wait("the service is back after a removal", START_TIMEOUT, fetch)?;
     println!("== a package that is removed and installed again keeps its service");
+
+    recipes::run(&machines, &manual)?;
 
     // A program that was installed by hand is replaced in its place.
     second.sh(&format!("apt-get purge -y weft; touch /usr/local/bin/weft; {install}; /usr/local/bin/weft version"))?;

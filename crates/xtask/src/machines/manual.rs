@@ -5,8 +5,16 @@ use std::fs;
 use crate::{failed_at, project_root};
 
 /// The pages whose commands are run, in the order in which they are searched.
-const PAGES: [&str; 5] =
-    ["docs/install.md", "docs/docker.md", "docs/joining.md", "docs/network-key.md", "docs/first-host.md"];
+const PAGES: [&str; 8] = [
+    "docs/install.md",
+    "docs/docker.md",
+    "docs/joining.md",
+    "docs/network-key.md",
+    "docs/first-host.md",
+    "docs/firewall.md",
+    "docs/reverse-proxy.md",
+    "docs/vpn.md",
+];
 
 /// The code blocks of the manual's [`PAGES`].
 #[derive(Debug)]

@@ -14,6 +14,7 @@ mod machine;
 mod manual;
 mod names;
 mod packaging;
+mod recipes;
 mod stream;
 mod upgrades;
 

@@ -1,0 +1,76 @@
+//! The manual's pages on firewalls, a reverse proxy and a VPN, run as printed on two hosts that joined by invitation.
+
+use std::time::Duration;
+
+use super::first_host::run_commands;
+use super::machine::Machine;
+use super::manual::Manual;
+use crate::in_parallel;
+
+/// The time that hosts or containers may take to answer on an emulated machine.
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// A script that succeeds if the link between the two hosts is up, and `weft check` finds no fault in it.
+const IS_HEALTHY: &str = "weft check | grep 'all is well: 2 hosts, 1 link'";
+
+/// Runs the three pages. The first host has a container `web`.
+pub(super) fn run(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
+    reverse_proxy(machines, manual)?;
+    println!("== a reverse proxy with TLS reaches a service on the other host");
+    firewalls(machines, manual)?;
+    println!("== containers reach each other behind ufw and firewalld");
+    wireguard(machines, manual)?;
+    println!("== hosts that reach each other only over WireGuard are joined, and split no packets");
+    Ok(())
+}
+
+fn reverse_proxy([first, second]: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
+    let server = "busybox sh -c 'echo shop >/index.html; exec httpd -f -p 8080'";
+    let backend = second.sh(&manual.commands("weft.service.ports=80:8080 IMAGE")?.replace("IMAGE", server))?;
+    // There is no registry, so the image is made of Debian's program. Caddy signs for `localhost` names by itself.
+    first.sh("cd /; tar -ch usr/bin/caddy lib/*/libc.so.6 lib64/ld-linux* | docker import -c 'ENV XDG_DATA_HOME=/data' - caddy")?;
+    first.sh(&manual.commands("caddy reverse-proxy")?.replace("DOMAIN", "shop.localhost"))?;
+    let fetch = "curl -fsSk -m 20 --resolve shop.localhost:443:10.99.0.1 https://shop.localhost | grep -x shop";
+    second.wait("the proxy answers", TIMEOUT, fetch)?;
+    first.sh("weft trace proxy shop:80; docker rm -f proxy")?;
+    second.sh(&format!("docker rm -f {backend}")).map(drop)
+}
+
+fn firewalls(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
+    let [first, second] = machines;
+    first.sh("ufw allow 22/tcp; ufw allow 8000/tcp; ufw --force enable")?;
+    second.sh("systemctl start firewalld")?;
+    first.sh(manual.commands("ufw allow 6783")?)?;
+    second.sh(manual.commands("firewall-cmd --permanent")?)?;
+
+    // Both firewalls would let the existing connection go on.
+    in_parallel(machines, |machine| machine.sh("systemctl stop weft; systemctl start weft"))?;
+    second.wait("a container is reached", TIMEOUT, "docker run --rm --net weft busybox wget -qT 10 -O- http://web")?;
+    second.wait("the link is healthy", TIMEOUT, IS_HEALTHY)?;
+    first.sh("ufw --force reset")?;
+    second.sh("systemctl stop firewalld").map(drop)
+}
+
+fn wireguard(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
+    let keys = in_parallel(machines, |machine| {
+        machine.sh("docker ps -aq | xargs -r docker rm -f; weft reset --force")?;
+        machine.sh("umask 077; wg genkey | tee /etc/wireguard/key | wg pubkey")
+    })?;
+    in_parallel(machines, |machine| {
+        let own = machine.number;
+        let other = 3 - own;
+        machine.sh(&format!(
+            "ip link add wg0 type wireguard; ip addr add 10.200.0.{own}/24 dev wg0; ip link set wg0 up
+            wg set wg0 listen-port 51820 private-key /etc/wireguard/key \
+                peer {} endpoint 10.99.0.{other}:51820 allowed-ips 10.200.0.{other}
+            for protocol in tcp udp; do iptables -I INPUT ! -i wg0 -p $protocol --dport 6783 -j DROP; done",
+            keys[other - 1]
+        ))
+    })?;
+
+    run_commands(machines, manual.commands("weft invite --address 10.200.0.1")?)?;
+    let [first, second] = machines;
+    first.sh("docker run -d --name web --net weft busybox sleep 1000")?;
+    let ping = "docker run --rm --net weft busybox ping -c 1 -W 10 -s 1293 web";
+    second.wait("a container is reached", TIMEOUT, ping)?;
+    second.wait("the link is healthy", TIMEOUT, &format!("weft host list | grep '10.200.0.1 .* 1321'; {IS_HEALTHY}"))
+}
