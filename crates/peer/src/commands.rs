@@ -25,7 +25,7 @@ use crate::survey::{Topic, announce_removal};
 use crate::trust::ConversionContext;
 use crate::{
     Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData, Ticket,
-    convert, gateways, passwords, services, trust,
+    convert, gateways, passwords, trust,
 };
 
 /// Commands for objects. A change spreads to the other hosts once it is on this host's disk.
@@ -100,7 +100,7 @@ impl Peer {
     pub fn apply_service(&mut self, service: Service, now: Now) -> Outcome<()> {
         service::ensure_own_address(&service, &self.derived.selectors.services)?;
         service::ensure_own_ports(&service, &self.objects, self.config.mesh.port)?;
-        if let Some(floating) = services::floating(&service) {
+        if let Some(floating) = gateways::floating(&service) {
             gateways::ensure_free_address(&floating, &self.objects, &self.mesh)?;
         }
         self.apply(&[service], now)

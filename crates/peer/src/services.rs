@@ -18,7 +18,7 @@ use weft_wire::{Network, PeerName};
 use crate::containers::Containers;
 use crate::containers::declared::Allocator;
 use crate::counted::Counted;
-use crate::gateways::Gateways;
+use crate::gateways::{Gateways, floating};
 use crate::kernel::Kernel;
 use crate::objects::Objects;
 use crate::objects::addresses::{Reservations, holder};
@@ -322,9 +322,4 @@ pub(crate) fn all(objects: &Objects, containers: &Containers) -> Vec<Arc<Service
     let mut all: Vec<_> = objects.all().chain(containers.declared.services.iter().cloned()).collect();
     all.sort_by(|a, b| a.spec().name.cmp(&b.spec().name));
     all
-}
-
-/// Returns the gateway that represents a service's floating address, if the service has one.
-pub(crate) fn floating(service: &Service) -> Option<Gateway> {
-    Gateway::floating(&service.spec().name, service.publication()?)
 }

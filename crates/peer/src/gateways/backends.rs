@@ -5,7 +5,7 @@ use weft_desired::gateway::Gateway;
 use weft_desired::nft::Ip;
 use weft_desired::service::balance;
 
-use crate::services::floating;
+use super::floating;
 
 /// The availability of backends for a floating address on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

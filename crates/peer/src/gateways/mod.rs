@@ -37,7 +37,6 @@ pub(crate) use self::handover::HandedGateway;
 use crate::kernel::Kernel;
 use crate::mesh::Mesh;
 use crate::objects::Objects;
-use crate::services::floating;
 use crate::{Failure, Now};
 
 /// The time for which a gateway's addresses are announced to LAN neighbours after another host had them, since an
@@ -445,6 +444,11 @@ pub(crate) fn routes(all: &[Arc<Gateway>], labels: Option<&Labels>, addresses: &
         }
     }
     routes
+}
+
+/// Returns the gateway that represents a service's floating address, if the service has one.
+pub(crate) fn floating(service: &Service) -> Option<Gateway> {
+    Gateway::floating(&service.spec().name, service.publication()?)
 }
 
 /// Refuses an outer address at which some host is connected, or that a service's floating address would share with

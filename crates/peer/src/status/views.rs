@@ -14,7 +14,8 @@ use weft_desired::service::Service;
 use weft_desired::{Part, ServiceRules, Subject};
 
 use super::Status;
-use crate::services::{self, floating};
+use crate::gateways::floating;
+use crate::services;
 use crate::state::ServiceRecord;
 use crate::warning::{MAX_NAMED, Warning};
 use crate::{DrainProgress, time};

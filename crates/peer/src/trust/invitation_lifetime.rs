@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use weft_trust::InvitationId;
 
-use super::invitations;
 use crate::objects::trust::Invitation;
 use crate::objects::{Edit, Objects};
 use crate::{Failure, Now};
@@ -34,7 +33,11 @@ impl InvitationAges {
     pub(super) fn expire(&mut self, objects: &Objects, now: Now) -> Result<Vec<Edit>, Failure> {
         let before = std::mem::take(&mut self.first_seen);
         let mut expired = Vec::new();
-        for (invitation, since) in invitations::all(objects).filter(|(invitation, _)| invitation.expires > 0) {
+        for (invitation, since) in objects.all_with_timestamps::<Invitation>() {
+            // An invitation without a valid signature has no timestamp.
+            if since == 0 || invitation.expires == 0 {
+                continue;
+            }
             let first_seen = before.get(&invitation.id).copied().unwrap_or(now.instant);
             self.first_seen.insert(invitation.id, first_seen);
             let lifetime = Duration::from_secs(invitation.expires.saturating_sub(since));
