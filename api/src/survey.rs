@@ -1,6 +1,6 @@
 //! The response to `GET /survey`: the status reported by every host, collected by one of them.
 //!
-//! `weft check` analyses it, and `weft ping` finds hosts and containers through [`Located`].
+//! `weft check` analyses it, and `weft trace` finds hosts and containers through [`Located`].
 
 use std::net::IpAddr;
 

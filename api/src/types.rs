@@ -350,7 +350,7 @@ pub struct Setting {
     pub name: String,
     /// The value as it would be typed, with commas in a list. For a password, it shows only whether one is set.
     pub value: String,
-    /// The value's source: `default`, `the network`, `command line`, `weft set`, a variable, or a key with the path of
+    /// The value's source: `default`, `the network`, `command line`, "weft set", a variable, or a key with the path of
     /// the configuration file.
     pub from: String,
 }

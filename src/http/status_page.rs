@@ -421,9 +421,11 @@ mod tests {
     }
 
     #[test]
-    fn the_page_describes_every_drop_reason() {
+    fn the_page_describes_every_drop_reason_that_is_not_harmless() {
+        let harmless = PAGE.lines().find(|line| line.starts_with("const HARMLESS")).unwrap();
         for reason in weft_router::frames::drop_reason::DropReason::ALL {
-            assert!(PAGE.contains(&format!("\n  {}: ", reason.label())), "{reason:?}");
+            let is_described = PAGE.contains(&format!("\n  {}: ", reason.label()));
+            assert_ne!(is_described, harmless.contains(&format!("'{}'", reason.label())), "{reason:?}");
         }
     }
 

@@ -38,7 +38,7 @@ pub struct PingArgs {
     pub(super) target: String,
 }
 
-/// Runs `weft ping`, whose output into a pipe keeps its released format.
+/// Runs the released command `ping`, whose output into a pipe keeps its released format.
 pub(super) async fn run(caller: &mut Caller, target: &str) -> CommandResult {
     let pongs = ping(&caller.client, target).await?;
     let line = if caller.output.is_terminal() { Pong::line } else { Pong::line_for_scripts };

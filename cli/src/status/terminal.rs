@@ -21,9 +21,9 @@ fn problems(report: &Report) -> Vec<String> {
     let mut problems = report.warnings.clone();
     for pool in report.all_pools().filter(|pool| !pool.pending.is_empty()) {
         problems.push(format!(
-            "addresses of {} are not being given out, to {}: `weft network ranges` says why",
+            "requests for addresses of {} are waiting ({}): `weft network ranges` says why",
             pool.range,
-            count(pool.pending.len(), "container")
+            pool.pending.len()
         ));
     }
     problems

@@ -1,4 +1,4 @@
-//! The host's own addresses in the default network (`weft expose`).
+//! The host's own addresses in the default network (`weft attach --host`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -57,7 +57,7 @@ pub fn generate_revocation_password() -> anyhow::Result<String> {
     Ok(password)
 }
 
-/// Returns whether `weft revoke` generated this password. A host that does not know such a password has missed that
+/// Returns whether `weft host revoke` generated this password. A host that does not know such a password has missed that
 /// revocation.
 pub fn is_revocation_password(password: &str) -> bool {
     password.len() == GENERATED_PASSWORD_LENGTH

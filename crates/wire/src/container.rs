@@ -13,9 +13,9 @@ use thiserror::Error;
 pub struct ContainerId(String);
 
 impl ContainerId {
-    /// The id of the host itself, when it is exposed on the network (`weft expose`).
+    /// The id of the host itself, when it is exposed on the network (`weft attach --host`).
     pub const EXPOSE: &str = "weft:expose";
-    /// The id for an address outside the network that has a DNS name in it (`weft dns-add IP`).
+    /// The id for an address outside the network that has a DNS name in it (`weft dns add IP`).
     pub const EXTERN: &str = "weft:extern";
     /// The prefix of the id of a container that was attached by CNI.
     pub const CNI_PREFIX: &str = "cni:";

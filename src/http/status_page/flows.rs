@@ -1,4 +1,4 @@
-//! The latest flows for the status page: what `weft watch` shows, watched only while a page asks.
+//! The latest flows for the status page: what `weft debug watch` shows, watched only while a page asks.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `weft watch`: who talks to whom on this host's network, and whether it is answered.
+//! `weft debug watch`: who talks to whom on this host's network, and whether it is answered.
 //!
 //! Frames are captured as they enter the host's bridges, from containers and from other hosts, so each is seen once,
 //! whichever path it takes. The capture is outside the router's data path, and streams cost nothing.
@@ -52,7 +52,7 @@ pub(super) async fn run(caller: &mut Caller, args: &WatchArgs) -> CommandResult 
     watch(&caller.client, args, |seen| output.line(seen).is_ok()).await
 }
 
-/// A flow and its outcome: one line of `weft watch`.
+/// A flow and its outcome: one line of `weft debug watch`.
 #[derive(Debug, Clone, Serialize)]
 pub struct FlowRecord {
     /// Unix time in milliseconds.

@@ -29,7 +29,7 @@ pub struct ListedInterface {
 /// The host or container whose interfaces are to be listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ListTarget {
-    /// The host, with the addresses that `weft expose` gave it.
+    /// The host, with the addresses that `weft attach --host` gave it.
     Host,
     /// The container that this target names.
     Container(Target),

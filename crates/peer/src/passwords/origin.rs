@@ -8,7 +8,7 @@
 pub enum PasswordOrigin {
     /// The password was generated for this call, so no other host has it.
     Generated,
-    /// The password has the mark of those that `weft revoke` generates.
+    /// The password has the mark of those that `weft host revoke` generates.
     Revocation,
     /// The operator has supplied the password, so other hosts may have it.
     Unknown,

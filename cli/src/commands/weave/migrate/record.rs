@@ -94,15 +94,15 @@ impl Journal {
 
     /// Returns the sentence that tells the user how to complete the step or take it back.
     pub(super) fn advice(&self) -> String {
-        let step = match self {
-            Self::Start => "start".to_owned(),
-            Self::TakeOver(WeaveSnapshot { first_host: Some(target), .. }) => format!("move {target}"),
-            Self::TakeOver(WeaveSnapshot { first_host: None, .. }) => "finish".to_owned(),
+        let command = match self {
+            Self::Start => "weft migrate start".to_owned(),
+            Self::TakeOver(WeaveSnapshot { first_host: Some(target), .. }) => format!("weft migrate move {target}"),
+            Self::TakeOver(WeaveSnapshot { first_host: None, .. }) => "weft migrate finish".to_owned(),
             Self::UndoStart | Self::Back(_) => {
                 return "This host is half way back to Weave Net: run `weft migrate back` again".to_owned();
             }
         };
-        format!("This host is half moved: `weft migrate {step}` goes on, and `weft migrate back` returns to Weave Net")
+        format!("This host is half moved: `{command}` goes on, and `weft migrate back` returns to Weave Net")
     }
 }
 

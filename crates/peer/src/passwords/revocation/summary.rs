@@ -40,7 +40,7 @@ impl PasswordSummary {
             return false;
         }
 
-        // `weft revoke` was run among the hosts that missed it, with the password of those that stayed.
+        // `weft host revoke` was run among the hosts that missed it, with the password of those that stayed.
         let is_repeated_revocation = ours.iter().any(|(id, password)| {
             let first = theirs.get(id).filter(|first| first.key == password.key);
             password.key.is_some()
