@@ -10,6 +10,9 @@ use support::{Outcome, ensure, eventually, run};
 
 /// The longest wait until the routers detect a fault, or its repair.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(90);
+/// The longest wait until the routers notice that a cut is repaired. The longer a small path MTU has lasted, the less
+/// often they try larger packets: at last every 240 s.
+const CUT_REPAIR_TIMEOUT: Duration = Duration::from_secs(270);
 
 const PASSWORD: &str = "WEFT_PASSWORD=the-one-of-all";
 
@@ -58,7 +61,11 @@ impl CheckedLab {
     }
 
     fn wait_until_healthy(&self) {
-        eventually("all is well", DETECTION_TIMEOUT, || {
+        self.wait_until_healthy_within(DETECTION_TIMEOUT);
+    }
+
+    fn wait_until_healthy_within(&self, timeout: Duration) {
+        eventually("all is well", timeout, || {
             let outcome = self.check("host1");
             ensure(outcome.code == Some(0), format!("{outcome:?}"))
         });
@@ -78,7 +85,7 @@ E"
         // The check runs on a third host, whose own links are intact.
         self.wait_for_report("host3", expected);
         self.0.ok("lan", &["nft", "delete", "table", "bridge", "cut"]);
-        self.wait_until_healthy();
+        self.wait_until_healthy_within(CUT_REPAIR_TIMEOUT);
     }
 
     /// Stops a host's router and launches it again with these environment variables.
