@@ -40,7 +40,8 @@ const WEAVE_START_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) async fn undo_start(caller: &mut Caller) -> anyhow::Result<()> {
     caller.output.note("removing weft");
     reset(&caller.client, &reset_args(SECOND_BRIDGE)?).await?;
-    Ok(())
+    // A `finish` that ended before it had stopped anything may have written the settings.
+    settings::remove()
 }
 
 /// Replaces weft with Weave Net, or completes an interrupted attempt. Returns a sentence for each thing not restored.

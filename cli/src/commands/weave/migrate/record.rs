@@ -3,7 +3,7 @@
 //! The [`Record`] holds what `back` must restore, and stays for as long as the host runs weft. The [`Journal`] holds
 //! what an unfinished step still needs, since the router that it was read from may be gone when the step is run again.
 //!
-//! Invariant: a step writes the journal before it changes anything, and removes it once its own check has passed.
+//! Invariant: a step writes the journal before it touches a router or a link, and removes it once its own check has passed.
 
 use std::fs;
 use std::io::{self, ErrorKind};
