@@ -27,7 +27,7 @@ fn reverse_proxy([first, second]: &[Machine<'_>; 2], manual: &Manual) -> Result<
     let server = "busybox sh -c 'echo shop >/index.html; exec httpd -f -p 8080'";
     let backend = second.sh(&manual.commands("weft.service.ports=80:8080 IMAGE")?.replace("IMAGE", server))?;
     // There is no registry, so the image is made of Debian's program. Caddy signs for `localhost` names by itself.
-    first.sh("cd /; tar -ch usr/bin/caddy lib/*/libc.so.6 lib64/ld-linux* | docker import -c 'ENV XDG_DATA_HOME=/data' - caddy")?;
+    first.sh("tar -ch /usr/bin/caddy $(ldd /usr/bin/caddy | grep -o '/[^ ]*') | docker import -c 'ENV XDG_DATA_HOME=/data' - caddy")?;
     first.sh(&manual.commands("caddy reverse-proxy")?.replace("DOMAIN", "shop.localhost"))?;
     let fetch = "curl -fsSk -m 20 --resolve shop.localhost:443:10.99.0.1 https://shop.localhost | grep -x shop";
     second.wait("the proxy answers", TIMEOUT, fetch)?;
