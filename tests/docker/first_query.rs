@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use support::bed::images::BUSYBOX;
+use support::bed::images::{self, BUSYBOX};
 use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually, volume};
 
 use super::names::{hosts, wait_for_addresses};
+use super::networks::wait_for_weft_network;
+use super::routers::{command_of_the_manual, launch_as_container};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/name_server.py");
 /// The address that the host's name server returns for every name.
@@ -126,6 +128,32 @@ fn check_reports_a_container_whose_queries_do_not_reach_weft() {
         let found = bed.on("node01", &["weft", "check", "--local"]);
         ensure(found.stdout.contains(&format!("{address} does not resolve the names of other hosts")), found.stdout)
     });
+}
+
+/// Such a router does not see Docker's mounts, so it finds a namespace only through the container's processes.
+#[test]
+fn a_router_in_a_container_serves_the_containers_that_it_may_inspect_and_names_the_others() {
+    let bed = Bed::up(1);
+    let host = "node01";
+    images::build_router(&bed, host);
+    let command = command_of_the_manual().replace("HOST1", "");
+    launch_as_container(&bed, host, &command.replace("--cap-add SYS_PTRACE", ""));
+    wait_for_weft_network(&bed, host);
+    // Docker's resolver does not know this name.
+    bed.sh(host, "docker exec weft weft dns add 203.0.113.7 --name web");
+    start(&bed, host, "root", "--net weft");
+    let address = start(&bed, host, "nobody", "--net weft --user 65534");
+    wait_for_answer(&bed, host, "root", "web", &["203.0.113.7"]);
+    eventually("the check names the other user's container", COMMAND_TIMEOUT, || {
+        let found = bed.on(host, &["docker", "exec", "weft", "weft", "check", "--local"]);
+        ensure(found.stdout.contains(&format!("{address} does not resolve the names of other hosts")), found.stdout)
+    });
+
+    bed.sh(host, "docker rm -f weft");
+    launch_as_container(&bed, host, &command);
+    for container in ["root", "nobody"] {
+        wait_for_answer(&bed, host, container, "web", &["203.0.113.7"]);
+    }
 }
 
 /// Starts a container, and returns its address.

@@ -16,7 +16,7 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
     bed.ok("node01", &["weft", "launch"]);
     bed.ok("node02", &["weft", "launch", "node01"]);
     images::build_router(&bed, "node03");
-    launch_as_container(&bed, "node03", &["node01"]);
+    launch_as_container(&bed, "node03", &command_of_the_manual().replace("HOST1", "node01"));
     for number in 1..=3 {
         let host = format!("node0{number}");
         let container = format!("app0{number}");
@@ -90,10 +90,10 @@ pub(crate) fn start_container(bed: &Bed, host: &str, name: &str, more: &[&str]) 
     bed.ok(host, &[&begin, DNS.as_slice(), more, program.as_slice()].concat());
 }
 
-/// Runs the router as a container, and waits until it answers.
+/// Runs the router as a container with this command, and waits until it answers.
 #[track_caller]
-pub(crate) fn launch_as_container(bed: &Bed, host: &str, peers: &[&str]) {
-    bed.sh(host, &command_of_the_manual().replace("HOST1", &peers.join(" ")));
+pub(crate) fn launch_as_container(bed: &Bed, host: &str, command: &str) {
+    bed.sh(host, command);
     eventually("the router in a container answers", PROPAGATION_TIMEOUT, || {
         let status = bed.on(host, &["docker", "exec", "weft", "weft", "status"]);
         let logs = bed.on(host, &["docker", "logs", "weft"]);
@@ -102,7 +102,7 @@ pub(crate) fn launch_as_container(bed: &Bed, host: &str, peers: &[&str]) {
 }
 
 /// Returns the command by which `docs/install.md` runs the router as a container.
-fn command_of_the_manual() -> String {
+pub(crate) fn command_of_the_manual() -> String {
     let page = include_str!("../../docs/install.md");
     let begin = page.find("docker run -d --name weft ").unwrap();
     let command = &page[begin..];

@@ -184,7 +184,9 @@ async fn install(sandbox: &watch::Receiver<Sandbox>) -> Installed {
                     error.to_string()
                 }
             },
-            None => "its namespace is not found: in a container, weft needs `--pid=host`".to_owned(),
+            None => {
+                "its namespace is not found: in a container, weft needs `--pid=host --cap-add SYS_PTRACE`".to_owned()
+            }
         };
         if started.elapsed() < NAMESPACE_POLL_DURATION && failures < MAX_QUICK_ATTEMPTS {
             sleep(NAMESPACE_POLL_INTERVAL).await;

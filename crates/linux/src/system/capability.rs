@@ -21,10 +21,16 @@ const NEEDED: CapabilitySet = CapabilitySet::empty()
 
 /// Drops all capabilities that weft does not need, in this thread and in all threads and programs that it starts.
 ///
+/// A process that may enter namespaces but lacks `CAP_SYS_PTRACE` keeps all, because the kernel then shows it the
+/// namespace of another process only if it has every capability of that process.
+///
 /// # Errors
 /// The kernel refuses.
 pub fn keep_only_needed() -> io::Result<()> {
     let mut sets = capabilities(None)?;
+    if sets.effective.contains(CapabilitySet::SYS_ADMIN) && !sets.effective.contains(CapabilitySet::SYS_PTRACE) {
+        return Ok(());
+    }
     // Without `CAP_SETPCAP` the bounding set cannot be changed; the parent process has then chosen it.
     if sets.effective.contains(CapabilitySet::SETPCAP) {
         for capability in sets.permitted.difference(NEEDED).iter() {

@@ -237,6 +237,8 @@ impl Container {
             self.checked_carrier_changes = self.port.carrier_changes;
         }
         let Some(ns) = self.location.as_ref().and_then(Location::open) else {
+            // The plugin process has the router's rights, so it cannot find the namespace either.
+            self.record_redirection(config, || false);
             self.fail_settings(NAMESPACE_NOT_FOUND);
             return;
         };
@@ -269,12 +271,7 @@ impl Container {
         };
         if visit.interface {
             self.check_interface(&tour.host, &inside, name, config.mtu).await;
-            let is_sandbox = SandboxAlias::parse(&self.port.alias).is_some_and(|note| note.has_ipv4());
-            if config.has_docker_names && is_sandbox && !docker_queries::are_redirected() {
-                self.unredirected_since.get_or_insert_with(Instant::now);
-            } else {
-                self.unredirected_since = None;
-            }
+            self.record_redirection(config, docker_queries::are_redirected);
         }
         if visit.other_links {
             if let Ok(links) = other_links(&tour.host, &tour.home, &inside).await {
@@ -282,6 +279,17 @@ impl Container {
             }
         }
         self.write_routes(&inside, batches).await;
+    }
+
+    /// Records whether the queries of a container on a Docker network reach the plugin process, if they should.
+    fn record_redirection(&mut self, config: &KernelConfig, is_redirected: fn() -> bool) {
+        let is_sandbox =
+            self.port.peer.is_some() && SandboxAlias::parse(&self.port.alias).is_some_and(|note| note.has_ipv4());
+        if config.has_docker_names && is_sandbox && !is_redirected() {
+            self.unredirected_since.get_or_insert_with(Instant::now);
+        } else {
+            self.unredirected_since = None;
+        }
     }
 
     /// Writes the return routes and the routes through gateways, if they are due.
