@@ -139,11 +139,11 @@ pub(crate) async fn connect(netlink: &Netlink, ours: &str, other: &str) -> Resul
     }
     let our_bridge = netlink.link(ours).await?;
     let other_bridge = netlink.link(other).await?;
-    if let Err(error) = netlink.add_veth(&near, &far).await {
-        if error.errno() != Some(Errno::EEXIST) || !netlink.exists(&near).await? {
-            return Err(error);
-        }
-    }
+    let is_new = match netlink.add_veth(&near, &far).await {
+        Ok(()) => true,
+        Err(error) if error.errno() == Some(Errno::EEXIST) && netlink.exists(&near).await? => false,
+        Err(error) => return Err(error),
+    };
 
     let configure_ends = async {
         for (end, bridge, link) in [(&near, ours, &our_bridge), (&far, other, &other_bridge)] {
@@ -158,7 +158,7 @@ pub(crate) async fn connect(netlink: &Netlink, ours: &str, other: &str) -> Resul
         Ok(())
     };
     let result = configure_ends.await;
-    if result.is_err() {
+    if is_new && result.is_err() {
         // The original error is more useful than a cleanup error.
         let _ = netlink.del_link(&near).await;
     }
@@ -240,6 +240,36 @@ mod tests {
             assert_eq!(netlink.link_index("weftjndocker0").await.unwrap(), index);
             assert!(netlink.list_ports("weft").await.unwrap().contains("weftjndocker0"));
             assert!(netlink.list_ports("docker0").await.unwrap().contains("weftjfdocker0"));
+        });
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_failed_connect_deletes_only_a_pair_that_it_added() {
+        testing::in_namespace(async |netlink, _| {
+            for bridge in ["weft", "docker0"] {
+                netlink.add_bridge(bridge).await.unwrap();
+            }
+            // The loopback link takes no ports.
+            connect(&netlink, "lo", "docker0").await.unwrap_err();
+            assert!(!netlink.exists("weftjndocker0").await.unwrap());
+            connect(&netlink, "weft", "docker0").await.unwrap();
+            connect(&netlink, "lo", "docker0").await.unwrap_err();
+            assert!(netlink.exists("weftjndocker0").await.unwrap());
+        });
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_pair_whose_far_end_is_missing_is_replaced() {
+        testing::in_namespace(async |netlink, _| {
+            for bridge in ["weft", "docker0"] {
+                netlink.add_bridge(bridge).await.unwrap();
+            }
+            netlink.add_veth("weftjndocker0", "renamed").await.unwrap();
+            connect(&netlink, "weft", "docker0").await.unwrap();
+            assert!(netlink.list_ports("docker0").await.unwrap().contains("weftjfdocker0"));
+            assert!(!netlink.exists("renamed").await.unwrap());
         });
     }
 
