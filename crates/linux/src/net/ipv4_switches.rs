@@ -21,7 +21,8 @@ pub(crate) enum Ipv4Switch {
 }
 
 impl Ipv4Switch {
-    fn sysctl_name(self) -> &'static str {
+    /// Returns the name of the switch's file in a link's directory.
+    pub(crate) fn sysctl_name(self) -> &'static str {
         match self {
             Self::PromoteSecondaries => "promote_secondaries",
             Self::ArpNotify => "arp_notify",

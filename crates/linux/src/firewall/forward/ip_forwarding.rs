@@ -133,8 +133,9 @@ pub(crate) fn links(ip: Ip) -> Vec<String> {
 
 /// Sets whether packets from and to 127.0.0.0/8 may pass a link, if the link exists.
 pub(crate) async fn route_loopback(netlink: &Netlink, link: &str, is_on: bool) -> Result<(), NetlinkError> {
-    match read(Ip::V4, link, ROUTE_LOCALNET) {
-        Some(value) if (value != "0") != is_on => netlink.set_ipv4(link, Ipv4Switch::RouteLocalnet, is_on).await,
+    let switch = Ipv4Switch::RouteLocalnet;
+    match read(Ip::V4, link, switch.sysctl_name()) {
+        Some(value) if (value != "0") != is_on => netlink.set_ipv4(link, switch, is_on).await,
         _ => Ok(()),
     }
 }
@@ -170,6 +171,5 @@ const FORWARDING: &str = "forwarding";
 /// The setting that enables IPv6 forwarding on one link, from Linux 6.17 on.
 const FORCE_FORWARDING: &str = "force_forwarding";
 const ACCEPT_RA: &str = "accept_ra";
-const ROUTE_LOCALNET: &str = "route_localnet";
 /// The value by which weft enables forwarding.
 const BY_WEFT: &str = "2";

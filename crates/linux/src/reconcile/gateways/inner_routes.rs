@@ -30,11 +30,12 @@ pub(super) async fn replace(netlink: &Netlink, bridge: &str, addresses: &BTreeSe
             }
         }
     }
-    for subnet in missing {
+    if !missing.is_empty() {
         netlink.set_ipv4(bridge, Ipv4Switch::SrcValidMark, true).await?;
         let index = netlink.link_index(bridge).await?;
-        let route = Route { table: TABLE, ..Route::new(subnet, None, index) };
-        netlink.replace_route(route).await?;
+        for subnet in missing {
+            netlink.replace_route(Route { table: TABLE, ..Route::new(subnet, None, index) }).await?;
+        }
     }
 
     let mut first = BTreeSet::new();

@@ -108,14 +108,15 @@ impl ReplyRoutes {
             }
         }
 
-        for link in strict_links.iter().filter(|link| effective_setting(link, "src_valid_mark") == 0) {
-            netlink.set_ipv4(link, Ipv4Switch::SrcValidMark, true).await?;
+        let switch = Ipv4Switch::SrcValidMark;
+        for link in strict_links.iter().filter(|link| effective_setting(link, switch.sysctl_name()) == 0) {
+            netlink.set_ipv4(link, switch, true).await?;
             self.marked_links.insert(link.clone());
         }
 
         let unneeded: Vec<String> = self.marked_links.difference(&strict_links).cloned().collect();
         for link in unneeded {
-            match netlink.set_ipv4(&link, Ipv4Switch::SrcValidMark, false).await {
+            match netlink.set_ipv4(&link, switch, false).await {
                 Ok(()) | Err(NetlinkError::NoLink(_)) => self.marked_links.remove(&link),
                 Err(error) => return Err(error),
             };
