@@ -72,6 +72,7 @@ impl Supervisor {
                 Demand::Later
             };
             self.run(demand, || {
+                // Dropping the sender ends the wait for the first start, so it is held until `start` has returned.
                 let _pending = first_start.take();
                 start()
             });
