@@ -62,12 +62,13 @@ fn in_the_local_mode_a_backends_log_has_the_clients_address() {
     // Docker's own port answers as before, and so does the published one for the host and its other containers.
     wait_for_output(&bed, "node02", "curl -s -m 2 http://node01:8001/", "node01");
     wait_for_output(&bed, "node01", "curl -s -m 2 http://node01:8000/", "node01");
-    wait_for_output(
-        &bed,
-        "node01",
-        &format!("docker run --rm --net weft {BUSYBOX} timeout 3 wget -qO- http://10.77.0.1:8000/"),
-        "node01",
-    );
+    bed.sh("node01", "docker network create new");
+    for network in ["weft", "bridge", "new"] {
+        // Without `--init`, wget would be the first process, which ignores the signal of `timeout`.
+        let get =
+            format!("docker run --rm --init --net {network} {BUSYBOX} timeout 3 wget -qO- http://10.77.0.1:8000/");
+        wait_for_output(&bed, "node01", &get, "node01");
+    }
 
     bed.sh("node02", &format!("docker run -d --name client --net weft {BUSYBOX} sleep infinity"));
     // A bed with a frozen process cannot be taken down, so nothing may fail before the container is resumed.

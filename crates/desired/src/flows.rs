@@ -168,8 +168,10 @@ impl HostFlows {
             }
 
             if own.contains(&flow.original_destination.ip()) {
-                if let Some((PublishedService { service, ingress, .. }, port)) = published_port(flow, &published) {
-                    let keeps_source = service.options().publish_local && !ingress.contains(flow.client);
+                if let Some((entry, port)) = published_port(flow, &published) {
+                    let PublishedService { service, ingress, .. } = entry;
+                    let keeps_source = service.options().publish_local
+                        && !entry.translated_clients().any(|clients| clients.contains(flow.client));
                     let source = if keeps_source { flow.client } else { ingress.addr() };
                     return flow.translated_source != source
                         || !services.leads_to_backend(flow, service, EntryPoint::PublishedPort, Some(port));
@@ -296,6 +298,7 @@ fn published_port<'a>(flow: &Flow, published: &[PublishedService<'a>]) -> Option
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use weft_api::service::Options;
 
     use weft_wire::Protocol;
 
@@ -356,7 +359,7 @@ mod tests {
         let ingress = vec!["10.32.0.7/12".parse().unwrap()];
         HostFlows {
             services: ServiceRules {
-                host: Some(Publishing { services: services.clone(), ingress }),
+                host: Some(Publishing { services: services.clone(), ingress, docker_subnets: Vec::new() }),
                 services,
                 reachable: containers.clone(),
                 ranges: vec!["10.32.0.0/12".parse().unwrap()],
@@ -366,6 +369,24 @@ mod tests {
             containers,
             exposed: vec![("10.32.0.6/12".parse().unwrap(), true)],
             ..HostFlows::default()
+        }
+    }
+
+    #[test]
+    fn in_the_local_mode_only_clients_of_the_network_and_of_docker_get_the_ingress_address() {
+        let mut host = host(false);
+        Arc::make_mut(&mut host.services.reachable[0]).port = Some("weftpl0".into());
+        let publishing = host.services.host.as_mut().unwrap();
+        let mut options = Options::default();
+        options.publish_local = true;
+        publishing.services = vec![Arc::new(Service::clone(&publishing.services[0]).with_options(options))];
+        publishing.docker_subnets = vec!["172.17.0.0/16".parse().unwrap()];
+
+        let own = ["192.0.2.1".parse().unwrap()].into();
+        for (client, keeps_source) in [("192.0.2.9", true), ("10.32.0.2", false), ("172.17.0.2", false)] {
+            let is_stale =
+                |source| host.stale_flow_filter(&own)(&flow(&format!("{client} 192.0.2.1:54 10.32.0.1:5353 {source}")));
+            assert_eq!((is_stale(client), is_stale("10.32.0.7")), (!keeps_source, keeps_source), "{client}");
         }
     }
 

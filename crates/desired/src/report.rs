@@ -19,7 +19,7 @@ pub enum Report {
     Network(NetworkKey, Result<LinkNames, String>),
     /// The host's addresses on all links.
     Addresses(Vec<Cidr>),
-    /// The host's addresses, divided into underlay and overlay addresses.
+    /// The host's addresses, divided by the kind of their interface.
     InterfaceAddresses(InterfaceAddresses),
     /// The host's ends of containers' interfaces.
     Ports(Ports),
@@ -35,13 +35,15 @@ pub enum Report {
     Tracking(Tracker, u8),
 }
 
-/// The host's addresses, divided by the kind of their interface. Addresses on engines' private bridges are left out.
+/// The host's addresses, divided by the kind of their interface. Of the engines' bridges, only Docker's are listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InterfaceAddresses {
     /// The addresses at which other hosts may reach this one.
     pub underlay: Vec<IpAddr>,
     /// The addresses on weft's own bridges.
     pub overlay: Vec<IpAddr>,
+    /// The subnets of Docker's bridges.
+    pub docker_subnets: Vec<Cidr>,
 }
 
 weft_wire::labelled! {

@@ -1,7 +1,7 @@
 //! The small nftables tables, each a function of a few inputs. Policies, services and gateways have their own modules.
 
 pub mod docker_queries;
-mod engine_bridges;
+pub mod engine_bridges;
 pub mod expose;
 pub mod forwarding_guard;
 pub mod host_ports;

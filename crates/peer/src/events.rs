@@ -205,8 +205,9 @@ impl Peer {
             Report::Tracking(tracker, percent) => {
                 self.kernel.tracking.insert(tracker, percent);
             }
-            Report::InterfaceAddresses(cards) => {
-                self.mesh.set_network_interfaces(cards, self.config.mesh.listens_at, at)
+            Report::InterfaceAddresses(addresses) => {
+                self.derived.docker_subnets.update(addresses.docker_subnets.clone());
+                self.mesh.set_network_interfaces(addresses, self.config.mesh.listens_at, at);
             }
             Report::OtherLinks(links) => self.containers.set_other_links(links),
             Report::Gateways(status) => self.gateways.set_status(status),

@@ -243,10 +243,17 @@ impl Services {
     }
 
     /// Returns the part of [`Self::rules`] for the host itself, which publishes ports and, while exposed, is a client.
-    pub(crate) fn host_rules(&self, all: &ServiceRules, gateways: &Gateways, is_exposed: bool) -> ServiceRules {
+    pub(crate) fn host_rules(
+        &self,
+        all: &ServiceRules,
+        gateways: &Gateways,
+        docker_subnets: &[Cidr],
+        is_exposed: bool,
+    ) -> ServiceRules {
         let publishing = Publishing {
             services: self.published.to_vec(),
             ingress: self.ingress.iter().copied().filter(|cidr| gateways.is_active(&Gateway::ingress(*cidr))).collect(),
+            docker_subnets: docker_subnets.to_vec(),
         };
         let mut rules = if is_exposed || !publishing.services.is_empty() {
             all.for_networks(&[Network::DEFAULT].into())

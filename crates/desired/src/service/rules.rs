@@ -1,6 +1,7 @@
 //! The inputs from which the table of services is built.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -36,6 +37,8 @@ pub struct Publishing {
     pub services: Vec<Arc<Service>>,
     /// The host's ingress addresses, one for each subnet. Backends reply to them, so that the replies pass this host.
     pub ingress: Vec<Cidr>,
+    /// The subnets of Docker's bridges on this host.
+    pub docker_subnets: Vec<Cidr>,
 }
 
 /// A published service, with one ingress address from which the host forwards its connections.
@@ -45,9 +48,18 @@ pub(crate) struct PublishedService<'a> {
     /// The only address at which the service is published; `None` if it is published at the host's own addresses.
     pub(crate) floating_address: Option<IpAddr>,
     pub(crate) ingress: Cidr,
+    docker_subnets: &'a [Cidr],
 }
 
 impl PublishedService<'_> {
+    /// Returns the subnets of the clients that get the ingress address in the local mode too. A backend would answer a
+    /// client of its own subnet directly, and Docker 28 drops what comes for its containers from another link.
+    pub(crate) fn translated_clients(&self) -> impl Iterator<Item = Cidr> {
+        let is_ipv4 = self.ingress.addr().is_ipv4();
+        let of_docker = self.docker_subnets.iter().copied().filter(move |subnet| subnet.addr().is_ipv4() == is_ipv4);
+        iter::once(self.ingress.subnet()).chain(of_docker)
+    }
+
     /// Returns whether the service is published at this address of the host.
     pub(crate) fn is_at(&self, addr: IpAddr) -> bool {
         if addr.is_ipv4() != self.ingress.addr().is_ipv4() {
@@ -75,6 +87,7 @@ impl Publishing {
     /// Returns each service once for each ingress address by which it is published. Services with a floating address
     /// come first, since that address is also among the host's own.
     pub(crate) fn published_services(&self) -> Vec<PublishedService<'_>> {
+        let docker_subnets = &self.docker_subnets;
         let mut published = Vec::new();
         for service in &self.services {
             let floating_address = service.publication().and_then(|publication| publication.address);
@@ -82,7 +95,7 @@ impl Publishing {
                 let is_in_subnet = service.spec().addresses.iter().any(|own| own.subnet() == ingress.subnet());
                 let is_same_family = floating_address.is_none_or(|addr| addr.is_ipv4() == ingress.addr().is_ipv4());
                 if is_in_subnet && is_same_family {
-                    published.push(PublishedService { service, floating_address, ingress });
+                    published.push(PublishedService { service, floating_address, ingress, docker_subnets });
                 }
             }
         }

@@ -213,10 +213,13 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
             let translated = match_published_address(to_port, Field::OriginalDaddr, published);
             let to_backend = translated.clone().in_subnet(Field::Daddr, subnet);
             if service.options().publish_local {
-                // A backend would answer a client of its own subnet directly.
-                leave.push(to_backend.clone().not_in_subnet(Field::Saddr, subnet).keep_source(ip));
+                for clients in published.translated_clients() {
+                    leave.push(to_backend.clone().in_subnet(Field::Saddr, clients).snat(ingress.addr()));
+                }
+                leave.push(to_backend.keep_source(ip));
+            } else {
+                leave.push(to_backend.snat(ingress.addr()));
             }
-            leave.push(to_backend.snat(ingress.addr()));
             handshake.push(translated.in_subnet(Field::Saddr, subnet).goto(RETRY));
         }
     }

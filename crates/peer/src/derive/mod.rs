@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::info;
+use weft_api::Cidr;
 use weft_desired::gateway::Gateway;
 use weft_desired::{FastDatapath, HostPort, Part, Subject};
 use weft_dns::{Client, FixedNames, Name};
@@ -56,6 +57,8 @@ pub(crate) struct Derived {
     pub(crate) service_names: Counted<Arc<FixedNames>>,
     /// The host's addresses on all its links.
     pub(crate) host_addresses: Counted<BTreeSet<IpAddr>>,
+    /// The subnets of Docker's bridges on this host.
+    pub(crate) docker_subnets: Counted<Vec<Cidr>>,
     /// The registered addresses from which the rules were last built.
     registered: BindingView,
     /// The peers that were reachable when the rules were last built.
@@ -403,7 +406,7 @@ impl Peer {
             self.services.changes(),
             self.mesh.changes().scopes,
             self.derived.selectors.changes(),
-            self.derived.host_addresses.changes(),
+            self.derived.host_addresses.changes() + self.derived.docker_subnets.changes(),
             self.derived.host_ports.changes(),
             self.kernel.desired.ranges.version(),
             u64::from(self.derived.grace_until.is_none()),

@@ -73,7 +73,12 @@ impl Sources<'_> {
         let mut desired = self.kernel.desired.clone();
         let all = &self.derived.selectors.services;
         let services = self.services.rules(all, self.derived.is_up_to_date(), self.kernel, self.containers, self.mesh);
-        let host_services = self.services.host_rules(&services, self.gateways, self.exposure.is_exposed());
+        let host_services = self.services.host_rules(
+            &services,
+            self.gateways,
+            &self.derived.docker_subnets,
+            self.exposure.is_exposed(),
+        );
         let had_gateways = self.objects.ever_had(Kind::Gateway) || self.objects.ever_had(Kind::Service);
         let had_services = self.services.ever_had_tables();
 

@@ -170,8 +170,10 @@ impl World {
         if self.net.wires.lans.contains_key(&n) {
             addresses.push(Cidr::new(address(n, Nic::Lan).ip(), 16).unwrap());
         }
-        let interfaces =
-            InterfaceAddresses { underlay: addresses.iter().map(|cidr| cidr.addr()).collect(), overlay: Vec::new() };
+        let interfaces = InterfaceAddresses {
+            underlay: addresses.iter().map(|cidr| cidr.addr()).collect(),
+            ..InterfaceAddresses::default()
+        };
         self.dispatch(n, Input::Kernel(Report::Addresses(addresses)));
         self.dispatch(n, Input::Kernel(Report::InterfaceAddresses(interfaces)));
     }

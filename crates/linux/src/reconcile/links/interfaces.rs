@@ -1,9 +1,10 @@
-//! Classifies the host's addresses by network interface: underlay addresses, which other hosts may reach, and overlay
-//! addresses, which are on weft's own bridges.
+//! Classifies the host's addresses by network interface: underlay addresses, which other hosts may reach, overlay
+//! addresses, which are on weft's own bridges, and the subnets of Docker's bridges.
 
 use std::net::IpAddr;
 
 use tracing::debug;
+use weft_desired::tables::engine_bridges;
 use weft_desired::{InterfaceAddresses, Report};
 
 use super::{IPVS_LINK, Links};
@@ -15,7 +16,7 @@ use crate::net::links::name_of;
 const PRIVATE_LINK_PREFIXES: [&str; 8] = ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "weave"];
 
 impl Links {
-    /// Reports the host's underlay and overlay addresses to the peer. After an error, the next run tries again.
+    /// Reports the host's classified addresses to the peer. After an error, the next run tries again.
     pub(super) async fn report_interfaces(&mut self) {
         match self.classify_addresses().await {
             Ok(addresses) => self.reports.send(Report::InterfaceAddresses(addresses)).await,
@@ -39,6 +40,8 @@ impl Links {
             let name = name_of(&link);
             if self.switches.values().any(|switch| switch.bridge.name == name) {
                 addresses.overlay.push(cidr.addr());
+            } else if engine_bridges::is_of_docker(name) {
+                addresses.docker_subnets.push(cidr.subnet());
             } else if is_routable(cidr.addr()) && !PRIVATE_LINK_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
                 addresses.underlay.push(cidr.addr());
             }
