@@ -67,7 +67,7 @@ cargo xtask machines --install
                     those for firewalls, a reverse proxy and a VPN (root)
 cargo xtask machines --upgrades N
                     the package is upgraded N times on Debian 13, under pings, a stream, queries, connections and
-                    attaches, of which none may fail (root, a minute or two for each)
+                    attaches, of which none may fail (root, about three minutes for each)
 cargo xtask sim [--optimised] [--seeds N] [--from S] [--seed S] [--break RULE]
                     the simulated cluster under faults: 1000 seeds, N, from 0 or S on, or one alone; with a rule
                     switched off it must fail; --optimised takes a build of its own, which pays off from about 500 seeds
