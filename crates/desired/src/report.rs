@@ -42,7 +42,7 @@ pub struct InterfaceAddresses {
     pub underlay: Vec<IpAddr>,
     /// The addresses on weft's own bridges.
     pub overlay: Vec<IpAddr>,
-    /// The subnets of Docker's bridges.
+    /// The subnets of Docker's bridges, and of those that nerdctl names alike.
     pub docker_subnets: Vec<Cidr>,
 }
 

@@ -32,7 +32,7 @@ pub(super) fn separate(table: &mut Table, bridge: &str, links: &[String]) -> Vec
     rules
 }
 
-/// Returns whether a link has a name that Docker gives its bridges.
+/// Returns whether a link has a name that Docker gives its bridges. nerdctl names those of its networks alike.
 pub fn is_of_docker(link: &str) -> bool {
     DOCKER_NAMES.contains(&link) || is_of_network(link)
 }
