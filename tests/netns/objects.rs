@@ -1,5 +1,8 @@
 //! Commands that change objects of the whole network: during a partition, on a full disk, and as a dry run.
 
+use std::thread;
+use std::time::Duration;
+
 use serde_json::json;
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Outcome, ensure, eventually, run};
@@ -46,6 +49,8 @@ fn after_a_partition_changes_merge_and_a_lost_one_is_reported() {
     for name in ["db", "old"] {
         apply(&lab, "host2", &policy(name, true), "").success();
     }
+    // Changes are dated in whole seconds, and this one must be the later.
+    thread::sleep(Duration::from_secs(1));
     lab.ok("host2", &["weft", "policy", "remove", "web"]);
     run(&mut lab.lab("mend", &["host1", "host2"])).success();
 
@@ -53,10 +58,13 @@ fn after_a_partition_changes_merge_and_a_lost_one_is_reported() {
     wait_on_both_hosts(&lab, LIST_POLICIES, "default/web", false);
     wait_on_both_hosts(&lab, &["weft", "policy", "test", "c2", "c1:80"], "denied", true);
     let lost = "a change of the policy default/web is lost";
-    let warnings = || lab.report("host1").warnings;
-    assert!(matches!(&warnings()[..], [only] if only.starts_with(lost)), "{:?}", warnings());
+    // Gossip can return over TCP before the router has probed UDP again.
+    eventually("the lost change is the only warning", PROPAGATION_TIMEOUT * 2, || {
+        let warnings = lab.report("host1").warnings;
+        ensure(matches!(&warnings[..], [only] if only.starts_with(lost)), format!("{warnings:?}"))
+    });
     apply(&lab, "host1", &policy("web", false), "").success();
-    assert_eq!(warnings(), [""; 0]);
+    assert_eq!(lab.report("host1").warnings, [""; 0]);
 }
 
 #[test]

@@ -385,7 +385,7 @@ impl Paths {
             Some(Reason::LongDatagramsDropped)
         } else if udp.liveness.is_alive() && udp.liveness.quality.loss() != Loss::Tolerable {
             Some(Reason::Lossy)
-        } else if self.in_use.is_tcp() {
+        } else if self.in_use.is_tcp() && !udp.liveness.is_reliable() {
             Some(Reason::UdpBlocked(udp.address.port()))
         } else {
             self.lost_address().map(Reason::OnBackup).or_else(|| self.blocked_tcp_port().map(Reason::TcpBlocked))

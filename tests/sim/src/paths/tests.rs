@@ -104,6 +104,23 @@ fn hosts_fall_back_to_tcp_and_return_without_losing_their_link() {
 }
 
 #[test]
+fn udp_that_answers_again_is_not_reported_as_blocked_during_its_hold_down() {
+    let mut world = World::with_peers(1, 2);
+    world.connect(1, 0);
+    world.settle();
+    // Each relapse doubles the hold-down, so that the last one outlasts the pause between two probes.
+    for repaired_secs in [120, 120, 20] {
+        world.net.udp_cut.insert((0, 1));
+        world.run_secs(15);
+        assert!(world.connection_errors(0).concat().contains("open UDP port"));
+        world.net.udp_cut.clear();
+        world.run_secs(repaired_secs);
+    }
+    assert!(world.paths_between(0, 1).iter().any(|path| !path.is_tcp && matches!(path.rank, Rank::HeldDown(_))));
+    assert_eq!(world.connection_errors(0), [""; 0]);
+}
+
+#[test]
 fn hosts_that_never_had_udp_keep_their_stream_over_handovers_and_get_another_when_it_breaks() {
     let mut world = World::with_peers(1, 2);
     world.net.udp_cut.extend([(0, 1), (1, 0)]);
