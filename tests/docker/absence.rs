@@ -25,10 +25,8 @@ fn assert_other_container_runs(bed: &Bed) {
 #[test]
 fn dockerd_starts_and_serves_other_networks_while_weft_is_stuck_stopped_or_reset() {
     let bed = Bed::up(1);
-    // The limits below are for the time that weft adds to this.
     bed.stop_docker(HOST);
     let without_weft = time_docker_start(&bed, PROPAGATION_TIMEOUT);
-    let delay_of_start = |within| time_docker_start(&bed, within).saturating_sub(without_weft);
 
     bed.ok(HOST, &["weft", "launch"]);
     // `launch` returns only when Docker has weft's network.
@@ -43,22 +41,23 @@ fn dockerd_starts_and_serves_other_networks_while_weft_is_stuck_stopped_or_reset
     let router = bed.sh(HOST, "cat /run/weft/weft.pid");
     bed.ok(HOST, &["kill", "-STOP", router.trim()]);
     bed.stop_docker(HOST);
-    let delay = delay_of_start(PROPAGATION_TIMEOUT);
-    assert!(delay < Duration::from_secs(25), "{delay:?} with a stuck router");
+    let took = time_docker_start(&bed, PROPAGATION_TIMEOUT);
+    assert!(took < Duration::from_secs(25), "{took:?} with a stuck router");
     assert_other_container_runs(&bed);
     bed.ok(HOST, &["kill", "-CONT", router.trim()]);
 
     bed.ok(HOST, &["weft", "stop"]);
     bed.stop_docker(HOST);
-    let delay = delay_of_start(PROPAGATION_TIMEOUT);
-    assert!(delay < Duration::from_secs(10), "{delay:?} without a router");
+    let took = time_docker_start(&bed, PROPAGATION_TIMEOUT);
+    // The plugin waits five seconds for the router, and Docker 28 alone can take as long.
+    assert!(took < without_weft + Duration::from_secs(10), "{took:?} without a router, {without_weft:?} without weft");
     assert_other_container_runs(&bed);
 
     // Without a plugin Docker itself looks for it for 15 seconds, for the network and for each container.
     bed.stop_docker(HOST);
     bed.sh(HOST, "kill -9 $(pgrep -f '^weft --socket .* plugin')");
-    let delay = delay_of_start(COMMAND_TIMEOUT);
-    assert!(delay < Duration::from_secs(45), "{delay:?} without a plugin");
+    let took = time_docker_start(&bed, COMMAND_TIMEOUT);
+    assert!(took < Duration::from_secs(45), "{took:?} without a plugin");
     assert_other_container_runs(&bed);
 
     bed.ok(HOST, &["weft", "launch"]);
@@ -71,8 +70,8 @@ fn dockerd_starts_and_serves_other_networks_while_weft_is_stuck_stopped_or_reset
     let refused = bed.on(HOST, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
     assert!(refused.any_failure().contains("network weft not found"));
     bed.stop_docker(HOST);
-    let delay = delay_of_start(PROPAGATION_TIMEOUT);
-    assert!(delay < Duration::from_secs(10), "{delay:?} after a reset");
+    let took = time_docker_start(&bed, PROPAGATION_TIMEOUT);
+    assert!(took < Duration::from_secs(10), "{took:?} after a reset");
     assert_other_container_runs(&bed);
     let left = bed.sh(HOST, "iptables-save; nft list ruleset; ip -o link; find /run/weft /run/netns /run/docker/plugins -mindepth 1; pgrep -a weft; true");
     assert!(!left.contains("weft"), "{left}");
