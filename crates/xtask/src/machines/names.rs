@@ -23,6 +23,7 @@ const QUERIES: &str = "docker create --name first --net weft busybox busybox nsl
     found=0
     for run in $(seq 200); do
         if docker start -a first | grep -q 203.0.113.7; then found=$((found + 1)); else echo \"run $run failed\"; fi
+        [ $((run % 20)) != 0 ] || echo \"$run containers have run\"
     done
     echo \"$found of 200 first queries were answered\"; [ $found = 200 ]";
 
