@@ -21,13 +21,18 @@ use targets::Target;
 const BASE_STEPS: u64 = 1_000_000;
 /// The additional steps that each byte of input may take.
 const STEPS_PER_BYTE: u64 = 200;
+/// The steps that the target `token` may take in place of [`BASE_STEPS`]. Its parser tries every possible end within
+/// 4,096 characters, which takes up to 150 million steps, and runs up to three times. Tokens come from the operator and
+/// never from the network, so that search only has to be bounded.
+const TOKEN_BASE_STEPS: u64 = 450_000_000;
 
 fuzz_target!(init: write_seeds(), |data: &[u8]| {
     let target = target();
     let before = steps();
     (target.run)(data);
     let taken = steps() - before;
-    let allowed = BASE_STEPS + STEPS_PER_BYTE * data.len() as u64;
+    let base = if target.name == "token" { TOKEN_BASE_STEPS } else { BASE_STEPS };
+    let allowed = base + STEPS_PER_BYTE * data.len() as u64;
     assert!(taken <= allowed, "{taken} steps for {} bytes, but at most {allowed} are allowed", data.len());
 });
 

@@ -3,15 +3,20 @@
 use weft_trust::{Admin, Authority, Binary, Certificate, Role, SigningKey, Subject, Token, verify};
 use weft_wire::PeerName;
 
+/// The most bytes of addresses that an invitation has: eight host names of the greatest length, with ports and commas.
+const MAX_ADDRESSES_LEN: usize = 8 * (253 + ":65535,".len());
+
 /// Fuzzes the token that is pasted after `weft join`: whatever parses must survive a round trip.
 pub fn token(data: &[u8]) {
-    if let Ok(token) = String::from_utf8_lossy(data).parse::<Token>() {
+    let text = String::from_utf8_lossy(data);
+    if let Ok(token) = text.parse::<Token>() {
         assert_eq!(token.reveal().parse(), Ok(token));
     }
     // Few inputs have the right checksum, so they also go in as the fields behind it.
-    let addresses = String::from_utf8_lossy(data).split(',').map(str::to_owned).collect();
-    let token = Token { addresses, ..example() };
-    assert_eq!(token.reveal().parse(), Ok(token));
+    if text.len() <= MAX_ADDRESSES_LEN {
+        let token = Token { addresses: text.split(',').map(str::to_owned).collect(), ..example() };
+        assert_eq!(token.reveal().parse(), Ok(token));
+    }
 }
 
 pub fn token_corpus() -> Vec<Vec<u8>> {
