@@ -27,7 +27,8 @@ const UNDER_LOAD: &[&str] = &[
     "handover::each_router_is_replaced",
     "hostile::noise_and_replays",
     "outside_names::unanswered_dns_queries_of_one_container",
-    "policy_model::the_largest_policy_of_kubernetes",
+    "policy_model::the_kernel_enforces",
+    "policy_model::the_largest",
     "traffic::a_container_gets_big_tcp_packets",
 ];
 
