@@ -55,6 +55,14 @@ fn a_removed_host_is_listed_but_is_no_problem() {
 }
 
 #[test]
+fn unreachable_owners_are_shown_with_the_advice_to_remove_a_host() {
+    let mut report = report(3, true);
+    report["ipam"]["status"] = json!("all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead");
+    let page = browse(serve(report, ""), &[]);
+    assert!(page.contains("owned by unreachable peers<") && page.contains("weft host remove HOST</li>"), "{page}");
+}
+
+#[test]
 fn an_open_network_is_shown_with_the_advice_to_invite() {
     let mut report = report(1, false);
     report["warnings"] = json!([weft_api::report::OPEN_WARNING]);
