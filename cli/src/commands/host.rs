@@ -48,8 +48,8 @@ pub enum HostCommand {
     /// Remove hosts that are permanently gone, and take over their addresses
     ///
     /// Use this only if the host's containers and state directory will never come back. If they do, its containers
-    /// lose the addresses that were given out again. Without this command, a dead host is removed after a day.
-    /// Its certificate stays valid unless you use `weft host revoke`.
+    /// lose the addresses that were given out again. Without this command, a network of three or more hosts usually
+    /// takes the addresses over after a day. The host's certificate stays valid unless you use `weft host revoke`.
     #[command(visible_alias = "rm", alias = "delete")]
     Remove(RemoveArgs),
     Revoke(RevokeArgs),
