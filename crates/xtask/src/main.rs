@@ -57,9 +57,10 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     restarted, cut off and firewalled (root); --short takes two machines, fewer steps and the
                     unoptimised program, --steps takes some steps only, --hold lets you look in after a failure,
                     --images only makes the machines' disks
-cargo xtask machines --defaults|--edge|--names
+cargo xtask machines --defaults|--edge|--names N
                     only that part of a whole run, on one Debian 13 machine: mistakes in /etc/default/weft, what each
-                    feature opens on a host with Docker and ufw, or containers' first queries with systemd-resolved (root)
+                    feature opens on a host with Docker and ufw, or the first queries of N containers with
+                    systemd-resolved; a whole run has 200, which take up to a minute each (root)
 cargo xtask machines --first-host
                     only that part: of three Debian 13 machines with certificates, the first is lost and replaced (root)
 cargo xtask machines --install

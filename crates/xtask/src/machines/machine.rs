@@ -144,7 +144,7 @@ impl<'a> Machine<'a> {
             self.image.initrd.display(),
         ));
         machine.args(["-append", &format!("{KERNEL_ARGUMENTS} systemd.hostname={name}")]);
-        machine.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        machine.stdin(Stdio::null()).stdout(Stdio::null());
 
         let process = machine.spawn().map_err(|e| format!("{}: {e}", command_line(&machine)))?;
         self.process = Some(process);

@@ -60,11 +60,11 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if options.install_line {
         install_line::run(&program)?;
     }
-    if options.names {
-        // The 200 containers of this test take hours with an unoptimised program on an emulated processor.
-        run_on_single_machine(names::run, &static_program()?.file)?;
+    if let Some(count) = options.names {
+        // The containers of this test take hours with an unoptimised program on an emulated processor.
+        run_on_single_machine(|machine| names::run(machine, count), &static_program()?.file)?;
     }
-    let scenarios = [options.first_host, options.install_line, options.names];
+    let scenarios = [options.first_host, options.install_line, options.names.is_some()];
     let before_steps = options.single_machine_tests.len() + scenarios.iter().filter(|has_run| **has_run).count();
     if options.steps.is_empty() {
         println!("machines: {before_steps} passed, 0 failed");
@@ -89,7 +89,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 type SingleMachineTest = fn(&Machine<'_>) -> Result<(), String>;
 
 /// Runs a test on a new Debian 13 machine that has only the program `weft`.
-fn run_on_single_machine(test: SingleMachineTest, program: &Path) -> Result<(), String> {
+fn run_on_single_machine(test: impl FnOnce(&Machine<'_>) -> Result<(), String>, program: &Path) -> Result<(), String> {
     image::build_missing(&["trixie"])?;
     let lan = Lan::new()?;
     let mut machine = Machine::new(&lan, 1, "trixie")?;
@@ -110,8 +110,8 @@ struct Options<'a> {
     first_host: bool,
     /// True to test, before the steps, a new user's way from the install line to two containers.
     install_line: bool,
-    /// True to test, before the steps, that the first DNS query of each container is answered.
-    names: bool,
+    /// The number of containers whose first DNS query is tested, before the steps.
+    names: Option<usize>,
     /// True to keep the machines running after a failure, until the user presses Enter.
     hold: bool,
     /// True to only build the disk images.
@@ -127,7 +127,7 @@ impl<'a> Options<'a> {
         let mut single_machine_tests: Vec<SingleMachineTest> = Vec::new();
         let mut first_host = false;
         let mut install_line = false;
-        let mut names = false;
+        let mut names = None;
         let mut short = false;
         let mut hold = false;
         let mut images = false;
@@ -140,15 +140,12 @@ impl<'a> Options<'a> {
                 "--short" => short = true,
                 "--defaults" => single_machine_tests.push(defaults::run),
                 "--edge" => single_machine_tests.push(edge::run),
-                "--names" => names = true,
+                "--names" => names = Some(count_after(arg, args.next())?),
                 "--first-host" => first_host = true,
                 "--install" => install_line = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
-                "--upgrades" => {
-                    let count = args.next().and_then(|count| count.parse().ok());
-                    upgrades = Some(count.ok_or("--upgrades takes a number")?);
-                }
+                "--upgrades" => upgrades = Some(count_after(arg, args.next())?),
                 "--steps" => chosen = Some(args.next().unwrap_or(&"")),
                 list if !list.starts_with('-') && suites.is_none() => suites = Some(list),
                 _ => return Err(format!("`{arg}` is not understood: `cargo xtask` lists the options")),
@@ -168,13 +165,13 @@ impl<'a> Options<'a> {
             }
         }
 
-        if !single_machine_tests.is_empty() || first_host || install_line || names {
+        if !single_machine_tests.is_empty() || first_host || install_line || names.is_some() {
             steps.clear();
         } else if !short && chosen.is_none() {
             single_machine_tests = vec![defaults::run, edge::run];
             first_host = true;
             install_line = true;
-            names = true;
+            names = Some(names::CONTAINERS);
         }
 
         let suites: Vec<&str> = suites.unwrap_or(default_suites).split(',').collect();
@@ -183,6 +180,12 @@ impl<'a> Options<'a> {
         }
         Ok(Self { short, single_machine_tests, first_host, install_line, names, hold, images, upgrades, steps, suites })
     }
+}
+
+/// Parses the number that follows an option.
+fn count_after(option: &str, value: Option<&&str>) -> Result<usize, String> {
+    let count = value.and_then(|value| value.parse().ok());
+    count.filter(|count| *count > 0).ok_or(format!("{option} takes a number above 0"))
 }
 
 /// An action or a fault that is applied to the machines, after which the network must work.

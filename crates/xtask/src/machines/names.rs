@@ -1,4 +1,4 @@
-//! On a machine with systemd-resolved, the first query of each of 200 containers finds a name of another host.
+//! On a machine with systemd-resolved, the first query of each container finds a name of another host.
 
 use super::machine::Machine;
 use crate::debian;
@@ -18,17 +18,12 @@ const SET_UP_HOSTS: &str = "ip netns add other; ip link add other up type veth p
     $other dns add 203.0.113.7 --name web
     mkdir -p image/bin; cp /bin/busybox image/bin/; tar -C image -c . | docker import - busybox";
 
-/// A script that starts a container 200 times, and fails unless each first query is answered.
-const QUERIES: &str = "docker create --name first --net weft busybox busybox nslookup -type=a web
-    found=0
-    for run in $(seq 200); do
-        if docker start -a first | grep -q 203.0.113.7; then found=$((found + 1)); else echo \"run $run failed\"; fi
-        [ $((run % 20)) != 0 ] || echo \"$run containers have run\"
-    done
-    echo \"$found of 200 first queries were answered\"; [ $found = 200 ]";
+/// The number of containers in a whole run.
+pub(super) const CONTAINERS: usize = 200;
 
-/// Runs the test of first queries on a machine on which weft is installed.
-pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
+/// Starts a container `count` times on a machine on which weft is installed, and fails unless each first query is
+/// answered.
+pub(super) fn run(machine: &Machine<'_>, count: usize) -> Result<(), String> {
     let resolved = debian::cache("resolved")?;
     debian::unpack("trixie", &["systemd-resolved"], &resolved)?;
     machine.upload(&resolved, "")?;
@@ -40,5 +35,11 @@ pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
         super::SERVICE_START_TIMEOUT,
         "docker network inspect weft; weft dns lookup web",
     )?;
-    machine.run(QUERIES)
+
+    machine.sh("docker create --name first --net weft busybox busybox nslookup -type=a web")?;
+    for number in 1..=count {
+        machine.sh("docker start -a first >answer || true; cat answer; grep -q 203.0.113.7 answer")?;
+        println!("{number} of {count} first queries were answered");
+    }
+    Ok(())
 }
