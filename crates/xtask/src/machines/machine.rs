@@ -291,8 +291,8 @@ impl Drop for Machine<'_> {
 
 /// The emulated processor. It has AVX, without which AEGIS runs in software and streams are too slow, but no later vector
 /// instructions, which are slow to emulate. With several processors, a machine wastes most of its time waiting for one
-/// that the host is not running.
-const PROCESSOR: &str = "-accel tcg -cpu SandyBridge -smp 1";
+/// that the host is not running. QEMU would warn that it cannot emulate the two features that are switched off.
+const PROCESSOR: &str = "-accel tcg -cpu SandyBridge,x2apic=off,tsc-deadline=off -smp 1";
 /// The kernel's command line. `norandmaps` keeps programs at the same addresses, so that they are translated only once.
 /// Without `tsc=reliable`, a pause on a busy host makes the kernel change to a clock that is slow to read.
 const KERNEL_ARGUMENTS: &str =
