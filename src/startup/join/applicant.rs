@@ -8,8 +8,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use weft_api::types::DEFAULT_PORT;
+use weft_linux::system::host_lookup::look_up;
 use weft_peer::{Joined, Joining, Verdict};
-use weft_router::Identity;
+use weft_router::{Identity, Target};
 use weft_trust::{Certificate, Token};
 use weft_wire::Backoff;
 use weft_wire::control::{Refusal, RefusalReason};
@@ -85,7 +87,7 @@ impl Applicant<'_> {
     ) -> Result<(String, Verdict), JoinError> {
         let mut dials = JoinSet::new();
         for address in self.token.addresses.clone() {
-            dials.spawn(async move { (timeout(connect_timeout, TcpStream::connect(&address)).await, address) });
+            dials.spawn(async move { (timeout(connect_timeout, connect(&address)).await, address) });
         }
         let mut refusals = Vec::new();
         let mut failures = Vec::new();
@@ -118,4 +120,11 @@ impl Applicant<'_> {
             }
         }
     }
+}
+
+/// Connects to an address of a token, which is resolved as the router will resolve it once it is a target.
+async fn connect(address: &str) -> anyhow::Result<TcpStream> {
+    let target: Target = address.parse()?;
+    let addresses = look_up(&target.host, target.port.unwrap_or(DEFAULT_PORT)).await?;
+    Ok(TcpStream::connect(addresses.as_slice()).await?)
 }
