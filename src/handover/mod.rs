@@ -139,10 +139,14 @@ mod tests {
         }
     }
 
-    /// The recording is of a host of a lab, with a gateway and one neighbour on the fast datapath. It never changes.
+    /// Each recording is of a host of a lab, with a gateway and a neighbour on the fast datapath.
     #[test]
-    fn handover_messages_of_the_first_release_are_read_without_loss() {
-        for line in include_str!("recorded.json").lines() {
+    fn handover_messages_of_the_releases_are_read_without_loss() {
+        let recordings = [
+            include_str!("../../tests/released/0.2.0-b/handover.json"),
+            include_str!("../../tests/released/0.3.0/handover.json"),
+        ];
+        for line in recordings.into_iter().flat_map(str::lines) {
             let message: Message = serde_json::from_str(line).unwrap();
             let recorded = serde_json::from_str(line).unwrap();
             assert!(contains(&serde_json::to_value(message).unwrap(), &recorded));

@@ -41,6 +41,17 @@ pub(crate) fn peek(dir: &Path) -> Option<State> {
     store::parse(dir, &store::read_unlocked(dir).ok()??).ok()
 }
 
+/// Checks that the state in a directory can be read, if there is one.
+///
+/// # Errors
+/// The state file is damaged or unreadable; the message says what to do.
+pub fn check_readable(dir: &Path) -> anyhow::Result<()> {
+    if let Some(text) = store::read_unlocked(dir)? {
+        store::parse(dir, &text)?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -85,24 +96,34 @@ mod tests {
 
     /// Returns a state as the first release wrote it.
     pub(super) fn released() -> State {
-        serde_json::from_str(include_str!("released.json")).unwrap()
+        serde_json::from_str(include_str!("../../tests/released/0.1.0/state.json")).unwrap()
     }
 
     #[test]
     fn a_state_of_release_0_2_0_is_read_whole_and_written_the_same() {
-        let recorded = include_str!("released-0.2.0.json");
+        let recorded = include_str!("../../tests/released/0.2.0/state.json");
         assert_read_whole(recorded, "9a:b2:9d:30:02:68");
     }
 
     /// The release after 0.2.0 calls itself 0.2.0 too.
     #[test]
     fn states_of_the_second_release_0_2_0_are_read_whole_and_written_the_same() {
-        let recorded = include_str!("released-0.2.0-b.json");
+        let recorded = include_str!("../../tests/released/0.2.0-b/state.json");
         assert_read_whole(recorded, "52:2b:3e:8c:93:6f");
-        let recorded = include_str!("released-0.2.0-b-certificates.json");
+        let recorded = include_str!("../../tests/released/0.2.0-b/state-certificates.json");
         let state = assert_read_whole(recorded, "d2:eb:93:32:62:57");
         assert!(state.trust.unwrap().network_key.is_some());
         assert_eq!(state.invitations.len(), 1);
+    }
+
+    #[test]
+    fn states_of_release_0_3_0_are_read_whole_and_written_the_same() {
+        assert_read_whole(include_str!("../../tests/released/0.3.0/state.json"), "6e:1f:c7:88:a1:f4");
+        let recorded = include_str!("../../tests/released/0.3.0/state-certificates.json");
+        let state = assert_read_whole(recorded, "96:fa:6a:87:3b:37");
+        assert!(state.trust.unwrap().network_key.is_some());
+        assert_eq!(state.invitations.len(), 1);
+        assert!(state.hosts.contains_key("96:fa:6a:87:3b:37"));
     }
 
     /// Reads the recorded state of this peer, which has one object of each kind, and writes it again.

@@ -117,31 +117,57 @@ fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
 
 #[test]
 fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
-    let mut kinds = BTreeSet::new();
-    // The file has the entries that one router published, with a key and its value on each line.
-    for line in include_str!("../released/gossip-0.2.0.txt").lines() {
-        let (key, value) = line.split_once(' ').unwrap_or((line, ""));
-        let mut entry = Entry::parse(key, value).unwrap().unwrap();
-        if let Entry::Shared(kind, id, revision) = &mut entry {
-            let rewrite = match kind {
-                Kind::Policy => rewritten::<Policy>,
-                Kind::Gateway => rewritten::<Gateway>,
-                Kind::Service => rewritten::<Service>,
-                Kind::Decree | Kind::Revocation | Kind::Invitation | Kind::Host | Kind::Ephemeral => panic!("{key}"),
-            };
-            revision.manifest = revision.manifest.take().map(|manifest| rewrite(id, &manifest).into());
-        }
-        assert_eq!(entry.encode(), Ok((key.to_owned(), value.to_owned())));
-        kinds.extend(key.split('/').next());
-    }
+    let kinds = rewrite_gossip(include_str!("../../../../tests/released/0.2.0/gossip.txt"));
     let all = "carrier container gateway link mac name net password peer policy ring service";
     assert_eq!(kinds, all.split(' ').collect());
 }
 
 #[test]
+fn gossip_of_release_0_3_0_is_read_whole_and_written_the_same() {
+    let kinds = rewrite_gossip(include_str!("../../../../tests/released/0.3.0/gossip.txt"));
+    let all =
+        "container decree ephemeral gateway host ingress invitation link mac name peer policy relay ring service trust";
+    assert_eq!(kinds, all.split(' ').collect());
+}
+
+/// Reads recorded entries, a key and its value on each line, and writes each again. Returns their kinds.
+fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
+    let mut kinds = BTreeSet::new();
+    // Certificates and seals stay within the crate `gossip`.
+    for line in recorded.lines().filter(|line| !line.starts_with("certificate ") && !line.starts_with("seal ")) {
+        let (key, value) = line.split_once(' ').unwrap_or((line, ""));
+        let entry = Entry::parse(key, value).unwrap().unwrap();
+        if let Entry::Shared(kind, id, revision) = &entry {
+            let rewrite = match kind {
+                Kind::Policy => rewritten::<Policy>,
+                Kind::Gateway => rewritten::<Gateway>,
+                Kind::Service => rewritten::<Service>,
+                Kind::Decree => rewritten::<trust::Decree>,
+                Kind::Revocation => rewritten::<trust::Revocation>,
+                Kind::Invitation => rewritten::<trust::Invitation>,
+                Kind::Host => rewritten::<trust::HostRecord>,
+                Kind::Ephemeral => rewritten::<trust::EphemeralPage>,
+            };
+            match &revision.manifest {
+                // A signed manifest has its fields in alphabetical order.
+                Some(manifest) if revision.signature.is_some() => {
+                    let sorted: serde_json::Value = rewrite(id, manifest).parse().unwrap();
+                    assert_eq!(sorted.to_string(), **manifest);
+                }
+                Some(manifest) => assert_eq!(rewrite(id, manifest), **manifest),
+                None => {}
+            }
+        }
+        assert_eq!(entry.encode(), Ok((key.to_owned(), value.to_owned())));
+        kinds.extend(key.split('/').next());
+    }
+    kinds
+}
+
+#[test]
 fn objects_in_a_state_of_release_0_2_0_are_in_force_and_saved_the_same() {
     let file: serde_json::Value =
-        serde_json::from_str(include_str!("../../../../src/state/released-0.2.0.json")).unwrap();
+        serde_json::from_str(include_str!("../../../../tests/released/0.2.0/state.json")).unwrap();
     let mut state = State::default();
     for (kind, section) in Kind::ALL.into_iter().zip(["policies", "gateways", "services"]) {
         *state.sections.objects_mut(kind) = serde_json::from_value(file[section].clone()).unwrap();
