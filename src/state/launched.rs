@@ -76,6 +76,15 @@ impl Launched {
         private_file::save(dir, TEMP_FILE, FILE, self)
     }
 
+    /// Adds to the record in `dir` that the run has a certificate. The first host is launched without one, and must not
+    /// come back open if it loses its state file.
+    pub(super) fn record_certificate(dir: &Path) -> io::Result<()> {
+        match Self::last(dir) {
+            Some(last) if !last.password => Self { password: true, ..last }.save(dir),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Returns the flags of the recorded run that these settings omit, if the default differs from the recorded value.
     pub fn missing(&self, now: &Settings) -> Vec<String> {
         let mut flags = Vec::new();

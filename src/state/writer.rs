@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use weft_peer::state::{Changes, Machine, MachineMatch};
 
 use super::store::{DirectoryStatus, Store};
-use super::{History, NameState, PoolState, State, StateError};
+use super::{History, Launched, NameState, PoolState, State, StateError};
 use crate::host::machine_identity;
 
 /// The interval at which the writer checks that the state file and its directory are still in place.
@@ -45,7 +45,15 @@ impl Writer {
     pub(crate) fn start(store: Store, state: State, unconfirmed_machine: Option<Machine>) -> io::Result<Self> {
         let (jobs, job_receiver) = mpsc::channel();
         let (outcome_sender, outcomes) = unbounded_channel();
-        let worker = Worker { store, state, history: None, unconfirmed_machine, is_covered: false, outcome_sender };
+        let worker = Worker {
+            store,
+            state,
+            history: None,
+            unconfirmed_machine,
+            is_covered: false,
+            is_certificate_recorded: false,
+            outcome_sender,
+        };
         thread::Builder::new().name("weft-disk".to_owned()).spawn(move || worker.run(&job_receiver))?;
         Ok(Self { jobs, outcomes })
     }
@@ -70,6 +78,8 @@ struct Worker {
     history: Option<Arc<History>>,
     unconfirmed_machine: Option<Machine>,
     is_covered: bool,
+    /// True once the record of this launch says that the host has a certificate.
+    is_certificate_recorded: bool,
     outcome_sender: UnboundedSender<Outcome>,
 }
 
@@ -99,7 +109,14 @@ impl Worker {
             self.store.save_history(history)?;
             self.history = None;
         }
-        self.store.save(&self.state)
+        self.store.save(&self.state)?;
+        if self.state.trust.is_some() && !self.is_certificate_recorded && !self.is_covered {
+            match Launched::record_certificate(self.store.path()) {
+                Ok(()) => self.is_certificate_recorded = true,
+                Err(error) => warn!(%error, "cannot record for the next launch that this host has a certificate"),
+            }
+        }
+        Ok(())
     }
 
     fn report(&self, outcome: Outcome) {

@@ -21,7 +21,7 @@ use weft_daemon::kubernetes;
 use weft_daemon::process::crash;
 use weft_daemon::process::program::{PASSWORD, hide_password, start_over};
 use weft_daemon::startup::{self, AlreadyRunning, Launch};
-use weft_daemon::state::Launched;
+use weft_daemon::state::{self, Launched};
 use weft_linux::system::executor::block_on;
 use weft_router::Target;
 use weft_settings::{Flags, Password, Settings};
@@ -161,6 +161,8 @@ fn check_password(
         is_password_new: uses_variable && !last.is_some_and(Launched::may_have_altered_password),
     })?;
     if is_open && !settings.no_resume && last.is_some_and(|last| last.password) {
+        // A damaged state file hides the certificate in it.
+        state::check_readable(&settings.state_dir)?;
         bail!(
             "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file). If the host had a certificate, join again with a new invitation. To start a network without a password, run `weft launch --no-resume`"
         );
