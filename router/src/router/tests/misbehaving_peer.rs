@@ -8,7 +8,7 @@ use weft_wire::codec::Writer;
 use weft_wire::control::{Control, Hello, Refusal, RefusalReason, Routed, SessionKey, Suite};
 use weft_wire::packet::ReceiverIndex;
 
-use super::net::{config, target};
+use super::net::{Net, config, target};
 use crate::control::{Channel, Credentials, Side, Step};
 use crate::{ConnId, Event, Router, SendError, TargetState};
 
@@ -103,7 +103,7 @@ fn messages_to_a_peer_are_rate_limited_unless_urgent() {
 }
 
 #[test]
-fn unroutable_and_looping_messages_are_dropped() {
+fn a_message_is_never_sent_back_to_the_neighbour_that_it_came_from() {
     let mut pair = Pair::greeted();
     let us = config(0).name;
     let them = config(1).name;
@@ -114,6 +114,30 @@ fn unroutable_and_looping_messages_are_dropped() {
     }
     assert!(!pair.received.iter().any(|received| matches!(received, Control::Routed(_))));
     assert!(pair.is_connected());
+}
+
+#[test]
+fn unroutable_and_looping_messages_are_dropped() {
+    let mut net = Net::of(3);
+    net.connect(0, "n1");
+    net.connect(2, "n1");
+    net.run_secs(5);
+    let [sender, relay, receiver, nobody] = [0, 1, 2, 9].map(|n| config(n).name);
+    let conn = net.nodes[0].router.connection_to(relay).unwrap();
+    for (case, source, destination, hops, deliveries) in [
+        ("within the hop limit", sender, receiver, 1, 1),
+        ("beyond the hop limit", sender, receiver, 0, 0),
+        ("back at its source", relay, receiver, 16, 0),
+        ("unroutable", sender, nobody, 16, 0),
+    ] {
+        let message = Control::Routed(Routed { source, destination, hops, body: case.into() });
+        net.nodes[0].router.send_control(conn, &message, net.now);
+        net.process_events(0);
+        net.run_secs(1);
+        let delivered = net.count(2, |event| matches!(event, Event::Message { body, .. } if body == case.as_bytes()));
+        assert_eq!(delivered, deliveries, "{case}");
+    }
+    assert!(net.established(0, 1) && net.established(1, 2));
 }
 
 #[test]
