@@ -1,23 +1,6 @@
 //! Tests the checks themselves: a cluster in which one safety rule is switched off must fail them.
 
-use std::collections::VecDeque;
-use std::time::Duration;
-
 use weft_ipam::{Rule, SafetyRules};
-
-use crate::chaos::chaos;
-use crate::decisions::decisions;
-use crate::endpoints::endpoints;
-use crate::ephemeral::ephemeral;
-use crate::kubernetes::kubernetes;
-use crate::operations::{conversion, objects, revocation, rotation};
-use crate::paths::paths;
-use crate::peer::Settings;
-use crate::reclaim::reclaim;
-use crate::rogue::rogue;
-use crate::stolen::stolen;
-use crate::world::World;
-use crate::year::year;
 
 /// The safety rule that is switched off in a run, named for the resulting misbehaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -259,8 +242,7 @@ impl Broken {
     }
 
     /// Returns the message fragments by which a failed run shows that this rule is missing.
-    #[cfg(test)]
-    fn symptoms(self) -> &'static [&'static str] {
+    pub(crate) fn symptoms(self) -> &'static [&'static str] {
         match self {
             Self::Nothing => &[],
             Self::NoBarrier => &["is used by", "from its own address"],
@@ -308,48 +290,44 @@ impl Broken {
         }
     }
 
-    /// Returns the last digit of the seeds whose [`story`] is most likely to show that the rule is missing.
-    #[cfg(test)]
-    fn likely_story(self) -> u64 {
-        match self {
-            Self::NoDuplicateFilter => 1,
+    /// Returns the name of the story that shows that this rule is missing, or `None` if no rule is.
+    pub(crate) fn story(self) -> Option<&'static str> {
+        let name = match self {
+            Self::Nothing => return None,
+            Self::NoBarrier | Self::LoudConflicts => "meeting",
+            Self::NoDuplicateFilter => "flapping",
             Self::ForgetfulDisk
             | Self::StickyNames
             | Self::NoLease
             | Self::EarlyTakeover
             | Self::MinorityRules
             | Self::NoRecount
-            | Self::NoEpoch => 2,
-            Self::BlindAcknowledgement | Self::NoRefusal | Self::NoOutcome | Self::ForgetfulElector => 3,
-            Self::NoReplayWindow => 5,
-            Self::NoTombstones | Self::NoRanks | Self::StaleLabels | Self::EarlyReplies => 7,
-            Self::NoDisconnect => 9,
-            _ => 0,
-        }
-    }
-
-    /// Returns the story that shows that this rule is missing.
-    pub(crate) fn story(self) -> Story {
-        match self {
+            | Self::NoEpoch => "reclaim",
+            Self::BlindAcknowledgement | Self::NoRefusal | Self::NoOutcome | Self::ForgetfulElector => "decisions",
+            Self::NoReplayWindow => "chaos",
+            Self::NoTombstones | Self::NoRanks | Self::StaleLabels | Self::UncountedContainers | Self::EarlyReplies => {
+                "objects"
+            }
+            Self::NoDisconnect => "revocation",
             Self::UnsignedObjects
             | Self::UnsignedTimes
             | Self::NoCertificates
             | Self::NoSeals
-            | Self::NoRevocations => rogue,
-            Self::NoUndo | Self::NoEndings => endpoints,
+            | Self::NoRevocations => "rogue",
+            Self::NoUndo | Self::NoEndings => "endpoints",
             Self::NoRoster
             | Self::NoSuccessions
             | Self::HiddenKeys
             | Self::NoResigning
             | Self::EphemeralElectors
             | Self::NoVanishing
-            | Self::NoExpiry => year,
+            | Self::NoExpiry => "year",
             Self::NoScopes | Self::NoScopedNames | Self::NoScopedHosts | Self::NoServiceAddresses | Self::NoSources => {
-                stolen
+                "stolen"
             }
-            Self::PartialTakeover | Self::NodesOutvoted | Self::NoNodeUid => kubernetes,
-            _ => story,
-        }
+            Self::PartialTakeover | Self::NodesOutvoted | Self::NoNodeUid => "kubernetes",
+        };
+        Some(name)
     }
 
     /// Returns the rule to switch off in each peer, if the rule is one of the crate `peer`.
@@ -403,147 +381,4 @@ impl Broken {
             _ => SafetyRules::ALL,
         }
     }
-}
-
-/// The number of last digits of a seed, from 0, that choose a short story about one topic.
-#[cfg(test)]
-const SHORT_STORIES: u64 = 4;
-
-/// A function that runs a random scenario from a seed, with at most one rule switched off.
-pub(crate) type Story = fn(u64, Broken) -> World;
-
-/// The stories that `--story` selects by name.
-pub(crate) const NAMED_STORIES: [(&str, Story); 8] = [
-    ("endpoints", endpoints),
-    ("rogue", rogue),
-    ("conversion", conversion),
-    ("paths", paths),
-    ("year", year),
-    ("stolen", stolen),
-    ("kubernetes", kubernetes),
-    ("ephemeral", ephemeral),
-];
-
-/// Runs the story that the last digit of the seed chooses: a short one, faults of all kinds, or an operator's changes
-/// among faults.
-pub(crate) fn story(seed: u64, broken: Broken) -> World {
-    match seed % 10 {
-        0 => meeting(seed, broken),
-        1 => flapping(seed, broken),
-        2 => reclaim(seed, broken),
-        3 => decisions(seed, broken),
-        7 => objects(seed, broken),
-        8 => rotation(seed, broken),
-        9 => revocation(seed, broken),
-        _ => chaos(seed, broken),
-    }
-}
-
-/// Runs the story in which two peers with independently created rings connect while their containers have the same
-/// addresses.
-fn meeting(seed: u64, broken: Broken) -> World {
-    let mut world = World::new(seed);
-    world.is_story = true;
-    world.broken = broken;
-    for n in 0..2 {
-        let mut settings = Settings::new(n);
-        settings.pools = vec!["10.32.0.0/28".parse().unwrap()];
-        world.add(settings);
-    }
-    world.net.impairments.delay_ms = 200;
-    world.model.strict = true;
-    if world.chance(500) {
-        world.net.impairments.message_loss = 400;
-    }
-    // Each peer fills half of the pool, so that some addresses collide wherever each peer begins.
-    let containers: Vec<_> = (0..14).map(|c| world.launch(c % 2)).collect();
-    world.run_secs(1);
-    world.connect(1, 0);
-    // The containers send from before the connection carries frames until a second after it does.
-    let deadline = world.now + Duration::from_secs(120);
-    let mut rounds = 0;
-    while rounds < 100 {
-        assert!(world.now < deadline, "no frames pass between two rings {}", world.replay_hint());
-        world.run_ms(10);
-        rounds += u32::from(world.frames_pass(0, 1));
-        for c in &containers {
-            world.send_frame(*c, None);
-        }
-    }
-    world
-}
-
-/// Runs the story in which links flap while all containers flood, so that the peers' views of the topology differ.
-fn flapping(seed: u64, broken: Broken) -> World {
-    let mut world = World::new(seed);
-    world.is_story = true;
-    world.broken = broken;
-    world.net.impairments.delay_ms = 60;
-    for n in 0..7 {
-        let mut settings = Settings::new(n);
-        settings.discovery = false;
-        settings.targets = [n + 1, n + 3].map(|to| to % 7).to_vec();
-        world.add(settings);
-    }
-    world.run_secs(3);
-    let containers: Vec<_> = (0..7).map(|n| world.launch(n)).collect();
-    world.run_secs(5);
-    let mut broken_links = VecDeque::new();
-    for _ in 0..40 {
-        broken_links.extend(world.break_a_link());
-        // A link that has lost its TCP ends after a good second without datagrams.
-        if broken_links.len() > 7 {
-            for direction in broken_links.pop_front().into_iter().flatten() {
-                world.net.udp_cut.remove(&direction);
-            }
-        }
-        for _ in 0..10 {
-            world.run_ms(20);
-            for c in &containers {
-                world.send_frame(*c, None);
-            }
-        }
-    }
-    world
-}
-
-/// Returns the first seed that fails with a rule switched off, and its message. It is an error if no seed fails, or if
-/// the first failure is not a symptom of that rule.
-#[cfg(test)]
-fn find_failing_seed(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
-    let rule = broken.rule();
-    // The likely story comes first, and then the short ones.
-    let mut order: Vec<u64> = (0..seeds).collect();
-    order.sort_by_key(|seed| (seed % 10 != broken.likely_story(), seed % 10 >= SHORT_STORIES));
-    for seed in order {
-        if let Err(why) = crate::seeds::catch_failure(|| broken.story()(seed, broken)) {
-            if !broken.symptoms().iter().any(|symptom| why.contains(symptom)) {
-                return Err(format!("{rule}: seed {seed} fails in another way: {why}"));
-            }
-            return Ok((seed, why));
-        }
-    }
-    Err(format!("{rule}: {seeds} seeds did not notice that it is off"))
-}
-
-#[test]
-fn switching_off_any_rule_fails_a_check() {
-    std::thread::scope(|scope| {
-        for broken in Broken::ALL {
-            scope.spawn(move || find_failing_seed(broken, 60).unwrap());
-        }
-    });
-}
-
-#[test]
-fn meeting_rings_and_flapping_links_pass_all_checks_with_all_rules_kept() {
-    let mut duplicates = 0;
-    // `cargo xtask sim` runs both stories with many more seeds.
-    for seed in 0..4 {
-        meeting(seed, Broken::Nothing);
-        let drops = flapping(seed, Broken::Nothing).model.drops;
-        let duplicate = weft_router::frames::drop_reason::DropReason::DuplicateFlood;
-        duplicates += drops.get(&duplicate.index()).unwrap_or(&0);
-    }
-    assert!(duplicates > 0, "no flood came twice anywhere");
 }

@@ -33,6 +33,11 @@ pub(crate) fn verify_once(key: &PublicKey, digest: &Digest, signature: &Signatur
     })
 }
 
+/// Returns the key of a network whose hosts come with their certificates.
+fn offline_network_key() -> SigningKey {
+    SigningKey::derive(&[0; 32])
+}
+
 impl Peer {
     pub(crate) fn signing_key(&self) -> SigningKey {
         SigningKey::derive(self.identity.secret())
@@ -45,6 +50,10 @@ impl Peer {
     /// Returns the host's certificate and trusted keys, as saved on its disk.
     pub(crate) fn trust(&self) -> &TrustState {
         self.disk.sections.trust.as_ref().unwrap()
+    }
+
+    fn save_certificate(&mut self, certificate: Certificate) {
+        self.save_trust(TrustState::new([offline_network_key().public()].into(), certificate, vec![hex(&[2; 32])]));
     }
 
     pub(crate) fn save_trust(&mut self, trust: TrustState) {
@@ -160,12 +169,25 @@ impl World {
 
     /// Gives a stopped host a member's certificate, signed by an admin that is not part of the simulation.
     pub(crate) fn certify(&mut self, n: usize) {
-        let [root, admin] = [0, 1].map(|n| SigningKey::derive(&[n; 32]));
+        let admin = SigningKey::derive(&[1; 32]);
         let admin_subject = Subject { signing_key: admin.public(), ..self.peers[0].subject() };
-        let admin_certificate = Admin::network_key(root.clone()).certify(admin_subject, Role::Admin);
-        let peer = &mut self.peers[n];
-        let certificate = Admin::host(admin, admin_certificate).certify(peer.subject(), Role::Member);
-        peer.save_trust(TrustState::new([root.public()].into(), certificate, vec![hex(&[2; 32])]));
+        let admin_certificate = Admin::network_key(offline_network_key()).certify(admin_subject, Role::Admin);
+        let certificate = Admin::host(admin, admin_certificate).certify(self.peers[n].subject(), Role::Member);
+        self.peers[n].save_certificate(certificate);
+    }
+
+    /// Gives a stopped host an admin's certificate, signed by a network key that no host holds.
+    pub(crate) fn certify_as_admin(&mut self, n: usize) {
+        let certificate = Admin::network_key(offline_network_key()).certify(self.peers[n].subject(), Role::Admin);
+        self.peers[n].save_certificate(certificate);
+    }
+
+    /// Lets the seed choose whether this network has certificates, as two of three do.
+    pub(crate) fn choose_admission(&mut self) {
+        self.certifies_hosts = self.seed % 3 != 2;
+        if self.certifies_hosts {
+            self.count_event("networks with certificates from the start");
+        }
     }
 }
 

@@ -16,8 +16,8 @@ const MAX_PEERS: usize = 9;
 /// Runs the story with random faults of all kinds.
 pub(crate) fn chaos(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    world.is_story = true;
     world.broken = broken;
+    world.choose_admission();
     world.net.impairments.loss = world.random(201);
     world.net.impairments.repeat = world.random(50);
     world.net.impairments.dial_failures = world.random(200);
@@ -27,7 +27,7 @@ pub(crate) fn chaos(seed: u64, broken: Broken) -> World {
     world.degrade_hosts();
     world.wrong_clocks = world.chance(300);
     world.has_objects = world.chance(500);
-    if world.has_objects && world.chance(500) {
+    if world.has_objects && !world.certifies_hosts && world.chance(500) {
         world.create_password();
     }
 

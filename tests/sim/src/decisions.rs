@@ -32,9 +32,9 @@ struct Story {
     cast: Vec<usize>,
 }
 
-/// Runs the story about the electors that the tens of the seed choose.
+/// Runs the story about the electors that the seed chooses.
 pub(crate) fn decisions(seed: u64, broken: Broken) -> World {
-    let story = match seed / 10 % STORIES {
+    let story = match seed % STORIES {
         0 => voted(seed, broken, false),
         1 => voted(seed, broken, true),
         2 => granted_at_the_last_moment(seed, broken),
@@ -119,7 +119,6 @@ impl Story {
     /// Creates connected electors and one observer, with clocks of these rates. Each of them owns a range.
     fn new(seed: u64, broken: Broken, rates: &[u32]) -> Self {
         let mut world = World::new(seed);
-        world.is_story = true;
         world.broken = broken;
         world.model.takeovers = true;
         world.net.impairments.delay_ms = 5 + world.random(30);
@@ -263,7 +262,6 @@ impl Story {
 
 #[test]
 fn every_elector_story_passes_while_the_rules_are_kept() {
-    let ends: std::collections::BTreeSet<_> =
-        (0..STORIES).map(|story| decisions(story * 10, Broken::Nothing).now).collect();
+    let ends: std::collections::BTreeSet<_> = (0..STORIES).map(|story| decisions(story, Broken::Nothing).now).collect();
     assert_eq!(ends.len() as u64, STORIES, "they are different stories");
 }

@@ -11,16 +11,12 @@ const PERMANENT: usize = 3;
 /// The number of ephemeral hosts that run at a time.
 const WAVE: usize = 10;
 
-/// Runs the story `ephemeral` with a thousand hosts, which takes minutes.
+/// Runs the story in which ephemeral hosts join and go, and state and gossip must at most double in size. An odd seed
+/// has a thousand hosts, and takes minutes.
 pub(crate) fn ephemeral(seed: u64, broken: Broken) -> World {
-    come_and_go(1000, seed, broken)
-}
-
-/// Lets `hosts` ephemeral hosts join and go, and checks that state and gossip at most double in size.
-fn come_and_go(hosts: usize, seed: u64, broken: Broken) -> World {
+    let hosts = if seed % 2 == 1 { 1000 } else { 60 };
     let mut world = World::with_peers(seed, 0);
     world.skips_checks = true;
-    world.story = Some("ephemeral");
     world.broken = broken;
     world.found_network(settings(0));
     for n in 1..PERMANENT {
@@ -98,9 +94,4 @@ fn sizes(world: &World) -> [usize; 2] {
 
 fn warnings(world: &World) -> Vec<String> {
     (0..PERMANENT).flat_map(|n| world.peers[n].up().status().report(world.now_at(n)).value.warnings).collect()
-}
-
-#[test]
-fn ephemeral_hosts_leave_no_warning_address_vote_or_record() {
-    come_and_go(60, 1, Broken::Nothing);
 }

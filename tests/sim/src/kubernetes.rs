@@ -58,8 +58,6 @@ pub(crate) fn kubernetes(seed: u64, broken: Broken) -> World {
 impl Cluster {
     fn new(seed: u64, broken: Broken) -> Self {
         let mut world = World::new(seed);
-        world.is_story = true;
-        world.story = Some("kubernetes");
         world.broken = broken;
         // The world's own check of ranges does not know that a deleted node starts no pods.
         world.model.has_removals = true;

@@ -60,7 +60,6 @@ pub(crate) fn revocation(seed: u64, broken: Broken) -> World {
 /// Runs the story in which a network is converted to certificates among faults, perhaps on two hosts at once.
 pub(crate) fn conversion(seed: u64, broken: Broken) -> World {
     let mut world = network(seed, broken, true);
-    world.story = Some("conversion");
     run_with_faults(&mut world, 5, change_object_or_label);
     world.net.heal();
     stop_faults_and_wait(&mut world);
@@ -144,13 +143,14 @@ fn remove_object_while_cut_off(world: &mut World) {
 /// subset of them stays connected.
 fn network(seed: u64, broken: Broken, has_password: bool) -> World {
     let mut world = World::new(seed);
-    world.is_story = true;
     world.broken = broken;
     world.has_objects = true;
     world.net.impairments.delay_ms = 1 + world.random(100);
     world.wrong_clocks = world.chance(500);
     if has_password {
         world.create_password();
+    } else {
+        world.choose_admission();
     }
     let count = 4 + world.pick(2);
     for n in 0..count {

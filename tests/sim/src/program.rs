@@ -1,28 +1,27 @@
 //! The command line of `cargo xtask sim`.
 //!
 //! Invariants: the last line counts what was done; success means that every check held and that no
-//! count is zero. With `--break`, a failing run is the expected result, but still exits as a failure.
+//! count is zero. With `--break RULE`, a failing run is the expected result, but still exits as a failure.
 
 use std::ops::Range;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::broken::{Broken, NAMED_STORIES, Story};
+use crate::broken::Broken;
 use crate::scale;
-use crate::seeds::{SEEDS_FOR_ALL_KINDS, Tally, run_seeds};
+use crate::seeds::{SEEDS_FOR_ALL_KINDS, Tally, find_failing_seed, on_all_processors, run_seeds};
+use crate::stories::{STORIES, Story};
 
 const USAGE: &str = "\
-cargo xtask sim [--seeds N] [--from S] [--seed S] [--story NAME] [--break RULE]
+cargo xtask sim [--story NAME] [--seeds N] [--from S] [--seed S] [--break RULE]
 
-  --seeds N      run the seeds 0 to N-1 (default 1000)
-  --from S       begin with this seed instead of 0
+  --story NAME   run only this story; otherwise all stories share the seeds
+  --seeds N      run this many seeds (default 2000)
+  --from S       begin each story with this seed instead of 0
   --seed S       run only this seed, to replay a failure
-  --story NAME   another story: rogue or conversion (certificates), paths (bad links),
-                 endpoints (attaches that are cut short), year (hosts and keys come and go),
-                 stolen (a scoped host publishes and sends anything),
-                 kubernetes (nodes are deleted and recreated during partitions),
-                 ephemeral (a thousand hosts come and go; one seed takes a minute)
-  --break RULE   switch a rule off: the runs must fail. RULE is one of
+  --break RULE   switch a rule off, in the story that shows it: the runs must fail
+  --break each   switch off each rule in turn, and succeed if a check notices each
 ";
 
 /// The parsed command line.
@@ -33,30 +32,93 @@ struct Options {
 }
 
 /// Runs the simulations that this process's arguments select, and returns the exit code.
-pub fn run() -> ExitCode {
+pub(crate) fn run() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let [first, counts @ ..] = args.as_slice() {
         if first == "scale" {
             return measure_all(counts);
         }
     }
+    if args == ["--help"] {
+        print_usage();
+        return ExitCode::SUCCESS;
+    }
+    if args == ["--break", "each"] {
+        return break_each_rule();
+    }
     let options = match parse(&args) {
         Ok(options) => options,
         Err(why) => {
-            eprint!("{why}\n\n{USAGE}");
-            for rule in Broken::ALL {
-                eprintln!("    {:14} {}", rule.rule(), rule.meaning());
-            }
+            eprintln!("{why}\n");
+            print_usage();
             return ExitCode::from(2);
         }
     };
     // The report prints each panic's message with its seed.
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
-    let story = options.story.unwrap_or(options.broken.story());
-    let tally = run_seeds(story, options.seeds.clone(), options.broken);
-    let expects_all_kinds = options.seeds.end - options.seeds.start >= SEEDS_FOR_ALL_KINDS && options.story.is_none();
-    exit_code(report(&tally, began.elapsed(), expects_all_kinds))
+    let Options { seeds, story, broken } = options;
+    if let Some(story) = story.or(broken.story().and_then(Story::named)) {
+        let tally = run_story(story, seeds, broken);
+        return exit_code(report(&tally, began.elapsed(), false));
+    }
+    let count = seeds.end - seeds.start;
+    let mut tally = Tally::default();
+    for story in STORIES {
+        tally.merge(run_story(*story, seeds.start..seeds.start + story.share_of(count), broken));
+    }
+    exit_code(report(&tally, began.elapsed(), count >= SEEDS_FOR_ALL_KINDS))
+}
+
+/// Tests the checks themselves, and prints a line for each rule.
+fn break_each_rule() -> ExitCode {
+    std::panic::set_hook(Box::new(|_| {}));
+    let unnoticed = AtomicUsize::new(0);
+    on_all_processors(Broken::ALL.into_iter(), |broken| match find_failing_seed(broken) {
+        Ok(seed) => println!("ok     {:18} seed {seed} notices", broken.rule()),
+        Err(why) => {
+            println!("FAILED {:18} {why}", broken.rule());
+            unnoticed.fetch_add(1, Ordering::Relaxed);
+        }
+    });
+    let failed = unnoticed.into_inner();
+    println!("rules: {} passed, {failed} failed", Broken::ALL.len() - failed);
+    exit_code(failed == 0)
+}
+
+fn print_usage() {
+    eprintln!("{USAGE}\nStories:");
+    for story in STORIES {
+        eprintln!("  {:18} {}", story.name, story.about);
+    }
+    eprintln!("\nRules:");
+    for rule in Broken::ALL {
+        eprintln!("  {:18} {}", rule.rule(), rule.meaning());
+    }
+}
+
+/// Runs seeds of a story, and prints a line for the story and the command that replays each failure.
+fn run_story(story: Story, seeds: Range<u64>, broken: Broken) -> Tally {
+    let began = Instant::now();
+    let tally = run_seeds(story, seeds, broken);
+    let rule = if broken == Broken::Nothing { String::new() } else { format!(" --break {}", broken.rule()) };
+    for (seed, why) in &tally.failures {
+        println!("cargo xtask sim --story {} --seed {seed}{rule}: {why}", story.name);
+    }
+    print_summary(story.name, &tally, began.elapsed());
+    tally
+}
+
+fn print_summary(name: &str, tally: &Tally, took: Duration) {
+    println!(
+        "{name}: {} seeds, {} checks, {} faults, {} virtual seconds in {:.0} s, {} failed",
+        tally.seeds,
+        tally.checks,
+        tally.fault_count(),
+        tally.virtual_time.as_secs(),
+        took.as_secs_f64(),
+        tally.failures.len()
+    );
 }
 
 fn exit_code(is_success: bool) -> ExitCode {
@@ -109,7 +171,7 @@ fn measure(peers: usize) -> ExitCode {
 }
 
 fn parse(args: &[String]) -> Result<Options, String> {
-    let mut options = Options { seeds: 0..1000, story: None, broken: Broken::Nothing };
+    let mut options = Options { seeds: 0..2000, story: None, broken: Broken::Nothing };
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let value = args.next().ok_or(format!("{arg} needs a value"))?;
@@ -125,10 +187,7 @@ fn parse(args: &[String]) -> Result<Options, String> {
                 let seed = number?;
                 options.seeds = seed..seed + 1;
             }
-            "--story" => {
-                let named = NAMED_STORIES.into_iter().find(|(name, _)| name == value);
-                options.story = Some(named.ok_or(format!("there is no story {value}"))?.1);
-            }
+            "--story" => options.story = Some(Story::named(value).ok_or(format!("there is no story {value}"))?),
             "--break" => {
                 let rule = Broken::ALL.into_iter().find(|rule| rule.rule() == value);
                 options.broken = rule.ok_or(format!("there is no rule {value}"))?;
@@ -139,11 +198,8 @@ fn parse(args: &[String]) -> Result<Options, String> {
     Ok(options)
 }
 
-/// Prints the failures and counts of a tally; returns whether the runs have passed.
+/// Prints the counts of a tally; returns whether the runs have passed.
 fn report(tally: &Tally, took: Duration, expects_all_kinds: bool) -> bool {
-    for (seed, why) in &tally.failures {
-        println!("seed {seed}: {why}");
-    }
     for (kind, times) in tally.faults.iter().chain(&tally.events) {
         println!("{times:>12}  {kind}");
     }
@@ -151,13 +207,6 @@ fn report(tally: &Tally, took: Duration, expects_all_kinds: bool) -> bool {
     if let Some(kind) = missing {
         println!("not once: {kind}");
     }
-    let Tally { seeds, checks, .. } = *tally;
-    let faults = tally.fault_count();
-    println!(
-        "sim: {seeds} seeds, {checks} checks, {faults} faults, {} virtual seconds in {:.0} s, {} failed",
-        tally.virtual_time.as_secs(),
-        took.as_secs_f64(),
-        tally.failures.len(),
-    );
-    tally.failures.is_empty() && missing.is_none() && seeds > 0 && checks > 0 && faults > 0
+    print_summary("sim", tally, took);
+    tally.failures.is_empty() && missing.is_none() && tally.checks > 0 && tally.fault_count() > 0
 }

@@ -53,8 +53,8 @@ pub(crate) fn reclaim(seed: u64, broken: Broken) -> World {
 
 fn cluster(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    world.is_story = true;
     world.broken = broken;
+    world.choose_admission();
     world.model.takeovers = true;
     world.net.impairments.delay_ms = 1 + world.random(60);
     world.net.impairments.message_loss = world.random(50);

@@ -43,8 +43,6 @@ pub(crate) struct Rogue {
 /// Runs the story `rogue`.
 pub(crate) fn rogue(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    world.is_story = true;
-    world.story = Some("rogue");
     world.broken = broken;
     world.has_objects = true;
     world.net.impairments.delay_ms = 1 + world.random(100);

@@ -191,7 +191,7 @@ fn print_progress(peers: usize, what: &str, began: Instant) {
     eprintln!("{peers} peers: {what} after {:.0} s", began.elapsed().as_secs_f64());
 }
 
-/// Starts one more peer of a cluster of the size `peers`. With `WEFT_CERTIFICATES` set, the peer has a certificate.
+/// Starts one more peer of a cluster of the size `peers`, with a certificate.
 fn add_peer(world: &mut World, peers: usize) {
     let n = world.peers.len();
     let mut settings = Settings::new(n);
@@ -202,9 +202,7 @@ fn add_peer(world: &mut World, peers: usize) {
         settings = settings.to(target);
     }
     world.install(settings);
-    if std::env::var_os("WEFT_CERTIFICATES").is_some() {
-        world.certify(n);
-    }
+    world.certify(n);
     world.boot(n);
 }
 

@@ -1,22 +1,22 @@
 //! Runs many seeds in parallel, and counts their checks, faults and failures.
 //!
-//! `cargo xtask sim` and the tests here share this code. The message of a failed run says how to replay it.
+//! `cargo xtask sim` and the tests here share this code.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use weft_router::frames::drop_reason::DropReason;
 
-use crate::broken::{Broken, Story};
-#[cfg(test)]
-use crate::broken::{NAMED_STORIES, story};
+use crate::broken::Broken;
+use crate::stories::Story;
 use crate::world::World;
 
 /// The number of seeds from which every kind of fault and event must occur at least once.
 pub(crate) const SEEDS_FOR_ALL_KINDS: u64 = 100;
+/// The number of seeds within which the checks must notice that a rule is switched off.
+const SEEDS_FOR_A_RULE: u64 = 60;
 
 /// The summed results of many runs.
 #[derive(Debug, Default)]
@@ -34,30 +34,43 @@ pub(crate) struct Tally {
 
 /// Runs these seeds on all processors.
 pub(crate) fn run_seeds(story: Story, seeds: std::ops::Range<u64>, broken: Broken) -> Tally {
-    let next = AtomicU64::new(seeds.start);
     let tally = Mutex::new(Tally::default());
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end {
-                        return;
-                    }
-                    let result = catch_failure(|| story(seed, broken));
-                    let mut tally = tally.lock().unwrap();
-                    tally.seeds += 1;
-                    match result {
-                        Ok(world) => tally.add(&world),
-                        Err(why) => tally.failures.push((seed, why)),
-                    }
-                }
-            });
+    on_all_processors(seeds, |seed| {
+        let result = catch_failure(|| (story.run)(seed, broken));
+        let mut tally = tally.lock().unwrap();
+        tally.seeds += 1;
+        match result {
+            Ok(world) => tally.add(&world),
+            Err(why) => tally.failures.push((seed, why)),
         }
     });
     let mut tally = tally.into_inner().unwrap();
     tally.failures.sort();
     tally
+}
+
+/// Returns the first seed that fails with a rule switched off. It is an error if no seed fails, or if the first failure
+/// is not a symptom of that rule.
+pub(crate) fn find_failing_seed(broken: Broken) -> Result<u64, String> {
+    let story = broken.story().and_then(Story::named).unwrap();
+    for seed in 0..SEEDS_FOR_A_RULE {
+        match catch_failure(|| (story.run)(seed, broken)) {
+            Ok(_) => {}
+            Err(why) if broken.symptoms().iter().any(|symptom| why.contains(symptom)) => return Ok(seed),
+            Err(why) => return Err(format!("seed {seed} fails in another way: {why}")),
+        }
+    }
+    Err(format!("{SEEDS_FOR_A_RULE} seeds did not notice that it is off"))
+}
+
+/// Runs `work` on each item, with one thread for each processor.
+pub(crate) fn on_all_processors<T>(items: impl Iterator<Item = T> + Send, work: impl Fn(T) + Sync) {
+    let items = Mutex::new(items);
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
+            scope.spawn(|| std::iter::from_fn(|| items.lock().unwrap().next()).for_each(&work));
+        }
+    });
 }
 
 /// Runs a closure, and returns its panic message as an error if it panics.
@@ -75,12 +88,8 @@ impl Tally {
     fn add(&mut self, world: &World) {
         self.checks += world.model.checks.get();
         self.virtual_time += world.now - world.start;
-        for (kind, times) in &world.faults {
-            *self.faults.entry(kind).or_default() += times;
-        }
-        for (kind, times) in &world.events {
-            *self.events.entry(kind).or_default() += times;
-        }
+        add_counts(&mut self.faults, &world.faults);
+        add_counts(&mut self.events, &world.events);
         let replayed = world.model.drops.get(&DropReason::Replayed.index());
         for (kind, times) in [
             ("addresses lost to another ring", world.model.conflicts),
@@ -91,6 +100,16 @@ impl Tally {
         ] {
             *self.events.entry(kind).or_default() += times;
         }
+    }
+
+    /// Adds the results of other runs.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.seeds += other.seeds;
+        self.checks += other.checks;
+        self.virtual_time += other.virtual_time;
+        add_counts(&mut self.faults, &other.faults);
+        add_counts(&mut self.events, &other.events);
+        self.failures.extend(other.failures);
     }
 
     pub(crate) fn fault_count(&self) -> u64 {
@@ -106,7 +125,13 @@ impl Tally {
     }
 }
 
-/// The kinds that the stories which a seed chooses pass to [`World::count_fault`].
+fn add_counts(sums: &mut BTreeMap<&'static str, u64>, counts: &BTreeMap<&'static str, u64>) {
+    for (kind, times) in counts {
+        *sums.entry(kind).or_default() += times;
+    }
+}
+
+/// The kinds of [`World::count_fault`] that must occur in a run of all stories.
 pub(crate) const FAULTS: &[&str] = &[
     "cloned",
     "connection broken",
@@ -146,7 +171,7 @@ pub(crate) const FAULTS: &[&str] = &[
     "wrong clock",
 ];
 
-/// The kinds of [`World::count_event`] that must occur in the stories which a seed chooses.
+/// The kinds of [`World::count_event`] that must occur in a run of all stories.
 const EVENTS: &[&str] = &[
     "commands refused for the disk",
     "containers relabelled",
@@ -155,6 +180,7 @@ const EVENTS: &[&str] = &[
     "hosts launched with a revocation's password",
     "hosts revoked",
     "labels confirmed under a policy",
+    "networks with certificates from the start",
     "objects applied unchanged",
     "objects removed",
     "passwords added",
@@ -165,31 +191,7 @@ const EVENTS: &[&str] = &[
 ];
 
 #[test]
-fn the_default_stories_pass_all_checks() {
-    let seeds: u64 = std::env::var("WEFT_SEEDS").map_or(10, |text| text.parse().expect("a number"));
-    let tally = run_seeds(story, 0..seeds, Broken::Nothing);
-    let lines: Vec<_> = tally.failures.iter().map(|(seed, why)| format!("seed {seed}: {why}")).collect();
-    assert!(lines.is_empty(), "{} of {seeds} seeds fail:\n{}", lines.len(), lines.join("\n"));
-    assert!(tally.checks > 0 && tally.fault_count() > 0);
-    if seeds >= SEEDS_FOR_ALL_KINDS {
-        assert_eq!(tally.missing_kind(), None);
-    }
-}
-
-#[test]
-fn the_named_stories_pass_all_checks() {
-    // The story of ephemeral hosts has a shorter test of its own.
-    for (_, story) in NAMED_STORIES.into_iter().filter(|(name, _)| *name != "ephemeral") {
-        assert_eq!(run_seeds(story, 0..6, Broken::Nothing).failures, []);
-    }
-}
-
-#[test]
-fn a_seed_replays_the_same_run() {
-    use std::hash::Hasher;
-
-    let first = story(3, Broken::Nothing);
-    let second = story(3, Broken::Nothing);
-    assert_eq!(first.delivery_count, second.delivery_count, "nothing but the seed decides");
-    assert_eq!(first.trace.finish(), second.trace.finish());
+fn a_rule_that_is_switched_off_fails_a_check() {
+    // `cargo xtask sim --break each` tries all rules.
+    find_failing_seed(Broken::NoBarrier).unwrap();
 }

@@ -29,11 +29,9 @@ const MAX_STEPS_PER_INSTANT: u32 = 50_000;
 
 /// The whole state of one simulation: hosts, network, model and virtual time.
 pub(crate) struct World {
-    seed: u64,
-    /// True if `cargo xtask sim` can replay this run from its seed.
-    pub(crate) is_story: bool,
-    /// The story's name for `--story`; `None` if the seed chooses the story.
-    pub(crate) story: Option<&'static str>,
+    pub(crate) seed: u64,
+    /// True if each new host gets an admin's certificate.
+    pub(crate) certifies_hosts: bool,
     pub(crate) now: Instant,
     pub(crate) start: Instant,
     pub(crate) rng: ChaCha20Rng,
@@ -107,8 +105,7 @@ impl World {
         let now = Instant::now();
         Self {
             seed,
-            is_story: false,
-            story: None,
+            certifies_hosts: false,
             now,
             start: now,
             rng: ChaCha20Rng::seed_from_u64(seed),
@@ -156,6 +153,9 @@ impl World {
     pub(crate) fn install(&mut self, settings: Settings) -> usize {
         let n = self.peers.len();
         self.peers.push(Peer::new(settings, &mut self.rng));
+        if self.certifies_hosts {
+            self.certify_as_admin(n);
+        }
         if self.wrong_clocks {
             self.count_fault("wrong clock");
             self.peers[n].clock = self.wrong_clock();
@@ -391,6 +391,9 @@ impl World {
         let mut settings = self.peers[n].settings.clone();
         settings.psk = self.model.keyring.anchor().or(settings.psk);
         self.peers[n].replace(settings, &mut self.rng);
+        if self.certifies_hosts {
+            self.certify_as_admin(n);
+        }
     }
 
     /// Stops a peer gracefully, as `weft stop` does.
@@ -434,20 +437,8 @@ impl World {
         (n, self.peers[n].run, conn)
     }
 
-    /// Returns the virtual time and the seed or command that reproduces this run, for the message of a failed check.
+    /// Returns the virtual time and the seed, for the message of a failed check.
     pub(crate) fn replay_hint(&self) -> String {
-        let after = self.now - self.start;
-        let seed = self.seed;
-        if !self.is_story {
-            return format!("after {after:?}, seed {seed}");
-        }
-        let mut hint = format!("after {after:?}; cargo xtask sim --seed {seed}");
-        if let Some(name) = self.story {
-            hint += &format!(" --story {name}");
-        }
-        if self.broken != Broken::Nothing {
-            hint += &format!(" --break {}", self.broken.rule());
-        }
-        hint
+        format!("after {:?}, seed {}", self.now - self.start, self.seed)
     }
 }

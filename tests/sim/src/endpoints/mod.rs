@@ -128,9 +128,8 @@ fn name(c: usize) -> String {
 /// Runs the story `endpoints`.
 pub(crate) fn endpoints(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    world.is_story = true;
-    world.story = Some("endpoints");
     world.broken = broken;
+    world.choose_admission();
     world.net.impairments.delay_ms = 20;
     for n in 0..HOSTS {
         world.add(Settings::new(n).to((n + 1) % HOSTS));

@@ -40,8 +40,6 @@ const FULL_FRAME: usize = 1390;
 /// Runs the story `paths`.
 pub(crate) fn paths(seed: u64, broken: Broken) -> World {
     let mut world = World::with_peers(seed, 3 + usize::try_from(seed % 3).unwrap());
-    world.is_story = true;
-    world.story = Some("paths");
     world.broken = broken;
     world.net.impairments.delay_ms = 1;
     // Host 0 is the public one that all others join.

@@ -69,8 +69,6 @@ struct Victim {
 /// Runs the story `stolen`.
 pub(crate) fn stolen(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    world.is_story = true;
-    world.story = Some("stolen");
     world.broken = broken;
     world.net.impairments.delay_ms = 1 + world.random(100);
     let thief = 3 + world.pick(2);

@@ -92,8 +92,6 @@ pub(crate) fn year(seed: u64, broken: Broken) -> World {
 impl Year {
     fn begin(seed: u64, broken: Broken) -> Self {
         let mut world = World::new(seed);
-        world.is_story = true;
-        world.story = Some("year");
         world.broken = broken;
         world.model.has_removals = true;
         world.net.impairments.delay_ms = 1 + world.random(50);
