@@ -6,7 +6,7 @@
 set -eu
 weft=${WEFT:-$(dirname "$(readlink -f "$0")")/../../target/release/weft}
 log=$(mktemp) minutes=${1:-10} rate=${RATE:-500M} name=soak-$$
-"$weft" lab up --name $name --hosts 2 --containers 1 >/dev/null
+"$(dirname "$0")/lab-up.sh" "$weft" $name 2 >/dev/null
 trap 'kill $servers $clients 2>/dev/null || :; rm -f $log; "$weft" lab down --name $name >/dev/null' EXIT
 at() { local place=$1; shift; "$weft" lab exec --name $name "$place" -- "$@"; }
 servers='' clients=''

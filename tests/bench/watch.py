@@ -67,8 +67,8 @@ def log_ratios(pairs: int) -> Iterator[float]:
 
 def main() -> None:
     pairs = int(sys.argv[1]) if len(sys.argv) > 1 else 100
-    up = ["lab", "up", "--hosts", "2", "--containers", "1", "--", "--password", "a password for the benchmark"]
-    subprocess.run([WEFT, *up], check=True, capture_output=True)
+    lab_up = os.path.join(os.path.dirname(__file__), "lab-up.sh")
+    subprocess.run([lab_up, WEFT, "default", "2"], check=True, capture_output=True)
     try:
         logs = list(log_ratios(pairs))
     finally:

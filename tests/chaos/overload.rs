@@ -16,17 +16,17 @@ const MAX_STATUS_TIME: Duration = Duration::from_secs(3);
 const MAX_MEMORY_BYTES: u64 = 20_000_000;
 /// The amount by which the router's log may grow during the overload.
 const MAX_LOG_GROWTH_BYTES: u64 = 1_000_000;
-const PASSWORD: &str = "a-password-for-the-lan";
+
 const TRUST: [&str; 2] = ["--trusted-subnets", "198.18.0.0/24"];
 
 /// Runs the overload scenario. Returns the number of checks, and the failures.
 pub(super) fn run() -> (u64, Vec<String>) {
     let lab = Lab::bare("overload", 3, 3);
     let tool = IptablesWrapper::with_switchable_delay();
-    let launch = [&["weft", "launch", "--password", PASSWORD], &TRUST[..]].concat();
+    let launch = [&["weft", "launch"], &TRUST[..]].concat();
     support::run(&mut tool.command_on_host1(&lab, &launch)).success();
     for host in ["host2", "host3"] {
-        lab.ok(host, &[&launch[..], &["host1"]].concat());
+        lab.join(host, &TRUST);
     }
     for (number, host) in (1..=9).zip([1, 1, 1, 2, 2, 2, 3, 3, 3]) {
         let attach = ["weft", "attach", &format!("netns:c{number}")];

@@ -37,53 +37,6 @@ fn load_script(url: &str, folder: &str) -> String {
 }
 
 #[test]
-fn no_request_fails_while_replicas_come_and_go() {
-    let bed = Bed::up(3);
-    for host in HOSTS {
-        bed.sh(host, "weft launch node01 node02; mkdir /run/shop");
-    }
-    let compose = example::compose();
-    let deploy = |host, version, replicas: usize, total: usize| {
-        fs::write(bed.path(host, "/run/shop/docker-compose.yml"), compose_file(version)).unwrap();
-        bed.sh(host, &format!("cd /run/shop && {compose} up -d --scale web={replicas}"));
-        eventually("all replicas serve", PROPAGATION_TIMEOUT * 2, || {
-            let listed = bed.sh(HOSTS[0], "weft service list");
-            ensure(listed.lines().count() == 1 && listed.contains(&format!(" {total} container")), listed)
-        });
-    };
-    deploy(HOSTS[0], 1, 1, 1);
-    deploy(HOSTS[1], 1, 1, 2);
-    bed.sh(HOSTS[0], "weft service add shop --port 80:8080 --label weft.service=shop --publish 80");
-    let outside = load_script("http://node02/", "/run");
-    bed.sh(
-        HOSTS[0],
-        "docker run -d --name client --net weft $(weft dns-args) -v /run/shop:/shop busybox sleep infinity",
-    );
-    eventually("it answers", PROPAGATION_TIMEOUT, || {
-        let inside = bed.on(HOSTS[0], &["docker", "exec", "client", "wget", "-qO-", "http://shop/"]);
-        let outside = bed.on("node03", &["curl", "-sm2", "http://node02/"]);
-        ensure(inside.stdout == "1\n" && outside.stdout == "1\n", format!("{inside:?} {outside:?}"))
-    });
-    bed.ok(HOSTS[0], &["docker", "exec", "-d", "client", "sh", "-c", &load_script("http://shop/", "/shop")]);
-    bed.sh("node03", &format!("setsid -f sh -c '{outside}' >/dev/null 2>&1"));
-
-    deploy(HOSTS[0], 1, 3, 4);
-    deploy(HOSTS[1], 1, 2, 5);
-    deploy(HOSTS[0], 1, 2, 4);
-    deploy(HOSTS[0], 2, 2, 4);
-    deploy(HOSTS[1], 2, 2, 4);
-    deploy(HOSTS[1], 2, 1, 3);
-
-    for (host, folder) in [(HOSTS[0], "/run/shop"), ("node03", "/run")] {
-        let answers =
-            bed.sh(host, &format!("cd {folder}; touch end; until [ -e ended ]; do sleep 0.1; done; cat answers"));
-        let failures: Vec<_> = answers.lines().filter(|line| !["1", "2"].contains(line)).collect();
-        println!("{host}: {} requests, {failures:?}", answers.lines().count());
-        assert!(failures.is_empty() && answers.contains('1') && answers.contains('2'), "{failures:?}");
-    }
-}
-
-#[test]
 fn each_of_two_networks_has_its_services() {
     let bed = Bed::up(1);
     let node = HOSTS[0];
@@ -107,4 +60,56 @@ fn each_of_two_networks_has_its_services() {
     bed.sh(node, "docker network connect weft app");
     let refused = bed.on(node, &["docker", "network", "connect", "one", "app"]).any_failure();
     assert!(refused.contains("give each its own"), "{refused}");
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn no_request_fails_while_replicas_come_and_go() {
+        let bed = Bed::up(3);
+        bed.launch(&[]);
+        for host in HOSTS {
+            bed.sh(host, "mkdir /run/shop");
+        }
+        let compose = example::compose();
+        let deploy = |host, version, replicas: usize, total: usize| {
+            fs::write(bed.path(host, "/run/shop/docker-compose.yml"), compose_file(version)).unwrap();
+            bed.sh(host, &format!("cd /run/shop && {compose} up -d --scale web={replicas}"));
+            eventually("all replicas serve", PROPAGATION_TIMEOUT * 2, || {
+                let listed = bed.sh(HOSTS[0], "weft service list");
+                ensure(listed.lines().count() == 1 && listed.contains(&format!(" {total} container")), listed)
+            });
+        };
+        deploy(HOSTS[0], 1, 1, 1);
+        deploy(HOSTS[1], 1, 1, 2);
+        bed.sh(HOSTS[0], "weft service add shop --port 80:8080 --label weft.service=shop --publish 80");
+        let outside = load_script("http://node02/", "/run");
+        bed.sh(
+            HOSTS[0],
+            "docker run -d --name client --net weft $(weft dns-args) -v /run/shop:/shop busybox sleep infinity",
+        );
+        eventually("it answers", PROPAGATION_TIMEOUT, || {
+            let inside = bed.on(HOSTS[0], &["docker", "exec", "client", "wget", "-qO-", "http://shop/"]);
+            let outside = bed.on("node03", &["curl", "-sm2", "http://node02/"]);
+            ensure(inside.stdout == "1\n" && outside.stdout == "1\n", format!("{inside:?} {outside:?}"))
+        });
+        bed.ok(HOSTS[0], &["docker", "exec", "-d", "client", "sh", "-c", &load_script("http://shop/", "/shop")]);
+        bed.sh("node03", &format!("setsid -f sh -c '{outside}' >/dev/null 2>&1"));
+
+        deploy(HOSTS[0], 1, 3, 4);
+        deploy(HOSTS[1], 1, 2, 5);
+        deploy(HOSTS[0], 1, 2, 4);
+        deploy(HOSTS[0], 2, 2, 4);
+        deploy(HOSTS[1], 2, 2, 4);
+        deploy(HOSTS[1], 2, 1, 3);
+
+        for (host, folder) in [(HOSTS[0], "/run/shop"), ("node03", "/run")] {
+            let answers =
+                bed.sh(host, &format!("cd {folder}; touch end; until [ -e ended ]; do sleep 0.1; done; cat answers"));
+            let failures: Vec<_> = answers.lines().filter(|line| !["1", "2"].contains(line)).collect();
+            println!("{host}: {} requests, {failures:?}", answers.lines().count());
+            assert!(failures.is_empty() && answers.contains('1') && answers.contains('2'), "{failures:?}");
+        }
+    }
 }

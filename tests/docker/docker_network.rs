@@ -62,7 +62,7 @@ fn the_weft_network_is_restored_after_it_is_removed_or_duplicated() {
 #[test]
 fn a_container_on_two_networks_restarts_and_dns_follows_docker_rename() {
     let bed = Bed::up(1);
-    bed.ok(HOST, &["weft", "launch"]);
+    bed.launch(&[]);
     wait_for_weft_network(&bed, HOST);
     let create = "docker network create -d weft --ipam-driver weft --subnet 10.50.0.0/16 blue";
     bed.sh(HOST, create);
@@ -122,7 +122,7 @@ fn a_container_keeps_its_address_when_its_host_boots_alone_after_a_power_loss() 
 #[test]
 fn a_container_that_failed_to_restart_without_the_router_starts_when_it_returns() {
     let bed = Bed::up(1);
-    bed.ok(HOST, &["weft", "launch"]);
+    bed.launch(&[]);
     wait_for_weft_network(&bed, HOST);
     start(&bed, HOST, "app01", &["--net=weft", "--restart=always"]);
     start(&bed, HOST, "app02", &["--net=weft", "--restart=always"]);

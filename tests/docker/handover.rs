@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
-use support::programs::predecessors;
+use support::programs::last_release;
 use support::{ensure, eventually};
 use weft_api::Report;
 
@@ -21,9 +21,10 @@ const LABEL: &str = "app=kept";
 const POD: &str = "pod";
 
 #[test]
+#[ignore = "needs the last release"]
 fn containers_of_every_kind_outlast_a_handover_from_the_last_release() {
     let bed = Bed::up(2);
-    let release = predecessors().pop().unwrap();
+    let release = last_release();
     bed.sh(HOST, &format!("mv /run/bin/weft /run/next; install {release} /usr/local/bin/weft"));
     bed.launch(&[]);
     wait_for_weft_network(&bed, HOST);
@@ -37,7 +38,7 @@ fn containers_of_every_kind_outlast_a_handover_from_the_last_release() {
     bed.ok(HOST, &["weft", "attach", "--label", LABEL, "attached"]);
     bed.sh(HOST, &format!("ip netns add {POD}"));
     call_cni(&bed, "ADD");
-    bed.ok(OTHER, &["weft", "service", "add", "kept", "--port", "80", "--label", LABEL]);
+    bed.ok(HOST, &["weft", "service", "add", "kept", "--port", "80", "--label", LABEL]);
     let mut containers =
         Vec::from(["runtime", "plugin", "attached", POD].map(|name| (name, wait_for_name(&bed, name))));
     assert_on_network(&bed, &containers);

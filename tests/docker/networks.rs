@@ -71,34 +71,6 @@ fn the_network_made_at_launch_joins_the_containers_of_two_hosts() {
 }
 
 #[test]
-fn docker_run_fails_quickly_while_the_router_is_frozen_or_stopped_and_works_afterwards() {
-    let bed = hosts(1);
-    let host = "node01";
-    start(&bed, host, "app01", &["--net=weft"]);
-    let try_to_start = || {
-        let begin = Instant::now();
-        let run = ["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"];
-        let stderr = bed.on(host, &run).any_failure();
-        assert!(begin.elapsed() < Duration::from_secs(20), "{stderr}");
-        bed.ok(host, &["docker", "run", "--rm", BUSYBOX, "true"]);
-        stderr
-    };
-    // The router is frozen and answers nothing, but dockerd must not wait for ever.
-    let router = bed.ok(host, &["cat", "/run/weft/weft.pid"]);
-    bed.ok(host, &["kill", "-STOP", router.trim()]);
-    let stderr = try_to_start();
-    assert!(stderr.contains("no address") && stderr.contains("weft network ranges"), "{stderr}");
-    bed.ok(host, &["docker", "rm", "-f", "app01"]);
-    bed.ok(host, &["kill", "-CONT", router.trim()]);
-
-    bed.ok(host, &["weft", "stop"]);
-    let stderr = try_to_start();
-    assert!(stderr.contains("start it with `weft launch`"), "{stderr}");
-    bed.ok(host, &["weft", "launch"]);
-    bed.ok(host, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
-}
-
-#[test]
 fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and_the_host() {
     let mut bed = hosts(2);
     start(&bed, "node01", "app01", &["--net=weft", "--restart=always"]);
@@ -145,4 +117,36 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
         ensure(!there.is_empty(), "app01 has no address")?;
         bed.ping("node02", "app02", &there)
     });
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn docker_run_fails_quickly_while_the_router_is_frozen_or_stopped_and_works_afterwards() {
+        let bed = hosts(1);
+        let host = "node01";
+        start(&bed, host, "app01", &["--net=weft"]);
+        let try_to_start = || {
+            let begin = Instant::now();
+            let run = ["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"];
+            let stderr = bed.on(host, &run).any_failure();
+            assert!(begin.elapsed() < Duration::from_secs(20), "{stderr}");
+            bed.ok(host, &["docker", "run", "--rm", BUSYBOX, "true"]);
+            stderr
+        };
+        // The router is frozen and answers nothing, but dockerd must not wait for ever.
+        let router = bed.ok(host, &["cat", "/run/weft/weft.pid"]);
+        bed.ok(host, &["kill", "-STOP", router.trim()]);
+        let stderr = try_to_start();
+        assert!(stderr.contains("no address") && stderr.contains("weft network ranges"), "{stderr}");
+        bed.ok(host, &["docker", "rm", "-f", "app01"]);
+        bed.ok(host, &["kill", "-CONT", router.trim()]);
+
+        bed.ok(host, &["weft", "stop"]);
+        let stderr = try_to_start();
+        assert!(stderr.contains("start it with `weft launch`"), "{stderr}");
+        bed.ok(host, &["weft", "launch"]);
+        bed.ok(host, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
+    }
 }

@@ -284,33 +284,38 @@ fn services_of_compose_find_each_other_across_hosts() {
     });
 }
 
-#[test]
-fn a_frozen_or_dead_router_fails_only_proxied_starts_that_need_the_network() {
-    let bed = hosts_with_runtime(1, &[]);
-    let signal_router = |signal: &str| bed.sh("node01", &format!("kill -{signal} $(cat /run/weft/weft.pid)"));
-    let error_of_proxied_run = || {
-        let begin = Instant::now();
-        sh_with_proxy(&bed, "node01", "docker ps; docker run --rm --net=host busybox true");
-        assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
-        let begin = Instant::now();
-        let refused = bed.on("node01", &["sh", "-c", "eval $(weft env); docker run --rm busybox true"]).any_failure();
-        assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
-        refused
-    };
-    sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
-    signal_router("STOP");
-    let refused = error_of_proxied_run();
-    assert!(refused.contains("does not answer"), "{refused}");
-    signal_router("CONT");
-    sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
-    signal_router("KILL");
-    let refused = error_of_proxied_run();
-    assert!(refused.contains("weft launch"), "{refused}");
-    // A container of the runtime starts without a router, because Docker never retries a failed start.
-    let run = ["docker", "run", "--rm", "--runtime=weft", BUSYBOX, "true"];
-    bed.ok("node01", &run);
-    bed.ok("node01", &["weft", "launch"]);
-    sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
-    bed.ok("node01", &["weft", "reset"]);
-    assert!(!bed.path("node01", "/run/weft/docker.sock").exists());
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_frozen_or_dead_router_fails_only_proxied_starts_that_need_the_network() {
+        let bed = hosts_with_runtime(1, &[]);
+        let signal_router = |signal: &str| bed.sh("node01", &format!("kill -{signal} $(cat /run/weft/weft.pid)"));
+        let error_of_proxied_run = || {
+            let begin = Instant::now();
+            sh_with_proxy(&bed, "node01", "docker ps; docker run --rm --net=host busybox true");
+            assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
+            let begin = Instant::now();
+            let refused =
+                bed.on("node01", &["sh", "-c", "eval $(weft env); docker run --rm busybox true"]).any_failure();
+            assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
+            refused
+        };
+        sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
+        signal_router("STOP");
+        let refused = error_of_proxied_run();
+        assert!(refused.contains("does not answer"), "{refused}");
+        signal_router("CONT");
+        sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
+        signal_router("KILL");
+        let refused = error_of_proxied_run();
+        assert!(refused.contains("weft launch"), "{refused}");
+        // A container of the runtime starts without a router, because Docker never retries a failed start.
+        let run = ["docker", "run", "--rm", "--runtime=weft", BUSYBOX, "true"];
+        bed.ok("node01", &run);
+        bed.ok("node01", &["weft", "launch"]);
+        sh_with_proxy(&bed, "node01", "docker run --rm busybox true");
+        bed.ok("node01", &["weft", "reset"]);
+        assert!(!bed.path("node01", "/run/weft/docker.sock").exists());
+    }
 }

@@ -44,8 +44,9 @@ fn a_policy_selects_docker_containers_by_their_labels() {
         }
         for other in ["other1", "other2"] {
             eventually(&format!("{other} does not reach {db}"), COMMAND_TIMEOUT, || {
-                let refused = bed.ping("node01", other, db).is_err();
-                ensure(refused, "it answers")
+                // Only a ping that was sent prints its loss, and not one whose name did not resolve.
+                let outcome = bed.ping("node01", other, db).err().unwrap_or_default();
+                ensure(outcome.contains("100% packet loss"), outcome)
             });
         }
     }

@@ -38,10 +38,8 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
         bed.sh(host, &format!("docker run --rm -p 8080:80 {BUSYBOX} true"));
     });
     let before: Vec<_> = bed.names().iter().map(|host| list_traces(&bed, host)).collect();
+    bed.launch(&["--trusted-subnets=10.77.0.0/24"]);
     for host in bed.names() {
-        let peer = if host == "node01" { "node02" } else { "node01" };
-        let trusted = "--trusted-subnets=10.77.0.0/24";
-        bed.ok(&host, &["weft", "launch", trusted, peer]);
         bed.ok(&host, &["weft", "setup", "docker"]);
     }
     bed.on_all(|bed, host| {

@@ -32,20 +32,21 @@ impl Load {
         Self {
             server: lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]),
             stream: lab.helper("c1", &["flow", &address(3), "7000"]),
-            receivers: (1..=HOSTS).map(|n| lab.helper(&format!("c{n}"), &["pause-hear", "7001"])).collect(),
+
             senders: (1..=HOSTS)
                 .map(|n| lab.helper(&format!("c{n}"), &["numbers-say", &next_address(n), "7001"]))
                 .collect(),
+            receivers: (1..=HOSTS).map(|n| lab.helper(&format!("c{n}"), &["pause-hear", "7001"])).collect(),
         }
     }
 
     /// Stops the traffic, and asserts that the stream arrived intact and that no container missed datagrams for long.
     #[track_caller]
     pub(super) fn stop_and_verify(self) {
+        let pauses: Vec<u64> = self.receivers.into_iter().map(|receiver| receiver.end()[0].parse().unwrap()).collect();
         for sender in self.senders {
             sender.end();
         }
-        let pauses: Vec<u64> = self.receivers.into_iter().map(|receiver| receiver.end()[0].parse().unwrap()).collect();
         let sent = self.stream.end();
         assert_eq!(self.server.wait(), sent);
         println!("the longest pauses in ms: {pauses:?}");

@@ -63,9 +63,7 @@ pub(super) fn measure(count: u16) -> (usize, Vec<String>) {
 }
 
 fn fill(lab: &Lab, count: u16) {
-    for host in ["host1", "host2"] {
-        lab.ok(host, &["weft", "launch", "host1"]);
-    }
+    lab.launch(2, &[]);
     let drained = format!("weft service add drained --port 80 --label app=drained --address {DRAINED}/12");
     lab.ok("host1", &["sh", "-ec", &drained]);
     // The backend drops all it gets, so a refusal can only come from a client's own rules.

@@ -166,9 +166,9 @@ fn measure_all(counts: &[u16]) -> Vec<String> {
 }
 
 fn measure(peers: u16) -> Row {
-    let lab = Lab::named(&format!("scale{peers}"));
+    let lab = Lab::bare(&format!("scale{peers}"), peers, 0);
     let started = Instant::now();
-    lab.bring_up(peers, 0, &[]).success();
+    lab.launch(peers, &[]);
     wait_for_full_mesh(&lab, peers);
     let converged = started.elapsed();
     sleep(SETTLE_TIME);

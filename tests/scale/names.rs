@@ -17,7 +17,7 @@ const MAX_ATTACH_MILLIS: f64 = 20.0;
 /// Measures and prints the cost of a restart and of an attach. Returns the number of checks, and the violated bounds.
 pub(super) fn measure() -> (usize, Vec<String>) {
     let lab = Lab::bare("scalenames", 1, 1);
-    lab.ok("host1", &["weft", "launch"]);
+    lab.launch(1, &[]);
     lab.ok("host1", &["weft", "dns-add", "10.99.0.1", "--name", "name0"]);
     lab.ok("host1", &["weft", "stop"]);
     write_names_to_state(&lab);

@@ -56,9 +56,10 @@ pub(super) fn measure() -> (usize, Vec<String>) {
 /// Launches the routers and attaches all containers, number N with the label `app=aN`. Returns the address of the
 /// second.
 fn attach_all(lab: &Lab) -> String {
+    lab.launch(2, &[]);
     let mut address = String::new();
     for n in [1, 2] {
-        let script = format!("weft launch host1 >/dev/null; weft attach --label app=a{n} netns:c{n}");
+        let script = format!("weft attach --label app=a{n} netns:c{n}");
         address = lab.ok(&format!("host{n}"), &["sh", "-ec", &script]);
     }
     // Batches keep each command within its timeout.

@@ -16,10 +16,6 @@ const PURE: &[&str] =
 const IMPURE: &[&str] = &["tokio", "socket2", "nix", "libc", "getrandom", "rand"];
 /// Words that mark unfinished work.
 const UNFINISHED: &[&str] = &["TO\u{44}O", "FI\u{58}ME", "XX\u{58}", "unimpl\u{65}mented!", "#[ign\u{6f}re"];
-/// The reasons for which a test may be ignored. `cargo xtask docker-bench` runs the measurement, and `cargo xtask test`
-/// runs the others where it has what they need.
-const IGNORE_REASONS: &[&str] =
-    &["a measurement", "needs root", "needs Prometheus", "needs a release", "needs release 0.1"];
 
 #[test]
 fn pure_crates_use_only_pure_crates() {
@@ -74,7 +70,9 @@ fn sources_have_no_unfinished_work_markers_or_unexplained_ignored_tests() {
         let text = fs::read_to_string(&path).unwrap();
         for (number, line) in text.lines().enumerate() {
             let reason = line.trim().strip_prefix("#[ign\u{6f}re = \"").and_then(|rest| rest.strip_suffix("\"]"));
-            let is_run_by_xtask = reason.is_some_and(|reason| IGNORE_REASONS.contains(&reason));
+            // `cargo xtask docker-bench` runs the measurement, and `cargo xtask test` refuses a need that it does not know.
+            let is_run_by_xtask =
+                reason.is_some_and(|reason| reason == "a measurement" || reason.starts_with("needs "));
             if !is_run_by_xtask && UNFINISHED.iter().any(|word| line.contains(word)) {
                 found.push(format!("{}:{}: {line}", path.display(), number + 1));
             }

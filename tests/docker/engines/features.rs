@@ -56,7 +56,8 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
                 // From here on the only way there is through the other host.
                 bed.sh(HOST, &format!("ip route add prohibit {INTERNET}"));
                 wait_for_success(bed, HOST, &format!("{} ping -c1 -W1 {INTERNET}", nsenter_prefix(bed, WEB.name)));
-                bed.sh(HOST, &format!("ip route del prohibit {INTERNET}; weft gateway remove out"));
+                bed.sh(HOST, &format!("ip route del prohibit {INTERNET}"));
+                bed.sh(OTHER, "weft gateway remove out");
             }
             "further networks" => {
                 run::<E>(bed, Container { is_on_blue: true, ..Container::called("apart") });

@@ -15,7 +15,7 @@ use support::{Outcome, ensure, eventually};
 
 const HOST: &str = "node01";
 const OTHER: &str = "node02";
-const LAUNCH: &str = "weft launch --ipalloc-range 10.32.0.0/12,fd57:1::/64 node01 node02";
+const LAUNCH: &str = "weft launch --ipalloc-range 10.32.0.0/12,fd57:1::/64";
 /// The subnet of the further network, which is called `blue`.
 const BLUE: &str = "10.70.0.0/16";
 
@@ -87,8 +87,8 @@ impl Container {
 fn hosts<E: Engine>() -> Bed {
     let bed = Bed::bare(2);
     bed.sh(HOST, "cp $(command -v weft) /usr/local/bin/; echo nameserver 10.77.0.254 >/etc/resolv.conf");
-    bed.sh(OTHER, LAUNCH);
-    launch(&bed);
+    let join = bed.sh(OTHER, &format!("{LAUNCH} >&2; weft invite"));
+    bed.sh(HOST, &format!("rm /run/bin/weft; {join}"));
     E::boot(&bed);
     E::set_up(&bed);
     bed.sh(OTHER, "ip netns add peer; weft attach --name peer netns:peer");

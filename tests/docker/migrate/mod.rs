@@ -264,8 +264,11 @@ fn a_fast_datapath_cluster_migrates_with_its_connections_names_and_addresses() {
             let connections = bed.sh(host, "weft status connections");
             ensure(connections.contains("wrong passwords"), connections)
         });
-        let status = bed.sh(host, "weft status");
-        assert!(!status.contains("is not connected"), "{status}");
+        // A dial that fell into the move of node02 is reported until the next one.
+        eventually(&format!("{host} does not miss Weave Net's hosts"), PROPAGATION_TIMEOUT, || {
+            let status = bed.sh(host, "weft status");
+            ensure(!status.contains("is not connected"), status)
+        });
     }
     let new = cluster.start_and_remove_containers("node02", "node03");
     assert!(new.iter().all(|address| is_in_part(address, 1)), "{new:?}");

@@ -28,4 +28,4 @@ mod wait;
 
 pub use command::{Outcome, finish, is_root, run, run_within, signal, words};
 pub use helper::{Helper, volume};
-pub use wait::{ensure, eventually};
+pub use wait::{ensure, eventually, in_time};

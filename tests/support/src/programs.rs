@@ -4,6 +4,8 @@ use std::env;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
+use crate::{run, words};
+
 /// Returns the path of the weft that cargo built with this test.
 pub fn built() -> &'static str {
     // Cargo passes the path only to the tests of weft's own package. It puts them in `deps`, beside the program.
@@ -20,17 +22,24 @@ pub(crate) fn on_hosts() -> String {
     env::var("WEFT_TEST_ROUTER").unwrap_or_else(|_| built().to_owned())
 }
 
-/// Returns the programs of the earlier releases that `WEFT_RELEASED` names, the oldest first.
+/// Returns the programs of the earlier releases that `WEFT_RELEASED` names, the oldest first. There is at least one.
+#[track_caller]
 pub fn released() -> Vec<String> {
-    let programs = env::var("WEFT_RELEASED").unwrap_or_default();
-    programs.split_terminator(':').map(str::to_owned).collect()
+    tool("WEFT_RELEASED").to_str().unwrap().split(':').map(str::to_owned).collect()
 }
 
-/// Returns the releases to test an upgrade from. If there are none, it returns the built program, and the upgrade is a
-/// restart.
-pub fn predecessors() -> Vec<String> {
-    let released = released();
-    if released.is_empty() { vec![built().to_owned()] } else { released }
+/// Returns the program of the last release.
+#[track_caller]
+pub fn last_release() -> String {
+    released().pop().unwrap()
+}
+
+/// Returns the latest released program that has this version.
+#[track_caller]
+pub fn release(version: &str) -> String {
+    let found =
+        released().into_iter().rfind(|program| run(&mut words(&[program, "--version"])).success().contains(version));
+    found.unwrap_or_else(|| panic!("WEFT_RELEASED does not name release {version}"))
 }
 
 /// Returns the folder or program that `cargo xtask` has prepared and names in this variable.

@@ -181,13 +181,21 @@ impl Bed {
         self.host(host).first_pid
     }
 
-    /// Launches a router on each host, with these arguments, and connects all to the first.
+    /// Launches a router on the first host, and lets the others join by invitation. `args` are for all routers.
     #[track_caller]
     pub fn launch(&self, args: &[&str]) {
-        for host in self.names() {
-            let peers: &[&str] = if host == "node01" { &[] } else { &["node01"] };
-            self.ok(&host, &[&["weft", "launch"], args, peers].concat());
+        self.ok("node01", &[&["weft", "launch"], args].concat());
+        let token = self.invite();
+        for host in &self.names()[1..] {
+            self.ok(host, &[&["weft", "join", &token], args].concat());
         }
+    }
+
+    /// Returns the token of a new invitation of the first host, which any number of hosts can use.
+    #[track_caller]
+    pub fn invite(&self) -> String {
+        let line = self.ok("node01", &["weft", "invite", "--reusable"]);
+        line.trim().strip_prefix("weft join ").unwrap().to_owned()
     }
 
     /// Starts a host's dockerd and waits until it answers.

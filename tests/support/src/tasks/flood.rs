@@ -18,16 +18,17 @@ pub(super) fn measure_longest_pause(port: u16) {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
     let stop = stop_flag();
     report("ready");
-    let mut last: Option<Instant> = None;
+    let mut last = Instant::now();
     let mut longest = Duration::ZERO;
     socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
     while !stop.load(Ordering::Relaxed) {
         if socket.recv(&mut [0; 2048]).is_ok() {
-            longest = longest.max(last.map(|last| last.elapsed()).unwrap_or_default());
-            last = Some(Instant::now());
+            longest = longest.max(last.elapsed());
+            last = Instant::now();
         }
     }
-    report(&longest.as_millis().to_string());
+    // A pause that has not ended counts too.
+    report(&longest.max(last.elapsed()).as_millis().to_string());
 }
 
 /// Runs the flood that the task names.

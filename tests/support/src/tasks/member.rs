@@ -17,6 +17,8 @@ use weft_wire::{Nickname, PeerName, PeerUid};
 use super::{report, stop_flag};
 
 const PORT: u16 = 6783;
+/// The generation of a run that began in the past.
+const VALID_GENERATION: u64 = 1 << 46;
 /// The time that one attempt to connect to a router may take.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -25,9 +27,7 @@ pub(super) fn perform(task: &[&str]) {
     match task {
         ["enters", to, password] => try_to_join(to, password),
         ["knocks", to, password, cluster, pause] => retry_joining(to, password, cluster, pause),
-        ["lies", to, password, about] => {
-            publish(to, password, about.parse().unwrap(), u64::MAX, Vec::new());
-        }
+        ["lies", to, password, about] => forge_run(to, password, about.parse().unwrap()),
         ["spoils", to, password] => publish_extreme_entries(to, password),
         unknown => panic!("no member does this: {unknown:?}"),
     }
@@ -66,6 +66,14 @@ fn retry_joining(to: &str, password: &str, cluster: &str, pause: &str) {
     }
 }
 
+/// Publishes a run of another peer that no later run could supersede. Each of its messages is followed by one of this
+/// member's own run, which adds a password: a router that has that password has received the forgery.
+fn forge_run(to: &str, password: &str, victim: PeerName) {
+    let receipt = password_entry(&Psk::from_bytes([1; 32].into()));
+    let forged = start_gossip(victim, u64::MAX, Vec::new());
+    publish(to, password, &mut [forged, start_gossip(identity().peer_name(), VALID_GENERATION, vec![receipt])]);
+}
+
 /// Publishes a policy with the latest possible timestamp, and more passwords than a router remembers. One of the
 /// passwords is the word `spoilt`, so that a test can try to join with it.
 fn publish_extreme_entries(to: &str, password: &str) {
@@ -75,17 +83,20 @@ fn publish_extreme_entries(to: &str, password: &str) {
             0 => Psk::derive("spoilt", "weft").unwrap(),
             _ => Psk::from_bytes([number; 32].into()),
         };
-        let hex: String = psk.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
-        let key = SecretKey::parse(&hex);
-        Entry::Password(psk.id().to_string(), PasswordEntry { key, since: 1 })
+        password_entry(&psk)
     });
     let policy = Entry::Shared(Kind::Policy, "default/p".to_owned(), revision);
     let entries = passwords.chain([policy]).collect();
-    publish(to, password, identity().peer_name(), 1 << 46, entries);
+    publish(to, password, &mut [start_gossip(identity().peer_name(), VALID_GENERATION, entries)]);
 }
 
-/// Publishes gossip entries in the name of `publisher` with the given generation, until the task is stopped.
-fn publish(to: &str, password: &str, publisher: PeerName, generation: u64, mut entries: Vec<Entry>) {
+fn password_entry(psk: &Psk) -> Entry {
+    let hex: String = psk.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+    Entry::Password(psk.id().to_string(), PasswordEntry { key: SecretKey::parse(&hex), since: 1 })
+}
+
+/// Starts the gossip of a run of `publisher` that has these entries.
+fn start_gossip(publisher: PeerName, generation: u64, mut entries: Vec<Entry>) -> Gossip {
     let info = PeerInfo {
         subject: None,
         nickname: Nickname::new("ghost"),
@@ -101,24 +112,32 @@ fn publish(to: &str, password: &str, publisher: PeerName, generation: u64, mut e
     };
     entries.push(Entry::Peer(info));
 
-    let mut gossip = Gossip::new(publisher, generation, entries, Instant::now()).unwrap();
+    Gossip::new(publisher, generation, entries, Instant::now()).unwrap()
+}
+
+/// Gossips for these runs over one connection, in their order, until the task is stopped.
+fn publish(to: &str, password: &str, runs: &mut [Gossip]) {
     let mut member = Member::new(to, &psks(password, "weft"), "weft");
     let stop = stop_flag();
     report("ready");
     while !stop.load(Ordering::Relaxed) {
         let now = Instant::now();
         let is_open = member.step(|event| {
-            if let Event::Connected { peer, .. } = event {
-                gossip.set_neighbours(&BTreeSet::from([peer]), now);
-            } else if let Event::Gossip { from, bytes } = event {
-                gossip.handle_message(from, &bytes, now);
+            for gossip in runs.iter_mut() {
+                if let Event::Connected { peer, .. } = &event {
+                    gossip.set_neighbours(&BTreeSet::from([*peer]), now);
+                } else if let Event::Gossip { from, bytes } = &event {
+                    gossip.handle_message(*from, bytes, now);
+                }
             }
         });
         assert!(is_open, "the member was thrown out");
-        gossip.handle_timeout(now);
-        while let Some(event) = gossip.poll_event() {
-            if let GossipEvent::Send { to, bytes } = event {
-                let _ = member.router.send_gossip(to, bytes, now);
+        for gossip in runs.iter_mut() {
+            gossip.handle_timeout(now);
+            while let Some(event) = gossip.poll_event() {
+                if let GossipEvent::Send { to, bytes } = event {
+                    let _ = member.router.send_gossip(to, bytes, now);
+                }
             }
         }
     }

@@ -485,9 +485,7 @@ fn tcp_noise(to: &str, port: u16, count: &str) {
     report("ready");
     let count: usize = count.parse().unwrap();
     for _ in 0..count {
-        let Ok(mut peer) = TcpStream::connect((to, port)) else {
-            continue;
-        };
+        let mut peer = TcpStream::connect((to, port)).unwrap();
         let mut bytes = vec![0; (rng.next_u32() % 4096) as usize];
         rng.fill_bytes(&mut bytes);
         // The server may already have closed the connection.

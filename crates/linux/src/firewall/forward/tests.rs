@@ -27,7 +27,7 @@ fn accept_bridged(bridge: &str) -> Forwarding {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn no_rule_is_added_if_no_filter_can_drop_bridged_frames() {
     in_namespace(async |_, _| {
         enable_bridge_filtering();
@@ -44,7 +44,7 @@ fn no_rule_is_added_if_no_filter_can_drop_bridged_frames() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn legacy_and_nft_iptables_get_the_accept_rule_in_forward_or_docker_user() {
     for tool in ["iptables-legacy", "iptables-nft", "ip6tables-legacy", "ip6tables-nft"] {
         in_namespace(async |_, _| {
@@ -74,7 +74,7 @@ fn legacy_and_nft_iptables_get_the_accept_rule_in_forward_or_docker_user() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn iptables_accepts_routed_traffic_after_the_operators_rules() {
     const OURS: &str = "\
 -A FORWARD -i weft -m comment --comment weft -j ACCEPT
@@ -115,7 +115,7 @@ fn iptables_accepts_routed_traffic_after_the_operators_rules() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn nftables_accepts_routed_traffic_after_the_operators_rules() {
     in_namespace(async |_, _| {
         sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
@@ -140,7 +140,7 @@ fn nftables_accepts_routed_traffic_after_the_operators_rules() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn accept_rules_are_not_duplicated_in_a_chain_that_iptables_cannot_list() {
     in_namespace(async |_, _| {
         enable_bridge_filtering();
@@ -168,7 +168,7 @@ fn accept_rules_are_not_duplicated_in_a_chain_that_iptables_cannot_list() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
     in_namespace(async |_, _| {
         enable_bridge_filtering();
@@ -204,7 +204,7 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn a_table_owned_by_firewalld_gives_an_error_until_the_bridge_is_trusted() {
     in_namespace(async |_, _| {
         enable_bridge_filtering();
@@ -249,7 +249,7 @@ fn a_table_owned_by_firewalld_gives_an_error_until_the_bridge_is_trusted() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn firewallds_ipv6_reverse_path_filter_is_reported_until_the_bridge_has_a_route() {
     in_namespace(async |netlink, _| {
         enable_bridge_filtering();

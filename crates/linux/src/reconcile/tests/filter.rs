@@ -39,7 +39,7 @@ async fn filtering_host() -> Host {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn flushed_forward_rules_are_restored() {
     for tool in ["iptables-legacy", "iptables-nft"] {
         in_namespace(async |_, _| {
@@ -61,7 +61,7 @@ fn flushed_forward_rules_are_restored() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn duplicate_accept_rules_are_reduced_to_one() {
     in_namespace(async |_, _| {
         filter_bridged_frames();
@@ -84,7 +84,7 @@ fn duplicate_accept_rules_are_reduced_to_one() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and br_netfilter"]
 fn the_rules_of_an_exposed_host_are_restored_and_removed_when_it_is_unexposed() {
     in_namespace(async |_, _| {
         filter_bridged_frames();

@@ -1,0 +1,12 @@
+//! Who may enter a network: invitations, the roster, keys, scopes and passwords.
+
+mod certificates;
+mod clones;
+pub(crate) mod joining;
+mod missed_hosts;
+mod network_key;
+mod passwords;
+mod refusals;
+mod revocation;
+mod roster;
+mod scopes;

@@ -1,0 +1,8 @@
+//! The command line: its settings, its advice, and what earlier releases and Weave Net offered.
+
+mod advice;
+mod objects;
+mod released_commands;
+mod settings;
+mod values;
+mod weave_name;

@@ -1,0 +1,207 @@
+//! Every command, flag and variable of the released programs still works.
+//!
+//! `released_commands.txt` lists them, a command on each line. Where `WEFT_RELEASED` names those programs, the list is
+//! checked against them, and their output is compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+use support::lab::{Lab, PROPAGATION_TIMEOUT};
+use support::programs::{built, released};
+use support::{Outcome, ensure, eventually, run};
+
+const LIST: &str = include_str!("released_commands.txt");
+
+/// The flags of each command. A flag with an environment variable also appears as `--flag=VARIABLE`.
+type Surface = BTreeMap<String, BTreeSet<String>>;
+
+/// Parses `released_commands.txt`.
+fn listed() -> Surface {
+    let mut surface = Surface::new();
+    for line in LIST.lines() {
+        let (command, flags) = line.split_once(':').unwrap();
+        surface.insert(command.to_owned(), flags.split_whitespace().map(str::to_owned).collect());
+    }
+    surface
+}
+
+/// Runs `weft COMMAND [FLAG] --help`, which parses the arguments before `--help` and does nothing else.
+fn help(program: &str, command: &str, flag: Option<&str>) -> Outcome {
+    let words = command.split(' ').skip(1).chain(flag).chain(["--help"]);
+    // `dns-args` takes even `--help` as an argument and runs, so it must not find a router.
+    let nowhere = tempfile::tempdir().unwrap();
+    let socket = nowhere.path().join("weft.sock");
+    run(Command::new(program).env_clear().env("WEFT_SOCKET", socket).args(words))
+}
+
+/// Returns the flags that a help text describes, with their variables.
+fn flags_in(help: &str) -> BTreeSet<String> {
+    let mut flags = BTreeSet::new();
+    let mut last_flag = "";
+    for line in help.lines() {
+        if line.starts_with("  -") || line.starts_with("      --") {
+            for flag in line.split([' ', ',']).filter(|word| !word.is_empty()).take_while(|word| word.starts_with('-'))
+            {
+                flags.insert(flag.to_owned());
+                last_flag = flag;
+            }
+        }
+        let variable = line.split([' ', '=', ']']).find(|word| word.starts_with("WEFT_"));
+        let Some(variable) = variable else {
+            continue;
+        };
+        if line.trim_start().starts_with(&format!("{variable}=")) || line.contains(&format!("env: {variable}")) {
+            flags.insert(format!("{last_flag}={variable}"));
+        }
+    }
+    flags
+}
+
+/// Adds a program's command and all its subcommands to `found`. Commands and flags that the help hides are taken from
+/// the bash completion.
+fn explore(program: &str, completion: &str, command: &str, found: &mut Surface) {
+    let text = help(program, command, None).success();
+    let offered = completion
+        .split_once(&case_of(command))
+        .and_then(|(_, rest)| rest.split('"').nth(1))
+        .unwrap_or_default()
+        .split_whitespace();
+    let flags = found.entry(command.to_owned()).or_default();
+    flags.extend(flags_in(&text));
+    flags.extend(offered.clone().filter(|word| word.starts_with('-')).map(str::to_owned));
+
+    let (_, listed) = text.split_once("\nCommands:\n").unwrap_or_default();
+    let lines = listed.lines().take_while(|line| !line.is_empty());
+    let shown = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    // The completion also offers values, which have no case of their own.
+    let hidden = offered.filter(|name| completion.contains(&case_of(&format!("{command} {name}"))));
+    let names: BTreeSet<&str> = shown.chain(hidden).collect();
+    for name in names.into_iter().filter(|name| name.starts_with(|c: char| c.is_ascii_lowercase()) && *name != "help") {
+        explore(program, completion, &format!("{command} {name}"), found);
+    }
+}
+
+/// Returns the line that starts a command's `case` branch in the bash completion.
+fn case_of(command: &str) -> String {
+    format!(" {})\n", command.replace([' ', '-'], "__subcmd__"))
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn the_list_has_all_commands_and_flags_of_the_released_programs() {
+    let mut found = Surface::new();
+    let listed = listed();
+    for program in released() {
+        let completion = run(Command::new(&program).args(["completion", "bash"])).stdout;
+        explore(&program, &completion, "weft", &mut found);
+    }
+    found.retain(|command, flags| !listed.get(command).is_some_and(|all| all.is_superset(flags)));
+    let mut missing = String::new();
+    for (command, flags) in found {
+        missing += &format!("{command}: {}\n", Vec::from_iter(flags).join(" "));
+    }
+    assert!(missing.is_empty(), "not listed:\n{missing}");
+}
+
+#[test]
+fn every_released_command_takes_its_flags_and_variables() {
+    let listed = listed();
+    assert!(listed.len() > 60, "the list is not what this test reads");
+    for (command, flags) in listed {
+        let described = flags_in(&help(built(), &command, None).success());
+        for flag in &flags {
+            if flag.contains('=') {
+                assert!(described.contains(flag), "{command}: {flag}");
+                continue;
+            }
+            let outcome = help(built(), &command, Some(flag));
+            let is_taken = outcome.code != Some(2) || outcome.stderr.contains("a value is required");
+            assert!(is_taken, "{command} {flag}: {outcome:?}");
+        }
+    }
+}
+
+/// Returns a command's exit code and its stdout without digits, since times differ from one run to the next.
+fn without_digits(outcome: &Outcome) -> (Option<i32>, String) {
+    (outcome.code, outcome.stdout.replace(|c: char| c.is_ascii_digit(), ""))
+}
+
+#[test]
+#[ignore = "needs root"]
+fn released_command_spellings_keep_their_exit_codes() {
+    run_released_spellings(None);
+}
+
+#[test]
+#[ignore = "needs root and the last release"]
+fn released_command_spellings_keep_their_output() {
+    // The first release printed less than the later ones.
+    let release = released().into_iter().find(|program| help(program, "weft service", None).code == Some(0)).unwrap();
+    run_released_spellings(Some(&release));
+}
+
+/// Runs the commands of the releases before certificates, and compares what they print with the output of `release`.
+fn run_released_spellings(release: Option<&str>) {
+    let lab = Lab::without_certificates("spellings", 2, 1, &[]);
+    let run_line = |program: &str, line: &str| lab.exec("host1", &["sh", "-c", &format!("{program} {line}")]);
+    for (line, code) in [
+        ("prime", 0),
+        ("connect host2", 0),
+        ("expose -h gw", 0),
+        ("dns-add 192.0.2.7 -h printer", 0),
+        ("attach --label app=web netns:c1", 0),
+        ("service add web --port 80 --label app=web", 0),
+        ("gateway add out --to 198.18.0.0/24 --host host1 --for app=web", 0),
+        ("set conn-limit 50", 0),
+        ("log-level debug", 0),
+        ("dns-lookup nobody", 4),
+        ("rmpeer nobody", 4),
+        ("rmpeer host2", 1),
+        ("rmrange 10.99.0.0/16", 4),
+        ("revoke host2", 1),
+    ] {
+        let outcome = run_line("weft", line);
+        assert_eq!(outcome.code, Some(code), "{line}: {outcome:?}");
+    }
+    let read_only_commands = [
+        "status",
+        "status --check",
+        "status peers",
+        "status connections",
+        "status targets",
+        "status dns",
+        "status ipam",
+        "status networks",
+        "peers",
+        "dns",
+        "ps",
+        "ps netns:c1",
+        "dns-lookup printer",
+        "dns-args",
+        "bridge-type",
+        "settings",
+        "service list",
+        "gateway list",
+        "policy list",
+        "policy denied",
+        "policy test c1 c2:80",
+        "password list",
+        "ping c2",
+        "ping host2",
+        "topology",
+        "report -f {{router.name}}",
+        "check",
+    ];
+
+    for line in read_only_commands {
+        eventually(line, PROPAGATION_TIMEOUT * 2, || {
+            let now = run_line("weft", line);
+            let then = release.map(|program| run_line(program, line));
+            let is_same = then.as_ref().is_none_or(|then| without_digits(then) == without_digits(&now));
+            ensure(now.code == Some(0) && is_same, format!("{now:?}, and before: {then:?}"))
+        });
+    }
+    for line in ["dns-remove 192.0.2.7", "hide", "forget host2", "detach netns:c1", "stop"] {
+        run_line("weft", line).success();
+    }
+}

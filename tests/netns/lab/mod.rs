@@ -1,0 +1,4 @@
+//! `weft lab` itself.
+
+mod leftovers;
+mod unprivileged;

@@ -1,0 +1,6 @@
+//! The commands and metrics that name what is wrong.
+
+mod alerts;
+mod breakages;
+mod diagnosis;
+mod trace;

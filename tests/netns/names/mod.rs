@@ -1,0 +1,4 @@
+//! The resolver.
+
+mod outside_names;
+mod resolving;

@@ -1,0 +1,7 @@
+//! How routers reach each other.
+
+mod best_path;
+mod nat;
+mod path;
+mod relay;
+pub(crate) mod underlay;
