@@ -18,12 +18,16 @@ jobs:
     container:
       # A newer compiler brings new lints, which would fail a change that has nothing to do with them.
       image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host --volume /tmp
+      options: --privileged --cgroupns=host --volume /tmp --volume /lib/modules:/lib/modules:ro
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The last release is built from its commit.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
       - run: git config --global --add safe.directory "$PWD"
+      - run: apt-get update && apt-get install -y kmod && modprobe br_netfilter
       - run: .ci/run

@@ -5,22 +5,37 @@ use std::process::Command;
 
 use crate::capture::stdout_of;
 use crate::step::cargo;
-use crate::{debian, engines, install_packages, is_installed, is_root};
+use crate::{debian, engines, is_root, require_packages, runner, test_list};
 
-/// Runs the scenarios of `tests/docker/main.rs`. None is skipped: a missing tool is an error.
-pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
+/// The list of the scenarios that cover each engine and each way to attach once.
+const SHORT_LIST: &str = "tests/docker/short.txt";
+/// The number of scenarios that run side by side. Each has up to three Docker daemons.
+const JOBS: usize = 2;
+
+/// Runs the scenarios of `tests/docker/main.rs` that the arguments select.
+pub(crate) fn test(args: &[&str]) -> Result<(), String> {
+    let (release, selection) = match args {
+        ["--docker", release, selection @ ..] => (Some(release), selection),
+        selection => (None, selection),
+    };
     prepare_for_docker()?;
-    let args = format!("test --workspace --locked --test docker -- --test-threads=2 {name}");
-    let mut step = cargo("docker", &args)
-        .env("WEFT_TEST_PODMAN", engines::podman()?)
-        .env("WEFT_TEST_CONDA", engines::nomad_and_compose()?)
-        .env("WEFT_TEST_NGINX", engines::nginx()?)
+    let mut variables = vec![
+        ("WEFT_TEST_PODMAN", engines::podman()?.into()),
+        ("WEFT_TEST_CONDA", engines::nomad_and_compose()?.into()),
+        ("WEFT_TEST_NGINX", engines::nginx()?.into()),
         // Docker 28 comes with containerd 2.
-        .env("WEFT_TEST_CONTAINERD", docker_release("28")?);
+        ("WEFT_TEST_CONTAINERD", docker_release("28")?.into()),
+    ];
     if let Some(release) = release {
-        step = step.env("WEFT_TEST_DOCKER", docker_release(release)?);
+        variables.push(("WEFT_TEST_DOCKER", docker_release(release)?.into()));
     }
-    step.run()
+    let all = test_list::build_program("docker")?.tests()?;
+    let tests = match selection {
+        [] => all,
+        ["--short"] => test_list::split_by_list(all, SHORT_LIST)?.0,
+        words => all.into_iter().filter(|test| test.matches(words)).collect(),
+    };
+    runner::run(tests, JOBS, variables)
 }
 
 /// Unpacks a major version of Docker from the Debian release that ships it, and returns the folder.
@@ -64,11 +79,7 @@ pub(crate) fn prepare_for_docker() -> Result<(), String> {
     if !is_root() {
         return Err("the hosts of this test are namespaces with Docker in them: run it as root".into());
     }
-    install_packages(REQUIRED_PACKAGES)?;
-    match REQUIRED_PACKAGES.iter().find(|(program, _)| !is_installed(program)) {
-        None => Ok(()),
-        Some((program, package)) => Err(format!("there is no {program} (Debian's {package}): install it")),
-    }
+    require_packages(REQUIRED_PACKAGES)
 }
 
 /// The programs that the hosts and images of `tests/docker/main.rs` need, each with its Debian package.

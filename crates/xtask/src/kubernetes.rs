@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::docker::{docker_release, prepare_for_docker};
 use crate::release::{Platform, Program, image};
 use crate::step::cargo;
-use crate::{built, chart, conda, debian, engines, failed_at, install_packages, suite};
+use crate::{built, chart, conda, debian, engines, failed_at, install_packages, test_list};
 
 /// Builds the release's image, and runs the steps of `tests/kubernetes` on a cluster that has it.
 pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
@@ -48,7 +48,7 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
         .args(["--", name])
         .env("PROXY", proxy)
         .env("WEFT_TEST_KUBERNETES", folder)
-        .env("WEFT_TEST_HELPER", suite::netns_program()?)
+        .env("WEFT_TEST_HELPER", test_list::build_program("netns")?.path)
         .env("WEFT_TEST_PODMAN", engines::podman()?)
         .run()
 }

@@ -19,8 +19,12 @@ mod overlays;
 mod prometheus;
 mod release;
 mod release_check;
+mod released;
+mod runner;
 mod step;
+mod sudo;
 mod suite;
+mod test_list;
 mod threads;
 
 use std::ffi::OsStr;
@@ -32,21 +36,26 @@ use std::{env, io, thread};
 
 use rustix::fs::{FlockOperation, flock};
 
+use crate::needs::prepare_for_namespaces;
 use crate::release::{Platform, package};
 use crate::step::{Step, cargo};
-use crate::suite::Length;
 
 const USAGE: &str = "\
 cargo xtask check   what to run before a commit: lint, then test
 cargo xtask release-check
-                    what to run before a release: every check below at full length (root, some hours)
-cargo xtask lab     builds the program as the tests do, and runs `weft lab` (root)
-cargo xtask test [--long]
-                    all tests that can run here (many need root), and which could not; --long adds the long
-                    repetitions
-cargo xtask docker [--docker 20|26|28] [NAME]
-                    weft with real Docker daemons, three hosts on this machine (root); only scenarios
-                    with NAME in their name, if it is given; with this machine's Docker or another release
+                    what to run before a release: every check below at full length (root, some hours); it resumes
+                    with the parts that have not passed on this commit
+cargo xtask lab     builds the program as the tests do, and runs `weft lab` (root or sudo)
+cargo xtask test [--rest|--long|NAME…]
+                    `cargo test`, the kernel's unit tests and a namespace test of each feature (root or sudo), and
+                    names those that cannot run here; --rest takes the other namespace tests instead, --long all tests
+                    and the long repetitions, and NAME those with NAME in their name that `cargo test` ignores
+cargo xtask last-release
+                    builds the last release for the tests of upgrades, unless WEFT_RELEASED names its program
+cargo xtask docker [--docker 20|26|28] [--short|NAME…]
+                    weft with real Docker daemons, three hosts on this machine (root), with this machine's Docker or
+                    another release; --short takes each engine and way to attach once, and NAME the scenarios with
+                    NAME in their name
 cargo xtask kubernetes [--proxy iptables|nftables] [--debug] [NAME,…]
                     a real Kubernetes cluster with weft as its network, and a Docker host beside it (root); only
                     steps with NAME in their name, if it is given; --debug takes the unoptimised program
@@ -57,21 +66,23 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     restarted, cut off and firewalled (root); --short takes two machines, fewer steps and the
                     unoptimised program, --steps takes some steps only, --hold lets you look in after a failure,
                     --images only makes the machines' disks
+cargo xtask machines --tests
+                    the kernel's unit tests and a sample of the namespace tests, on a Debian 13 that has just booted
 cargo xtask machines --defaults|--edge|--names N
-                    only that part of a whole run, on one Debian 13 machine: mistakes in /etc/default/weft, what each
+                    on one Debian 13 machine: mistakes in /etc/default/weft, what each
                     feature opens on a host with Docker and ufw, or the first queries of N containers with
-                    systemd-resolved; a whole run has 200, which take up to a minute each (root)
+                    systemd-resolved, which take up to a minute each (root)
 cargo xtask machines --first-host
-                    only that part: of three Debian 13 machines with certificates, the first is lost and replaced (root)
+                    of three Debian 13 machines with certificates, the first is lost and replaced (root)
 cargo xtask machines --install
-                    only that part: two fresh Debian 13 machines run the install line, and then the manual's recipes, such as
+                    two fresh Debian 13 machines run the install line, and then the manual's recipes, such as
                     those for firewalls, a reverse proxy and a VPN (root)
 cargo xtask machines --upgrades N
                     the package is upgraded N times on Debian 13, under pings, a stream, queries, connections and
                     attaches, of which none may fail (root, about three minutes for each)
-cargo xtask sim [--optimised] [--seeds N] [--from S] [--seed S] [--break RULE]
-                    the simulated cluster under faults: 1000 seeds, N, from 0 or S on, or one alone; with a rule
-                    switched off it must fail; --optimised takes a build of its own, which pays off from about 500 seeds
+cargo xtask sim [--optimised] [--story NAME] [--seeds N] [--from S] [--seed S] [--break RULE]
+                    the simulated cluster under faults, in all stories or in one; `sim --help` explains the options;
+                    --optimised takes a build of its own, which pays off from about 500 seeds
 cargo xtask chaos [--minutes M] [--seed S]
                     real routers in namespaces, broken at random (root)
 cargo xtask page    the status page in headless Chromium; leaves screenshots in target/tmp
@@ -104,15 +115,13 @@ fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let result = match args.as_slice() {
-        ["check"] => lint().and_then(|()| suite::run(Length::Usual)),
+        ["check"] => lint().and_then(|()| suite::run(&[])),
         ["release-check"] => release_check::check(),
         ["lab"] => lab(),
-        ["test"] => suite::run(Length::Usual),
-        ["test", "--long"] => suite::run(Length::Long),
-        ["docker", "--docker", release] => docker::test(Some(release), ""),
-        ["docker", "--docker", release, name] => docker::test(Some(release), name),
-        ["docker"] => docker::test(None, ""),
-        ["docker", name] => docker::test(None, name),
+        ["test", options @ ..] => suite::run(options),
+        ["test-built", options @ ..] => suite::run_built(options),
+        ["last-release"] => released::build_last(),
+        ["docker", options @ ..] => docker::test(options),
         ["kubernetes", options @ ..] => kubernetes::test(options),
         ["manifest"] => chart::write_manifest(),
         ["machines", options @ ..] => machines::run(options),
@@ -167,7 +176,7 @@ fn optimised_program() -> Result<PathBuf, String> {
 
 /// Runs `weft lab` with the test build, which `cargo xtask test` then need not build again.
 fn lab() -> Result<(), String> {
-    Step::new("lab", suite::program()?).args(["lab"]).run_untimed()
+    sudo::step("lab", &suite::program()?).args(["lab"]).run_untimed()
 }
 
 /// Runs the tests of the status page in `tests/page.rs`.
@@ -183,22 +192,26 @@ fn sim(options: &[&str]) -> Result<(), String> {
 
 /// Runs the simulated cluster in the profile `sim`, whose seeds take less than half as long.
 fn optimised_sim(options: &[&str]) -> Result<(), String> {
-    cargo("build of sim", "build --locked --profile sim --package sim --bin sim").run()?;
-    Step::new("sim", built("sim/sim")?).args(options).run_untimed()
+    cargo("build of sim", "build --locked --profile sim --package sim --example sim").run()?;
+    Step::new("sim", built("sim/examples/sim")?).args(options).run_untimed()
 }
 
 /// Builds the simulator. Naming any test gives its dependencies the features that they have in `cargo xtask test`, so
 /// that none is compiled twice.
 fn build_sim() -> Result<PathBuf, String> {
-    cargo("build of sim", "build --workspace --locked --bin sim --test tidy").run()?;
-    built("debug/sim")
+    cargo("build of sim", "build --workspace --locked --example sim --test tidy").run()?;
+    built("debug/examples/sim")
 }
 
-/// Returns the path of a file in cargo's target folder, which holds this program as `debug/xtask`.
+/// Returns the path of a file in cargo's target folder, which holds this program as `debug/examples/xtask`.
 fn built(relative_path: &str) -> Result<PathBuf, String> {
-    let xtask = env::current_exe().map_err(|e| format!("cannot find the path of xtask: {e}"))?;
-    let target = xtask.ancestors().nth(2).ok_or("xtask is not in a target folder")?;
+    let xtask = own_program()?;
+    let target = xtask.ancestors().nth(3).ok_or("xtask is not in a target folder")?;
     Ok(target.join(relative_path))
+}
+
+fn own_program() -> Result<PathBuf, String> {
+    env::current_exe().map_err(|e| format!("cannot find the path of xtask: {e}"))
 }
 
 /// Runs real routers under random faults, see `tests/chaos/main.rs`.
@@ -243,14 +256,6 @@ const DEFAULT_CLUSTER_SIZES: &str = "20,50,100,300";
 /// The largest cluster that is measured with real routers, which all share one machine.
 const MAX_REAL_ROUTERS: u16 = 50;
 
-/// Checks for root, and installs the tools that tests with real routers in namespaces need.
-fn prepare_for_namespaces() -> Result<(), String> {
-    if !is_root() {
-        return Err("the hosts of this task are network namespaces: run it as root".into());
-    }
-    install_packages(&[("nft", "nftables"), ("ip", "iproute2"), ("strace", "strace")])
-}
-
 fn lint() -> Result<(), String> {
     cargo("format", "fmt --all --check").run()?;
     clippy("clippy", "--workspace --all-targets")?;
@@ -282,7 +287,7 @@ fn clippy(name: &str, selection: &str) -> Result<(), String> {
 }
 
 /// The folders with Python scripts.
-const PYTHON_FOLDERS: [&str; 3] = ["tests/bench", "tests/docker", "tests/edge"];
+const PYTHON_FOLDERS: [&str; 4] = ["tests/bench", "tests/docker", "tests/edge", "tests/released"];
 
 /// Lints the shell scripts, the workflows and the Python scripts.
 fn lint_scripts() -> Result<(), String> {
@@ -290,7 +295,7 @@ fn lint_scripts() -> Result<(), String> {
     let shell = "shellcheck --severity=warning .ci/run dist/install.sh dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
     let actionlint = conda::programs("actionlint", &["actionlint"])?.join("actionlint");
-    Step::new("workflows", actionlint).args([".github/workflows/ci.yml", ".github/workflows/release.yml"]).run()?;
+    Step::new("workflows", actionlint).run()?;
     Step::new("Python scripts", "pyflakes3").args(PYTHON_FOLDERS).run()?;
     Step::new("their types", "/usr/bin/mypy").args(["--strict", "--cache-dir=target/mypy"]).args(PYTHON_FOLDERS).run()
 }
@@ -301,12 +306,8 @@ fn msrv() -> Result<(), String> {
     let root = debian::cache("rustc-trixie")?;
     debian::unpack_with_dependencies("trixie", &["rustc"], &root)?;
     debian::use_unpacked_libraries(&root, RUSTC)?;
-    // The tests in namespaces are not among all targets, because they are not part of a plain `cargo test`.
-    for targets in ["--all-targets", "--test netns"] {
-        let args = format!("check --workspace {targets} --keep-going --locked --target-dir target/msrv");
-        cargo("msrv", &args).env("RUSTC", root.join(RUSTC)).run()?;
-    }
-    Ok(())
+    let args = "check --workspace --all-targets --keep-going --locked --target-dir target/msrv";
+    cargo("msrv", args).env("RUSTC", root.join(RUSTC)).run()
 }
 
 /// Verifies the systemd unit, without needing a running systemd. weft need not be installed either: the verified copy
@@ -390,11 +391,20 @@ fn install_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
     let _lock = lock(&env::temp_dir().join("weft-packages.lock"))?;
     let list = missing.join(" ");
     if !Path::new("/usr/bin/apt-get").exists() || !is_root() {
-        println!("xtask: not installed: {list}; the tests that need it will fail");
+        println!("xtask: not installed: {list}");
         return Ok(());
     }
     apt_get().args(["-q", "update"]).run()?;
     apt_get().args(["-q", "-y", "install"]).args(missing).run()
+}
+
+/// Installs the Debian package of each missing program, and fails if one is still missing.
+fn require_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
+    install_packages(needed)?;
+    match needed.iter().find(|(program, _)| !is_installed(program)) {
+        None => Ok(()),
+        Some((program, package)) => Err(format!("there is no {program} (Debian's {package}): install it")),
+    }
 }
 
 fn apt_get() -> Step {

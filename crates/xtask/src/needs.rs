@@ -1,125 +1,126 @@
-//! The requirements of some tests that a machine may lack: root, Prometheus, and the programs of earlier releases.
+//! What some tests need and a machine may lack.
 //!
-//! No test skips itself. Such a test is ignored or in a target that a plain `cargo test` leaves out, and
-//! `cargo xtask test` runs it if the machine has what it needs. Otherwise the run ends by naming it as not run.
+//! No test skips itself. It names its needs as the reason for which `cargo test` ignores it, such as "needs root and
+//! Prometheus", and the runner either meets them or reports the test as not run.
 
-use std::env;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::fs::File;
+use std::path::Path;
 use std::process::Command;
 
 use crate::capture::stdout_of;
-use crate::is_root;
 
-/// The name prefixes of the tests in `tests/netns` that create no lab, and so run without root.
-const WITHOUT_ROOT: &[&str] = &[
-    "advice::setting_up_the_plugin_says_so",
-    "advice::the_usage_of_the_lab",
-    "alerts::each_alert_fires",
-    "helper::helper",
-    "outside_names::server",
-    "policy_model::the_compiler_gives_the_verdicts",
-    "released_commands::every_released_command",
-    "released_commands::the_list_has_all",
-];
+use crate::{is_root, prometheus, released, require_packages};
+
+/// The environment variables through which tests find other programs.
+pub(crate) type Variables = Vec<(&'static str, OsString)>;
 
 /// A requirement of some tests that a machine may lack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    /// Root's right to create namespaces and devices, and the [`TOOLS`].
     Root,
+    BridgeFilter,
     Prometheus,
-    AnyRelease,
-    FirstRelease,
-    ReleaseWithCertificates,
+    LastRelease,
+    OlderReleases,
 }
+
+/// The programs that tests run in namespaces, each with its Debian package.
+const TOOLS: &[(&str, &str)] = &[
+    ("nft", "nftables"),
+    ("iptables", "iptables"),
+    ("ip", "iproute2"),
+    ("ethtool", "ethtool"),
+    ("sysctl", "procps"),
+    ("strace", "strace"),
+    ("/usr/bin/python3", "python3"),
+];
 
 impl Need {
-    /// Returns the name prefixes of the ignored tests in `tests/netns` that have this need.
-    fn ignored_tests(self) -> &'static [&'static str] {
+    const ALL: [Self; 5] = [Self::Root, Self::BridgeFilter, Self::Prometheus, Self::LastRelease, Self::OlderReleases];
+
+    /// Returns the words by which a test names the need.
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Root => &[],
-            Self::Prometheus => &["alerts::each_alert_fires", "alerts::a_real_prometheus"],
-            Self::AnyRelease => &["released_commands::the_list_has_all"],
-            Self::FirstRelease => &["missed_hosts::a_host_that_is_too_old"],
-            Self::ReleaseWithCertificates => &["certificates::a_released_network", "scopes::a_released_router"],
+            Self::Root => "root",
+            Self::BridgeFilter => "br_netfilter",
+            Self::Prometheus => "Prometheus",
+            Self::LastRelease => "the last release",
+            Self::OlderReleases => "older releases",
         }
     }
 
-    /// Returns the message that names the tests that do not run if this need is unmet.
-    fn not_run_message(self) -> String {
-        let tests = self.ignored_tests().join(", ");
+    /// Parses the reason for which a test is ignored.
+    pub(crate) fn parse_list(reason: &str) -> Result<Vec<Self>, String> {
+        let names = reason.strip_prefix("needs ").unwrap_or(reason).split(" and ");
+        let needs: Option<_> = names.map(|name| Self::ALL.into_iter().find(|need| need.name() == name)).collect();
+        needs.ok_or_else(|| format!("{reason:?} is no list of these needs: {}", Self::ALL.map(Self::name).join(", ")))
+    }
+
+    /// Returns whether CI must meet the need. Only the last release is promised to work beside this version.
+    pub(crate) fn is_required_in_ci(self) -> bool {
+        self != Self::OlderReleases
+    }
+
+    /// Meets the need and returns the variables that tell tests of it, or says what the user can do.
+    fn meet(self) -> Result<Variables, String> {
         match self {
-            Self::Root => {
-                "not run without root: the ignored unit tests, and those in tests/netns with a lab".to_owned()
+            Self::Root => prepare_for_namespaces().map(|()| Vec::new()),
+            Self::BridgeFilter if Path::new("/proc/sys/net/bridge").exists() => Ok(Vec::new()),
+            // Loading the module could cut off the user's virtual machines, so that is the user's decision.
+            Self::BridgeFilter => {
+                Err("`modprobe br_netfilter` loads it, and makes this machine's firewall filter its bridges".to_owned())
             }
-            Self::Prometheus => format!("not run without Prometheus: {tests}"),
-            Self::AnyRelease => format!("not run without a release in WEFT_RELEASED: {tests}"),
-            Self::FirstRelease => format!("not run without release 0.1 in WEFT_RELEASED: {tests}"),
-            Self::ReleaseWithCertificates => {
-                format!("not run without a release that invites in WEFT_RELEASED: {tests}")
+            Self::Prometheus => Ok(vec![("WEFT_TEST_PROMETHEUS", prometheus::programs()?.into())]),
+            Self::LastRelease => Ok(vec![(released::VARIABLE, released::up_to_the_last()?.into())]),
+            Self::OlderReleases => released::check_older().map(|()| Vec::new()),
+        }
+    }
+}
+
+/// Checks that this process can run routers in namespaces, and installs the tools that tests use there.
+pub(crate) fn prepare_for_namespaces() -> Result<(), String> {
+    if !is_root() {
+        return Err("test hosts are network namespaces, so run this as root".to_owned());
+    }
+    if stdout_of(Command::new("unshare").args(["--net", "--pid", "--fork", "--mount-proc", "true"])).is_err() {
+        return Err("root may not create namespaces here, so start a container with `--privileged`".to_owned());
+    }
+    if let Err(error) = File::options().write(true).open("/dev/net/tun") {
+        return Err(format!("/dev/net/tun: {error}; run `modprobe tun`, or give a container that device"));
+    }
+    require_packages(TOOLS)
+}
+
+/// The outcome of meeting the needs of some tests.
+#[derive(Debug, Default)]
+pub(crate) struct Provisions {
+    pub(crate) variables: Variables,
+    /// The needs that this machine does not meet, each with what the user can do.
+    pub(crate) unmet: BTreeMap<Need, String>,
+}
+
+impl Provisions {
+    /// Meets each of these needs once, as far as this machine can.
+    pub(crate) fn make(needs: impl Iterator<Item = Need>) -> Self {
+        let mut provisions = Self::default();
+        for need in BTreeSet::from_iter(needs) {
+            match need.meet() {
+                Ok(variables) => provisions.variables.extend(variables),
+                Err(why) => {
+                    provisions.unmet.insert(need, why);
+                }
             }
         }
+        provisions
     }
 
-    /// Returns whether CI must meet this need. A clone of the repository has no programs of earlier releases.
-    fn is_required_in_ci(self) -> bool {
-        matches!(self, Self::Root | Self::Prometheus)
+    /// Returns the first of a test's needs that this machine does not meet.
+    pub(crate) fn first_unmet(&self, needs: &[Need]) -> Option<Need> {
+        needs.iter().copied().find(|need| self.unmet.contains_key(need))
     }
-}
-
-/// The needs that this machine does not meet.
-#[derive(Debug)]
-pub(crate) struct UnmetNeeds(Vec<Need>);
-
-impl UnmetNeeds {
-    /// Finds the unmet needs from the current user and `WEFT_RELEASED`.
-    pub(crate) fn find(has_prometheus: bool) -> Self {
-        let released = env::var("WEFT_RELEASED").unwrap_or_default();
-        let needs = [
-            (Need::Root, is_root()),
-            (Need::Prometheus, has_prometheus),
-            (Need::AnyRelease, !released.is_empty()),
-            (Need::FirstRelease, released.split_terminator(':').any(is_first_release)),
-            (Need::ReleaseWithCertificates, released.split_terminator(':').any(has_certificates)),
-        ];
-        Self(needs.into_iter().filter(|(_, is_met)| !is_met).map(|(need, _)| need).collect())
-    }
-
-    pub(crate) fn has_root(&self) -> bool {
-        !self.0.contains(&Need::Root)
-    }
-
-    /// Returns the arguments that select the unit tests that can run. Ignored unit tests need only root.
-    pub(crate) fn unit_arguments(&self) -> &'static [&'static str] {
-        if self.has_root() { &["--include-ignored"] } else { &[] }
-    }
-
-    /// Returns the arguments that select the tests in `tests/netns` that can run.
-    pub(crate) fn netns_arguments(&self) -> Vec<String> {
-        let mut arguments = vec!["--include-ignored".to_owned()];
-        arguments.extend(self.0.iter().flat_map(|need| need.ignored_tests()).map(|test| format!("--skip={test}")));
-        if !self.has_root() {
-            arguments.extend(WITHOUT_ROOT.iter().map(|test| (*test).to_owned()));
-        }
-        arguments
-    }
-
-    /// Prints which tests were not run, and returns the lines that count as failures because `CI` is set.
-    pub(crate) fn report(&self) -> Vec<String> {
-        for need in &self.0 {
-            println!("xtask: {}", need.not_run_message());
-        }
-        if env::var_os("CI").is_none() {
-            return Vec::new();
-        }
-        self.0.iter().filter(|need| need.is_required_in_ci()).map(|need| need.not_run_message()).collect()
-    }
-}
-
-fn is_first_release(program: &str) -> bool {
-    stdout_of(Command::new(program).arg("--version")).is_ok_and(|version| version.contains(" 0.1."))
-}
-
-fn has_certificates(program: &str) -> bool {
-    stdout_of(Command::new(program).args(["invite", "--help"])).is_ok()
 }
 
 #[cfg(test)]
@@ -127,18 +128,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_test_runs_if_all_needs_are_met() {
-        let unmet = UnmetNeeds(Vec::new());
-        assert_eq!(unmet.unit_arguments(), ["--include-ignored"]);
-        assert_eq!(unmet.netns_arguments(), ["--include-ignored"]);
+    fn a_reason_lists_known_needs_or_is_refused() {
+        assert_eq!(Need::parse_list("needs root and the last release"), Ok(vec![Need::Root, Need::LastRelease]));
+        for reason in ["", "fails sometimes", "needs root and luck"] {
+            assert!(Need::parse_list(reason).is_err(), "{reason}");
+        }
     }
 
     #[test]
-    fn tests_whose_needs_are_not_met_are_left_out() {
-        let unmet = UnmetNeeds(vec![Need::Root, Need::AnyRelease]);
-        assert!(unmet.unit_arguments().is_empty());
-        let arguments = unmet.netns_arguments();
-        assert_eq!(arguments[..2], ["--include-ignored", "--skip=released_commands::the_list_has_all"]);
-        assert_eq!(arguments[2..], *WITHOUT_ROOT);
+    fn a_test_is_left_out_if_any_of_its_needs_is_unmet() {
+        let provisions = Provisions { unmet: [(Need::LastRelease, String::new())].into(), variables: Vec::new() };
+        assert_eq!(provisions.first_unmet(&[Need::Root]), None);
+        assert_eq!(provisions.first_unmet(&[Need::Root, Need::LastRelease]), Some(Need::LastRelease));
     }
 }

@@ -4,12 +4,8 @@ use std::path::PathBuf;
 
 use crate::debian;
 
-/// Returns the folder with `prometheus` and `promtool`, or `None` if Debian's package cannot be downloaded.
-pub(crate) fn programs() -> Option<PathBuf> {
-    unpack().inspect_err(|why| println!("xtask: there is no Prometheus: {why}")).ok()
-}
-
-fn unpack() -> Result<PathBuf, String> {
+/// Returns the folder with `prometheus` and `promtool`, which are downloaded once.
+pub(crate) fn programs() -> Result<PathBuf, String> {
     let root = debian::cache("prometheus")?;
     // Bookworm is the oldest release that weft is tested on, and its programs run on newer ones.
     debian::unpack("bookworm", &["prometheus"], &root)?;

@@ -41,16 +41,6 @@ impl Step {
         self
     }
 
-    /// Runs the step and returns its output instead of printing it, so that parallel steps do not mix their lines.
-    pub(crate) fn run_buffered(mut self) -> (String, Result<(), String>) {
-        let mut text = format!("== {}\n", self.name);
-        let status = self.command.output().map(|output| {
-            text += &String::from_utf8_lossy(&[output.stdout, output.stderr].concat());
-            output.status
-        });
-        (text, self.check_status(status))
-    }
-
     /// Runs the step and prints how long it took.
     pub(crate) fn run(self) -> Result<(), String> {
         let name = self.name.clone();

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::capture::stdout_of;
-use crate::{built, in_parallel, install_packages, iperf, optimised_program, prepare_for_namespaces};
+use crate::{built, in_parallel, install_packages, iperf, optimised_program, prepare_for_namespaces, project_root};
 
 const THREADS: [&str; 4] = ["1", "2", "4", "8"];
 /// The other hosts' containers.
@@ -37,18 +37,19 @@ pub(crate) fn measure() -> Result<(), String> {
 /// A lab of five hosts with one container each, which is taken down on drop.
 struct Lab {
     program: PathBuf,
+    name: String,
 }
 
 impl Lab {
     fn up(threads: &str) -> Result<Self, String> {
-        let lab = Self { program: built("release/weft")? };
-        lab.run("up", &["--hosts=5", "--", "--threads", threads])?;
+        let lab = Self { program: built("release/weft")?, name: format!("threads-{}", std::process::id()) };
+        let mut up = Command::new(project_root().join("tests/bench/lab-up.sh"));
+        stdout_of(up.arg(&lab.program).args([&lab.name, "5", "--threads", threads]))?;
         Ok(lab)
     }
 
     fn run(&self, verb: &str, args: &[&str]) -> Result<String, String> {
-        let name = format!("--name=threads-{}", std::process::id());
-        stdout_of(Command::new(&self.program).args(["lab", verb, &name]).args(args))
+        stdout_of(Command::new(&self.program).args(["lab", verb, "--name", &self.name]).args(args))
     }
 
     /// Measures the total Gbit/s of parallel streams between the first container and each of the others.

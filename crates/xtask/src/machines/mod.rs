@@ -8,6 +8,7 @@
 mod defaults;
 mod edge;
 mod first_host;
+mod fresh_boot;
 mod image;
 mod install_line;
 mod machine;
@@ -45,6 +46,9 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         return upgrades::run(count);
     }
 
+    if options.tests {
+        return run_on_single_machine(fresh_boot::run, &suite::program()?);
+    }
     let (program, min_share) = if options.short {
         (suite::program()?, MIN_THROUGHPUT_SHARE / 4.0)
     } else {
@@ -65,9 +69,9 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         run_on_single_machine(|machine| names::run(machine, count), &static_program()?.file)?;
     }
     let scenarios = [options.first_host, options.install_line, options.names.is_some()];
-    let before_steps = options.single_machine_tests.len() + scenarios.iter().filter(|has_run| **has_run).count();
+    let passed = options.single_machine_tests.len() + scenarios.iter().filter(|has_run| **has_run).count();
     if options.steps.is_empty() {
-        println!("machines: {before_steps} passed, 0 failed");
+        println!("machines: {passed} passed, 0 failed");
         return Ok(());
     }
 
@@ -81,7 +85,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
             return Err(why);
         }
     }
-    println!("machines: {} passed, 0 failed", before_steps + options.steps.len());
+    println!("machines: {} passed, 0 failed", options.steps.len());
     Ok(())
 }
 
@@ -104,18 +108,20 @@ fn run_on_single_machine(test: impl FnOnce(&Machine<'_>) -> Result<(), String>, 
 /// The command line of `cargo xtask machines`.
 struct Options<'a> {
     short: bool,
-    /// The single-machine tests, which run before the steps.
+    /// The single-machine tests, which run instead of the steps.
     single_machine_tests: Vec<SingleMachineTest>,
-    /// True to test, before the steps, that the lost first host of a network with certificates can be replaced.
+    /// True to test that the lost first host of a network with certificates can be replaced.
     first_host: bool,
-    /// True to test, before the steps, a new user's way from the install line to two containers.
+    /// True to test a new user's way from the install line to two containers.
     install_line: bool,
-    /// The number of containers whose first DNS query is tested, before the steps.
+    /// The number of containers whose first DNS query is tested.
     names: Option<usize>,
     /// True to keep the machines running after a failure, until the user presses Enter.
     hold: bool,
     /// True to only build the disk images.
     images: bool,
+    /// True to only run a sample of the unit and namespace tests.
+    tests: bool,
     /// The number of package upgrades to run under load, instead of the steps.
     upgrades: Option<usize>,
     steps: Vec<&'static Step>,
@@ -131,6 +137,7 @@ impl<'a> Options<'a> {
         let mut short = false;
         let mut hold = false;
         let mut images = false;
+        let mut tests = false;
         let mut chosen = None;
         let mut suites = None;
         let mut upgrades = None;
@@ -145,6 +152,7 @@ impl<'a> Options<'a> {
                 "--install" => install_line = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
+                "--tests" => tests = true,
                 "--upgrades" => upgrades = Some(count_after(arg, args.next())?),
                 "--steps" => chosen = Some(args.next().unwrap_or(&"")),
                 list if !list.starts_with('-') && suites.is_none() => suites = Some(list),
@@ -167,18 +175,25 @@ impl<'a> Options<'a> {
 
         if !single_machine_tests.is_empty() || first_host || install_line || names.is_some() {
             steps.clear();
-        } else if !short && chosen.is_none() {
-            single_machine_tests = vec![defaults::run, edge::run];
-            first_host = true;
-            install_line = true;
-            names = Some(names::CONTAINERS);
         }
 
         let suites: Vec<&str> = suites.unwrap_or(default_suites).split(',').collect();
         if suites.len() < 2 && !images {
             return Err(format!("a network takes at least two machines, such as {default_suites}"));
         }
-        Ok(Self { short, single_machine_tests, first_host, install_line, names, hold, images, upgrades, steps, suites })
+        Ok(Self {
+            short,
+            single_machine_tests,
+            first_host,
+            install_line,
+            names,
+            hold,
+            images,
+            tests,
+            upgrades,
+            steps,
+            suites,
+        })
     }
 }
 

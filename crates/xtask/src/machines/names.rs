@@ -18,9 +18,6 @@ const SET_UP_HOSTS: &str = "ip netns add other; ip link add other up type veth p
     $other dns add 203.0.113.7 --name web
     mkdir -p image/bin; cp /bin/busybox image/bin/; tar -C image -c . | docker import - busybox";
 
-/// The number of containers in a whole run.
-pub(super) const CONTAINERS: usize = 200;
-
 /// Starts a container `count` times on a machine on which weft is installed, and fails unless each first query is
 /// answered.
 pub(super) fn run(machine: &Machine<'_>, count: usize) -> Result<(), String> {

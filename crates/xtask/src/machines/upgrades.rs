@@ -8,12 +8,12 @@ use std::process::Command;
 use super::machine::{Clock, Lan, Machine};
 use crate::capture::stdout_of;
 use crate::release::package;
-use crate::{failed_at, project_root, static_program, suite, write_file};
+use crate::{failed_at, project_root, static_program, test_list, write_file};
 
 /// Runs `upgrades.sh` with `count` upgrades on a Debian 13 machine.
 pub(super) fn run(count: usize) -> Result<(), String> {
     let package = package::deb(&static_program()?)?;
-    let helper = suite::netns_program()?;
+    let helper = test_list::build_program("netns")?.path;
     let lan = Lan::new()?;
     let mut machine = Machine::new(&lan, 1, "trixie")?;
     machine.power_on(Clock::Instructions)?;

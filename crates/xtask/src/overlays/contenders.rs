@@ -67,12 +67,17 @@ impl Programs {
 
 fn weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
     for (n, _) in SIDES {
+        let start = if n == 1 {
+            "launch"
+        } else {
+            hosts.wait("host1", &format!("{} invite --address 192.168.99.1 >invitation", weft_command(program, 1)))?;
+            "join - <invitation"
+        };
         let host_flags = format!("--nickname host{n} --state-dir $PWD/state{n} --no-plugin --no-proxy {flags}");
-        let launch = format!(
-            "{} launch --foreground --password a-benchmark-password {host_flags} 192.168.99.1",
-            weft_command(program, n)
-        );
-        hosts.start_daemon(&format!("host{n}"), &launch)?;
+        hosts.start_daemon(
+            &format!("host{n}"),
+            &format!("{} {start} --foreground {host_flags}", weft_command(program, n)),
+        )?;
     }
     let ready = if flags.is_empty() { "established" } else { "established.*fastdp" };
     for (n, _) in SIDES {
@@ -100,10 +105,10 @@ fn weft_with_policy_and_service(hosts: &mut Hosts, programs: &Programs) -> Resul
     weft(hosts, &programs.weft, "")?;
     write_file(&hosts.folder.join("policy.yaml"), POLICY)?;
     hosts.server = "10.32.0.9";
-    let weft = weft_command(&programs.weft, 2);
+    let weft = weft_command(&programs.weft, 1);
     let ports = "--port 5201 --port 5201/udp --port 11111/udp --port 6379 --port 8080";
-    hosts.run("host2", &format!("{weft} policy apply policy.yaml"))?;
-    hosts.run("host2", &format!("{weft} service add server --label side=2 --address {}/24 {ports}", hosts.server))?;
+    hosts.run("host1", &format!("{weft} policy apply policy.yaml"))?;
+    hosts.run("host1", &format!("{weft} service add server --label side=2 --address {}/24 {ports}", hosts.server))?;
     hosts.wait("c1", "nft list ruleset | grep -q 10.32.0.2")
 }
 

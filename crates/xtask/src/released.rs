@@ -1,0 +1,66 @@
+//! The programs of earlier releases, from which tests upgrade.
+
+use std::process::Command;
+use std::{env, fs};
+
+use crate::capture::stdout_of;
+use crate::step::cargo;
+use crate::{built, command, failed_at};
+
+/// The variable that names the programs, the oldest first and separated by colons.
+pub(crate) const VARIABLE: &str = "WEFT_RELEASED";
+
+const LAST_VERSION: &str = "0.3.0";
+const LAST_COMMIT: &str = "17b8d371";
+
+/// Returns a value for [`VARIABLE`] that ends with the last release: the user's own, or with the program of
+/// [`build_last`] added.
+pub(crate) fn up_to_the_last() -> Result<String, String> {
+    let mut programs = given();
+    if !programs.last().is_some_and(|program| has_version(program, LAST_VERSION)) {
+        let own = built("last-release/target/debug/weft")?.display().to_string();
+        if !has_version(&own, LAST_VERSION) {
+            return Err(format!(
+                "run `cargo xtask last-release`, or end {VARIABLE} with the path of weft {LAST_VERSION}"
+            ));
+        }
+        programs.push(own);
+    }
+    Ok(programs.join(":"))
+}
+
+/// Checks that the user has named release 0.1.0, and the second of the two releases 0.2.0.
+pub(crate) fn check_older() -> Result<(), String> {
+    let programs = given();
+    let has_first = programs.iter().any(|program| has_version(program, "0.1.0"));
+    if has_first && programs.iter().any(|program| has_version(program, "0.2.0") && can_invite(program)) {
+        return Ok(());
+    }
+    Err(format!("name the programs of 0.1.0, and of the 0.2.0 that has `weft invite`, in {VARIABLE}"))
+}
+
+/// Builds the last release from its commit, unless its program is there.
+pub(crate) fn build_last() -> Result<(), String> {
+    if up_to_the_last().is_ok() {
+        return Ok(());
+    }
+    let folder = built("last-release")?;
+    fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
+    let archive = folder.join("sources.tar");
+    stdout_of(command("git").args(["archive", LAST_COMMIT, "--output"]).arg(&archive))
+        .map_err(|why| format!("{why}; a shallow clone needs `git fetch --unshallow`"))?;
+    stdout_of(Command::new("tar").arg("-xf").arg(&archive).current_dir(&folder))?;
+    cargo("build of the last release", "build --locked --target-dir target").current_dir(&folder).run()
+}
+
+fn given() -> Vec<String> {
+    env::var(VARIABLE).unwrap_or_default().split_terminator(':').map(str::to_owned).collect()
+}
+
+fn has_version(program: &str, version: &str) -> bool {
+    stdout_of(Command::new(program).arg("--version")).is_ok_and(|text| text.split_whitespace().nth(1) == Some(version))
+}
+
+fn can_invite(program: &str) -> bool {
+    stdout_of(Command::new(program).args(["invite", "--help"])).is_ok()
+}
