@@ -9,7 +9,7 @@ use std::{env, fs, thread};
 
 use crate::runner::{self, TEST_THREADS};
 use crate::step::cargo;
-use crate::test_list::{self, Program, Test};
+use crate::test_list::{self, Test};
 use crate::{built, failed_at, own_program, sudo, write_file};
 
 /// The list of the namespace tests that cover each feature once.
@@ -35,7 +35,7 @@ enum Selection<'a> {
 /// Builds and runs the selected tests, and goes on after a failure.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let selection = Selection::parse(args)?;
-    build()?;
+    write_file(&built(BUILD_MESSAGES)?, test_list::build("")?)?;
     let plain = match selection {
         Selection::Features | Selection::Long => run_plain(),
         Selection::Rest | Selection::Named(_) => Ok(()),
@@ -44,19 +44,12 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     plain.and(with_needs)
 }
 
-/// Builds all test programs, and records them for [`run_built`].
-pub(crate) fn build() -> Result<Vec<Program>, String> {
-    let messages = test_list::build("")?;
-    write_file(&built(BUILD_MESSAGES)?, &messages)?;
-    Ok(test_list::programs(&messages))
-}
-
 fn run_plain() -> Result<(), String> {
     let threads = env::var(TEST_THREADS).unwrap_or_else(|_| jobs().to_string());
     cargo("tests without needs", "test --locked --no-fail-fast --quiet").env(TEST_THREADS, threads).run()
 }
 
-/// Runs the selected tests that have needs, with the programs of the last [`build`].
+/// Runs the selected tests that have needs, with the programs that [`BUILD_MESSAGES`] names.
 pub(crate) fn run_built(args: &[&str]) -> Result<(), String> {
     let path = built(BUILD_MESSAGES)?;
     let mut tests = Vec::new();

@@ -57,7 +57,8 @@ pub(crate) fn split_by_list(tests: Vec<Test>, list: &str) -> Result<(Vec<Test>, 
 }
 
 impl Program {
-    fn from_message(line: &str) -> Option<Self> {
+    /// Returns the test program that one of cargo's JSON messages names, if any.
+    pub(crate) fn from_message(line: &str) -> Option<Self> {
         let message: Value = serde_json::from_str(line).ok()?;
         if message["profile"]["test"] != true {
             return None;

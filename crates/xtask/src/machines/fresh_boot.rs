@@ -1,9 +1,7 @@
 //! Runs the project's own tests on a machine that has just booted, with cgroup v2 and without `br_netfilter`.
 
-use std::process::Command;
-
 use super::machine::Machine;
-use crate::capture::stdout_of;
+use crate::test_list::{self, Program};
 use crate::{built, own_program, suite};
 
 /// The kernel's unit tests, and a namespace test for each of the kernel's facilities that weft uses.
@@ -19,21 +17,26 @@ const SAMPLE: &[&str] = &[
     "pods_on_two_hosts_reach_each_other",
 ];
 
-/// Copies the built tests to the same paths on a machine, and runs the [`SAMPLE`] there.
+/// The test programs that have the [`SAMPLE`].
+const PROGRAMS: [&str; 4] = ["weft_linux", "weft_dataplane", "weft_engines", "netns"];
+
+/// Copies the built tests to the same paths on a machine that has weft, and runs the [`SAMPLE`] there.
 pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
-    let programs = suite::build()?;
     let xtask = own_program()?;
-    let archive = built("tests.tar")?;
-    let mut pack = Command::new("tar");
-    pack.args(["--no-recursion", "--absolute-names", "-cf"]).arg(&archive);
-    pack.arg(&xtask).arg(built("debug/weft")?).arg(built(suite::BUILD_MESSAGES)?);
-    for program in programs {
-        pack.arg(program.folder).arg(program.path);
+    let record = built(suite::BUILD_MESSAGES)?;
+    machine.sh(&format!("mkdir -p {0}/deps {0}/examples; mv /usr/local/bin/weft {0}", built("debug")?.display()))?;
+
+    machine.upload_stripped(&xtask, &xtask.to_string_lossy())?;
+    for message in test_list::build("")?.lines() {
+        if let Some(program) =
+            Program::from_message(message).filter(|program| PROGRAMS.contains(&program.name.as_str()))
+        {
+            machine.upload_stripped(&program.path, &program.path.to_string_lossy())?;
+            machine.sh(&format!("mkdir -p {}; echo '{message}' >>{}", program.folder.display(), record.display()))?;
+        }
     }
-    stdout_of(&mut pack)?;
-    machine.upload(&archive, "tests.tar")?;
-    machine.sh(
-        "tar --absolute-names -xf tests.tar; test -e /sys/fs/cgroup/cgroup.controllers; test ! -e /proc/sys/net/bridge",
-    )?;
+    // The image has Docker, which loads the module.
+    machine.sh("systemctl stop docker.socket docker containerd; modprobe -r br_netfilter")?;
+    machine.sh("test -e /sys/fs/cgroup/cgroup.controllers")?;
     machine.run(&format!("RUST_TEST_THREADS=1 {} test-built {}", xtask.display(), SAMPLE.join(" ")))
 }

@@ -248,6 +248,13 @@ impl<'a> Machine<'a> {
         stdout_of(command.arg(from).arg(format!("root@{}:{to}", self.address))).map(drop)
     }
 
+    /// Copies a program to the machine without its symbols, which an emulated processor takes long to receive.
+    pub(super) fn upload_stripped(&self, program: &Path, to: &str) -> Result<(), String> {
+        let stripped = self.file("stripped");
+        stdout_of(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
+        self.upload(&stripped, to)
+    }
+
     /// Adds the options of ssh and scp. All commands share one connection, since a handshake takes an emulated
     /// processor a second.
     fn add_ssh_options(&self, command: &mut Command) {

@@ -98,10 +98,9 @@ fn run_on_single_machine(test: impl FnOnce(&Machine<'_>) -> Result<(), String>, 
     let lan = Lan::new()?;
     let mut machine = Machine::new(&lan, 1, "trixie")?;
     machine.power_on(Clock::Host)?;
-    let stripped = lan.folder.join("weft");
-    stdout_of(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
+
     machine.wait_until_up()?;
-    machine.upload(&stripped, "/usr/local/bin/weft")?;
+    machine.upload_stripped(program, "/usr/local/bin/weft")?;
     test(&machine)
 }
 
