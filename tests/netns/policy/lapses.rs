@@ -72,55 +72,12 @@ fn a_policy_cuts_an_active_udp_flow_in_both_directions() {
     }
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
-    let lab = client_and_server("policy-return");
-    let _server = lab.helper("c2", &["probe", "serve"]);
-    // host2 stops first under a policy that allows everything, and then under no policy.
-    apply_policy(&lab, "host2", &isolate("server", "Ingress", &json!([{}])));
-    for _ in 0..2 {
-        lab.wait_for_ping("c1", SERVER, PROPAGATION_TIMEOUT);
-        lab.ok("host2", &["weft", "stop"]);
-        let manifest = json!({ "metadata": { "name": "p" }, "spec": isolate("server", "Ingress", &json!([])) });
-        let script = format!("echo '{manifest}' | weft policy apply -");
-        let applied = lab.exec("host1", &["sh", "-c", &script]);
-        assert!(applied.stderr.contains("host2"), "{applied:?}");
-        let client = lab.helper("c1", &["probe", "knock", SERVER]);
-        lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
-        lab.wait_for_ping("c2", CLIENT, PROPAGATION_TIMEOUT);
-        wait_for_denial(&lab);
-        assert_eq!(client.end(), [""; 0]);
-        lab.ok("host2", &["weft", "policy", "remove", "p"]);
-    }
-}
-
 /// Waits until host2 has denied a connection under its present table.
 fn wait_for_denial(lab: &Lab) {
     eventually("a connection is denied", PROPAGATION_TIMEOUT, || {
         let denied = lab.ok("host2", &["weft", "policy", "denied"]);
         ensure(denied.contains("7001/tcp"), denied)
     });
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_firewall_reload_lets_no_denied_client_in() {
-    let lab = client_and_server("policy-reload");
-    let _server = lab.helper("c2", &["probe", "serve"]);
-    apply_policy(&lab, "host2", &isolate("server", "Ingress", &json!([])));
-    let client = lab.helper("c1", &["probe", "knock", SERVER]);
-    for _ in 0..3 {
-        wait_for_denial(&lab);
-        lab.ok("host2", &["nft", "flush", "ruleset"]);
-    }
-    wait_for_denial(&lab);
-    assert_eq!(client.end(), [""; 0]);
-    lab.wait_for_ping("c2", CLIENT, PROPAGATION_TIMEOUT);
-    let status = lab.ok("host2", &["weft", "status"]);
-    assert!(!status.contains("packet filter"), "{status}");
-    lab.ok("host2", &["weft", "policy", "remove", "p"]);
-    lab.wait_for_ping("c1", SERVER, PROPAGATION_TIMEOUT);
 }
 
 #[test]
@@ -140,4 +97,51 @@ fn an_isolated_container_reaches_its_hosts_addresses_but_not_an_ipvs_service_add
         lab.ok("host1", &["weft", "policy", "test", CLIENT, addr]);
     }
     lab.assert_blocked("c1", "10.96.0.1");
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
+        let lab = client_and_server("policy-return");
+        let _server = lab.helper("c2", &["probe", "serve"]);
+        // host2 stops first under a policy that allows everything, and then under no policy.
+        apply_policy(&lab, "host2", &isolate("server", "Ingress", &json!([{}])));
+        for _ in 0..2 {
+            lab.wait_for_ping("c1", SERVER, PROPAGATION_TIMEOUT);
+            lab.ok("host2", &["weft", "stop"]);
+            let manifest = json!({ "metadata": { "name": "p" }, "spec": isolate("server", "Ingress", &json!([])) });
+            let script = format!("echo '{manifest}' | weft policy apply -");
+            let applied = lab.exec("host1", &["sh", "-c", &script]);
+            assert!(applied.stderr.contains("host2"), "{applied:?}");
+            let client = lab.helper("c1", &["probe", "knock", SERVER]);
+            lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
+            lab.wait_for_ping("c2", CLIENT, PROPAGATION_TIMEOUT);
+            wait_for_denial(&lab);
+            assert_eq!(client.end(), [""; 0]);
+            lab.ok("host2", &["weft", "policy", "remove", "p"]);
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_firewall_reload_lets_no_denied_client_in() {
+        let lab = client_and_server("policy-reload");
+        let _server = lab.helper("c2", &["probe", "serve"]);
+        apply_policy(&lab, "host2", &isolate("server", "Ingress", &json!([])));
+        let client = lab.helper("c1", &["probe", "knock", SERVER]);
+        for _ in 0..3 {
+            wait_for_denial(&lab);
+            lab.ok("host2", &["nft", "flush", "ruleset"]);
+        }
+        wait_for_denial(&lab);
+        assert_eq!(client.end(), [""; 0]);
+        lab.wait_for_ping("c2", CLIENT, PROPAGATION_TIMEOUT);
+        let status = lab.ok("host2", &["weft", "status"]);
+        assert!(!status.contains("packet filter"), "{status}");
+        lab.ok("host2", &["weft", "policy", "remove", "p"]);
+        lab.wait_for_ping("c1", SERVER, PROPAGATION_TIMEOUT);
+    }
 }

@@ -60,8 +60,11 @@ fn connections_are_spread_over_the_attached_backends() {
     let far = attach_with_labels(&lab, "host2", "c3", &["app=web"]);
     let _servers = ["c1", "c2", "c3"].map(|container| lab.helper(container, &["service-serve"]));
     let add = ["weft", "service", "add", "web", "--port=80:8080"];
-    let added = lab.ok("host2", &[&add[..], &["--label=app=web"]].concat());
-    assert!(added.contains("2 containers"), "{added}");
+    // The command waits only briefly for the labels of other hosts, and can be repeated.
+    eventually("the command counts both backends", PROPAGATION_TIMEOUT, || {
+        let added = lab.ok("host2", &[&add[..], &["--label=app=web"]].concat());
+        ensure(added.contains("2 containers"), added)
+    });
 
     let lookup = ["weft", "dns-lookup", "web"];
     let address = eventually("its name is known on the other host", PROPAGATION_TIMEOUT, || {

@@ -13,7 +13,7 @@ const SAMPLE: &[&str] = &[
     "containers_on_two_hosts_exchange_pings_and_tcp_streams",
     "unicast_frames_between_trusting_hosts",
     "connections_are_spread_over_the_attached_backends",
-    "a_firewall_reload_lets_no_denied_client_in",
+    "under_a_policy_a_container_can_route",
     "pods_on_two_hosts_reach_each_other",
 ];
 
