@@ -70,7 +70,9 @@ pub async fn fdb_dump_extern(netlink: &Netlink, port: &str) -> Result<Vec<MacAdd
     let index = netlink.link_index(port).await?;
     let entries = dump_entries(netlink, || "list the bridges' entries".to_owned()).await?;
     let ours = entries.iter().filter(|entry| entry.header.ifindex == index && is_configured(entry));
-    let mut macs: Vec<MacAddr> = ours.filter_map(mac_of).collect();
+    // A kernel that supports VLAN filtering copies each entry into VLAN 1, which weft's bridges do not use.
+    let in_use = ours.filter(|entry| attribute!(entry.attributes, NeighbourAttribute::Vlan(id) => *id).is_none());
+    let mut macs: Vec<MacAddr> = in_use.filter_map(mac_of).collect();
     macs.sort_unstable();
     Ok(macs)
 }
