@@ -1,4 +1,5 @@
-//! A program that uses every public item of the last release of this crate, and of the `weft-wire` types that it exposes.
+//! A program that uses every public item of the last release of this crate, and of the `weft-wire` types that it
+//! exposes.
 //!
 //! This file stops compiling if an item, a field, a variant or a trait is lost, or if a type or a signature changes.
 //! Programs may build the released structs by literals and match the enums exhaustively, so these cannot gain a member

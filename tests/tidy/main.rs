@@ -70,7 +70,8 @@ fn sources_have_no_unfinished_work_markers_or_unexplained_ignored_tests() {
         let text = fs::read_to_string(&path).unwrap();
         for (number, line) in text.lines().enumerate() {
             let reason = line.trim().strip_prefix("#[ign\u{6f}re = \"").and_then(|rest| rest.strip_suffix("\"]"));
-            // `cargo xtask docker-bench` runs the measurement, and `cargo xtask test` refuses a need that it does not know.
+            // `cargo xtask docker-bench` runs the measurement, and `cargo xtask test` refuses a need that it does not
+            // know.
             let is_run_by_xtask =
                 reason.is_some_and(|reason| reason == "a measurement" || reason.starts_with("needs "));
             if !is_run_by_xtask && UNFINISHED.iter().any(|word| line.contains(word)) {

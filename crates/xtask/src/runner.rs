@@ -28,7 +28,7 @@ struct Verdict {
 /// [`TEST_THREADS`] is set.
 pub(crate) fn run(tests: Vec<Test>, jobs: usize, mut variables: Variables) -> Result<(), String> {
     if tests.is_empty() {
-        return Err("no such test needs root or another program; `cargo test NAME` runs the others".to_owned());
+        return Err("no test of this task has such a name; `cargo test NAME` runs those without needs".to_owned());
     }
     let jobs = env::var(TEST_THREADS).ok().and_then(|jobs| jobs.parse().ok()).unwrap_or(jobs).max(1);
     let provisions = Provisions::make(tests.iter().flat_map(|test| test.needs.iter().copied()));

@@ -10,8 +10,8 @@
 //! * The checks: `model` has the invariants that hold at any moment, and `settled` those that hold once faults have
 //!   stopped. `objects`, `policies`, `passwords` and `certificates` each have an operator's actions and the checks of
 //!   their results.
-//! * The *stories*, which are random scenarios generated from a seed: `stories` has the table of all. `broken` runs them
-//!   with a rule switched off, and `seeds` runs many seeds and counts the results.
+//! * The *stories*, which are random scenarios generated from a seed: `stories` has the table of all. `broken` runs
+//!   them with a rule switched off, and `seeds` runs many seeds and counts the results.
 //! * Fixed scenarios, as tests: `scenarios`, `sparse`, `liveness`, `clones`, `declared` and `pools`.
 //!
 //! Hosts and containers are identified by their indices, which are called `n` and `c` throughout.

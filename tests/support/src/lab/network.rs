@@ -4,8 +4,8 @@ use super::{Lab, PROPAGATION_TIMEOUT};
 use crate::{ensure, eventually};
 
 impl Lab {
-    /// Starts a lab in which every container reaches every other by name. host1 is the admin, and has invited the others.
-    /// `name` is short and differs from that of other tests; `flags` are for all routers.
+    /// Starts a lab in which every container reaches every other by name. host1 is the admin, and has invited the
+    /// others. `name` is short and differs from that of other tests; `flags` are for all routers.
     #[track_caller]
     pub fn up(name: &str, hosts: u16, containers: u16, flags: &[&str]) -> Self {
         let lab = Self::bare(name, hosts, containers);

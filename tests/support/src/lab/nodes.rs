@@ -1,5 +1,5 @@
-//! The short way into the nodes of a lab. Tests run tens of thousands of commands, and starting the unoptimised weft for
-//! `weft lab exec` takes longer than most of them.
+//! The short way into the nodes of a lab. Tests run tens of thousands of commands, and starting the unoptimised weft
+//! for `weft lab exec` takes longer than most of them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

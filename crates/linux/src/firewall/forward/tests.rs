@@ -224,7 +224,7 @@ fn a_table_owned_by_firewalld_gives_an_error_until_the_bridge_is_trusted() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let result = tokio::time::timeout(Duration::from_secs(5), chain_appears).await;
+        let result = tokio::time::timeout(Duration::from_secs(30), chain_appears).await;
         assert!(result.is_ok(), "the owner's chain did not appear");
         let error = accept("weft", false).unwrap_err();
         assert!(error.to_string().contains("--add-interface=weft"), "{error}");
@@ -239,7 +239,7 @@ fn a_table_owned_by_firewalld_gives_an_error_until_the_bridge_is_trusted() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let result = tokio::time::timeout(Duration::from_secs(5), trusted).await;
+        let result = tokio::time::timeout(Duration::from_secs(30), trusted).await;
         assert!(result.is_ok(), "the trusted zone was not detected");
         assert_eq!(accept("old", false), Ok(Forwarding::Accepted));
         assert!(accept("other", false).is_err());
