@@ -159,7 +159,8 @@ impl PathMtu {
             self.too_long = self.max_useful + 1;
         }
         match self.probing {
-            Some(probing) if probing.size == BASE_SIZE => self.search(now),
+            // This probe ends a search. A mere confirmation must not postpone the next attempt to raise the limit.
+            Some(probing) if probing.size == BASE_SIZE && self.raise_at.is_none() => self.search(now),
             Some(probing) if probing.size <= old_limit => self.probing = None,
             Some(probing) if probing.size <= self.limit => self.search(now),
             Some(_) | None => {}
@@ -435,6 +436,14 @@ mod tests {
             let within = if second < first { 20 } else { 250 };
             sim.run_until_settled(Duration::from_secs(within));
         }
+    }
+
+    #[test]
+    fn a_limit_at_the_base_size_rises_again_under_traffic() {
+        let mut sim = SimulatedPath::new(BASE_SIZE);
+        sim.run(Duration::from_secs(3));
+        sim.path_limit = BASE_SIZE + SEARCH_STEP + 1;
+        sim.run_until_settled(Duration::from_secs(250));
     }
 
     #[test]
