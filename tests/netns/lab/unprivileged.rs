@@ -74,3 +74,14 @@ fn lab_of_nobody(folder: &Path, name: &str) -> Command {
         .uid(NOBODY);
     command
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_lab_that_may_not_create_namespaces_says_once_what_it_needs() {
+    let lab = Lab::named("confined");
+    // The limit applies only within the new user namespace.
+    let script = "echo 0 >/proc/sys/user/max_net_namespaces; exec \"$0\" lab --name $1";
+    let stderr =
+        run(Command::new("unshare").args(["--map-root-user", "sh", "-ec", script, built(), lab.name()])).failure(1);
+    assert_eq!(stderr.matches("user.max_net_namespaces").count(), 1, "{stderr}");
+}

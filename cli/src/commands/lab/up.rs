@@ -79,7 +79,10 @@ impl StartingLab {
                 }
                 let log = fs::read_to_string(locked.dir.log()).unwrap_or_default();
                 locked.remove()?;
-                Err(if log.trim().is_empty() { error } else { error.context(log.trim().to_owned()) })
+                // A node logs the error that it has reported.
+                let reported = error.root_cause().to_string();
+                let adds_nothing = log.lines().all(|line| reported.ends_with(line.trim_start_matches("weft lab: ")));
+                Err(if adds_nothing { error } else { error.context(log.trim().to_owned()) })
             }
         }
     }
