@@ -11,6 +11,10 @@ use crate::service::HEALTH_LABEL;
 
 /// The label of a container that names its namespace; without it that is `default`.
 pub const NAMESPACE_LABEL: &str = "weft.namespace";
+/// The label by which Docker's plugin reports a container whose networks do not lead to the outside.
+pub const INTERNAL_LABEL: &str = "weft.internal";
+/// The label that lists, separated by commas, the keys to which containers that share an address give different values.
+pub const CONFLICTS_LABEL: &str = "weft.conflicts";
 /// The label by which a rule's `podSelector` names the clients of published ports, with the value `true`.
 pub const OUTSIDE_LABEL: &str = "weft.outside";
 /// The label of a container that names its ports: `web=80,dns=53/udp`.

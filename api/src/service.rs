@@ -21,6 +21,8 @@ pub const HEALTHY: &str = "healthy";
 pub const STOPPING: &str = "stopping";
 /// The value of [`HEALTH_LABEL`] that `weft service drain` gives a container.
 pub const DRAINED: &str = "drained";
+/// The value of [`HEALTH_LABEL`] for a container of `docker compose run`, which is a backend of no service.
+pub const ONE_OFF: &str = "one-off";
 /// The label by which a container declares the service that it serves.
 pub const NAME_LABEL: &str = "weft.service";
 /// The label with the ports of the service that a container declares, such as `80:8080,53/udp`.

@@ -17,6 +17,7 @@
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last only if it cannot be active
 //!  declared/<service>               record=<json>
 //!  ingress/<addr>                   (empty)
+//!  reused/<addr>                    number=..
 //!  certificate                      certificate=..
 //!  seal                             a signature, see `seal.rs`
 //!  relay                            keys=<hex>,<hex> messages=0|1
@@ -44,7 +45,7 @@ use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
     Binding, ContainerEntry, GatewayEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
-    TrustEntry, WantedLabels, parse_certificate, parse_digest, parse_record,
+    TrustEntry, WantedLabels, parse_certificate, parse_digest, parse_record, parsed,
 };
 
 /// The longest key, in bytes.
@@ -88,6 +89,9 @@ pub enum Entry {
     Declared(String, String),
     /// An address from which the peer forwards connections to its published ports.
     Ingress(IpAddr),
+    /// An address that has passed to a new container of the peer, with the number of the peer's request to confirm that
+    /// no policy gives it the former holder's labels any more.
+    Reused(IpAddr, u64),
     /// The labels that all peers are asked to publish for their containers, even if no object selects by them.
     WantedLabels(WantedLabels),
     /// The peer's own certificate.
@@ -157,6 +161,8 @@ pub enum Topic {
     Declared(String),
     /// One of the peer's ingress addresses.
     Ingress(IpAddr),
+    /// An address that has passed to a new container of the peer.
+    Reused(IpAddr),
     /// The labels that the peer asks all others to publish.
     WantedLabels,
     /// The peer's own certificate.
@@ -204,6 +210,7 @@ impl Entry {
             Self::Gateway(gateway, _) => Topic::Gateway(gateway.clone()),
             Self::Declared(service, _) => Topic::Declared(service.clone()),
             Self::Ingress(addr) => Topic::Ingress(*addr),
+            Self::Reused(addr, _) => Topic::Reused(*addr),
             Self::WantedLabels(_) => Topic::WantedLabels,
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
@@ -260,6 +267,7 @@ impl Entry {
             Topic::Gateway(gateway) => Self::Gateway(gateway, GatewayEntry::parse(&fields)?),
             Topic::Declared(service) => Self::Declared(service, parse_record(&fields)?),
             Topic::Ingress(addr) => Self::Ingress(addr),
+            Topic::Reused(addr) => Self::Reused(addr, parsed(&fields, "number")?),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
             Topic::RelayKeys => Self::RelayKeys(RelayKeys::parse(&fields)?),
@@ -288,6 +296,7 @@ impl Entry {
             Self::Shared(_, _, revision) => revision.to_string(),
             Self::Container(_, container) => container.to_string(),
             Self::Gateway(_, status) => status.to_string(),
+            Self::Reused(_, number) => format!("number={number}"),
             Self::WantedLabels(wanted) => wanted.to_string(),
             Self::Certificate(certificate) | Self::Grant(certificate) => format!("certificate={certificate}"),
             Self::RelayKeys(keys) => keys.to_string(),
@@ -314,6 +323,7 @@ impl Topic {
             Self::Gateway(gateway) => format!("carrier/{}", escape(gateway)),
             Self::Declared(service) => format!("declared/{}", escape(service)),
             Self::Ingress(addr) => format!("ingress/{addr}"),
+            Self::Reused(addr) => format!("reused/{addr}"),
             Self::WantedLabels => "labels".to_owned(),
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
@@ -347,6 +357,7 @@ impl Topic {
             "carrier" => unescape(rest).map(Self::Gateway),
             "declared" => unescape(rest).map(Self::Declared),
             "ingress" => rest.parse().ok().map(Self::Ingress),
+            "reused" => rest.parse().ok().map(Self::Reused),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
                 Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),
                 None => return Ok(None),

@@ -538,7 +538,7 @@ fn text(fields: &Fields<'_>, name: &'static str) -> Result<String, ParseEntryErr
     unescape(required(fields, name)?).ok_or(ParseEntryError::Field(name))
 }
 
-fn parsed<T: FromStr>(fields: &Fields<'_>, name: &'static str) -> Result<T, ParseEntryError> {
+pub(crate) fn parsed<T: FromStr>(fields: &Fields<'_>, name: &'static str) -> Result<T, ParseEntryError> {
     let value = required(fields, name)?;
     value.parse().map_err(|_| ParseEntryError::Field(name))
 }

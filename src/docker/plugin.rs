@@ -20,9 +20,11 @@ use std::time::Duration;
 use anyhow::Context;
 use axum::Router;
 use axum::body::Bytes;
+use axum::extract::connect_info::{ConnectInfo, Connected};
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use axum::serve::IncomingStream;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
@@ -90,7 +92,11 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
         tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), maintained, sender));
         tokio::spawn(watch::retry_failed_starts(router, network));
     }
-    let calls = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
+    let calls = Router::new()
+        .fallback(call)
+        .layer(DefaultBodyLimit::max(MAX_BODY))
+        .with_state(plugin)
+        .into_make_service_with_connect_info::<Caller>();
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
     let lost = wait_until_replaced(path.clone(), inode);
@@ -112,8 +118,23 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn call(State(plugin): State<Arc<Plugin>>, uri: Uri, body: Bytes) -> Response {
-    let answer = plugin.answer(uri.path(), &body).await;
+/// The id of the process that calls the plugin, if it is visible.
+#[derive(Clone)]
+struct Caller(Option<i32>);
+
+impl Connected<IncomingStream<'_, UnixListener>> for Caller {
+    fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Self {
+        Self(stream.io().peer_cred().ok().and_then(|caller| caller.pid()).filter(|pid| *pid > 0))
+    }
+}
+
+async fn call(
+    State(plugin): State<Arc<Plugin>>,
+    ConnectInfo(Caller(caller)): ConnectInfo<Caller>,
+    uri: Uri,
+    body: Bytes,
+) -> Response {
+    let answer = plugin.answer(uri.path(), &body, caller).await;
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::OK);
     (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], answer.body).into_response()
 }

@@ -22,6 +22,11 @@ impl AddressNetworks {
         Self { bindings, networks: numbered.collect() }
     }
 
+    /// Returns the network in which a container has this address.
+    pub(crate) fn of(&self, addr: IpAddr) -> Option<Network> {
+        self.networks.values().copied().find(|network| self.bindings.holder(*network, addr).is_some())
+    }
+
     /// Returns whether an address is known only in networks other than the client's.
     pub(crate) fn is_elsewhere(&self, client_network: &NetworkKey, addr: IpAddr) -> bool {
         let has_address = |number: &Network| self.bindings.holder(*number, addr).is_some();

@@ -24,9 +24,9 @@ use weft_linux::switch::bridge::BridgeError;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::{MacAddr, NetworkKey};
 
-use super::StartError;
 use super::service::{ArrivalNetwork, Mode, Service};
 use super::sockets::SocketPair;
+use super::{StartError, plugin};
 
 /// The clients that must be able to reach the resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -63,6 +63,8 @@ pub(super) struct Listeners {
     also: BTreeMap<SocketAddr, Option<JoinSet<()>>>,
     /// The rules that redirect queries for additional addresses on bridges to the station, past the host's input rules.
     redirection: Redirection,
+    /// The task that serves Docker's plugin; empty until listening succeeds.
+    plugin: JoinSet<()>,
 }
 
 /// Resources shared by all listeners.
@@ -116,7 +118,7 @@ impl Listeners {
             ListenMode::Stations(Stations { served: BTreeMap::new(), untracked: Untracked::start(*listen.ip()) })
         };
         let also = also_listen.into_iter().map(|address| (address, None));
-        Ok(Self { context, mode, also: also.collect(), redirection: Redirection::start() })
+        Ok(Self { context, mode, also: also.collect(), redirection: Redirection::start(), plugin: JoinSet::new() })
     }
 
     /// Maintains all listeners until the resolver is dropped.
@@ -163,6 +165,13 @@ impl Listeners {
     async fn reconcile(&mut self, clients: &ClientNetworks) -> Vec<String> {
         let context = &self.context;
         let mut faults = Vec::new();
+        if self.plugin.is_empty() && !clients.bridges.is_empty() {
+            if let Err(error) = context.service.serve_plugin(*context.listen.ip(), &mut self.plugin) {
+                let name = plugin::name(*context.listen.ip());
+                faults
+                    .push(format!("containers on Docker's networks cannot ask for names: the socket @{name}: {error}"));
+            }
+        }
         if let ListenMode::Stations(_) = self.mode {
             if context.host_has_address().await.unwrap_or(false) {
                 // As when a host gets its address after weft has started.

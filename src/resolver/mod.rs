@@ -8,18 +8,19 @@
 //!
 //! `listeners` decides where to listen, `sockets` opens the sockets, `service` serves queries, `upstream` queries the upstream servers,
 //! `quota` enforces the limits, and `address_networks` picks the addresses that a client can reach.
+//! Docker's plugin asks through `plugin`.
 
 pub(crate) mod address;
 mod address_networks;
 mod listeners;
 mod outcome;
+pub(crate) mod plugin;
 mod quota;
 mod service;
 mod sockets;
 pub(crate) mod tcp;
 pub(crate) mod upstream;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
@@ -32,7 +33,7 @@ use arc_swap::ArcSwap;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use weft_dns::{Client, Domain, NameTable};
+use weft_dns::{Clients, Domain, NameTable};
 use weft_linux::NetlinkError;
 use weft_linux::system::executor;
 
@@ -177,8 +178,8 @@ impl Resolver {
         self.service.address_networks.store(Arc::new(address_networks));
     }
 
-    /// Sets the clients whose Compose project decides what some names mean, by their addresses.
-    pub(crate) fn set_clients(&self, clients: BTreeMap<IpAddr, Client>) {
+    /// Sets the clients for which names resolve in their own way.
+    pub(crate) fn set_clients(&self, clients: Clients) {
         self.service.clients.store(Arc::new(clients));
     }
 
@@ -258,6 +259,9 @@ fn remedy(error: &io::Error, address: SocketAddr) -> String {
 fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.is_link_local())
 }
+
+/// The receive buffer of a socket for queries. The kernel doubles it, and it then holds some 2,500 short datagrams.
+pub(crate) const QUERY_BUFFER_SIZE: usize = 1 << 20;
 
 /// The longest wait for the resolver to listen on a new bridge, or to stop.
 const LISTEN_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,12 +1,13 @@
 //! Limits clients' outstanding work: in total, and more tightly per client, so that the greediest leaves room for the
 //! others.
 //!
-//! When the quota is full, a new request evicts the oldest entry if that is old enough. So a client whose queries wait
-//! for a silent server still gets others answered. With Docker's NAT, many containers may also share one address.
+//! When the whole quota is full, a request evicts the oldest entry of the client that has the most. A client that is at
+//! its own limit, or has the most itself, evicts its own oldest entry if that is old enough. So a client whose queries
+//! wait for a silent server still gets others answered. With Docker's NAT, many containers may also share one address.
 //!
 //! Invariant: the entries are exactly the existing [`Slot`]s that have not been evicted.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -21,17 +22,17 @@ pub(super) struct Quota {
     entries: Arc<Mutex<Entries>>,
 }
 
-/// The slots that are taken, oldest first.
+/// The slots that are taken.
 #[derive(Debug, Default)]
 struct Entries {
-    taken: VecDeque<Entry>,
+    /// The entries of each client that has any, by their rising numbers.
+    taken: BTreeMap<IpAddr, BTreeMap<u64, Entry>>,
+    total: usize,
     next: u64,
 }
 
 #[derive(Debug)]
 struct Entry {
-    number: u64,
-    client: IpAddr,
     since: Instant,
     /// The sender whose drop signals that the slot was evicted.
     _hold: oneshot::Sender<()>,
@@ -47,26 +48,34 @@ impl Quota {
     /// evict.
     pub(super) fn enter(&self, client: IpAddr, now: Instant) -> Option<Slot> {
         let mut entries = lock(&self.entries);
-        let own = entries.taken.iter().filter(|taken| taken.client == client).count();
-        let to_evict = if own >= self.max_per_client {
-            entries.taken.iter().position(|taken| taken.client == client)
-        } else if entries.taken.len() >= self.max_total {
-            Some(0)
-        } else {
-            None
-        };
-        if let Some(index) = to_evict {
-            let since = entries.taken.get(index)?.since;
-            if now.saturating_duration_since(since) < MIN_AGE_FOR_EVICTION {
+        let own = entries.taken.get(&client).map_or(0, BTreeMap::len);
+        if own >= self.max_per_client || entries.total >= self.max_total {
+            let (&greediest, slots) =
+                entries.taken.iter().max_by_key(|(other, slots)| (slots.len(), **other == client))?;
+            let (&number, oldest) = slots.first_key_value()?;
+            if slots.len() <= own + 1 && now.saturating_duration_since(oldest.since) < MIN_AGE_FOR_EVICTION {
                 return None;
             }
-            entries.taken.remove(index);
+            entries.remove(greediest, number);
         }
         let number = entries.next;
         entries.next += 1;
         let (hold, held) = oneshot::channel();
-        entries.taken.push_back(Entry { number, client, since: now, _hold: hold });
+        entries.taken.entry(client).or_default().insert(number, Entry { since: now, _hold: hold });
+        entries.total += 1;
         Some(Slot { number, client, held, entries: self.entries.clone() })
+    }
+}
+
+impl Entries {
+    fn remove(&mut self, client: IpAddr, number: u64) {
+        let Some(slots) = self.taken.get_mut(&client) else {
+            return;
+        };
+        self.total -= usize::from(slots.remove(&number).is_some());
+        if slots.is_empty() {
+            self.taken.remove(&client);
+        }
     }
 }
 
@@ -94,8 +103,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut entries = lock(&self.entries);
-        entries.taken.retain(|taken| taken.number != self.number);
+        lock(&self.entries).remove(self.client, self.number);
     }
 }
 
@@ -126,7 +134,8 @@ mod tests {
         let second = quota.enter(greedy, now).unwrap();
         assert!(quota.enter(greedy, now).is_none());
         let of_other = quota.enter(other, now).unwrap();
-        assert!(quota.enter(third, now).is_none(), "it is full");
+        assert!(quota.enter(other, now).is_none(), "it is full");
+        assert!(quota.enter(third, now).is_some(), "the greedy client makes room");
         drop(first);
         assert!(quota.enter(greedy, now).is_some());
         drop((second, of_other));
@@ -134,20 +143,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_quota_evicts_the_oldest_slot_once_it_is_old_enough() {
+    async fn a_full_quota_evicts_the_oldest_slot_of_the_greediest_client() {
         let quota = Quota::new(3, 2);
         let now = Instant::now();
         let [greedy, other, third] = CLIENTS;
-        let mut of_other = quota.enter(other, now).unwrap();
+        let of_other = quota.enter(other, now).unwrap();
         let mut first = quota.enter(greedy, now).unwrap();
-        let second = quota.enter(greedy, now + MIN_AGE_FOR_EVICTION).unwrap();
+        let mut second = quota.enter(greedy, now + MIN_AGE_FOR_EVICTION).unwrap();
         let later = now + MIN_AGE_FOR_EVICTION;
         let _more = quota.enter(greedy, later).unwrap();
         first.evicted().await;
         assert!(quota.enter(greedy, later).is_none(), "the second is young");
         let _of_third = quota.enter(third, later).unwrap();
-        of_other.evicted().await;
+        second.evicted().await;
         drop((first, second, of_other));
-        assert_eq!(lock(&quota.entries).taken.len(), 2);
+        assert_eq!(lock(&quota.entries).total, 2);
     }
 }

@@ -1,9 +1,8 @@
 //! Serves the DNS sockets: every query is answered or forwarded, and no client can starve the others.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,12 +11,15 @@ use arc_swap::ArcSwap;
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use tokio::io::BufReader;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
-use weft_dns::{Client, Domain, NameTable, QueryAction, Transport, Verdict, View, answer, servfail_reply};
+use weft_dns::{
+    Clients, Domain, NameTable, Outside, QueryAction, Transport, Verdict, View, answer, docker, servfail_reply,
+};
+use weft_linux::sockets::udp::set_receive_buffer;
 use weft_wire::NetworkKey;
 
 use super::address_networks::AddressNetworks;
@@ -26,7 +28,7 @@ use super::quota::{Quota, Slot};
 use super::sockets::SocketPair;
 use super::tcp::{read_message, write_message};
 use super::upstream::Upstream;
-use super::{DnsConfig, StartError};
+use super::{DnsConfig, QUERY_BUFFER_SIZE, StartError, plugin};
 use crate::handover::Sockets;
 
 /// The resolver's state, which all of its tasks share.
@@ -34,8 +36,7 @@ pub(super) struct Service {
     pub(super) table: Arc<ArcSwap<NameTable>>,
     /// The networks that the addresses of names are in.
     pub(super) address_networks: ArcSwap<AddressNetworks>,
-    /// The clients that are in a Compose project, or may be.
-    pub(super) clients: ArcSwap<BTreeMap<IpAddr, Client>>,
+    pub(super) clients: ArcSwap<Clients>,
     domain: Domain,
     ttl: u32,
     rng: Mutex<ChaCha20Rng>,
@@ -66,6 +67,22 @@ pub(super) enum Mode {
 /// The network whose bridge a query arrived on; `None` if it came from or through the host.
 pub(super) type ArrivalNetwork = Option<Arc<NetworkKey>>;
 
+/// The way by which a query has come.
+#[derive(Clone, Copy)]
+enum Arrival<'a> {
+    Direct(Transport, &'a ArrivalNetwork),
+    Plugin(&'a docker::Origin),
+}
+
+impl Arrival<'_> {
+    fn transport(self) -> Transport {
+        match self {
+            Self::Direct(transport, _) => transport,
+            Self::Plugin(origin) => origin.transport,
+        }
+    }
+}
+
 impl Service {
     pub(super) fn new(config: DnsConfig, table: Arc<ArcSwap<NameTable>>, sockets: Sockets) -> Result<Self, StartError> {
         let mut seed = [0; 32];
@@ -79,8 +96,8 @@ impl Service {
             ttl: config.ttl,
             rng: Mutex::new(ChaCha20Rng::from_seed(seed)),
             upstream: Upstream::new(vec![config.resolv_conf, DEFAULT_RESOLV_CONF.into()], own, config.fallback_timeout),
-            flights: Quota::new(MAX_FORWARDED_QUERIES, MAX_FORWARDED_QUERIES / CLIENT_SHARES),
-            connections: Quota::new(MAX_CONNECTIONS, MAX_CONNECTIONS / CLIENT_SHARES),
+            flights: Quota::new(MAX_FORWARDED_QUERIES, MAX_QUERIES_PER_CLIENT),
+            connections: Quota::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_CLIENT),
             counters: Counters::default(),
             awaits_names: AtomicBool::new(false),
             mode: watch::Sender::new(if sockets.has_inherited() { Mode::Waiting } else { Mode::Serving }),
@@ -96,6 +113,7 @@ impl Service {
         origin: ArrivalNetwork,
         tasks: &mut JoinSet<()>,
     ) -> io::Result<()> {
+        set_receive_buffer(&sockets.udp, QUERY_BUFFER_SIZE)?;
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = TcpListener::from_std(sockets.tcp)?;
         let service = self.clone();
@@ -107,6 +125,19 @@ impl Service {
                 serve_datagrams(service.clone(), udp, origin.clone()),
                 serve_connections(service, tcp, origin)
             );
+        });
+        Ok(())
+    }
+
+    /// Serves Docker's plugin until the tasks end.
+    pub(super) fn serve_plugin(self: &Arc<Self>, address: Ipv4Addr, tasks: &mut JoinSet<()>) -> io::Result<()> {
+        let (listener, kept) = self.sockets.open(plugin::name(address), || plugin::listen(address))?;
+        let listener = UnixListener::from_std(listener)?;
+        let service = self.clone();
+        let held = (kept, self.busy.subscribe());
+        tasks.spawn(async move {
+            let _held = held;
+            serve_plugin_connections(service, listener).await;
         });
         Ok(())
     }
@@ -127,16 +158,30 @@ impl Service {
     }
 
     /// Decides how to handle a query. The only place that knows both the names and the client.
-    fn answer(&self, query: &[u8], transport: Transport, client: IpAddr, origin: &ArrivalNetwork) -> QueryAction {
+    fn answer(&self, query: &[u8], client: IpAddr, arrival: Arrival<'_>) -> QueryAction {
         let awaits_names = self.awaits_names.load(Ordering::SeqCst);
         let table = self.table.load();
         let clients = self.clients.load();
-        let view =
-            View { table: &table, domain: &self.domain, ttl: self.ttl, client: clients.get(&client.to_canonical()) };
+        let client = client.to_canonical();
+        let view = View { table: &table, domain: &self.domain, ttl: self.ttl, client: clients.projects.get(&client) };
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
         let networks = self.address_networks.load();
-        let is_elsewhere = |addr| origin.as_deref().is_some_and(|network| networks.is_elsewhere(network, addr));
-        let answer = answer(query, transport, &view, is_elsewhere, &mut *rng);
+        let answer = match arrival {
+            Arrival::Direct(transport, network) => answer(
+                query,
+                transport,
+                &view,
+                |addr| network.as_deref().is_some_and(|network| networks.is_elsewhere(network, addr)),
+                &mut *rng,
+            ),
+            Arrival::Plugin(origin) => docker::answer(query, origin, &view, |addr| networks.of(addr), &mut *rng),
+        };
+        let answer = match (answer, clients.outside.get(&client)) {
+            (QueryAction::Forward, Some(Outside::Unknown)) => QueryAction::Wait,
+            (QueryAction::Forward, Some(Outside::Closed)) => servfail_reply(query)
+                .map_or(QueryAction::Ignore, |bytes| QueryAction::Reply { bytes, verdict: Verdict::Refused }),
+            (answer, _) => answer,
+        };
         match &answer {
             QueryAction::Reply { verdict: Verdict::NoName, .. } if awaits_names => return QueryAction::Wait,
             QueryAction::Reply { verdict, .. } => self.counters.add((*verdict).into()),
@@ -147,20 +192,26 @@ impl Service {
         answer
     }
 
+    /// Returns the reply to a query, however long it takes; `None` if the bytes are not a query.
+    async fn reply(&self, query: &[u8], client: IpAddr, arrival: Arrival<'_>) -> Option<Vec<u8>> {
+        match self.answer(query, client, arrival) {
+            QueryAction::Ignore => None,
+            QueryAction::Reply { bytes, .. } => Some(bytes),
+            QueryAction::Forward | QueryAction::Wait => match self.flights.enter(client, Instant::now()) {
+                None => self.overload(query, client),
+                Some(slot) => self.answer_later(query, arrival, slot).await,
+            },
+        }
+    }
+
     /// Returns the reply to a query that could not be answered at once.
-    async fn answer_later(
-        &self,
-        query: &[u8],
-        transport: Transport,
-        origin: &ArrivalNetwork,
-        mut slot: Slot,
-    ) -> Option<Vec<u8>> {
+    async fn answer_later(&self, query: &[u8], arrival: Arrival<'_>, mut slot: Slot) -> Option<Vec<u8>> {
         // The daemon lets a client wait for a few seconds at most.
         loop {
-            match self.answer(query, transport, slot.client(), origin) {
+            match self.answer(query, slot.client(), arrival) {
                 QueryAction::Reply { bytes, .. } => return Some(bytes),
                 QueryAction::Ignore => return None,
-                QueryAction::Forward => return self.forward(query, transport, slot).await,
+                QueryAction::Forward => return self.forward(query, arrival.transport(), slot).await,
                 QueryAction::Wait => tokio::select! {
                     () = sleep(WAITING_QUERY_POLL_INTERVAL) => {}
                     () = slot.evicted() => return self.overload(query, slot.client()),
@@ -215,7 +266,7 @@ async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: 
             service.counters.add(Outcome::Ignored);
             continue;
         }
-        let reply = match service.answer(query, Transport::Udp, client.ip(), &origin) {
+        let reply = match service.answer(query, client.ip(), Arrival::Direct(Transport::Udp, &origin)) {
             QueryAction::Ignore => None,
             QueryAction::Reply { bytes, .. } => Some(bytes),
             QueryAction::Forward | QueryAction::Wait => match service.flights.enter(client.ip(), Instant::now()) {
@@ -226,7 +277,7 @@ async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: 
                     let query = query.to_owned();
                     let origin = origin.clone();
                     flights.spawn(async move {
-                        let reply = service.answer_later(&query, Transport::Udp, &origin, slot);
+                        let reply = service.answer_later(&query, Arrival::Direct(Transport::Udp, &origin), slot);
                         send(&socket, reply.await, client).await;
                     });
                     None
@@ -286,18 +337,36 @@ async fn serve_connection(
     let mut stream = BufReader::new(stream);
     loop {
         let query = timeout(TCP_IDLE_TIMEOUT, read_message(&mut stream)).await??;
-        let reply = match service.answer(&query, Transport::Tcp, client, origin) {
-            QueryAction::Ignore => return Ok(()),
-            QueryAction::Reply { bytes, .. } => Some(bytes),
-            QueryAction::Forward | QueryAction::Wait => match service.flights.enter(client, Instant::now()) {
-                None => service.overload(&query, client),
-                Some(slot) => service.answer_later(&query, Transport::Tcp, origin, slot).await,
-            },
+        let Some(reply) = service.reply(&query, client, Arrival::Direct(Transport::Tcp, origin)).await else {
+            return Ok(());
         };
-        if let Some(reply) = reply {
-            timeout(TCP_IDLE_TIMEOUT, write_message(&mut stream, &reply)).await??;
+        timeout(TCP_IDLE_TIMEOUT, write_message(&mut stream, &reply)).await??;
+    }
+}
+
+/// Answers the plugin, which itself limits the connections that it has open.
+async fn serve_plugin_connections(service: Arc<Service>, listener: UnixListener) {
+    let mut connections = JoinSet::new();
+    while let Some(accepted) = service.next(listener.accept()).await {
+        while connections.try_join_next().is_some() {}
+        match accepted {
+            Ok((stream, _)) => drop(connections.spawn(answer_plugin(service.clone(), stream))),
+            Err(error) => {
+                debug!(%error, "no connection of the plugin accepted");
+                sleep(ERROR_PAUSE).await;
+            }
         }
     }
+    connections.join_all().await;
+}
+
+async fn answer_plugin(service: Arc<Service>, mut stream: UnixStream) -> io::Result<()> {
+    let (origin, query) = timeout(TCP_IDLE_TIMEOUT, plugin::read_query(&mut stream)).await??;
+    // A gateway on any of the container's networks gives it a way to the outside.
+    let addresses = origin.endpoints.iter().map(|endpoint| endpoint.address);
+    let client = addresses.min_by_key(|addr| service.clients.load().outside.contains_key(addr));
+    let reply = service.reply(&query, client.ok_or(io::ErrorKind::InvalidData)?, Arrival::Plugin(&origin)).await;
+    write_message(&mut stream, &reply.ok_or(io::ErrorKind::InvalidData)?).await
 }
 
 /// The interval at which a query is tried again while it waits for names or for its client's project.
@@ -307,11 +376,13 @@ const DEFAULT_RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The longest query over UDP. One question needs 300 bytes, and clients that have more to say do it over TCP.
 pub(super) const MAX_DATAGRAM: usize = 4096;
 /// The most queries that may wait for upstream servers. Each one over UDP takes a socket.
-pub(super) const MAX_FORWARDED_QUERIES: usize = 256;
+const MAX_FORWARDED_QUERIES: usize = 2048;
+/// The most such queries of one client: 512 lookups, each for both address families.
+pub(super) const MAX_QUERIES_PER_CLIENT: usize = 1024;
 /// The most TCP connections that clients may have open.
-pub(super) const MAX_CONNECTIONS: usize = 64;
-/// The number of equal shares into which each quota is divided. No client gets more than one.
-pub(super) const CLIENT_SHARES: usize = 8;
+const MAX_CONNECTIONS: usize = 64;
+/// The most TCP connections of one client.
+pub(super) const MAX_CONNECTIONS_PER_CLIENT: usize = 8;
 /// The time that a TCP connection may be idle, and that a query or a reply on it may take (RFC 7766 §6.2.3 leaves it to
 /// the server).
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use weft_dns::Name;
 use weft_wire::PeerName;
 
-use super::service::{CLIENT_SHARES, MAX_CONNECTIONS, MAX_DATAGRAM, MAX_FORWARDED_QUERIES};
+use super::service::{MAX_CONNECTIONS_PER_CLIENT, MAX_DATAGRAM, MAX_QUERIES_PER_CLIENT};
 use super::sockets::SocketPair;
 use super::tcp::{MAX_MESSAGE, read_message, write_message};
 use super::*;
@@ -141,7 +141,7 @@ async fn an_idle_connection_is_closed_even_in_the_middle_of_a_query() {
 async fn one_client_cannot_take_all_connections() {
     let test = TestResolver::start(&[]).await;
     let mut open = Vec::new();
-    for _ in 0..MAX_CONNECTIONS / CLIENT_SHARES {
+    for _ in 0..MAX_CONNECTIONS_PER_CLIENT {
         open.push(connection(test.address, 1).await);
     }
     let mut one_more = connection(test.address, 1).await;
@@ -167,9 +167,11 @@ async fn forwarded_queries_are_limited_per_client_and_block_no_others() {
     let silent = Server::start(Behaviour::Silent).await;
     let test = TestResolver::start_with_timeout(&[silent.address], TEST_TIMEOUT).await;
     let greedy = client(1).await;
-    let per_client = MAX_FORWARDED_QUERIES / CLIENT_SHARES;
-    for id in 0..=per_client as u16 {
+    weft_linux::system::process::raise_file_limit().unwrap();
+    for id in 0..=MAX_QUERIES_PER_CLIENT as u16 {
         greedy.send_to(&query(id, "example.com"), test.address).await.unwrap();
+        // Without privileges the resolver's buffer is small, so wait until it has read the query.
+        assert!(test.udp(&query(1, "web")).await.is_some());
     }
     let mut buffer = [0; 512];
     let (len, _) = greedy.recv_from(&mut buffer).await.unwrap();

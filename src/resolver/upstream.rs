@@ -245,8 +245,9 @@ const NXDOMAIN_DELAY: Duration = Duration::from_secs(2);
 const RESOLV_CONF_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The most bytes that are read of `resolv.conf`, far more than any setting of the C libraries needs.
 const MAX_RESOLV_CONF_SIZE: u64 = 1 << 16;
-/// The most sockets that may be open to upstream servers.
-const MAX_SOCKETS: usize = 384;
+/// The most sockets that may be open to upstream servers: three for each query that may wait, so that those which
+/// wait for three silent servers hold up no other.
+const MAX_SOCKETS: usize = 6144;
 
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use rand_core::Rng;
 
-use crate::labels::{LOCALHOST, Labels};
+use crate::labels::{LOCALHOST, Labels, LabelsBuf};
 use crate::query::{Header, PLAIN_UDP, Query, QueryError, Transport, class, flag, kind};
 use crate::reply::{Code, Data, Reply};
 use crate::{Client, Domain, Name, NameTable};
@@ -69,6 +69,20 @@ pub fn answer(
     is_elsewhere: impl Fn(IpAddr) -> bool,
     rng: &mut impl Rng,
 ) -> QueryAction {
+    answer_by(query, transport, view, rng, |query| {
+        let found = find(query, view, query.wants_own_names(), is_elsewhere);
+        found.or(query.wants_own_names().then_some(Lookup::Refused(Code::Refused)))
+    })
+}
+
+/// Answers a raw query with the result of `look_up`, or forwards it if there is none.
+pub(crate) fn answer_by(
+    query: &[u8],
+    transport: Transport,
+    view: &View<'_>,
+    rng: &mut impl Rng,
+    look_up: impl FnOnce(&Query<'_>) -> Option<Lookup>,
+) -> QueryAction {
     let query = match Query::parse(query) {
         Ok(query) => query,
         Err(QueryError::NotAQuery) => return QueryAction::Ignore,
@@ -78,8 +92,8 @@ pub fn answer(
     if must_wait(&query, view) {
         return QueryAction::Wait;
     }
-    let Some(lookup) = find(&query, view, is_elsewhere) else {
-        return if query.wants_own_names() { rejection(query.header, Code::Refused) } else { QueryAction::Forward };
+    let Some(lookup) = look_up(&query) else {
+        return QueryAction::Forward;
     };
     reply(&query, lookup, view, query.limit(transport), rng)
 }
@@ -107,9 +121,9 @@ pub fn servfail_reply(query: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The result of looking a question up in the table.
-enum Lookup {
+pub(crate) enum Lookup {
     Addresses(Vec<IpAddr>),
-    Names(Vec<Name>),
+    Names(Vec<LabelsBuf>),
     /// The domain's SOA record.
     Authority,
     /// An ANY query for a name that has records (RFC 8482 §4.2).
@@ -143,7 +157,12 @@ fn must_wait(query: &Query<'_>, view: &View<'_>) -> bool {
 }
 
 /// Looks a query up; returns `None` if this resolver is not authoritative for it.
-fn find(query: &Query<'_>, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Option<Lookup> {
+pub(crate) fn find(
+    query: &Query<'_>,
+    view: &View<'_>,
+    has_other_resolver: bool,
+    is_elsewhere: impl Fn(IpAddr) -> bool,
+) -> Option<Lookup> {
     let kind = query.kind;
     if matches!(kind, kind::AXFR | kind::IXFR) {
         // We do not serve zone transfers, and one from upstream would span several replies.
@@ -157,7 +176,7 @@ fn find(query: &Query<'_>, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> boo
         return Some(Lookup::Refused(Code::Refused));
     }
     // A bare label that weft does not have may be a name of Docker's, or of the host's servers.
-    let leaves_unknown_names = query.wants_own_names() && !query.name.is_within(view.domain.wire());
+    let leaves_unknown_names = has_other_resolver && !query.name.is_within(view.domain.wire());
     Some(match zone {
         Zone::Apex if kind == kind::SOA => Lookup::Authority,
         Zone::Apex if kind == kind::ANY => Lookup::Any,
@@ -180,7 +199,7 @@ fn find(query: &Query<'_>, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> boo
             }
         }
         Zone::Localhost => of_type(kind, vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]),
-        Zone::Reverse(names) if kind == kind::PTR => Lookup::Names(names),
+        Zone::Reverse(names) if kind == kind::PTR => Lookup::Names(names.iter().map(Name::wire).collect()),
         Zone::Reverse(_) if kind == kind::ANY => Lookup::Any,
         Zone::Reverse(_) => Lookup::NoData,
     })
@@ -206,16 +225,7 @@ fn classify(queried: Labels<'_>, kind: u16, view: &View<'_>) -> Option<Zone> {
 
 /// Converts a queried name into a name of the domain; returns `None` if it is not a valid one.
 fn to_name(queried: Labels<'_>, domain: &Domain) -> Option<Name> {
-    let mut text = String::new();
-    for label in queried.iter() {
-        let label = std::str::from_utf8(label).ok()?;
-        if label.contains('.') {
-            return None;
-        }
-        text.push_str(label);
-        text.push('.');
-    }
-    Name::new(&text, domain).ok()
+    Name::new(&queried.to_text()?, domain).ok()
 }
 
 /// Drops the addresses that the client is known not to reach, unless there are no others.
@@ -228,7 +238,7 @@ fn prefer_reachable(addresses: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> boo
 }
 
 /// Returns the records of one type for a name with these addresses.
-fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Lookup {
+pub(crate) fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Lookup {
     if kind == kind::ANY {
         return Lookup::Any;
     }
@@ -260,7 +270,7 @@ fn reply(query: &Query<'_>, lookup: Lookup, view: &View<'_>, limit: u16, rng: &m
         // Keep the order stable: many clients treat the first name as the canonical one.
         Lookup::Names(names) => {
             for name in names {
-                if !reply.answer(query.name, view.ttl, Data::Ptr(name.wire().labels())) {
+                if !reply.answer(query.name, view.ttl, Data::Ptr(name.labels())) {
                     break;
                 }
             }

@@ -1,10 +1,28 @@
-//! Clients whose Compose project decides what some names mean.
+//! The clients for which names resolve in their own way: by their Compose project, or without the outside.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::{Name, NameTable};
+
+/// The local containers for which names resolve in their own way, by their addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Clients {
+    /// The containers that are in a Compose project, or may be.
+    pub projects: BTreeMap<IpAddr, Client>,
+    /// The containers that are not known to have a way to the outside.
+    pub outside: BTreeMap<IpAddr, Outside>,
+}
+
+/// The reason why a client's queries are not forwarded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outside {
+    /// The client's engine is about to report whether it may reach the outside.
+    Unknown,
+    /// The client may not reach the outside, and its queries would be a channel to it.
+    Closed,
+}
 
 /// A local container that is in a Compose project, or may turn out to be.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 
 use crate::Domain;
-use crate::query::{Query, Transport, flag, kind, step_over_name, words};
+use crate::name::encode;
+use crate::query::{PLAIN_UDP, Query, Transport, flag, kind, step_over_name, words};
 use crate::reply::{Code, Data, Reply};
 
 /// The kind of a DNS query, as far as it decides which resolver the forwarder asks.
@@ -11,10 +12,10 @@ use crate::reply::{Code, Data, Reply};
 pub enum Question {
     /// A query for a name in weft's domain.
     InDomain,
-    /// A query for the addresses of a bare label.
-    Bare {
-        /// The label, in lower case.
-        label: String,
+    /// A query for the addresses of any other name.
+    Addresses {
+        /// The name, in lower case and without a final dot.
+        name: String,
         /// True if the query is for IPv6 addresses (AAAA).
         is_ipv6: bool,
     },
@@ -33,12 +34,8 @@ impl Question {
         if query.name.is_within(domain.wire()) {
             return Self::InDomain;
         }
-        let mut labels = query.name.iter();
-        match (labels.next(), labels.next(), query.kind) {
-            (Some(label), None, kind::A | kind::AAAA) => Self::Bare {
-                label: String::from_utf8_lossy(label).to_ascii_lowercase(),
-                is_ipv6: query.kind == kind::AAAA,
-            },
+        match (query.name.to_text(), query.kind) {
+            (Some(name), kind::A | kind::AAAA) => Self::Addresses { name, is_ipv6: query.kind == kind::AAAA },
             _ => query.name.reversed_address().map_or(Self::Other, Self::Reverse),
         }
     }
@@ -74,14 +71,17 @@ impl Outcome {
     }
 }
 
-/// Returns a copy of a query with a flag that makes weft's resolver answer only for its own names. The resolver then
-/// refuses the queries that it would forward, and bare labels that it does not have.
-pub fn for_own_names(query: &[u8]) -> Vec<u8> {
-    let mut query = query.to_vec();
-    for (byte, bits) in query.iter_mut().skip(2).zip(flag::OWN_NAMES.to_be_bytes()) {
-        *byte |= bits;
-    }
-    query
+/// Returns a query of the same type for another name; `None` if the query is malformed or the name is invalid.
+pub fn with_name(query: &[u8], name: &str) -> Option<Vec<u8>> {
+    let Query { header, kind, class, .. } = Query::parse(query).ok()?;
+    let header = [header.id, header.flags, 1, 0, 0, 0].map(u16::to_be_bytes);
+    let rest = [kind, class].map(u16::to_be_bytes);
+    Some([header.as_flattened(), encode(name)?.labels().as_bytes(), rest.as_flattened()].concat())
+}
+
+/// Builds the reply that a name does not exist; returns `None` if the query is malformed.
+pub fn denial(query: &[u8]) -> Option<Vec<u8>> {
+    Some(Reply::new(&Query::parse(query).ok()?, Code::NxDomain, PLAIN_UDP).finish())
 }
 
 /// Builds a reply with these addresses, each with its time to live; returns `None` if the query is malformed.
@@ -131,13 +131,13 @@ mod tests {
     use crate::{Client, Name, NameTable, QueryAction, View, answer};
 
     #[test]
-    fn queries_are_classified_as_bare_in_domain_reverse_or_other() {
-        let bare = Question::Bare { label: "web".to_owned(), is_ipv6: false };
+    fn queries_are_classified_as_addresses_in_domain_reverse_or_other() {
+        let bare = Question::Addresses { name: "web".to_owned(), is_ipv6: false };
         for (name, kind, expected) in [
             ("Web.", RecordType::A, bare),
             ("org.", RecordType::NS, Question::Other),
             ("web.weft.local.", RecordType::TXT, Question::InDomain),
-            ("tasks.web.", RecordType::A, Question::Other),
+            ("tasks.web.", RecordType::AAAA, Question::Addresses { name: "tasks.web".to_owned(), is_ipv6: true }),
             ("1.0.32.10.in-addr.arpa.", RecordType::PTR, Question::Reverse([10, 32, 0, 1].into())),
         ] {
             assert_eq!(Question::of(&query(name, kind), &domain()), expected, "{name}");
@@ -157,7 +157,8 @@ mod tests {
             ("printer.weft.local.", Outcome::NoName),
             ("db.", Outcome::NoName),
         ] {
-            let query = for_own_names(&query(name, RecordType::A));
+            let mut query = query(name, RecordType::A);
+            query[3] |= flag::OWN_NAMES.to_be_bytes()[1];
             let answer = answer(&query, Transport::Udp, &view, |_| false, &mut ChaCha20Rng::seed_from_u64(0));
             assert!(matches!(&answer, QueryAction::Reply { bytes, .. } if Outcome::of(bytes) == expected), "{name}");
         }

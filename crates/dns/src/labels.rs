@@ -37,6 +37,12 @@ impl<'a> Labels<'a> {
         self.ancestors().filter_map(|name| Some(name.split_first()?.0))
     }
 
+    /// Returns the name in lower case and without a final dot; `None` if a label is not text, or has a dot.
+    pub(crate) fn to_text(self) -> Option<String> {
+        let labels = self.iter().map(|label| std::str::from_utf8(label).ok().filter(|label| !label.contains('.')));
+        Some(labels.collect::<Option<Vec<_>>>()?.join(".").to_ascii_lowercase())
+    }
+
     /// Returns the name without its first label; the root is its own parent.
     pub(crate) fn parent(self) -> Self {
         self.split_first().map_or(self, |(_, parent)| parent)

@@ -11,6 +11,7 @@
 
 mod answer;
 mod client;
+pub mod docker;
 mod fixed;
 pub mod forwarding;
 mod labels;
@@ -21,7 +22,7 @@ mod shards;
 mod table;
 
 pub use answer::{QueryAction, Verdict, View, answer, servfail_reply, truncate_for_udp};
-pub use client::Client;
+pub use client::{Client, Clients, Outside};
 pub use fixed::{FixedName, FixedNames};
 pub use name::{Domain, Name, NameError, ParseDomainError, SyntaxError};
 pub use query::Transport;

@@ -101,6 +101,16 @@ impl Name {
         LabelsBuf::from_checked(&self.text)
     }
 
+    /// Returns the name without the domain and the dot before it.
+    pub(crate) fn head(&self) -> &str {
+        self.text.get(..self.text.len().saturating_sub(self.domain + 1)).unwrap_or_default()
+    }
+
+    /// Returns whether this is the name of a record that only [`crate::docker`] reads, and no list shows.
+    pub fn is_unlisted(&self) -> bool {
+        self.head().ends_with(DOCKER_ZONE)
+    }
+
     /// Returns this name with a label inserted before the domain: `db.shop.weft.local.` for `db.weft.local.` and
     /// `shop`.
     pub(crate) fn within(&self, label: &str) -> Option<Self> {
@@ -179,6 +189,13 @@ pub enum SyntaxError {
     Hyphen,
 }
 
+/// Encodes any name, inside the domain or not; returns `None` if it is not valid.
+pub(crate) fn encode(text: &str) -> Option<LabelsBuf> {
+    let full = format!("{text}.");
+    check(&full).ok()?;
+    Some(LabelsBuf::from_checked(&full))
+}
+
 fn check(full: &str) -> Result<(), SyntaxError> {
     for label in full.split_terminator('.') {
         if label.is_empty() {
@@ -213,6 +230,8 @@ fn truncate_for_error(text: &str) -> String {
     text.chars().take(MAX_TEXT).collect()
 }
 
+/// The subdomain of the records of [`crate::docker`], with the dot before it.
+pub(crate) const DOCKER_ZONE: &str = "._docker";
 /// Maximum length of a name with its trailing dot. On the wire each label has a length byte instead of a dot, and a
 /// zero byte ends the name.
 const MAX_TEXT: usize = MAX_NAME - 1;

@@ -10,10 +10,12 @@
 //! After the question, only the OPT pseudo-record matters to this server. Other records are skipped without parsing, so
 //! their content cannot cause errors. Each byte is read once, and the work is linear in the message length.
 
+use serde::{Deserialize, Serialize};
+
 use crate::labels::Labels;
 
 /// The transport of a query, which limits the size of its reply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transport {
     /// UDP, which limits a reply to 512 bytes, or to the client's EDNS size up to 1232.
     Udp,
@@ -159,7 +161,7 @@ pub(crate) mod flag {
     pub(crate) const TRUNCATED: u16 = 0x0200;
     pub(crate) const RECURSION_DESIRED: u16 = 0x0100;
     pub(crate) const RECURSION_AVAILABLE: u16 = 0x0080;
-    /// The reserved bit, which only weft's own forwarder sets: see [`crate::forwarding::for_own_names`].
+    /// The reserved bit, by which the Docker plugin of release 0.3.0 asks to be refused the names that weft lacks.
     pub(crate) const OWN_NAMES: u16 = 0x0040;
     pub(crate) const CHECKING_DISABLED: u16 = 0x0010;
     pub(crate) const RCODE: u16 = 0x000f;

@@ -216,14 +216,14 @@ impl NameTable {
 
     /// Returns the records that these peers have published, the primary ones first.
     pub fn of_origins(&self, origins: &BTreeSet<PeerName>) -> Vec<&Record> {
-        let mut records = self.records_where(|record| origins.contains(&record.origin));
+        let mut records = self.records_where(|record| origins.contains(&record.origin) && !record.name.is_unlisted());
         records.sort_by_key(|record| !self.is_primary(record));
         records
     }
 
-    /// Returns every record that is not hidden, sorted by name.
+    /// Returns every record that is neither hidden nor unlisted, sorted by name.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.records_where(|record| !self.hidden.contains(record)).into_iter()
+        self.records_where(|record| !self.hidden.contains(record) && !record.name.is_unlisted()).into_iter()
     }
 
     /// Returns the records of one name that are not hidden.
@@ -267,7 +267,13 @@ impl NameTable {
         let shown = records.into_iter().flatten().flatten().filter(|record| !self.hidden.contains(&***record));
         let names = self.fixed.reverse(addr).into_iter().chain(shown.map(|record| &record.name));
         let mut seen = BTreeSet::new();
-        names.filter(|name| seen.insert(*name)).cloned().collect()
+        names.filter(|name| !name.is_unlisted() && seen.insert(*name)).cloned().collect()
+    }
+
+    /// Returns the names of an address that are not hidden, the unlisted ones included.
+    pub(crate) fn names_at(&self, addr: IpAddr) -> impl Iterator<Item = &Name> {
+        let records = self.addresses.find(&addr).into_iter().flatten();
+        records.filter(|record| !self.hidden.contains(&***record)).map(|record| &record.name)
     }
 
     /// Returns whether a name is a fixed name, or has records, or has names under it.

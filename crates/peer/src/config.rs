@@ -174,6 +174,8 @@ pub enum Rule {
     Undo,
     /// An endpoint record is deleted when its owner no longer has the container.
     Endings,
+    /// A container is closed until no host has the labels of its address's former holder in force.
+    Reuse,
     /// A container outside its host's scope matches no selector, and has no name.
     Scopes,
     /// A scoped host gets no name that a container outside its scope has.

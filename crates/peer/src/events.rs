@@ -18,7 +18,7 @@ use weft_wire::resolution::announcement;
 use weft_wire::{Nickname, PeerName};
 
 use crate::admission::Admission;
-use crate::host_message::{self, PASSWORD_SUMMARY, QUESTION, REMOVED, REVOCATION};
+use crate::host_message::{self, PASSWORD_SUMMARY, QUESTION, REMOVED, REUSE_CONFIRMED, REVOCATION};
 use crate::mesh::{Event, Key, MeshError};
 use crate::objects::addresses::is_holder;
 use crate::outbox::{Enforce, Save};
@@ -138,6 +138,7 @@ impl Peer {
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
     fn maintain(&mut self, now: Now) {
         self.endpoints(now).maintain();
+        self.derived.quarantines.expire(now.instant);
         self.trust.drop_void_objects(&mut self.objects, &self.mesh, now.instant);
         if self.outbox.disk.failure().is_none() {
             self.registrar.maintain(&self.trust, &mut self.objects, &mut self.mesh, &self.config, now);
@@ -307,6 +308,7 @@ impl Peer {
                 self.gateways.forget(peer);
                 self.services.forget(peer);
                 self.datapaths.forget(peer);
+                self.derived.confirmations.forget(peer);
                 self.containers.dry_run_labels.set(peer, None);
             }
             Event::Error(error) => {
@@ -352,6 +354,7 @@ impl Peer {
                 self.containers.declared.records.set_remote(peer, service, Some(&record))
             }
             Entry::Ingress(addr) => self.services.add_remote_ingress(peer, addr),
+            Entry::Reused(addr, number) => self.derived.confirmations.add(peer, addr, number),
             Entry::WantedLabels(keys) => self.containers.dry_run_labels.set(peer, Some(keys)),
             // Passwords are ignored unless the network admits hosts by password. The mesh handles the rest itself.
             Entry::Password(..)
@@ -375,6 +378,7 @@ impl Peer {
             Entry::Gateway(gateway, _) => self.gateways.set_remote(peer, gateway, None),
             Entry::Declared(service, _) => self.containers.declared.records.set_remote(peer, service, None),
             Entry::Ingress(addr) => self.services.remove_remote_ingress(peer, addr),
+            Entry::Reused(addr, _) => self.derived.confirmations.remove(peer, addr),
             Entry::WantedLabels(_) => self.containers.dry_run_labels.set(peer, None),
             Entry::Peer(_)
             | Entry::Certificate(_)
@@ -471,6 +475,10 @@ impl Peer {
             REMOVED => match serde_json::from_slice(text) {
                 Ok(removed) => self.mesh.dismiss(removed),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
+            },
+            REUSE_CONFIRMED => match serde_json::from_slice(text) {
+                Ok(addr) => self.derived.quarantines.handle_confirmation(from, addr, number),
+                Err(error) => debug!(peer = %from, %error, "malformed confirmation of an address"),
             },
             REVOCATION | PASSWORD_SUMMARY if self.admission() != Admission::Password => {}
             REVOCATION => self.membership(now).handle_revocation(from, text),

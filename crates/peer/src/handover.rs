@@ -23,6 +23,7 @@ use weft_router::{ConnId, HandedRouter};
 use weft_wire::PeerName;
 
 use crate::StartError;
+use crate::containers::reuse::HandedQuarantines;
 use crate::containers::scoping::HandedTenures;
 use crate::gateways::HandedGateway;
 
@@ -40,6 +41,8 @@ pub struct Handover {
     pub(crate) gateways: BTreeMap<String, HandedGateway>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tenures: HandedTenures,
+    #[serde(default, skip_serializing_if = "HandedQuarantines::is_empty")]
+    pub(crate) quarantines: HandedQuarantines,
     /// The ports of containers that are being attached.
     pub(crate) expected_ports: BTreeSet<String>,
     /// The neighbours that have sent their password summaries.

@@ -5,6 +5,7 @@
 //!  '?' (1) | 2: hosts are revoked (1) | 0 (8) | who, and the new password, as JSON
 //!  '?' (1) | 3: the sender's password summary (1) | 0 (8) | its passwords, as JSON
 //!  '?' (1) | 16: a host without addresses was removed (1) | 0 (8) | its name, as JSON
+//!  '?' (1) | 17: a reused address is confirmed (1) | number of the request (8) | the address, as JSON
 //! ```
 
 /// The first byte of every host message. Allocator messages begin with their version, which is much lower.
@@ -15,15 +16,21 @@ pub(crate) const ANSWER: u8 = 1;
 pub(crate) const REVOCATION: u8 = 2;
 pub(crate) const PASSWORD_SUMMARY: u8 = 3;
 pub(crate) const REMOVED: u8 = 16;
+pub(crate) const REUSE_CONFIRMED: u8 = 17;
 
 /// The major and minor version of the first release that understands host messages.
 const FIRST_SUPPORTING_RELEASE: (u64, u64) = (0, 2);
 
 /// Returns whether the release with this version string understands host messages.
 pub(crate) fn is_understood_by(version: &str) -> bool {
+    is_at_least(version, FIRST_SUPPORTING_RELEASE)
+}
+
+/// Returns whether a version string names the release with this major and minor version, or a later one.
+pub(crate) fn is_at_least(version: &str, release: (u64, u64)) -> bool {
     let mut parts = version.split(['.', '-']).map(|part| part.parse::<u64>().ok());
     match (parts.next().flatten(), parts.next().flatten()) {
-        (Some(major), Some(minor)) => (major, minor) >= FIRST_SUPPORTING_RELEASE,
+        (Some(major), Some(minor)) => (major, minor) >= release,
         _ => false,
     }
 }

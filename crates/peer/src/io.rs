@@ -9,7 +9,7 @@ use weft_api::inspection::{Inspect, Inspection};
 use weft_api::{Cidr, ContainerId};
 use weft_desired::policy::Labels;
 use weft_desired::{Placement, Report};
-use weft_dns::Client;
+use weft_dns::Clients;
 use weft_router::frames::macs::table::Location;
 use weft_router::{ConnId, Reason, Usage};
 use weft_wire::message::{Heartbeat, Probe, SegmentHeader};
@@ -112,8 +112,8 @@ pub enum Effect {
     Forwarding,
     /// [`crate::Status::resolvable_names`] or [`crate::Status::awaits_names`] has changed.
     Names,
-    /// Give the resolver its clients that belong to a Compose project, which decides how some names resolve for them.
-    Clients(BTreeMap<IpAddr, Client>),
+    /// Give the resolver the clients for which names resolve in their own way.
+    Clients(Clients),
 }
 
 /// A message from this peer's allocator to another's.

@@ -311,6 +311,7 @@ impl Peer {
     fn resume(&mut self, handover: Handover, now: Now) {
         self.gateways = Gateways::resume(handover.gateways, now.instant);
         self.containers.scoping.resume(handover.tenures, now.instant);
+        self.derived.quarantines.resume(handover.quarantines, now.instant);
         self.containers.endpoints.expect(&handover.expected_ports, now.instant);
         self.handle_mesh_events(now);
         self.mesh.router.finish_resuming(now.instant);
@@ -382,6 +383,7 @@ impl Peer {
             (self.trust.poll_timeout(), "unlocked key or departure"),
             (self.containers.dry_run_labels.poll_timeout(), "dry run"),
             (self.attaches.poll_timeout(), "attach"),
+            (self.derived.quarantines.poll_timeout(), "reused address"),
         ];
         timers
             .into_iter()
@@ -481,6 +483,7 @@ impl Peer {
             leases: mesh.ipam.leases(),
             gateways: self.gateways.hand_over(at),
             tenures: self.containers.scoping.hand_over(at),
+            quarantines: self.derived.quarantines.hand_over(at),
             expected_ports: self.containers.endpoints.expected_ports(),
             standings: self.passwords.rejoining.neighbours.clone(),
             is_up_to_date: self.derived.is_up_to_date(),

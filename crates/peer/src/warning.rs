@@ -232,7 +232,7 @@ pub(crate) enum Warning {
     #[error("{why}")]
     IgnoredSettings { why: String },
     #[error(
-        "several Compose projects use one name: {names}. Containers outside them, or on a Docker network that they share, may reach any of them by it: use NAME.PROJECT.{domain} there"
+        "several Compose projects use one name: {names}. This host has other containers on the default network, which may reach any of them by it: use NAME.PROJECT.{domain} there, and give each project a network of its own to end this warning"
     )]
     SharedName { names: String, domain: String },
 

@@ -21,7 +21,6 @@ mod serving;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -129,8 +128,7 @@ async fn run(
 }
 
 /// Starts a task for each new sandbox, updates the existing tasks, and stops those whose sandbox is gone.
-fn reconcile(served: &mut BTreeMap<String, SandboxTask>, mut present: BTreeMap<String, Sandbox>, shared: &Shared) {
-    present.retain(|_, sandbox| sandbox.alias.has_ipv4());
+fn reconcile(served: &mut BTreeMap<String, SandboxTask>, present: BTreeMap<String, Sandbox>, shared: &Shared) {
     served.retain(|key, _| present.contains_key(key));
     for (key, sandbox) in present {
         if let Some(known) = served.get(&key) {
@@ -223,7 +221,7 @@ async fn fetch_zone(router: Client, zone: watch::Sender<Option<Zone>>) {
         }
     };
     if let Some((address, domain)) = network.dns.zip(network.domain.and_then(|domain| domain.parse().ok())) {
-        zone.send_replace(Some(Zone { resolver: SocketAddr::from((address, 53)), domain }));
+        zone.send_replace(Some(Zone { resolver: address, domain }));
     }
     zone.closed().await;
 }

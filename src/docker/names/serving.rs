@@ -10,8 +10,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 use weft_dns::Transport;
+use weft_linux::sockets::udp::set_receive_buffer;
 
 use super::choice::Container;
+use crate::resolver::QUERY_BUFFER_SIZE;
 use crate::resolver::tcp::{read_message, write_message};
 
 /// Serves the sockets for ever, unless they cannot be registered.
@@ -21,6 +23,9 @@ pub(super) async fn serve(
     tcp: std::net::TcpListener,
     permits: Arc<Semaphore>,
 ) -> io::Error {
+    if let Err(error) = set_receive_buffer(&udp, QUERY_BUFFER_SIZE) {
+        return error;
+    }
     let (udp, tcp) = match (UdpSocket::from_std(udp), TcpListener::from_std(tcp)) {
         (Ok(udp), Ok(tcp)) => (Arc::new(udp), tcp),
         (Err(error), _) | (_, Err(error)) => return error,

@@ -62,6 +62,8 @@ pub(crate) enum Broken {
     NoUndo,
     /// An endpoint's record ends only by a detach, not when its container is gone.
     NoEndings,
+    /// A container is open at once, whoever has had its address.
+    NoReuse,
     /// The roster admits no host; only a valid certificate does.
     NoRoster,
     /// No host applies a rotation of the network key.
@@ -95,7 +97,7 @@ pub(crate) enum Broken {
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 43] = [
+    pub(crate) const ALL: [Self; 44] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -124,6 +126,7 @@ impl Broken {
         Self::NoRevocations,
         Self::NoUndo,
         Self::NoEndings,
+        Self::NoReuse,
         Self::NoRoster,
         Self::NoSuccessions,
         Self::HiddenKeys,
@@ -173,6 +176,7 @@ impl Broken {
             Self::NoRevocations => "revocations",
             Self::NoUndo => "undo",
             Self::NoEndings => "endings",
+            Self::NoReuse => "reuse",
             Self::NoRoster => "roster",
             Self::NoSuccessions => "successions",
             Self::HiddenKeys => "compared-keys",
@@ -223,6 +227,7 @@ impl Broken {
             Self::NoRevocations => "a revoked host's certificate is not valid",
             Self::NoUndo => "an attach that fails or gets no interface is undone",
             Self::NoEndings => "a record ends when its owner no longer has it",
+            Self::NoReuse => "a container is closed until no host has its predecessor's labels in force",
             Self::NoRoster => "the roster admits its hosts, whoever has signed their certificates",
             Self::NoSuccessions => "a host applies a rotation of the network key",
             Self::HiddenKeys => "hosts with different network keys warn of each other",
@@ -274,6 +279,7 @@ impl Broken {
             Self::NoRevocations => &["still talks to the revoked host", "admits a host that has ended"],
             Self::NoUndo => &["was cut short and has left"],
             Self::NoEndings => &["outlives its container"],
+            Self::NoReuse => &["by its predecessor's labels"],
             Self::NoRoster => &["cannot connect", "has lost a connection"],
             Self::NoSuccessions => &["trusts other keys"],
             Self::HiddenKeys => &["is not named"],
@@ -315,6 +321,7 @@ impl Broken {
             | Self::NoSeals
             | Self::NoRevocations => "rogue",
             Self::NoUndo | Self::NoEndings => "endpoints",
+            Self::NoReuse => "reuse",
             Self::NoRoster
             | Self::NoSuccessions
             | Self::HiddenKeys
@@ -347,6 +354,7 @@ impl Broken {
             Self::NoRevocations => Some(weft_peer::Rule::Revocations),
             Self::NoUndo => Some(weft_peer::Rule::Undo),
             Self::NoEndings => Some(weft_peer::Rule::Endings),
+            Self::NoReuse => Some(weft_peer::Rule::Reuse),
             Self::NoRoster => Some(weft_peer::Rule::Roster),
             Self::NoSuccessions => Some(weft_peer::Rule::Successions),
             Self::HiddenKeys => Some(weft_peer::Rule::ComparedKeys),

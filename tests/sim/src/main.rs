@@ -60,6 +60,7 @@ mod policies;
 mod pools;
 mod program;
 mod reclaim;
+mod reuse;
 mod rogue;
 mod scale;
 #[cfg(test)]

@@ -294,7 +294,7 @@ impl<'a> Trace<'a> {
                 let outcome =
                     if *failure == Resolution::Silent { "gives no answer" } else { "does not know weft's names" };
                 format!(
-                    "{cannot}: its resolver {servers} {outcome}. It needs weft's, {ours}: create it with `docker run --net weft …`, or with `$(weft env --dns-args)`"
+                    "{cannot}: its resolver {servers} {outcome}. It needs weft's: on a Docker network of weft's its resolv.conf must name 127.0.0.11, and otherwise {ours}, as with `$(weft env --dns-args)`"
                 )
             }
         }

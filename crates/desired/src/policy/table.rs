@@ -77,6 +77,9 @@ pub struct Host {
     pub known_addresses: BTreeSet<IpAddr>,
     /// The MACs that are registered on any host.
     pub known_macs: BTreeSet<MacAddr>,
+    /// The ports that are closed in both directions, because other hosts may still take their containers for the former
+    /// holders of their addresses.
+    pub quarantined: BTreeSet<String>,
 }
 
 /// An interface of a local container.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_api::service::{Balance, HEALTH_LABEL, HEALTHY};
+use weft_api::service::{Balance, HEALTH_LABEL, HEALTHY, ONE_OFF};
 
 use crate::nft::Ip;
 use crate::policy::Container;
@@ -34,6 +34,9 @@ impl ServiceBackends {
             let Some(labels) = &container.labels else {
                 continue;
             };
+            if labels.get(HEALTH_LABEL).is_some_and(|health| health == ONE_OFF) {
+                continue;
+            }
             for addr in service.backends(labels, &container.addresses) {
                 if let Some(health) = labels.get(HEALTH_LABEL).filter(|health| *health != HEALTHY) {
                     ill.insert(addr, health.clone());

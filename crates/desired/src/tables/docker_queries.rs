@@ -6,8 +6,10 @@ use crate::nft::Field::{Daddr, Dport, Saddr};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Table, TableId};
 
 /// The two names of the table. While one plugin process replaces another, each has its own, and the newer comes first.
+///
+/// They end in a space so that a container can load its saved rule set; see [`super::interlock::TABLE`].
 pub const TABLES: [TableId; 2] =
-    [TableId::new(Family::Ip, "weft_queries"), TableId::new(Family::Ip, "weft_queries_next")];
+    [TableId::new(Family::Ip, "weft_queries "), TableId::new(Family::Ip, "weft_queries_next ")];
 /// The address to which containers on Docker's user-defined networks send their DNS queries.
 pub const DOCKER_RESOLVER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 11), 53);
 /// The source address of the plugin's own queries, which do reach Docker's resolver.

@@ -9,6 +9,7 @@ pub(crate) mod model;
 mod names;
 pub(crate) mod swarm;
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use weft_api::{Cidr, ContainerId, ContainerIdError};
 use weft_wire::MacAddr;
 
 use self::model::{Network, Plugin};
+use self::names::{is_one_off, parse_link};
 use call::{Call, escape};
 use model::{ContainerDetails, ContainerSummary, EventMessage};
 
@@ -65,6 +67,31 @@ pub struct DockerContainer {
     pub pid: Option<u32>,
     /// The number of the stop signal that the container's image or user has chosen, if any.
     pub stop_signal: Option<i32>,
+    /// The container's settings for Docker's resolver.
+    pub resolution: Resolution,
+}
+
+impl DockerContainer {
+    /// Returns the names by which Docker resolves the container on the network of one endpoint.
+    pub(crate) fn names_at(&self, endpoint: &str) -> DockerNames {
+        let mut names = self.names.clone();
+        names.aliases.retain(|(id, _)| id.is_empty() || id == endpoint);
+        names.aliases.extend(self.resolution.hostname.clone().map(|hostname| (String::new(), hostname)));
+        names
+    }
+}
+
+/// The settings of a container that Docker's resolver heeds, beside its names.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Resolution {
+    /// The path of the container's network namespace.
+    pub sandbox: String,
+    /// The host name, if it was given a domain too. Docker resolves it without the domain.
+    pub hostname: Option<String>,
+    /// The name of each linked container, by the link's alias; both in lower case.
+    pub links: BTreeMap<String, String>,
+    /// True if the container was given name servers with `--dns`.
+    pub has_own_servers: bool,
 }
 
 /// A container in Docker's list.
@@ -88,6 +115,8 @@ pub struct ListedContainer {
     pub endpoints: Vec<Endpoint>,
     /// True if the container is on a user-defined network, so that Docker's resolver knows its names.
     pub has_resolver: bool,
+    /// The id or name of the container whose network namespace this one shares.
+    pub namespace_owner: Option<String>,
 }
 
 /// A container's interface to one of Docker's networks.
@@ -95,6 +124,10 @@ pub struct ListedContainer {
 pub struct Endpoint {
     /// Docker's id of the endpoint.
     pub id: String,
+    /// The name of the network.
+    pub network: String,
+    /// The priority of the network for the default route and for names.
+    pub priority: i64,
     /// The endpoint's IPv4 and IPv6 addresses.
     pub addresses: Vec<IpAddr>,
 }
@@ -594,8 +627,10 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
     let networks = summary.network_settings.networks;
     let has_resolver = networks.keys().any(|name| !matches!(name.as_str(), "bridge" | "host" | "none"));
     let mut endpoints: Vec<_> = networks
-        .into_values()
-        .map(|settings| Endpoint {
+        .into_iter()
+        .map(|(network, settings)| Endpoint {
+            network,
+            priority: settings.gateway_priority.as_i64().unwrap_or(0),
             id: settings.endpoint_id,
             addresses: [settings.ipv4, settings.ipv6].into_iter().filter_map(|addr| addr.parse().ok()).collect(),
         })
@@ -608,9 +643,10 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         paused: summary.state == "paused",
         health: health(&summary.status),
         service: project_service(&summary.labels),
-        declared_service: summary.labels.get(NAME_LABEL).cloned(),
+        declared_service: summary.labels.get(NAME_LABEL).filter(|_| !is_one_off(&summary.labels)).cloned(),
         endpoints,
         has_resolver,
+        namespace_owner: summary.host_config.network_mode.strip_prefix("container:").map(str::to_owned),
     }))
 }
 
@@ -639,6 +675,13 @@ pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerCon
         labels.insert(PAUSED_LABEL.to_owned(), true.to_string());
     }
 
+    let links = found.network_settings.networks.values().flat_map(|end| end.links.iter().flatten());
+    let resolution = Resolution {
+        links: links.map(|link| parse_link(link)).collect(),
+        sandbox: found.network_settings.sandbox_key,
+        hostname: (!found.config.domain.is_empty()).then(|| found.config.hostname.clone()),
+        has_own_servers: !found.host_config.dns.is_empty(),
+    };
     let ends = found.network_settings.networks.into_values();
     let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
     let sources = NameSources {
@@ -651,6 +694,7 @@ pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerCon
     };
     Ok(DockerContainer {
         names: sources.names(),
+        resolution,
         id: ContainerId::new(found.id)?,
         stop_signal: weft_linux::system::process::signal_number(&found.config.stop_signal),
         pid: pid.filter(|pid| state.running && *pid > 0),

@@ -35,6 +35,7 @@ objects! {
         state: String = "State",
         status: String = "Status",
         labels: BTreeMap<String, String> = "Labels",
+        host_config: HostConfig = "HostConfig",
         network_settings: NetworkSettings = "NetworkSettings",
     }
 
@@ -109,7 +110,7 @@ objects! {
         ipv6_prefix: i64 = "GlobalIPv6PrefixLen",
         aliases: Vec<String> = "Aliases",
         ipam_config: Value = "IPAMConfig",
-        links: Value = "Links",
+        links: Option<Vec<String>> = "Links",
         driver_opts: Value = "DriverOpts",
         gateway_priority: Value = "GwPriority",
     }

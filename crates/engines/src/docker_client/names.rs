@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_api::project::{Claim, project_of};
+use weft_api::service;
 
 /// A Docker container's name, host name, aliases and labels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,11 +21,9 @@ pub struct DockerNames {
 }
 
 impl DockerNames {
-    /// Returns the container's names on the network of one endpoint, without the aliases on other networks.
-    pub(crate) fn at(&self, endpoint: &str) -> Self {
-        let mut names = self.clone();
-        names.aliases.retain(|(id, _)| id.is_empty() || id == endpoint);
-        names
+    /// Returns the container's host name and aliases.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &str> {
+        self.hostname.iter().chain(self.aliases.iter().map(|(_, alias)| alias)).map(String::as_str)
     }
 }
 
@@ -42,8 +41,13 @@ pub(crate) struct NameSources<'a> {
 }
 
 impl NameSources<'_> {
-    /// Returns the names that somebody chose, without the ones that Docker generated.
-    pub(crate) fn names(self) -> DockerNames {
+    /// Returns the names that somebody chose, without the ones that Docker generated. A one-off
+    /// container keeps the labels by which policies select it, but declares and serves no service.
+    pub(crate) fn names(mut self) -> DockerNames {
+        if is_one_off(&self.labels) {
+            self.labels.remove(service::NAME_LABEL);
+            self.labels.insert(service::HEALTH_LABEL.to_owned(), service::ONE_OFF.to_owned());
+        }
         let hostname = if is_generated_name(&self.hostname, self.id) { None } else { Some(self.hostname) };
         let mut aliases = self.aliases;
         aliases.extend(aliases_at(String::new(), services(&self.labels)));
@@ -77,14 +81,24 @@ pub(crate) fn project_service(labels: &BTreeMap<String, String>) -> Option<Claim
 
 /// Returns the service names of a container with these labels. The last is the name in its Compose or stack file.
 fn services(labels: &BTreeMap<String, String>) -> Vec<String> {
-    // Containers of `docker compose run` have the service's label but do not serve it.
-    let is_one_off = labels.get(ONE_OFF).is_some_and(|value| value == "True");
-    let of_compose = if is_one_off { None } else { labels.get(COMPOSE_SERVICE) };
+    let of_compose = if is_one_off(labels) { None } else { labels.get(COMPOSE_SERVICE) };
     let of_swarm = labels.get(SWARM_SERVICE);
     // `docker stack deploy shop` calls the service `web` of its file `shop_web`.
     let stack = labels.get(STACK).map(|stack| format!("{stack}_"));
     let in_stack = of_swarm.and_then(|name| name.strip_prefix(&stack?));
     of_compose.into_iter().chain(of_swarm).map(String::as_str).chain(in_stack).map(str::to_owned).collect()
+}
+
+/// Returns whether a container is one of `docker compose run`, which has the labels of a service but does not serve it.
+pub(super) fn is_one_off(labels: &BTreeMap<String, String>) -> bool {
+    labels.get(ONE_OFF).is_some_and(|value| value == "True")
+}
+
+/// Returns the alias and the container of a link: `NAME`, `NAME:ALIAS` or `/NAME:/CLIENT/ALIAS`.
+pub(super) fn parse_link(link: &str) -> (String, String) {
+    let (container, alias) = link.split_once(':').unwrap_or((link, link));
+    let alias = alias.rsplit('/').next().unwrap_or(alias);
+    (alias.to_ascii_lowercase(), container.trim_start_matches('/').to_ascii_lowercase())
 }
 
 /// The labels in which Compose and a swarm put the name of a container's service.

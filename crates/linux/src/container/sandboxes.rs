@@ -39,11 +39,6 @@ impl SandboxAlias {
             is_local: words.any(|word| word == LOCAL),
         })
     }
-
-    /// Returns whether the endpoint has an IPv4 address, which it needs to reach weft's resolver.
-    pub fn has_ipv4(&self) -> bool {
-        self.addresses.iter().any(|cidr| cidr.addr().is_ipv4())
-    }
 }
 
 impl fmt::Display for SandboxAlias {

@@ -72,6 +72,14 @@ fn bind(addr: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
+/// Sets the size of a socket's receive buffer. Without `CAP_NET_ADMIN`, the system's limit caps it.
+///
+/// # Errors
+/// The descriptor is not a socket.
+pub fn set_receive_buffer(socket: &impl AsFd, bytes: usize) -> io::Result<()> {
+    Ok(setsockopt(socket, sockopt::RcvBufForce, &bytes).or_else(|_| setsockopt(socket, sockopt::RcvBuf, &bytes))?)
+}
+
 /// Creates an unbound socket for this address, with all options set.
 fn create_socket(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM.cloexec(), None)?;
@@ -81,10 +89,7 @@ fn create_socket(addr: SocketAddr) -> io::Result<Socket> {
     }
     // On an IPv6 socket this is for the IPv4 datagrams it sends.
     set_option(socket.as_fd(), libc::SOL_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
-    // Without `CAP_NET_ADMIN`, the system's limits cap the buffer sizes.
-    if setsockopt(&socket, sockopt::RcvBufForce, &UDP_RECEIVE_BUFFER_SIZE).is_err() {
-        socket.set_recv_buffer_size(UDP_RECEIVE_BUFFER_SIZE)?;
-    }
+    set_receive_buffer(&socket, UDP_RECEIVE_BUFFER_SIZE)?;
     if setsockopt(&socket, sockopt::SndBufForce, &UDP_SEND_BUFFER_SIZE).is_err() {
         socket.set_send_buffer_size(UDP_SEND_BUFFER_SIZE)?;
     }

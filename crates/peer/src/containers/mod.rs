@@ -9,6 +9,7 @@
 
 pub(crate) mod declared;
 pub(crate) mod projects;
+pub(crate) mod reuse;
 pub(crate) mod scoping;
 mod selectors;
 
@@ -20,26 +21,28 @@ use std::time::Instant;
 use weft_api::ContainerId;
 use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
 use weft_api::endpoint::Owner;
-use weft_api::policy::NAMESPACE_LABEL;
+use weft_api::policy::{CONFLICTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL};
 use weft_api::project::project_of;
 use weft_api::service::NAME_LABEL;
 use weft_desired::OtherLink;
+use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Container, Direction, Labels, Namespaces};
-use weft_dns::{Client, Domain, Name};
+use weft_dns::{Client, Clients, Domain, Name, Outside};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_wire::PeerName;
 
 use self::declared::{ADDRESSES_LABEL, Allocator, DeclaredServices, RunningServices};
 use self::projects::{ProjectMembership, Projects};
+use self::reuse::Turnover;
 use self::scoping::{PublishedContainer, Scoping};
 use self::selectors::LabelFilter;
 pub(crate) use self::selectors::{DryRunLabels, Selectors};
 use crate::counted::Counted;
-use crate::endpoints::{self, Endpoints, Interface};
+use crate::endpoints::{self, Endpoint, Endpoints, Interface};
 use crate::mesh::Mesh;
 use crate::state::Sections;
 use crate::warning::Warning;
-use crate::{Config, Now};
+use crate::{Config, Now, gateways};
 
 /// The most containers that are named in warnings of one kind, so that the status stays short.
 const MAX_CONTAINER_WARNINGS: usize = 8;
@@ -58,6 +61,8 @@ pub(crate) struct Containers {
     /// The containers of other hosts as those publish them, by host and id.
     remote: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
     pub(crate) scoping: Scoping,
+    /// The addresses that have changed hands since the quarantines were last updated.
+    pub(crate) turnover: Turnover,
     /// The reduced versions of the remote containers whose labels or addresses are limited by scopes.
     restricted: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
     /// The local containers that declare a service whose name is refused to this host because of its scope.
@@ -99,6 +104,7 @@ impl Containers {
             local: BTreeMap::new(),
             remote: Counted::default(),
             scoping: Scoping::default(),
+            turnover: Turnover::default(),
             restricted: Counted::default(),
             refused_declarers: BTreeSet::new(),
             changed: BTreeSet::new(),
@@ -146,12 +152,14 @@ impl Containers {
 
     /// Sets or removes a container that another peer publishes.
     pub(crate) fn set_remote(&mut self, peer: PeerName, id: String, entry: Option<ContainerEntry>) {
-        match entry {
-            Some(ContainerEntry { labels, addresses }) => {
-                self.remote.insert((peer, id), Arc::new(Container { labels: Some(labels), addresses, port: None }))
-            }
+        let new = entry.map(|ContainerEntry { labels, addresses }| {
+            Arc::new(Container { labels: Some(labels), addresses, port: None })
+        });
+        let old = match &new {
+            Some(new) => self.remote.insert((peer, id), new.clone()),
             None => self.remote.remove(&(peer, id)),
         };
+        self.turnover.record(old.as_slice(), new.as_slice());
     }
 
     /// Forgets the containers and service records of a departed peer.
@@ -168,6 +176,7 @@ impl Containers {
         for id in &ids {
             let interfaces = self.endpoints.interfaces_of(id).filter(|interface| interface.container.as_str() == id);
             let built: Vec<_> = interfaces.map(|interface| Arc::new(self.build(interface))).collect();
+            self.turnover.record(self.local.get(id).map_or(&[], Vec::as_slice), &built);
             if built.is_empty() {
                 self.local.remove(id);
             } else if self.local.get(id) != Some(&built) {
@@ -362,8 +371,8 @@ impl Containers {
         self.local().chain(self.remote().map(|(_, container)| container)).cloned().collect()
     }
 
-    /// Returns the local containers whose Compose project decides how names resolve for them, by address.
-    pub(crate) fn clients(&mut self, mesh: &Mesh, domain: &Domain, now: Instant) -> BTreeMap<IpAddr, Client> {
+    /// Returns the local containers for which names resolve in their own way.
+    pub(crate) fn clients(&mut self, gateways: &[Arc<Gateway>], mesh: &Mesh, domain: &Domain, now: Instant) -> Clients {
         let mut local = BTreeMap::new();
         for record in self.endpoints.iter() {
             let membership = match &record.labels.engine {
@@ -377,7 +386,37 @@ impl Containers {
             }
         }
         let routes = &mesh.router().routes().control;
-        self.projects.update(local, mesh.names(), domain, |peer| peer == mesh.name() || routes.contains_key(&peer), now)
+        let projects = self.projects.update(
+            local,
+            mesh.names(),
+            domain,
+            |peer| peer == mesh.name() || routes.contains_key(&peer),
+            now,
+        );
+
+        let mut outside = BTreeMap::new();
+        for record in self.endpoints.iter().filter(|record| !self.has_way_out(record, gateways)) {
+            for addr in record.interfaces.iter().flat_map(|interface| &interface.addresses) {
+                let is_pending = matches!(projects.get(addr), Some(Client::Pending(_)));
+                outside.insert(*addr, if is_pending { Outside::Unknown } else { Outside::Closed });
+            }
+        }
+        Clients { projects, outside }
+    }
+
+    /// Returns whether a local container is known to have a way to the outside, by its engine or by a gateway.
+    fn has_way_out(&self, record: &Endpoint, gateways: &[Arc<Gateway>]) -> bool {
+        if record.owner == Owner::DockerEndpoint && record.labels.are_awaited() {
+            return record.interfaces.iter().any(|interface| self.other_links.contains_key(&interface.port));
+        }
+        if record.labels.get(INTERNAL_LABEL).is_none() {
+            return true;
+        }
+        let labels = self.labels(&record.id);
+        record.interfaces.iter().any(|interface| {
+            interface.is_on_default_network()
+                && !gateways::routes(gateways, labels.as_ref(), &interface.addresses).is_empty()
+        })
     }
 
     /// Returns whether the result of [`Self::clients`] can change by time alone.
@@ -393,7 +432,8 @@ impl Containers {
             return ignored.collect();
         }
         let unmatched = self.endpoints.interfaces().filter_map(|interface| {
-            let why = self.endpoints.get(interface.container.as_str())?.labels.why_unmatchable()?;
+            let labels = &self.endpoints.get(interface.container.as_str())?.labels;
+            let why = labels.why_unmatchable().or_else(|| selectors.why_ambiguous(labels.get(CONFLICTS_LABEL)?))?;
             Some(Warning::LabelsUnmatched { address: *interface.addresses.first()?, why })
         });
         let bypasses = self.local().filter_map(|container| {

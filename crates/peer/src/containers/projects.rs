@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_api::project::{CLAIMS, Claim};
+use weft_api::project::{CLAIMS, Claim, project_of};
 use weft_dns::{Client, Domain, Name, NameTable};
-use weft_wire::PeerName;
+use weft_wire::{Network, PeerName};
 
+use crate::endpoints::{Endpoints, Interface};
+use crate::mesh::Mesh;
 use crate::warning::Warning;
 
 /// How long a project keeps a name after its container is removed: long enough for Compose to recreate the container.
@@ -116,21 +118,43 @@ fn claimed_name(claim: &Claim, domain: &Domain) -> Option<Name> {
     Name::new(&format!("{}.{domain}", claim.name), domain).ok()
 }
 
-/// Returns the warning about names that running containers of several projects have, if there are any.
-pub(crate) fn warning(table: &NameTable, domain: &Domain) -> Option<Warning> {
+/// Returns the warning about names by which a local container may reach any of several other projects. That can happen
+/// only on the default network, which all projects share.
+pub(crate) fn warning(endpoints: &Endpoints, mesh: &Mesh, domain: &Domain) -> Option<Warning> {
+    let client_projects: BTreeSet<Option<String>> = endpoints
+        .iter()
+        .filter(|record| !record.labels.are_awaited() && record.interfaces.iter().any(Interface::is_on_default_network))
+        .map(|record| record.labels.engine.as_ref().and_then(project_of))
+        .collect();
+    let bindings = mesh.macs().bindings().view();
+    shared_names(mesh.names(), domain, &client_projects, |addr| bindings.holder(Network::DEFAULT, addr).is_some())
+}
+
+fn shared_names(
+    table: &NameTable,
+    domain: &Domain,
+    client_projects: &BTreeSet<Option<String>>,
+    is_on_default_network: impl Fn(IpAddr) -> bool,
+) -> Option<Warning> {
     let mut projects: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (claim, _) in claims(table, domain) {
+    let claims: BTreeSet<Claim> = claims(table, domain).into_iter().map(|(claim, _)| claim).collect();
+    for claim in &claims {
         let qualified = Name::new(&claim.qualified(domain.as_str()), domain);
-        if qualified.is_ok_and(|name| !table.lookup(&name).is_empty()) {
-            let claimants = projects.entry(claim.name).or_default();
-            claimants.insert(claim.project);
+        let addresses = qualified.map(|name| table.lookup(&name)).unwrap_or_default();
+        if addresses.into_iter().any(&is_on_default_network) {
+            let claimants = projects.entry(claim.name.clone()).or_default();
+            claimants.insert(claim.project.clone());
         }
     }
 
+    projects.retain(|name, claimants| {
+        let mut own_claims =
+            client_projects.iter().map(|project| Some(Claim { project: project.clone()?, name: name.clone() }));
+        claimants.len() > 1 && own_claims.any(|own| own.is_none_or(|own| !claims.contains(&own)))
+    });
+
     let mut shared = Vec::new();
-    for (name, claimants) in
-        projects.into_iter().filter(|(_, claimants)| claimants.len() > 1).take(MAX_LISTED_IN_WARNING)
-    {
+    for (name, claimants) in projects.into_iter().take(MAX_LISTED_IN_WARNING) {
         let listed: Vec<String> = claimants.into_iter().take(MAX_LISTED_IN_WARNING).collect();
         shared.push(format!("{name} ({})", listed.join(", ")));
     }
@@ -216,8 +240,12 @@ mod tests {
     #[test]
     fn a_name_that_runs_in_two_projects_causes_a_warning() {
         let names = ["test.db._compose", "prod.db._compose", "db.prod", "db.test"];
-        assert_eq!(warning(&table(&names[..3]), &domain()), None);
-        let warning = warning(&table(&names), &domain()).unwrap().to_string();
+        let stranger = [None].into();
+        let member = [Some("test".to_owned())].into();
+        assert_eq!(shared_names(&table(&names[..3]), &domain(), &stranger, |_| true), None);
+        assert_eq!(shared_names(&table(&names), &domain(), &stranger, |_| false), None);
+        assert_eq!(shared_names(&table(&names), &domain(), &member, |_| true), None);
+        let warning = shared_names(&table(&names), &domain(), &stranger, |_| true).unwrap().to_string();
         assert!(warning.contains("db (prod, test)"), "{warning}");
     }
 }

@@ -3,6 +3,7 @@
 //! * A container outside its host's scope is treated as one whose labels are unknown, and has no name.
 //! * Names are the same in all namespaces, so a scoped host could take the clients of others by using theirs. It gets a
 //!   name, for a container or for a declared service, only if all others that have it are in its scope or came later.
+//! * Docker's names outside weft's domain count only between hosts with the same scope, or with none.
 //! * No labels apply to an address that a scoped host has taken over, and none of a scoped host's to another host's address.
 //!
 //! This host's own scope is applied to its labels in `endpoints`, and to its names here.
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::service::NAME_LABEL;
 use weft_desired::policy::{Container, Labels, namespace};
-use weft_dns::Record;
+use weft_dns::{Record, docker};
 use weft_router::frames::macs::table::Location;
 use weft_wire::PeerName;
 use weft_wire::handover::Moment;
@@ -122,6 +123,10 @@ impl Scoping {
             let is_outside = scope.zip(namespace).is_some_and(|(scope, namespace)| !scope.contains(namespace));
             if is_outside && config.is_rule_enabled(Rule::Scopes) {
                 hidden.insert(Record::clone(record));
+            } else if docker::stays_in_scope(&record.name) {
+                if scope != mesh.scopes().of(mesh.name()) {
+                    hidden.insert(Record::clone(record));
+                }
             } else if scope.is_some() || record.addr != CLAIM_ADDRESS {
                 uses.push(NameUse { host, name: record.name.to_string(), namespace });
             }

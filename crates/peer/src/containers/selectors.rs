@@ -49,6 +49,17 @@ impl Selectors {
         self.policies.is_empty() && self.gateways.is_empty() && self.services.is_empty() && !self.has_scopes
     }
 
+    /// Returns the end of a warning if anything selects by one of the `keys`, for which containers that share an
+    /// address have different values.
+    pub(super) fn why_ambiguous(&self, keys: &str) -> Option<String> {
+        let no_dry_runs = DryRunLabels::default();
+        let selected = self.filter(&no_dry_runs)?.keys;
+        let key = keys.split(',').find(|key| selected.contains(key))?;
+        Some(format!(
+            "shares its address with a container that has another value of the label {key}, and only one value counts: give the label to one of them"
+        ))
+    }
+
     /// Returns the filter for the labels to publish; `None` if containers need not be published at all.
     pub(super) fn filter<'a>(&'a self, wanted: &'a DryRunLabels) -> Option<LabelFilter<'a>> {
         let policies = self.policies.iter().map(Arc::as_ref);

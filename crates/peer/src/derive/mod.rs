@@ -21,7 +21,7 @@ use tracing::info;
 use weft_api::Cidr;
 use weft_desired::gateway::Gateway;
 use weft_desired::{FastDatapath, HostPort, Part, Subject};
-use weft_dns::{Client, FixedNames, Name};
+use weft_dns::{Clients, FixedNames, Name};
 use weft_gossip::Kind;
 use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
@@ -29,6 +29,7 @@ use weft_wire::{Network, NetworkKey, PeerName};
 use self::rules::Sources;
 use crate::admission::Admission;
 use crate::containers::Selectors;
+use crate::containers::reuse::{Confirmations, Quarantines};
 use crate::counted::{Counted, Step};
 use crate::exposure::Exposure;
 use crate::gateways::Roles;
@@ -65,7 +66,9 @@ pub(crate) struct Derived {
     reachable: BTreeSet<PeerName>,
     /// The numbers of this host's networks, under which their MACs were placed.
     numbers: BTreeMap<NetworkKey, Network>,
-    clients: BTreeMap<IpAddr, Client>,
+    clients: Clients,
+    pub(crate) quarantines: Quarantines,
+    pub(crate) confirmations: Confirmations,
     /// The end of the startup grace; `None` once it has passed.
     grace_until: Option<Instant>,
     /// True if a neighbour has brought the policies up to date.
@@ -174,7 +177,9 @@ impl Peer {
         self.update_selectors(now);
         self.update_service_names();
         self.update_gateways(now);
+        self.update_quarantines(at);
         self.update_links_and_rules(at);
+        self.confirm_reused_addresses(at);
         self.release_held_connections(has_new_held, at);
 
         let reports = self.kernel.reports(Part::FastDatapath);
@@ -385,6 +390,22 @@ impl Peer {
         self.derived.roles.update(self.gateways.roles(all));
     }
 
+    /// Closes the containers that other hosts may take for the former holders of their addresses.
+    fn update_quarantines(&mut self, now: Instant) {
+        let turnover = std::mem::take(&mut self.containers.turnover);
+        if self.config.is_rule_enabled(Rule::Reuse) {
+            let policies = &self.derived.selectors.policies;
+            self.derived.quarantines.update(turnover, policies, || self.containers.all(), &mut self.mesh, now);
+        }
+    }
+
+    /// Tells other hosts that the rules here no longer have the former holders of their addresses.
+    fn confirm_reused_addresses(&mut self, now: Instant) {
+        let us = self.mesh.name();
+        let containers = self.containers.local().map(|container| (us, container)).chain(self.containers.remote());
+        self.derived.confirmations.send(containers, &self.kernel, &mut self.mesh, now);
+    }
+
     /// Updates the links and rules that the kernel should have.
     fn update_links_and_rules(&mut self, now: Instant) {
         let containers = self.containers.changes();
@@ -408,6 +429,7 @@ impl Peer {
             self.derived.selectors.changes(),
             self.derived.host_addresses.changes() + self.derived.docker_subnets.changes(),
             self.derived.host_ports.changes(),
+            self.derived.quarantines.ports.changes(),
             self.kernel.desired.ranges.version(),
             u64::from(self.derived.grace_until.is_none()),
             u64::from(self.derived.has_caught_up),
@@ -504,16 +526,18 @@ impl Peer {
         self.mesh.router.set_fast_datapath(support.map_err(str::to_owned), now.instant);
     }
 
-    /// Updates the resolver's list of which containers belong to which Compose projects.
+    /// Updates the resolver's list of the containers that are in a Compose project, or cut off from the outside.
     fn update_dns_clients(&mut self, now: Instant) {
         let Some(dns) = &self.config.dns else {
             return;
         };
         let refreshes = if self.containers.has_client_timers() { self.upkeep.refreshes } else { 0 };
-        if !self.derived.steps.clients.begin(&[self.containers.changes().local, self.mesh.changes().names, refreshes]) {
+        let selectors = &self.derived.selectors;
+        let inputs = [self.containers.changes().local, self.mesh.changes().names, selectors.changes(), refreshes];
+        if !self.derived.steps.clients.begin(&inputs) {
             return;
         }
-        let clients = self.containers.clients(&self.mesh, &dns.domain, now);
+        let clients = self.containers.clients(&selectors.gateways, &self.mesh, &dns.domain, now);
         if clients != self.derived.clients {
             self.derived.clients = clients.clone();
             self.effects.push_back(Effect::Clients(clients));

@@ -144,6 +144,7 @@ impl Sources<'_> {
                 interfaces: interfaces.collect(),
                 known_addresses,
                 known_macs,
+                quarantined: BTreeSet::clone(&self.derived.quarantines.ports),
             },
             is_complete,
         }

@@ -57,6 +57,8 @@ enum Step {
     Obtain { wanted: AddressSpec, spec: AddressSpec },
     /// Enters the interface, labels and names in the record.
     Register,
+    /// Waits until the kernel has closed a container that is in quarantine; see [`crate::containers::reuse`].
+    Close,
 }
 
 impl Attaches {
@@ -167,6 +169,7 @@ impl EndpointCommands<'_> {
                 requested.map_err(|failure| failure.during(wanted))
             }
             Step::Register => self.register(&mut attach),
+            Step::Close => Ok(self.outbox.reply(self.kernel, Save::No, Enforce::Policies).with(())),
         };
         match started {
             Ok(pending) => {
@@ -187,11 +190,15 @@ impl EndpointCommands<'_> {
         }
         match (attach.steps.pop_front(), result) {
             (Some(Step::Obtain { wanted, .. }), Err(failure)) => self.fail(&attach, failure.during(wanted)),
-            (Some(Step::ProbeDisk | Step::Register), Err(failure)) => {
+            (Some(Step::ProbeDisk | Step::Register | Step::Close), Err(failure)) => {
                 let step = "cannot attach a container until its labels are stored and any policies apply";
                 self.fail(&attach, failure.during(step));
             }
             (Some(Step::Join) | None, Err(failure)) => self.fail(&attach, failure),
+            (Some(Step::Register), Ok(_)) if self.is_quarantined(&attach.container) => {
+                attach.steps.push_back(Step::Close);
+                self.advance(attach);
+            }
             (_, Ok(answer)) => {
                 if let ReplyData::Address(cidr) = answer {
                     if !attach.registered.addresses.contains(&cidr) {
@@ -201,6 +208,11 @@ impl EndpointCommands<'_> {
                 self.advance(attach);
             }
         }
+    }
+
+    fn is_quarantined(&self, container: &ContainerId) -> bool {
+        let ports = &self.kernel.desired.policies.host.quarantined;
+        self.endpoints.interfaces_of(container.as_str()).any(|interface| ports.contains(&interface.port))
     }
 
     /// Enters interface, labels and names in the record in one round, so that no rule is ever derived from a part of them.
@@ -388,10 +400,21 @@ impl EndpointCommands<'_> {
     /// Refuses the attaches whose addresses have not come in time.
     pub(crate) fn expire_attaches(&mut self) {
         for step in self.attaches.waiting_steps(|attach| attach.deadline.is_some_and(|deadline| deadline <= self.now)) {
-            let failure =
-                Failure::timed_out("no address came in time").hint("`weft network ranges` on this host says why");
+            let failure = self.silent_owner(step).unwrap_or_else(|| {
+                Failure::timed_out("no address came in time").hint("`weft network ranges` on this host says why")
+            });
             self.abort(step, Some(failure));
         }
+    }
+
+    /// Returns the failure of a step that waits for a fixed address in the share of another host.
+    fn silent_owner(&self, step: Ticket) -> Option<Failure> {
+        let addr = self.allocations.get(&step)?.as_ref()?.claimed?.addr();
+        let owner = self.mesh.allocator_of(addr).filter(|owner| *owner != self.mesh.name())?;
+        let host = self.mesh.display_names([owner].into_iter()).concat();
+        let error = format!("{addr} is in the share of the host {host}, which has not handed it over");
+        let hint = format!("bring that host back, or run `weft host remove {host}` if it is gone for good");
+        Some(Failure::timed_out(error).hint(hint))
     }
 
     /// Cancels a command whose caller has gone away.

@@ -19,7 +19,7 @@ use weft_wire::NetworkKey;
 
 use super::interface::{self, Interface};
 use super::record::{Endpoint, filter_selects};
-use super::{Attaches, Endpoints};
+use super::{Attaches, Endpoints, key};
 use crate::io::Outcome;
 use crate::kernel::Kernel;
 use crate::kubernetes::Cluster;
@@ -239,6 +239,7 @@ impl EndpointCommands<'_> {
     /// only if the MAC cannot be announced to other peers.
     pub(super) fn plug(&mut self, mut binding: api::Bind) -> Result<(), Failure> {
         let container = binding.container.clone();
+        self.remove_former_endpoints(&binding);
         // Attached again under another id, a container keeps its port and its labels, and so its policies.
         if let Some(former) = self.endpoints.same_interface_under_other_id(&binding) {
             binding.port.clone_from(&former.port);
@@ -266,6 +267,25 @@ impl EndpointCommands<'_> {
             }
         }
         registered
+    }
+
+    /// Removes the endpoints of Docker networks that had the addresses of a new interface, and whose end the router has
+    /// missed. Their names and labels must not pass to the new container.
+    fn remove_former_endpoints(&mut self, new: &api::Bind) {
+        if Owner::of(new.container.as_str()) != Owner::DockerEndpoint {
+            return;
+        }
+        let former = self.endpoints.ids(|record| {
+            let bound = record.interfaces.iter().flat_map(|interface| &interface.addresses);
+            let mut addresses = bound.chain(record.names.iter().map(|name| &name.addr));
+            record.owner == Owner::DockerEndpoint
+                && key(record.id.as_str()) != key(new.container.as_str())
+                && record.interfaces.iter().all(|interface| interface.network == new.network)
+                && addresses.any(|addr| new.addresses.contains(addr))
+        });
+        for id in former {
+            self.remove_record(&id);
+        }
     }
 
     /// Removes a container's interfaces.

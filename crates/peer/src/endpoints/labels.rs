@@ -1,7 +1,9 @@
 //! The labels of a local container, by which policies select it.
 
 use weft_api::endpoint::Owner;
-use weft_api::policy::{LABELS_LOST, MAX_LABELS, NAMESPACE_LABEL, SetLabels, check_label, is_health_only, selectable};
+use weft_api::policy::{
+    INTERNAL_LABEL, LABELS_LOST, MAX_LABELS, NAMESPACE_LABEL, SetLabels, check_label, is_health_only, selectable,
+};
 use weft_api::project::project_of;
 use weft_api::service::HEALTH_LABEL;
 use weft_desired::policy::{Labels, PolicyId, namespace};
@@ -105,9 +107,12 @@ impl ContainerLabels {
 
     /// Returns whether these labels of the engine must be saved. Docker reports its labels again after a restart, but
     /// not at once. So they are saved while there are selectors, since a policy would isolate its containers until
-    /// then, and for containers of a Compose project, which would get the names of other projects.
+    /// then, and for containers that would get the names of other projects, or of the outside.
     pub(super) fn must_save(&self, engine: &Labels, has_selectors: bool) -> bool {
-        has_selectors || project_of(engine).is_some() || !(engine.is_empty() || self.is_reported_again)
+        has_selectors
+            || engine.contains_key(INTERNAL_LABEL)
+            || project_of(engine).is_some()
+            || !(engine.is_empty() || self.is_reported_again)
     }
 }
 

@@ -85,6 +85,7 @@ impl Mesh {
             | Entry::Trust(_)
             | Entry::Declared(..)
             | Entry::Ingress(_)
+            | Entry::Reused(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
@@ -119,6 +120,7 @@ impl Mesh {
             | Entry::Trust(_)
             | Entry::Declared(..)
             | Entry::Ingress(_)
+            | Entry::Reused(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }

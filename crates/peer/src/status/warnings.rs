@@ -194,7 +194,9 @@ impl Status<'_> {
         warnings.extend(self.policy_warning());
         warnings.extend(self.objects.warnings(mesh));
         warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
-        warnings.extend(self.config.dns.as_ref().and_then(|dns| projects::warning(mesh.names(), &dns.domain)));
+        warnings.extend(
+            self.config.dns.as_ref().and_then(|dns| projects::warning(&self.containers.endpoints, mesh, &dns.domain)),
+        );
         warnings.extend(self.cluster.warnings(mesh, self.config, now));
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());

@@ -26,6 +26,8 @@ pub(super) struct Isolation {
     namespaces: Arc<Namespaces>,
     /// The local containers, by their ports.
     local: BTreeMap<String, LocalContainer>,
+    /// The ports in [`Host::quarantined`].
+    quarantined: BTreeSet<String>,
     /// The compiled chains of the policies that isolate any local container.
     compiled: BTreeMap<(PolicyKey, Direction), CompiledPolicy>,
     /// The isolated ports, each with whether it was up when it became isolated.
@@ -50,7 +52,8 @@ impl Isolation {
             changed.extend(of_cluster.map(|(key, _)| key.clone()));
         }
         let containers_changed = self.update_containers(&rules.containers, &changed);
-        if containers_changed || !changed.is_empty() {
+        if containers_changed || !changed.is_empty() || self.quarantined != rules.host.quarantined {
+            self.quarantined.clone_from(&rules.host.quarantined);
             self.compiled.retain(|(key, _), _| !changed.contains(key));
             self.link(hasher);
         }
@@ -129,6 +132,9 @@ impl Isolation {
     /// Returns the policies that isolate a container in a direction, in the order of evaluation, or `None` if it is not
     /// isolated. While its labels are unknown, any policy isolates it and none allows it anything: the list is empty.
     fn isolating(&self, local: &LocalContainer, direction: Direction) -> Option<Vec<PolicyKey>> {
+        if local.container.port.as_ref().is_some_and(|port| self.quarantined.contains(port)) {
+            return Some(Vec::new());
+        }
         if local.container.labels.is_none() {
             let is_isolated = self.policies.iter().any(|policy| policy.restricts_unlabelled(direction));
             return if is_isolated { Some(Vec::new()) } else { None };
@@ -224,7 +230,7 @@ impl Isolation {
             rules.push(Rule::new().jump(KNOWN));
         }
 
-        // A container without policies here is one whose labels are unknown.
+        // A container without policies here is in quarantine, or has unknown labels.
         let mut is_closed = keys.is_empty();
         for tier in keys.chunk_by(|left, right| self.rank(left).0 == self.rank(right).0) {
             let policy_chains =

@@ -92,7 +92,7 @@ async fn hand_names_over(router: &Client, docker: &Docker, endpoint: &RunningEnd
     let (Some(domain), Some(holder)) = (&records.network.domain, endpoint_names_id(&endpoint.id)) else {
         return Ok(());
     };
-    let docker_names = of_container(&container.names.at(&endpoint.id), domain);
+    let docker_names = of_container(&container.names_at(&endpoint.id), domain);
     for record in records.names().filter(|record| record.container == container.id) {
         let name = &record.name;
         let addr = record.addr;

@@ -13,10 +13,10 @@ use super::{Plugin, PluginError, PluginResponse, READY};
 
 impl Plugin {
     /// Handles one request from dockerd. `path` is the URL's path, such as `/NetworkDriver.Join`; `body` is JSON or
-    /// empty.
-    pub async fn answer(&self, path: &str, body: &[u8]) -> PluginResponse {
+    /// empty. `caller` is the id of the calling process, if that is visible.
+    pub async fn answer(&self, path: &str, body: &[u8], caller: Option<i32>) -> PluginResponse {
         let call = path.trim_start_matches('/');
-        let result = timeout(self.time_limit, self.dispatch(call, body))
+        let result = timeout(self.time_limit, self.dispatch(call, body, caller))
             .await
             .unwrap_or_else(|_| Err(PluginError::Timeout { call: call.to_owned(), limit: self.time_limit }));
         if let Err(PluginError::Timeout { .. } | PluginError::NoAddress { .. }) = result {
@@ -42,7 +42,7 @@ impl Plugin {
     }
 
     /// Runs a call and returns the body of its response, or `None` for an unknown call.
-    async fn dispatch(&self, call: &str, body: &[u8]) -> Result<Option<Value>, PluginError> {
+    async fn dispatch(&self, call: &str, body: &[u8], caller: Option<i32>) -> Result<Option<Value>, PluginError> {
         match call {
             "IpamDriver.ReleasePool" => self.release_pool(&parse_body(body)?),
             "IpamDriver.ReleaseAddress" => self.release_address(parse_body(body)?).await?,
@@ -58,13 +58,13 @@ impl Plugin {
             | "NetworkDriver.DiscoverNew"
             | "NetworkDriver.DiscoverDelete" => {}
             READY => self.checks.ready().await,
-            _ => return self.dispatch_query(call, body).await,
+            _ => return self.dispatch_query(call, body, caller).await,
         }
         Ok(Some(json!({})))
     }
 
     /// Runs a call whose response carries data. Returns `None` for an unknown call.
-    async fn dispatch_query(&self, call: &str, body: &[u8]) -> Result<Option<Value>, PluginError> {
+    async fn dispatch_query(&self, call: &str, body: &[u8], caller: Option<i32>) -> Result<Option<Value>, PluginError> {
         Ok(Some(match call {
             "Plugin.Activate" => json!({ "Implements": ["NetworkDriver", "IpamDriver"] }),
             "NetworkDriver.GetCapabilities" => {
@@ -82,7 +82,10 @@ impl Plugin {
             "NetworkDriver.AllocateNetwork" => swarm::allocate_network(parse_body(body)?),
             "NetworkDriver.CreateEndpoint" => self.create_endpoint(&parse_body(body)?).await?,
             "NetworkDriver.Join" => self.join(&parse_body(body)?).await?,
-            "NetworkDriver.EndpointOperInfo" => json!({ "Value": {} }),
+            "NetworkDriver.EndpointOperInfo" => {
+                self.finish_join(&parse_body(body)?, caller).await?;
+                json!({ "Value": {} })
+            }
             _ => return Ok(None),
         }))
     }

@@ -19,7 +19,7 @@ use weft_wire::NetworkKey;
 
 use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
-use super::{Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR};
+use super::{Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock};
 
 /// The time for which a requested pool is assumed to belong to a network being created. dockerd needs far less.
 const NETWORK_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,8 +47,9 @@ impl Plugin {
 
     /// Forgets a pending pool. A pool reserves nothing in the router, so there is nothing else to release.
     pub(super) fn release_pool(&self, released: &ReleasePool) {
-        if let Ok(mut pending_pools) = self.pending_pools.lock() {
-            pending_pools.remove(&released.pool_id);
+        lock(&self.pending_pools).remove(&released.pool_id);
+        if let Ok(pool) = released.pool_id.parse() {
+            lock(&self.released).handle_pool_removed(&pool);
         }
     }
 
@@ -69,9 +70,14 @@ impl Plugin {
                     || pool.space == AddressSpace::Global
                     || self.has_pending_pool(|pending| *pending == pool);
                 self.claim(&pool, addr, shared).await?;
+                lock(&self.released).handle_assigned(addr, None);
                 addr
             }
-            None => self.allocate(&pool).await?,
+            None => {
+                let addr = self.allocate(&pool, request.container()).await?;
+                lock(&self.released).handle_assigned(addr, request.container());
+                addr
+            }
         };
         Ok(json!({ "Address": pool.with_prefix(addr), "Data": {} }))
     }
@@ -90,6 +96,9 @@ impl Plugin {
         for holder in router.holders(addr).await?.iter().filter(|id| is_ours(id)) {
             if !self.keep_if_needed(router, holder, addr).await? {
                 router.detach(holder, &Detach::Addresses(vec![addr])).await?;
+                if pool.has_allocated(holder) {
+                    lock(&self.released).handle_released(&pool, addr, Instant::now());
+                }
             }
         }
         Ok(())
@@ -97,17 +106,24 @@ impl Plugin {
 
     /// Allocates any free address of a pool. The pool is declared with each address rather than when Docker requests
     /// it, because dockerd also does that at startup, when the router may be down.
-    async fn allocate(&self, pool: &Pool) -> Result<IpAddr, PluginError> {
+    async fn allocate(&self, pool: &Pool, container: Option<&str>) -> Result<IpAddr, PluginError> {
         let router = self.router().await?;
-        let holder = new_holder(owner(pool, false))?;
+        let holder = pool.allocation_id(&new_holder(owner(pool, false))?)?;
         self.reserved_addresses.mark_in_flight(&holder);
         let limit = self.time_limit.saturating_sub(ALLOCATION_TIMEOUT_MARGIN);
         let allocated = async {
             router.add_pool(pool.subnet).await?;
-            match self.reclaim(pool, None).await? {
-                Some(addr) => Ok::<_, PluginError>(Some(addr)),
-                None => Ok(reserve(router, &holder, AddressSpec::Subnet(pool.range)).await?),
+            if let Some(addr) = self.reclaim(pool, None).await? {
+                return Ok::<_, PluginError>(Some(addr));
             }
+            let released = lock(&self.released).take(pool, container, Instant::now());
+            if let Some(addr) = released {
+                match reserve_within(router, &holder, Cidr::of(addr, pool.range.prefix()), limit / 2).await {
+                    Ok(()) => return Ok(Some(addr)),
+                    Err(error) => info!(%addr, %error, "a released address cannot be used again"),
+                }
+            }
+            Ok(reserve(router, &holder, AddressSpec::Subnet(pool.range)).await?)
         };
         if let Some(addr) = timeout(limit, allocated).await.unwrap_or(Ok(None))? {
             return Ok(addr);
@@ -128,8 +144,9 @@ impl Plugin {
             return Ok(());
         }
         self.reserved_addresses.mark_in_flight(&holder);
-        match reserve(router, &holder, AddressSpec::Exact(cidr)).await {
-            Ok(_) => {}
+        // The router says why it has no answer, if it gives up before this call does.
+        match reserve_within(router, &holder, cidr, self.time_limit - self.time_limit / SHORT_TIMEOUT_DIVISOR).await {
+            Ok(()) => {}
             Err(CallError::Refused { status: 409, refusal }) if shared => {
                 info!(%addr, why = refusal.error, "the address is already reserved");
             }
@@ -221,6 +238,13 @@ pub(super) fn new_holder(owner: Owner) -> Result<ContainerId, PluginError> {
 pub(super) async fn reserve(router: &Client, holder: &ContainerId, spec: AddressSpec) -> Called<Option<IpAddr>> {
     let reserved = router.attach(holder, &Attach::new(NetworkKey::Default, vec![spec])).await?;
     Ok(reserved.addresses.first().map(|cidr| cidr.addr()))
+}
+
+/// Reserves one particular address, for which the router may have to ask another host.
+async fn reserve_within(router: &Client, holder: &ContainerId, cidr: Cidr, limit: Duration) -> Called<()> {
+    let mut request = Attach::new(NetworkKey::Default, vec![AddressSpec::Exact(cidr)]);
+    request.timeout_ms = limit.as_millis().try_into().ok();
+    router.attach(holder, &request).await.map(drop)
 }
 
 /// Parses the optional address in a request. dockerd leaves out the prefix length; one that is present is ignored.

@@ -10,12 +10,15 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use tokio::task::spawn_blocking;
 use weft_api::Cidr;
 use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
 use weft_linux::container::sandboxes::SandboxAlias;
+use weft_linux::sockets::packet::PacketSender;
 use weft_linux::switch::fdb::fdb_add_static;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
+use weft_wire::resolution::announcement;
 
 use super::{PluginError, Role};
 use crate::attach::{HOST_PREFIX, overlap};
@@ -124,10 +127,25 @@ impl VethPair {
         Ok(expect_routes(&Netlink::new()?, &self.guest, multicast, dns).await?)
     }
 
+    /// Returns the endpoint's sandbox and addresses, once a container has joined.
+    pub(super) async fn sandbox(&self) -> Result<Option<SandboxAlias>, PluginError> {
+        Ok(Netlink::new()?.alias(&self.host).await?.as_deref().and_then(SandboxAlias::parse))
+    }
+
     /// Deletes the veth pair, whichever namespace the container's end is in.
     pub(super) async fn remove(&self) -> Result<(), PluginError> {
         Ok(Netlink::new()?.del_link(&self.host).await?)
     }
+}
+
+/// Tells the neighbours on all hosts which MAC these addresses have, since they may know that of a former holder.
+pub(super) async fn announce(bridge: &str, mac: MacAddr, addresses: &[Cidr]) -> anyhow::Result<()> {
+    let index = Netlink::new()?.link_index(bridge).await?;
+    let sender = PacketSender::new()?;
+    let sent = addresses.iter().try_for_each(|cidr| sender.send(index, &announcement(mac, cidr.addr())));
+    // Closing a packet socket takes milliseconds.
+    spawn_blocking(|| drop(sender));
+    Ok(sent?)
 }
 
 /// Returns the name of the host's end of an endpoint's veth pair, or `None` if the endpoint id is invalid.

@@ -26,16 +26,18 @@ mod known;
 mod link;
 mod network;
 mod network_options;
+mod own_name;
 mod pool;
 mod protocol;
+mod released;
 mod reserved_addresses;
 mod swarm;
 mod upkeep;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
@@ -49,7 +51,9 @@ pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
 pub(crate) use link::addresses_in_use;
 pub use link::host_end;
+use own_name::MendedEntry;
 use pool::Pool;
+use released::ReleasedAddresses;
 use reserved_addresses::ReservedAddresses;
 pub use swarm::Role;
 use upkeep::NetworkChecks;
@@ -90,6 +94,9 @@ pub struct Plugin {
     /// such a pool is a gateway or auxiliary address, not a container's.
     pending_pools: Mutex<BTreeMap<String, Instant>>,
     reserved_addresses: ReservedAddresses,
+    released: Mutex<ReleasedAddresses>,
+    /// The entries in `/etc/hosts` that have been mended, by the ids of their endpoints.
+    mended: Mutex<BTreeMap<String, MendedEntry>>,
     checks: NetworkChecks,
 }
 
@@ -197,6 +204,8 @@ impl Plugin {
             router_timed_out: AtomicBool::new(false),
             pending_pools: Mutex::default(),
             reserved_addresses: ReservedAddresses::default(),
+            released: Mutex::default(),
+            mended: Mutex::default(),
             checks: NetworkChecks::default(),
         }
     }
@@ -214,6 +223,11 @@ impl Plugin {
         }
         Ok(&self.router)
     }
+}
+
+/// Locks a part of the plugin's state. It is consistent wherever a panic could occur, so poisoning is ignored.
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The network driver: handles dockerd's calls about networks and endpoints.
 //!
 //! A container's MAC is derived from its IPv4 address, so neighbours with a cached entry still reach a container that
-//! comes back with the same address.
+//! comes back with the same address. Any other MAC reaches them by an announcement.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -15,11 +15,12 @@ use weft_linux::container::attach::{InterfaceView, inspect};
 use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
-use super::link::VethPair;
+use super::link::{VethPair, announce};
 use super::network_options::{NetworkOptions, user};
+use super::own_name::{self, MendedEntry};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
-use super::{Plugin, PluginError, Role};
+use super::{Plugin, PluginError, Role, lock};
 use crate::attach::{IFNAME, addresses_of, is_ifname, overlap};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
@@ -114,6 +115,9 @@ impl Plugin {
             return Err(refusal.into());
         }
 
+        if let Err(error) = announce(&network.bridge, mac, &addresses).await {
+            debug!(endpoint = request.endpoint, %error, "neighbours are not told of the endpoint's MAC");
+        }
         // The response may contain only the fields that dockerd left empty.
         let interface =
             if request.interface.mac_address.is_empty() { json!({ "MacAddress": mac.to_string() }) } else { json!({}) };
@@ -145,9 +149,27 @@ impl Plugin {
         Ok(json!({ "InterfaceName": interface, "StaticRoutes": routes }))
     }
 
+    /// Handles `EndpointOperInfo`, the last call before a container's first process starts.
+    pub(super) async fn finish_join(&self, request: &EndpointRequest, dockerd: Option<i32>) -> Result<(), PluginError> {
+        let Some(dockerd) = dockerd else {
+            return Ok(());
+        };
+        let Some(sandbox) = VethPair::of(&request.endpoint)?.sandbox().await? else {
+            return Ok(());
+        };
+        match own_name::mend(dockerd, &sandbox.addresses) {
+            Ok(entry) => lock(&self.mended).extend(entry.map(|entry| (request.endpoint.clone(), entry))),
+            Err(error) => debug!(endpoint = request.endpoint, %error, "the container's /etc/hosts is not found"),
+        }
+        Ok(())
+    }
+
     /// Handles both `Leave` and `DeleteEndpoint`: whichever comes first deletes the interface.
     pub(super) async fn remove_endpoint(&self, request: &EndpointRequest) -> Result<(), PluginError> {
         VethPair::of(&request.endpoint)?.remove().await?;
+        if let Some(Err(error)) = lock(&self.mended).remove(&request.endpoint).map(MendedEntry::remove) {
+            debug!(endpoint = request.endpoint, %error, "the address stays in the container's /etc/hosts");
+        }
         let holder = holder(&request.endpoint)?;
         let detached = async { Ok::<_, PluginError>(self.router().await?.detach(&holder, &Detach::All).await?) };
         if let Err(error) = detached.await {

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use anyhow::{Context, bail, ensure};
-use weft_api::Cidr;
+use weft_api::{Cidr, ContainerId};
 
 weft_wire::labelled! {
     /// A Docker address space, which determines who assigns the addresses of a pool.
@@ -62,6 +62,16 @@ impl Pool {
     /// Formats an address with the prefix length of the pool's subnet.
     pub(crate) fn with_prefix(&self, addr: IpAddr) -> String {
         format!("{addr}/{}", self.subnet.prefix())
+    }
+
+    /// Marks a record's id as holding an address that this pool has chosen, as opposed to a fixed one.
+    pub(crate) fn allocation_id(&self, holder: &ContainerId) -> anyhow::Result<ContainerId> {
+        Ok(ContainerId::new(format!("{holder}-{:08x}", self.tag))?)
+    }
+
+    /// Returns whether a record holds an address that this pool has chosen for a container of this host.
+    pub(crate) fn has_allocated(&self, holder: &ContainerId) -> bool {
+        self.space == AddressSpace::Local && holder.as_str().ends_with(&format!("-{:08x}", self.tag))
     }
 }
 

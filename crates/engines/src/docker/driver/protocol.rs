@@ -50,6 +50,11 @@ impl RequestAddress {
     pub(crate) fn is_gateway(&self) -> bool {
         self.options.get("RequestAddressType").and_then(Value::as_str) == Some("com.docker.network.gateway")
     }
+
+    /// Returns the name of the container that asks, which dockerd gives from version 29 on.
+    pub(crate) fn container(&self) -> Option<&str> {
+        self.options.get("com.docker.network.endpoint.name")?.as_str()
+    }
 }
 
 /// The body of `NetworkDriver.CreateNetwork`.

@@ -5,8 +5,7 @@
 //! allocates nothing new. So an address released while dockerd is not serving its API, or while no other is available,
 //! stays held and is reused first.
 //!
-//! dockerd does not say which container a request is for. A container alone on its network gets its address back;
-//! several may swap theirs.
+//! dockerd does not say which container a request is for. As on Docker's bridge, the lowest address comes first.
 //!
 //! The router frees an address that nobody reclaims, once Docker has reported it unused for a minute.
 
@@ -133,12 +132,13 @@ impl Plugin {
         // The order matters: an interface created meanwhile belongs to an address not yet seen.
         let records = router.endpoints().await?;
         let used = addresses_in_use().await?;
-        let unused: Vec<_> = records
+        let mut unused: Vec<_> = records
             .of(Owner::DockerAddress)
             .flat_map(|record| record.addresses.iter().map(|cidr| (&record.id, *cidr)))
             .filter(|(_, cidr)| !used.contains(&cidr.addr()))
             .collect();
 
+        unused.sort_by_key(|(holder, cidr)| (!pool.has_allocated(holder), *cidr));
         for (holder, cidr) in unused {
             // There may be more such addresses.
             self.reserved_addresses.request_scan();

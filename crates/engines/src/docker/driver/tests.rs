@@ -40,7 +40,7 @@ impl Dockerd {
     }
 
     async fn call(&self, call: &str, body: Value) -> Value {
-        let answer = self.0.answer(&format!("/{call}"), body.to_string().as_bytes()).await;
+        let answer = self.0.answer(&format!("/{call}"), body.to_string().as_bytes(), None).await;
         serde_json::from_slice(&answer.body).unwrap()
     }
 
@@ -136,11 +136,11 @@ async fn the_plugin_reports_its_capabilities_and_rejects_unknown_calls() {
         ("IpamDriver.GetDefaultAddressSpaces", "LocalDefaultAddressSpace"),
     ] {
         // dockerd sends these calls without a body.
-        let answer = dockerd.0.answer(&format!("/{call}"), b"").await;
+        let answer = dockerd.0.answer(&format!("/{call}"), b"", None).await;
         let value: Value = serde_json::from_slice(&answer.body).unwrap();
         assert!(answer.status == 200 && value.get(field).is_some(), "{call}: {value}");
     }
-    let unknown = dockerd.0.answer("/NetworkDriver.Dance", b"{}").await;
+    let unknown = dockerd.0.answer("/NetworkDriver.Dance", b"{}", None).await;
     assert_eq!(unknown.status, 404);
 }
 
@@ -457,7 +457,7 @@ proptest! {
             "NetworkDriver.CreateNetwork", "NetworkDriver.CreateEndpoint", "NetworkDriver.Join"];
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let plugin = Plugin::new(Client::new("/nonexistent/weft.sock"), Role::Host);
-        let answer = runtime.block_on(plugin.answer(calls[call], body.as_bytes()));
+        let answer = runtime.block_on(plugin.answer(calls[call], body.as_bytes(), None));
         prop_assert_eq!(answer.status, 200);
         prop_assert!(serde_json::from_slice::<Value>(&answer.body).is_ok());
     }

@@ -1,23 +1,23 @@
 //! Registers the names that each Compose project claims, even while its containers are stopped: see
 //! [`weft_api::project`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use weft_api::endpoint::{Endpoints, Owner};
 use weft_api::project::{CLAIM_ADDRESS, Claim};
 use weft_api::{CallError, Client, ContainerId};
 
-use crate::DockerNames;
+use super::inventory::Inventory;
 use crate::attach::names::claims;
 use crate::calls::{add_name, remove_names};
 use crate::docker_client::ListedContainer;
 
-/// Reconciles the registered claims with Docker's containers. `docker_names` has the names of the running ones.
+/// Reconciles the registered claims with Docker's containers.
 pub(super) async fn reconcile(
     router: &Client,
     records: &Endpoints,
     containers: &[ListedContainer],
-    docker_names: &BTreeMap<ListedContainer, DockerNames>,
+    inventory: &Inventory,
 ) -> anyhow::Result<()> {
     let Some(domain) = &records.network.domain else {
         return Ok(());
@@ -35,7 +35,7 @@ pub(super) async fn reconcile(
         if let Some(claim) = &container.service {
             wanted.insert((holder.clone(), claim.clone()));
         }
-        match docker_names.get(container) {
+        match inventory.names_of(container) {
             Some(names) => wanted.extend(claims(names, domain).into_iter().map(|claim| (holder.clone(), claim))),
             // Docker's list has no aliases, so a stopped container keeps the claims that it had while running.
             None => wanted.extend(registered.iter().filter(|(of, _)| *of == holder).cloned()),

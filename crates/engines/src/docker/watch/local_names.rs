@@ -1,41 +1,113 @@
-//! The names and addresses of this host's running containers, which Docker's embedded resolver may return.
+//! What Docker's embedded resolver knows: the names and addresses of this host's containers, and their links.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use weft_api::Cidr;
 use weft_api::project::project_of;
+use weft_dns::docker::Endpoint;
+use weft_linux::container::sandboxes::SandboxAlias;
 
-use crate::DockerNames;
-use crate::docker_client::ListedContainer;
+use super::inventory::Inventory;
+use crate::docker::driver::is_our_driver;
+use crate::docker_client::{DockerContainer, ListedContainer, Resolution};
 
-/// The running containers on this host's user-defined networks, as of the last comparison with Docker.
+/// The containers on this host's user-defined networks, as of the last comparison with Docker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalNames {
-    /// The containers' names, host names and aliases in lower case, and their short ids.
-    names: BTreeSet<String>,
+    /// The names, host names, aliases and short ids on each network, all in lower case.
+    names: BTreeMap<String, BTreeSet<String>>,
+    /// The same for the stopped containers that have no network of weft's.
+    stopped: BTreeMap<String, BTreeSet<String>>,
+    /// The containers on weft's networks, by the paths of their namespaces.
+    clients: BTreeMap<String, Arc<LocalClient>>,
     /// Each address, with the Compose project of its container.
     projects: BTreeMap<IpAddr, Option<String>>,
 }
 
+/// The settings that decide how names resolve for a container on weft's Docker networks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalClient {
+    /// The container's endpoints on weft, in Docker's order of precedence.
+    pub endpoints: Vec<Endpoint>,
+    /// The name of each linked container, by the link's alias.
+    pub links: BTreeMap<String, String>,
+    /// True if the container has only internal networks, and no name servers of its own.
+    pub is_forwarded_by_weft: bool,
+    /// The names of all the container's networks, in lower case.
+    networks: Vec<String>,
+}
+
+impl LocalClient {
+    /// Returns the settings of a container that Docker has not described.
+    pub fn undescribed(sandbox: &SandboxAlias) -> Self {
+        let endpoints = sandbox.addresses.iter().map(|cidr| Endpoint { address: cidr.addr(), network: None });
+        Self { endpoints: endpoints.collect(), ..Self::default() }
+    }
+
+    /// Returns the settings of a running container; `None` if it is on none of weft's networks.
+    fn new(container: &ListedContainer, settings: &Resolution, inventory: &Inventory) -> Option<Self> {
+        let mut ours: Vec<_> = inventory.plugin_endpoints(container).collect();
+        if ours.is_empty() {
+            return None;
+        }
+        ours.sort_by_key(|end| (Reverse(end.priority), inventory.is_internal(end), &end.network));
+        let endpoints = ours.into_iter().filter_map(|end| {
+            Some(Endpoint { address: *end.addresses.first()?, network: Some(end.network.to_ascii_lowercase()) })
+        });
+        Some(Self {
+            endpoints: endpoints.collect(),
+            links: settings.links.clone(),
+            is_forwarded_by_weft: inventory.is_enclosed(container) && !settings.has_own_servers,
+            networks: container.endpoints.iter().map(|end| end.network.to_ascii_lowercase()).collect(),
+        })
+    }
+
+    /// Returns whether one of the container's networks has a name, which may end in that of the network.
+    fn finds(&self, name: &str, by_network: &BTreeMap<String, BTreeSet<String>>) -> bool {
+        self.networks.iter().filter_map(|network| by_network.get_key_value(network)).any(|(network, names)| {
+            let head = name.strip_suffix(network).and_then(|head| head.strip_suffix('.'));
+            names.contains(name) || head.is_some_and(|head| names.contains(head))
+        })
+    }
+}
+
 impl LocalNames {
-    pub(super) fn new(containers: &BTreeMap<ListedContainer, DockerNames>) -> Self {
+    pub(super) fn new(inventory: &Inventory) -> Self {
         let mut local = Self::default();
-        for (container, names_of_container) in containers.iter().filter(|(container, _)| container.has_resolver) {
-            let aliases = names_of_container.aliases.iter().map(|(_, alias)| alias);
-            let names = [&names_of_container.name].into_iter().chain(&names_of_container.hostname).chain(aliases);
-            local.names.extend(names.map(|name| name.to_ascii_lowercase()));
-            local.names.insert(container.id.short().to_owned());
-            for address in container.endpoints.iter().flat_map(|endpoint| &endpoint.addresses) {
-                local.projects.insert(*address, project_of(&names_of_container.labels));
+        for (container, details) in inventory.all().filter(|(container, _)| container.has_resolver) {
+            let project = project_of(&details.names.labels);
+            let mut networks = container.endpoints.iter().filter_map(|endpoint| inventory.network_of(endpoint));
+            if container.running {
+                add_names(&mut local.names, container, details);
+                let addresses = container.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
+                local.projects.extend(addresses.map(|address| (*address, project.clone())));
+                if let Some(client) = LocalClient::new(container, &details.resolution, inventory) {
+                    local.clients.insert(details.resolution.sandbox.clone(), Arc::new(client));
+                }
+            } else if project.is_none() && !networks.any(|network| is_our_driver(&network.driver)) {
+                add_names(&mut local.stopped, container, details);
             }
         }
         local
     }
 
-    /// Returns whether a local container has this name, which must be in lower case.
-    pub fn has_name(&self, name: &str) -> bool {
-        self.names.contains(name)
+    /// Returns the settings of the container with this namespace, once Docker has described it.
+    pub fn client(&self, sandbox: &str) -> Option<Arc<LocalClient>> {
+        self.clients.get(sandbox).cloned()
+    }
+
+    /// Returns whether a running container on one of the client's networks has this name, which must be in lower case.
+    pub fn has_name(&self, client: &LocalClient, name: &str) -> bool {
+        client.finds(name, &self.names)
+    }
+
+    /// Returns whether a stopped container on a private network of the client has this name, which a stranger on weft
+    /// must not take meanwhile. Compose projects keep their names by claims.
+    pub fn is_of_stopped_neighbour(&self, client: &LocalClient, name: &str) -> bool {
+        client.finds(name, &self.stopped)
     }
 
     /// Returns whether a local container has this address.
@@ -60,6 +132,18 @@ impl LocalNames {
     }
 }
 
+fn add_names(
+    by_network: &mut BTreeMap<String, BTreeSet<String>>,
+    container: &ListedContainer,
+    details: &DockerContainer,
+) {
+    for endpoint in &container.endpoints {
+        let names = details.names_at(&endpoint.id);
+        let all = names.others().chain([names.name.as_str(), container.id.short()]);
+        by_network.entry(endpoint.network.to_ascii_lowercase()).or_default().extend(all.map(str::to_ascii_lowercase));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,7 +158,7 @@ mod tests {
             ("172.20.0.2", Some("blog")),
         ];
         let projects = containers.map(|(address, project)| (address.parse().unwrap(), project.map(str::to_owned)));
-        let local = LocalNames { names: BTreeSet::new(), projects: projects.into() };
+        let local = LocalNames { projects: projects.into(), ..LocalNames::default() };
         for (client, address, is_meant) in [
             ("10.32.0.1/12", "10.32.0.2", true),
             ("10.32.0.1/12", "10.32.0.3", false),

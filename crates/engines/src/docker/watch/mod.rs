@@ -26,13 +26,17 @@ use crate::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
 
 mod claims;
 mod failed_starts;
+mod inventory;
+mod labels;
 mod local_names;
 mod naming;
 mod reattach;
 mod restarts;
 
 pub use failed_starts::retry_failed_starts;
-pub use local_names::LocalNames;
+use inventory::Inventory;
+use labels::Labelling;
+pub use local_names::{LocalClient, LocalNames};
 use naming::Naming;
 use reattach::attach_again;
 
@@ -46,7 +50,7 @@ pub async fn watch(
 ) {
     let upkeep = Upkeep { plugin: &plugin, docker_network };
     let mut watch = Watch::new(router);
-    watch.naming.local_names = local_names;
+    watch.local_names = local_names;
     let mut last_logged = String::new();
     upkeep.handle_docker_away();
     loop {
@@ -106,12 +110,23 @@ impl RecentEvents {
 struct Watch {
     router: Client,
     naming: Naming,
+    labelling: Labelling,
+    inventory: Inventory,
+    /// The channel to the forwarder of containers' queries.
+    local_names: watch::Sender<LocalNames>,
     events: Arc<Mutex<RecentEvents>>,
 }
 
 impl Watch {
     fn new(router: Client) -> Self {
-        Self { router, naming: Naming::default(), events: Arc::default() }
+        Self {
+            router,
+            naming: Naming::default(),
+            labelling: Labelling::default(),
+            inventory: Inventory::default(),
+            local_names: watch::Sender::default(),
+            events: Arc::default(),
+        }
     }
 
     /// Runs a check on each event; returns when the event stream ends.
@@ -173,8 +188,8 @@ impl Watch {
         // The order matters: a container that starts meanwhile shows only in the later lists, and needs no repair.
         let records = self.router.endpoints().await?;
         let links = Netlink::new()?;
-        let host_ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
-        let attached = links.list_aliases(HOST_PREFIX).await?.into_iter().collect();
+        self.inventory.host_ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
+        self.inventory.attached = links.list_aliases(HOST_PREFIX).await?.into_iter().collect();
         let mut containers = docker.containers().await?;
         // Docker's list lags behind its events.
         for container in &mut containers {
@@ -183,9 +198,15 @@ impl Watch {
 
         if let Ok(mut events) = self.events.lock() {
             self.naming.add_former_names(std::mem::take(&mut events.renamed));
-            self.naming.signals.clone_from(&events.signals);
+            self.labelling.signals.clone_from(&events.signals);
         }
-        self.naming.reconcile(&self.router, docker, &records, &containers, &host_ends, &attached).await?;
+        // The claims come first, since Docker is slow to describe a container that is starting.
+        claims::reconcile(&self.router, &records, &containers, &self.inventory).await?;
+        self.inventory.refresh(docker, &containers).await?;
+        self.labelling.reconcile(&self.router, &records, &self.inventory).await;
+        // This releases a new container's first queries, whose answers depend on its labels.
+        self.local_names.send_replace(LocalNames::new(&self.inventory));
+        self.naming.reconcile(&self.router, &records, &containers, &self.inventory).await?;
 
         let synced = self.router.sync(&report(&records, &containers, addresses_in_use().await?, ended)).await?;
         for record in synced.unplugged.iter().filter_map(|id| records.get(id)) {

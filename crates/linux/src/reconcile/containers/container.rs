@@ -283,8 +283,7 @@ impl Container {
 
     /// Records whether the queries of a container on a Docker network reach the plugin process, if they should.
     fn record_redirection(&mut self, config: &KernelConfig, is_redirected: fn() -> bool) {
-        let is_sandbox =
-            self.port.peer.is_some() && SandboxAlias::parse(&self.port.alias).is_some_and(|note| note.has_ipv4());
+        let is_sandbox = self.port.peer.is_some() && SandboxAlias::parse(&self.port.alias).is_some();
         if config.has_docker_names && is_sandbox && !is_redirected() {
             self.unredirected_since.get_or_insert_with(Instant::now);
         } else {

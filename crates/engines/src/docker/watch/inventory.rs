@@ -1,0 +1,102 @@
+//! Docker's descriptions of the containers and networks that concern weft.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::DockerNames;
+use crate::docker::driver::host_end;
+use crate::docker_client::model::Network;
+use crate::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
+
+/// A cache of Docker's descriptions. A container is inspected again when its entry in Docker's list changes.
+#[derive(Debug, Default)]
+pub(super) struct Inventory {
+    containers: BTreeMap<ListedContainer, DockerContainer>,
+    /// Docker's networks, by name.
+    networks: BTreeMap<String, Network>,
+    /// The host's ends of all interfaces that weft has created.
+    pub(super) host_ends: BTreeSet<String>,
+    /// The ids of the containers that were attached without a Docker network.
+    pub(super) attached: BTreeSet<String>,
+}
+
+impl Inventory {
+    /// Brings the descriptions up to date with Docker's list. Of the stopped containers, only those are described that
+    /// share one of Docker's own networks with a container on weft.
+    pub(super) async fn refresh(&mut self, docker: &Docker, listed: &[ListedContainer]) -> Result<(), DockerError> {
+        let on_weft = listed.iter().filter(|container| self.plugin_endpoints(container).next().is_some());
+        let other_endpoints = on_weft.flat_map(|container| &container.endpoints).filter(|end| !self.is_of_plugin(end));
+        let other_networks: BTreeSet<&String> = other_endpoints.map(|endpoint| &endpoint.network).collect();
+
+        let mut containers = BTreeMap::new();
+        let mut has_news = false;
+        for container in listed {
+            let is_wanted = if container.running {
+                container.has_resolver || container.namespace_owner.is_some() || self.is_attached(container)
+            } else {
+                container.has_resolver && container.endpoints.iter().any(|end| other_networks.contains(&end.network))
+            };
+            if !is_wanted {
+                continue;
+            }
+            let details = match self.containers.remove(container) {
+                Some(details) => details,
+                None => match docker.inspect(container.id.as_str()).await {
+                    // The container was removed meanwhile.
+                    Err(DockerError::NoContainer(_)) => continue,
+                    details => {
+                        has_news = true;
+                        details?
+                    }
+                },
+            };
+            containers.insert(container.clone(), details);
+        }
+        if has_news {
+            let networks = docker.networks(|_| true).await?;
+            self.networks = networks.into_iter().map(|network| (network.name.clone(), network)).collect();
+        }
+        self.containers = containers;
+        Ok(())
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&ListedContainer, &DockerContainer)> {
+        self.containers.iter()
+    }
+
+    pub(super) fn running(&self) -> impl Iterator<Item = (&ListedContainer, &DockerContainer)> {
+        self.all().filter(|(container, _)| container.running)
+    }
+
+    /// Returns the names of a container, if it has been described.
+    pub(super) fn names_of(&self, container: &ListedContainer) -> Option<&DockerNames> {
+        Some(&self.containers.get(container)?.names)
+    }
+
+    pub(super) fn network_of(&self, endpoint: &Endpoint) -> Option<&Network> {
+        self.networks.get(&endpoint.network)
+    }
+
+    pub(super) fn is_attached(&self, container: &ListedContainer) -> bool {
+        self.attached.contains(container.id.as_str())
+    }
+
+    /// Returns whether an endpoint has an interface that the plugin created.
+    pub(super) fn is_of_plugin(&self, endpoint: &Endpoint) -> bool {
+        host_end(&endpoint.id).is_some_and(|end| self.host_ends.contains(&end))
+    }
+
+    /// Returns a container's endpoints on the plugin's networks.
+    pub(super) fn plugin_endpoints<'a>(&self, container: &'a ListedContainer) -> impl Iterator<Item = &'a Endpoint> {
+        container.endpoints.iter().filter(|endpoint| self.is_of_plugin(endpoint))
+    }
+
+    /// Returns whether an endpoint's network does not lead to the outside.
+    pub(super) fn is_internal(&self, endpoint: &Endpoint) -> bool {
+        self.network_of(endpoint).is_some_and(|network| network.internal || network.driver == "null")
+    }
+
+    /// Returns whether Docker gives a container no way to the outside.
+    pub(super) fn is_enclosed(&self, container: &ListedContainer) -> bool {
+        !container.endpoints.is_empty() && container.endpoints.iter().all(|endpoint| self.is_internal(endpoint))
+    }
+}
