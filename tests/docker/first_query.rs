@@ -60,7 +60,7 @@ fn other_names_go_to_the_usual_servers_and_weft_names_never_do() {
     ] {
         wait_for_answer(&bed, host, client, name, &[address]);
     }
-    assert!(bed.ok(host, &["docker", "exec", "app", "nslookup", &web]).contains("web.weft.local"));
+    assert!(bed.ok(host, &["docker", "exec", "app", "nslookup", &web]).contains("name = web.weft\n"));
     let over_tcp =
         format!("nsenter -n -t $(docker inspect -f '{{{{.State.Pid}}}}' app) python3 {SCRIPT} ask 127.0.0.11");
     assert_eq!(bed.sh(host, &format!("{over_tcp} web; {over_tcp} cache")), format!("{web}\n{cache}\n"));
@@ -85,6 +85,9 @@ fn other_names_go_to_the_usual_servers_and_weft_names_never_do() {
     let failed = bed.on(host, &["docker", "exec", "app", "nslookup", "-type=a", "web.weft.local"]);
     assert!(failed.code != Some(0) && !failed.stdout.contains("NXDOMAIN"), "{failed:?}");
     assert_eq!(addresses(&bed, host, "app", "web"), BTreeSet::new());
+    // The failure comes at once, so that a client soon tries its search domains.
+    let failed = bed.on(host, &["docker", "exec", "app", "timeout", "3", "nslookup", "-type=a", "nas"]);
+    assert!(failed.stdout.contains("SERVFAIL"), "{failed:?}");
     assert_eq!(queried_names(&bed, host, "10.77.0.2"), ["example.org", "printer"].map(str::to_owned).into());
 
     // Without any process of weft's, Docker answers by itself.
@@ -157,13 +160,14 @@ fn a_router_in_a_container_serves_the_containers_that_it_may_inspect_and_names_t
 }
 
 /// Starts a container, and returns its address.
-fn start(bed: &Bed, host: &str, name: &str, options: &str) -> String {
+pub(crate) fn start(bed: &Bed, host: &str, name: &str, options: &str) -> String {
     bed.sh(host, &format!("docker run -d --name {name} {options} {BUSYBOX} sleep infinity"));
     let address = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
     bed.ok(host, &["docker", "inspect", "-f", address, name]).trim().to_owned()
 }
 
-fn serve_names(bed: &Bed, host: &str, address: &str, answer: &str) {
+/// Starts a name server that gives one answer for all names.
+pub(crate) fn serve_names(bed: &Bed, host: &str, address: &str, answer: &str) {
     let log = format!("/run/asked-{address}");
     bed.sh(host, &format!("setsid -f python3 {SCRIPT} serve {address} {answer} {log} >/dev/null 2>&1"));
     eventually("the name server is up", PROPAGATION_TIMEOUT, || ensure(bed.path(host, &log).exists(), "it has no log"));

@@ -12,6 +12,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod absence;
+mod comparison;
 mod deployments;
 mod docker_network;
 mod engines;
@@ -20,6 +21,7 @@ mod first_query;
 mod groups;
 mod handover;
 mod isolation;
+mod labels;
 mod leaving;
 mod managers;
 mod migrate;

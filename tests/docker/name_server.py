@@ -9,11 +9,13 @@ import struct
 import sys
 
 HEADER = 12
+SO_RCVBUFFORCE = 33
 
 
 def serve(address: str, answer: str, log: str) -> None:
     server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     server.bind((address, 53))
+    server.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 22)
     with open(log, "w", buffering=1, encoding="ascii") as names:
         while True:
             query, client = server.recvfrom(4096)

@@ -89,7 +89,7 @@ fn start_nginx(bed: &Bed, host: &str) {
         "daemon off; master_process off; user root root; events {{}} http {{ access_log off; {paths} {server} }}"
     );
     bed.sh(host, &format!("echo '{config}' >/run/nginx.conf; echo root:x:0: >/run/group"));
-    let program = tool("WEFT_TEST_NGINX").join("usr/sbin/nginx");
+    let program = tool("WEFT_TEST_SERVERS").join("usr/sbin/nginx");
     let mounts = format!(
         "-v {}:/nginx -v /lib:/lib:ro -v /lib64:/lib64:ro -v /run/nginx.conf:/nginx.conf -v /run/group:/etc/group",
         program.display()

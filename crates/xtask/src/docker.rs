@@ -22,7 +22,7 @@ pub(crate) fn test(args: &[&str]) -> Result<(), String> {
     let mut variables = vec![
         ("WEFT_TEST_PODMAN", engines::podman()?.into()),
         ("WEFT_TEST_CONDA", engines::nomad_and_compose()?.into()),
-        ("WEFT_TEST_NGINX", engines::nginx()?.into()),
+        ("WEFT_TEST_SERVERS", engines::servers()?.into()),
         // Docker 28 comes with containerd 2.
         ("WEFT_TEST_CONTAINERD", docker_release("28")?.into()),
     ];
@@ -103,4 +103,5 @@ const REQUIRED_PACKAGES: &[(&str, &str)] = &[
     ("strace", "strace"),
     ("strip", "binutils"),
     ("tar", "tar"),
+    ("musl-gcc", "musl-tools"),
 ];

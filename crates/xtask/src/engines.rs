@@ -27,11 +27,11 @@ pub(crate) fn nomad_and_compose() -> Result<PathBuf, String> {
     conda::programs("engines", &["nomad=1.11", "docker-compose=5"])
 }
 
-/// Returns a folder with nginx. Its package is only unpacked, since installing it would start a server.
-pub(crate) fn nginx() -> Result<PathBuf, String> {
-    let root = debian::cache("nginx")?;
-    if !root.join("complete").exists() {
-        debian::unpack("bookworm", &["nginx"], &root)?;
-    }
+/// Returns a folder with the servers that scenarios run in containers. Their packages are only unpacked, since
+/// installing them would start the servers.
+pub(crate) fn servers() -> Result<PathBuf, String> {
+    let root = debian::cache("servers")?;
+    let packages = ["nginx", "redis-server", "haproxy", "keepalived", "prometheus-alertmanager"];
+    debian::unpack_with_dependencies("bookworm", &packages, &root)?;
     Ok(root)
 }

@@ -23,7 +23,7 @@ pub(super) fn redis(hosts: &mut Hosts, clients: u32) -> Result<f64, String> {
 pub(super) fn nginx(hosts: &mut Hosts) -> Result<f64, String> {
     write_file(&hosts.folder.join("index.html"), "x".repeat(10_000))?;
     write_file(&hosts.folder.join("nginx.conf"), NGINX_SETTINGS)?;
-    let program = engines::nginx()?.join("usr/sbin/nginx");
+    let program = engines::servers()?.join("usr/sbin/nginx");
     hosts.serve(8080, &format!("{} -p $PWD -c nginx.conf", program.display()))?;
     let report = hosts.run("c1", &format!("wrk -t1 -c32 -d3 http://{}:8080/", hosts.server))?;
     if report.contains("Non-2xx") {

@@ -1,0 +1,83 @@
+# shellcheck shell=bash
+# The vocabulary of the tables. DRIVER is `bridge` or `weft`, the hosts of a site share the folder SHARED, and SERVERS
+# has Debian's servers.
+
+# This machine's C library comes first, since the probe is built with it.
+ARCH=$(uname -m)-linux-gnu
+export LIBRARIES=/lib/$ARCH:/servers/usr/lib/$ARCH:/servers/lib/$ARCH
+
+# A client of another release refuses some options.
+PATH=$(dirname "$(command -v dockerd)")/../bin:$PATH
+
+build_probes() {
+    gcc -Wall -Wextra -Werror -DLIBRARY='"glibc"' -o "$SHARED/bin/glibc" "$HERE/probe.c"
+    musl-gcc -static -DLIBRARY='"musl"' -o "$SHARED/bin/musl" "$HERE/probe.c"
+    printf '#!/bin/sh -e\n/shared/bin/glibc "$@"\n/shared/bin/musl "$@"\n' >"$SHARED/bin/probe"
+    chmod +x "$SHARED/bin/probe"
+    echo 'hosts: files dns' >"$SHARED/nsswitch.conf"
+    echo 'multi on' >"$SHARED/host.conf"
+}
+
+# network NAME NUMBER [OPTION...]: a network with a subnet of its own.
+network() {
+    local driver=()
+    if [ "$DRIVER" = weft ]; then
+        driver=(-d weft --ipam-driver weft -o "weft.network=$1")
+    fi
+    docker network inspect "$1" || docker network create "${driver[@]}" --subnet "10.90.$2.0/24" "${@:3}" "$1"
+}
+
+# run NAME [OPTION...]: a container on NET that runs FIRST, and then answers on port 80 with its name.
+run() {
+    docker run -d --name "$1" --net "${NET:-weft}" --stop-signal KILL "${@:2}" \
+        -v /lib:/lib:ro -v /lib64:/lib64:ro -v "$SHARED:/shared" -v "$SERVERS:/servers:ro" -v "$HERE:/here:ro" \
+        -v "$SHARED/nsswitch.conf:/etc/nsswitch.conf" -v "$SHARED/host.conf:/etc/host.conf" \
+        -e PATH=/bin:/shared/bin:/servers/usr/bin:/servers/usr/sbin -e LD_LIBRARY_PATH="$LIBRARIES" \
+        busybox sh -c "${FIRST:-:}; echo $1 >/tmp/index.html; exec httpd -f -h /tmp"
+    docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}} {{.GlobalIPv6Address}}{{end}} {{.Id}}' "$1" \
+        >"$SHARED/$1"
+}
+
+# service PROJECT SERVICE [OPTION...]: a container as Compose starts it.
+service() {
+    run "$1-$2-1" --network-alias "$2" -l "com.docker.compose.project=$1" -l "com.docker.compose.service=$2" "${@:3}"
+}
+
+# The addresses and the short id that a container of any host had when it was created.
+address() { cut -d' ' -f1 "$SHARED/$1"; }
+address6() { cut -d' ' -f2 "$SHARED/$1"; }
+short_id() { cut -d' ' -f3 "$SHARED/$1" | cut -c-12; }
+
+look() { docker exec "$1" probe look "${@:2}"; }
+reverse() { docker exec "$1" probe reverse "${@:2}"; }
+
+# fetch CLIENT TARGET: fails unless the target answers within two seconds.
+fetch() { docker exec "$1" timeout 2 wget -qO- "http://$2/"; }
+
+# first_words CONTAINER: what both probes have printed in its first process.
+first_words() { docker logs "$1" | grep -q musl && docker logs "$1"; }
+
+# inside CONTAINER COMMAND...: runs a program of the host in a container's network namespace.
+inside() { nsenter -n -t "$(docker inspect -f '{{.State.Pid}}' "$1")" "${@:2}"; }
+
+# soon COMMAND...: repeats a command until it succeeds.
+soon() {
+    until "$@"; do
+        [ $SECONDS -lt 40 ] || return 1
+        sleep 0.2
+    done
+}
+
+# Prints `ADDRESS CONTAINER@NETWORK` for each address of this host's containers.
+endpoints() {
+    # shellcheck disable=SC2016
+    local format='{{range $net, $_ := .NetworkSettings.Networks}}{{.IPAddress}} {{$.Name}}@{{$net}}
+{{.GlobalIPv6Address}} {{$.Name}}@{{$net}}(6)
+{{end}}'
+    docker ps -q | xargs -r docker inspect -f "$format" | tr -d /
+}
+
+clear_host() {
+    docker ps -aq | xargs -r docker rm -f
+    docker network ls -f type=custom --format '{{.Name}}' | grep -vxE 'weft|docker_gwbridge' | xargs -r docker network rm
+}

@@ -1,0 +1,88 @@
+//! Runs tables of scenarios on Docker's own bridge and on weft, and compares what the containers see.
+//!
+//! Each line of a table is a shell line, which may use the functions of `functions.sh`:
+//!
+//! ```text
+//!   ## TITLE     starts a scenario, with no containers
+//!   1$ LINE      runs on weft's first host, and on the one host of the reference
+//!   2? LINE      runs likewise on the second, and must soon print the same on both sides
+//!   2! LINE      must print something else on weft; the comment before it says why, in the words of the manual
+//! ```
+//!
+//! In what a line prints, the address of a container is replaced by `CONTAINER@NETWORK`.
+
+mod site;
+
+use std::thread;
+
+use support::bed::{Bed, PROPAGATION_TIMEOUT};
+use support::{ensure, eventually};
+
+use self::site::Site;
+
+const MANUAL: &str = include_str!("../../../docs/docker.md");
+
+#[test]
+fn names_resolve_as_on_dockers_bridge() {
+    compare(include_str!("names.txt"));
+}
+
+#[test]
+fn addresses_last_as_on_dockers_bridge() {
+    compare(include_str!("addresses.txt"));
+}
+
+#[test]
+fn nginx_and_redis_survive_a_restart_of_their_backend_as_on_dockers_bridge() {
+    compare(include_str!("restarts.txt"));
+}
+
+/// Runs all scenarios of a table, and names those in which weft differs.
+fn compare(table: &str) {
+    let bed = Bed::up(3);
+    let sites = Site::pair(&bed);
+    let mut different = Vec::new();
+    for scenario in table.split("\n## ").skip(1) {
+        let (title, lines) = scenario.split_once('\n').unwrap();
+        println!("## {title}");
+        if thread::scope(|scope| scope.spawn(|| run(&sites, lines)).join()).is_err() {
+            different.push(title);
+        }
+        on_both(&sites, Site::clear);
+    }
+    assert!(different.is_empty(), "weft differs from Docker's bridge: {different:#?}");
+}
+
+fn run(sites: &[Site<'_>; 2], lines: &str) {
+    let [reference, weft] = sites;
+    let mut comment = "";
+    for line in lines.lines().filter(|line| !line.is_empty()) {
+        let (prompt, command) = line.split_once(' ').unwrap();
+        let (host, kind) = prompt.split_at(1);
+        if host == "#" {
+            comment = command;
+            continue;
+        }
+        let host = host.parse().unwrap();
+        if kind == "$" {
+            on_both(sites, |site| drop(site.run(host, command).success()));
+            continue;
+        }
+
+        let is_exception = kind == "!";
+        assert!(!is_exception || MANUAL.contains(comment), "the manual does not say: {comment}");
+        let expected = eventually(line, PROPAGATION_TIMEOUT, || reference.observe(host, command));
+        println!("{line}\n{expected}");
+        eventually(line, PROPAGATION_TIMEOUT, || {
+            let seen = weft.observe(host, command)?;
+            ensure((seen != expected) == is_exception, format!("on weft:\n{seen}\non the bridge:\n{expected}"))
+        });
+    }
+}
+
+fn on_both<'a>([reference, weft]: &[Site<'a>; 2], action: impl Fn(&Site<'a>) + Sync) {
+    thread::scope(|scope| {
+        scope.spawn(|| action(reference));
+        action(weft);
+    });
+}
