@@ -340,6 +340,7 @@ impl Forwarder {
             peer_routes,
             tunnels: router.tunnels().clone(),
             flood,
+            network_hops: peer.status().network_hops(),
             neighbours,
             sessions,
             taps: self.taps.clone(),

@@ -212,7 +212,7 @@ impl<'a> Delivery<'a> {
 
     fn relay_flooded(&mut self, header: FloodHeader, frame: &[u8], from: PeerName, forwarding: &Forwarding) {
         let onward = FloodHeader { hops: header.hops.saturating_sub(1), ..header };
-        for egress in forwarding.flood_to(header.origin).iter().filter(|egress| egress.peer != from) {
+        for egress in forwarding.flood_to(header.origin, header.network).filter(|egress| egress.peer != from) {
             self.relay_frame(egress, &onward.emit(), frame);
         }
     }

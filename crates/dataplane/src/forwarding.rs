@@ -1,6 +1,6 @@
 //! The forwarding snapshot: built by the control side, immutable for the data-plane threads.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -102,6 +102,8 @@ pub struct Forwarding {
     pub tunnels: Tunnels,
     /// The next hops for a flooded frame, by origin.
     pub flood: ByPeer<Vec<Arc<Egress>>>,
+    /// The neighbours that lead to the hosts of each network. All hosts have the default one, which is not listed.
+    pub network_hops: BTreeMap<Network, BTreeSet<PeerName>>,
     /// The neighbours with an established connection. Frames are accepted only from these.
     pub neighbours: ByPeer<Arc<Egress>>,
     /// Every connection with a send key; only requests on these are answered.
@@ -131,6 +133,7 @@ impl Forwarding {
             peer_routes: ByPeer::default(),
             tunnels: Tunnels::default(),
             flood: ByPeer::default(),
+            network_hops: BTreeMap::new(),
             neighbours: ByPeer::default(),
             sessions: HashMap::default(),
             taps: Arc::default(),
@@ -149,8 +152,13 @@ impl Forwarding {
         answer(frame, network, &self.bindings, &self.view(), |peer| self.peer_routes.contains_key(&peer))
     }
 
-    /// Returns the neighbours to which a flooded frame from `origin` is sent.
-    pub fn flood_to(&self, origin: PeerName) -> &[Arc<Egress>] {
-        self.flood.get(&origin).map_or(&[], Vec::as_slice)
+    /// Returns the neighbours to which a frame is sent that `origin` has flooded in a network.
+    pub fn flood_to(&self, origin: PeerName, network: Network) -> impl Iterator<Item = &Arc<Egress>> {
+        let hops = self.network_hops.get(&network);
+        self.flood
+            .get(&origin)
+            .into_iter()
+            .flatten()
+            .filter(move |egress| hops.is_none_or(|hops| hops.contains(&egress.peer)))
     }
 }

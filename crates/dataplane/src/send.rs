@@ -128,7 +128,7 @@ impl<'a> Sender<'a> {
             segmenter.write_next(frame);
             let number = self.shared.floods.next();
             let header = FloodHeader { hops: HOP_LIMIT, network, origin: forwarding.us, number }.emit();
-            for egress in forwarding.flood_to(forwarding.us) {
+            for egress in forwarding.flood_to(forwarding.us, network) {
                 self.batch.push(self.shared, egress, &header, len, |buffer| buffer.copy_from_slice(frame));
             }
         }

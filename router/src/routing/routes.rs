@@ -18,7 +18,7 @@
 //! `DuplicateFilter` take care of that.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::{Arc, OnceLock};
 
 use weft_wire::PeerName;
@@ -39,6 +39,10 @@ pub struct Routes {
     graphs: Graphs,
     costs: Arc<Costs>,
     flood: OnceLock<BTreeMap<PeerName, Vec<PeerName>>>,
+    /// The links that floods take.
+    flood_graph: OnceLock<Graph>,
+    /// The peers at each distance from us over those links.
+    levels: OnceLock<Vec<Vec<u64>>>,
 }
 
 /// Computes our routes. The broadcast trees are computed lazily, on first use.
@@ -86,7 +90,16 @@ impl Graphs {
         } else {
             Arc::new(next_hops(&self.control, &Costs::default(), us))
         };
-        Routes { unicast, control, us, graphs: self.clone(), costs: Arc::new(costs), flood: OnceLock::new() }
+        Routes {
+            unicast,
+            control,
+            us,
+            graphs: self.clone(),
+            costs: Arc::new(costs),
+            flood: OnceLock::new(),
+            flood_graph: OnceLock::new(),
+            levels: OnceLock::new(),
+        }
     }
 }
 
@@ -97,11 +110,33 @@ impl Routes {
     /// Returns, for each reachable origin including us, the neighbours that we pass its flooded frames to, sorted by
     /// name.
     pub fn flood(&self) -> &BTreeMap<PeerName, Vec<PeerName>> {
-        self.flood.get_or_init(|| {
-            let graph = &*self.graphs.frames;
-            let pruned = graph.without(|a, b| self.costs.has_detour(graph, a, b));
-            children_by_origin(&pruned, self.us)
-        })
+        self.flood.get_or_init(|| children_by_origin(self.flood_graph(), self.us))
+    }
+
+    /// Returns the neighbours through which a flood from any origin may pass from us to one of these peers. A broadcast
+    /// tree has only shortest paths, so these are the first hops of such paths.
+    pub fn flood_hops_to(&self, peers: impl IntoIterator<Item = PeerName>) -> BTreeSet<PeerName> {
+        let graph = self.flood_graph();
+        let levels =
+            self.levels.get_or_init(|| graph.position(self.us).map_or_else(Vec::new, |us| walk(graph, us.into(), 1)));
+        let mut on_paths: BTreeSet<Position> = peers.into_iter().filter_map(|peer| graph.position(peer)).collect();
+        for (level, above) in levels.iter().skip(2).rev().zip(levels.iter().rev().skip(1)) {
+            let parents: Vec<Position> = on_paths
+                .iter()
+                .filter(|peer| is_on_level(level, **peer, 0))
+                .flat_map(|peer| graph.of(*peer))
+                .copied()
+                .filter(|parent| is_on_level(above, *parent, 0))
+                .collect();
+            on_paths.extend(parents);
+        }
+        on_paths.retain(|peer| levels.get(1).is_some_and(|neighbours| is_on_level(neighbours, *peer, 0)));
+        on_paths.into_iter().filter_map(|peer| graph.name(peer)).collect()
+    }
+
+    fn flood_graph(&self) -> &Graph {
+        let graph = &*self.graphs.frames;
+        self.flood_graph.get_or_init(|| graph.without(|a, b| self.costs.has_detour(graph, a, b)))
     }
 
     /// Returns the cost of the route of frames to a peer, hops included; `None` if there is no route.
