@@ -7,6 +7,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use serde::{Deserialize, Serialize};
+use weft_wire::NetworkKey;
+
+use crate::Cidr;
+
 /// The subdomain that holds the DNS records of all [`Claim`]s.
 pub const CLAIMS: &str = "_compose";
 /// The placeholder address in the DNS record of a [`Claim`].
@@ -22,6 +27,23 @@ pub fn project_of(labels: &BTreeMap<String, String>) -> Option<String> {
         return None;
     }
     Some(project.to_ascii_lowercase().replace('.', "-"))
+}
+
+/// A Docker network of a Compose project, as one host has it. `PUT /project-networks` takes a list of all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ProjectNetwork {
+    /// The name of the project.
+    pub project: String,
+    /// The name of the Docker network.
+    pub name: String,
+    /// The weft network that it uses; `None` if it has another driver.
+    pub key: Option<NetworkKey>,
+    /// The network's subnets, in order.
+    pub subnets: Vec<Cidr>,
+    /// True if the network has no way to the outside.
+    pub internal: bool,
 }
 
 /// A record that a Compose project or swarm stack has a service or alias with a given name.

@@ -90,6 +90,8 @@ pub const POLICIES_TEST: &str = "/policies/test";
 pub const POLICIES_DENIED: &str = "/policies/denied";
 /// `GET`: [`Bypasses`](crate::bypass::Bypasses).
 pub const BYPASSES: &str = "/bypasses";
+/// `PUT`: a list of [`ProjectNetwork`](crate::project::ProjectNetwork).
+pub const PROJECT_NETWORKS: &str = "/project-networks";
 /// `PUT` with [`SetLabels`]: [`FormerLabels`], when the container's policies are in force.
 pub const LABELS: &str = "/labels/{container}";
 /// `GET`: [`Gateways`].

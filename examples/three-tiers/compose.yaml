@@ -24,6 +24,3 @@ services:
     init: true
     ports: ["80:80"]
     command: nc -ll -p 80 -e nc app 80
-
-networks:
-  default: { name: weft, external: true }

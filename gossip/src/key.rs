@@ -16,6 +16,7 @@
 //!  labels                           keys=a,b
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last only if it cannot be active
 //!  declared/<service>               record=<json>
+//!  project/<Docker network>         the same
 //!  ingress/<addr>                   (empty)
 //!  reused/<addr>                    number=..
 //!  certificate                      certificate=..
@@ -87,6 +88,8 @@ pub enum Entry {
     Gateway(String, GatewayEntry),
     /// The peer's record of a service that container labels declare: the service's name, and the record as JSON.
     Declared(String, String),
+    /// A network of a Compose project on the peer's host: its name in Docker, and its description as JSON.
+    ProjectNetwork(String, String),
     /// An address from which the peer forwards connections to its published ports.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer, with the number of the peer's request to confirm that
@@ -159,6 +162,8 @@ pub enum Topic {
     Gateway(String),
     /// The peer's record of the label-declared service with this name.
     Declared(String),
+    /// The network of a Compose project that has this name in Docker.
+    ProjectNetwork(String),
     /// One of the peer's ingress addresses.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer.
@@ -211,6 +216,7 @@ impl Entry {
             Self::Declared(service, _) => Topic::Declared(service.clone()),
             Self::Ingress(addr) => Topic::Ingress(*addr),
             Self::Reused(addr, _) => Topic::Reused(*addr),
+            Self::ProjectNetwork(name, _) => Topic::ProjectNetwork(name.clone()),
             Self::WantedLabels(_) => Topic::WantedLabels,
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
@@ -267,6 +273,7 @@ impl Entry {
             Topic::Gateway(gateway) => Self::Gateway(gateway, GatewayEntry::parse(&fields)?),
             Topic::Declared(service) => Self::Declared(service, parse_record(&fields)?),
             Topic::Ingress(addr) => Self::Ingress(addr),
+            Topic::ProjectNetwork(name) => Self::ProjectNetwork(name, parse_record(&fields)?),
             Topic::Reused(addr) => Self::Reused(addr, parsed(&fields, "number")?),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
@@ -290,7 +297,7 @@ impl Entry {
             Self::Ring(_, digest) => format!("digest={digest}"),
             Self::Name { primary: true, .. } => "primary=1".to_owned(),
             Self::Name { .. } | Self::Network(_) | Self::Ingress(_) => String::new(),
-            Self::Declared(_, record) => format!("record={}", escape(record)),
+            Self::Declared(_, record) | Self::ProjectNetwork(_, record) => format!("record={}", escape(record)),
             Self::Mac(_, _, binding) => binding.to_string(),
             Self::Password(_, password) => password.to_string(),
             Self::Shared(_, _, revision) => revision.to_string(),
@@ -324,6 +331,7 @@ impl Topic {
             Self::Declared(service) => format!("declared/{}", escape(service)),
             Self::Ingress(addr) => format!("ingress/{addr}"),
             Self::Reused(addr) => format!("reused/{addr}"),
+            Self::ProjectNetwork(name) => format!("project/{}", escape(name)),
             Self::WantedLabels => "labels".to_owned(),
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
@@ -358,6 +366,7 @@ impl Topic {
             "declared" => unescape(rest).map(Self::Declared),
             "ingress" => rest.parse().ok().map(Self::Ingress),
             "reused" => rest.parse().ok().map(Self::Reused),
+            "project" => unescape(rest).map(Self::ProjectNetwork),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
                 Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),
                 None => return Ok(None),

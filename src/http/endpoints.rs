@@ -45,6 +45,7 @@ fn network_routes() -> Router<Handle> {
         .route(routes::NETWORK, get(query(|peer, ()| Ok(peer.status().network()))))
         .route(routes::NETWORK_OF, get(query(|peer, Segment(key)| peer.status().network_of(&key))))
         .route(routes::NETWORK_USER, put(join_network).delete(leave))
+        .route(routes::PROJECT_NETWORKS, put(command(|peer, Body(all), now| peer.set_project_networks(all, now))))
         .route(routes::NETWORKS, get(query(|peer, ()| Ok(peer.status().network_users()))))
         .route(routes::NETWORKS_OF, get(query(|peer, Segment(user)| Ok(peer.status().networks_of(&user)))))
 }
@@ -78,7 +79,7 @@ async fn attach(
     let key = request.network.clone();
     let is_made = request.is_made;
     // The interface of Docker's plugin, which asks for no address, is not in its container yet.
-    let is_routed = request.interface.is_some() && !request.addresses.is_empty() && key == NetworkKey::Default;
+    let is_routed = request.interface.is_some() && !request.addresses.is_empty();
     let pod = fetch_pod_labels(&daemon, &mut request.labels).await?;
     let id = container.clone();
     let answer = daemon.request(move |daemon, now| {

@@ -26,6 +26,10 @@ pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gatewa
 
 async fn apply(State(daemon): State<Handle>, Body(mut spec): Body<api::Gateway>) -> Reply<Json<api::GatewayInfo>> {
     check(&spec).map_err(refusal)?;
+    if spec.inner.is_none() {
+        let labels = spec.labels.clone();
+        daemon.command(move |peer, now| peer.find_selected(&labels, now)).await?;
+    }
     let requested = spec.clone();
     let chosen = daemon.query(move |peer| peer.choose_gateway_address(&requested)).await??;
     spec.inner = Some(addresses::obtain(&daemon, |peer, now| peer.reserve(chosen, now)).await?);

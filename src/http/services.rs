@@ -46,8 +46,10 @@ async fn apply(
 ) -> Reply<Json<WithOptions<api::ServiceStatus>>> {
     let mut definition = request.service;
     check(&definition).map_err(Failure::bad)?;
-    let requested = definition.service.clone();
-    daemon.command(move |peer, now| peer.find_backends(&requested, now)).await?;
+    if definition.service.addresses.is_empty() {
+        let labels = definition.service.labels.clone();
+        daemon.command(move |peer, now| peer.find_selected(&labels, now)).await?;
+    }
     let requested = definition.service.clone();
     definition.service.addresses.clear();
     for chosen in daemon.query(move |peer| peer.choose_service_addresses(&requested)).await?? {

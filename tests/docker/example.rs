@@ -18,15 +18,18 @@ pub(crate) fn compose() -> String {
     tool("WEFT_TEST_CONDA").join("docker-compose").display().to_string()
 }
 
+/// Gives a host `docker compose`.
+pub(crate) fn install_compose(bed: &Bed, host: &str) {
+    let plugins = "/usr/local/lib/docker/cli-plugins";
+    bed.sh(host, &format!("mkdir -p {plugins}; ln -sf {} {plugins}/", compose()));
+}
+
 /// Runs the blocks of a page whose lines begin with a prompt, such as `node01# `, and compares what they print.
 fn run_page(bed: &Bed, page: &str) {
     bed.on_all(|bed, host| {
-        let plugins = "/usr/local/lib/docker/cli-plugins";
+        install_compose(bed, host);
         let built = "/run/clone/target/release";
-        bed.sh(
-            host,
-            &format!("mkdir -p {plugins} {built}; ln -sf {} {plugins}/; cp -r {FOLDER}/. /run/clone", compose()),
-        );
+        bed.sh(host, &format!("mkdir -p {built}; cp -r {FOLDER}/. /run/clone"));
         bed.sh(
             host,
             &format!(

@@ -1,6 +1,5 @@
 //! Labels, and the permissions that follow from them, count for the containers that were meant.
 
-use std::time::{Duration, Instant};
 
 use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
@@ -77,7 +76,7 @@ fn an_internal_container_resolves_outside_names_only_with_a_gateway() {
     serve_names(&bed, host, "127.0.0.53", "203.0.113.1");
     bed.sh(host, "rm /etc/resolv.conf; echo nameserver 127.0.0.53 >/etc/resolv.conf");
     bed.sh(host, "docker network create -d weft --ipam-driver weft --internal inside");
-    bed.sh(host, "weft gateway add out --to 0.0.0.0/0 --label way=out");
+    bed.sh(host, "weft gateway add out --to 0.0.0.0/0 --host node01 --label way=out");
     start(&bed, host, "shut", "--net inside");
     start(&bed, host, "open", "--net inside -l way=out");
 

@@ -30,6 +30,7 @@ mod networks;
 mod overhead;
 mod plain;
 mod policies;
+mod projects;
 mod routers;
 mod runtime;
 mod services;

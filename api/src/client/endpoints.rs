@@ -6,6 +6,7 @@ use hyper::Method;
 
 use super::{Called, Client, default_if_unsupported};
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
+use crate::project::ProjectNetwork;
 use crate::{ContainerId, routes};
 
 impl Client {
@@ -35,6 +36,11 @@ impl Client {
     /// release deletes nothing; the stale records remain until it is upgraded.
     pub async fn sync(&self, request: &Sync) -> Called<Synced> {
         default_if_unsupported(self.fetch(Method::PUT, routes::ENDPOINTS, Some(request)).await)
+    }
+
+    /// Reports the networks of this host's Compose projects, which the router compares with those of other hosts.
+    pub async fn set_project_networks(&self, networks: &[ProjectNetwork]) -> Called<()> {
+        default_if_unsupported(self.send(Method::PUT, routes::PROJECT_NETWORKS, Some(&networks)).await)
     }
 
     /// Returns the records of this host's containers.

@@ -90,7 +90,7 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
             let undone = setup::carry_out(caller, command).await;
             tolerate(caller, args.force, undone)?;
         }
-        entry.update()?;
+        entry.map(record::Entry::update).transpose()?;
     }
     let notes = reset::reset(&caller.client, args).await?;
     caller.print_notes(&notes);
@@ -164,6 +164,8 @@ async fn needs_undoing(command: &SetupCommand, docker: Option<&Docker>) -> bool 
             Some(docker) => !matches!(docker.plugin_is_enabled(&args.name).await, Ok(None)),
             None => false,
         },
+        // The files of a project belong to its repository, and other hosts use them too.
+        SetupCommand::Compose(_) => false,
         SetupCommand::Weave(args) => super::weave::setup::is_set_up(args),
         SetupCommand::Cni(_) | SetupCommand::Kubernetes(_) | SetupCommand::Nomad(_) | SetupCommand::Podman(_) => true,
     }

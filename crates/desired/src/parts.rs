@@ -73,6 +73,8 @@ pub struct GatewayInstance {
     pub yields: bool,
     /// The addresses of the containers that leave by the outer address, while this host is active.
     pub users: Vec<IpAddr>,
+    /// The containers in the subnet of the inner address that are not on the default network, each with its bridge.
+    pub elsewhere: BTreeMap<IpAddr, String>,
 }
 
 /// The desired state of this host's containers.

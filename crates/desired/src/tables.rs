@@ -4,6 +4,7 @@ pub mod docker_queries;
 pub mod engine_bridges;
 pub mod expose;
 pub mod forwarding_guard;
+pub mod gateway_bridge;
 pub mod host_ports;
 pub mod interlock;
 pub mod resolver;

@@ -43,6 +43,8 @@ pub struct Endpoint {
     pub address: IpAddr,
     /// The name of the Docker network in lower case, once it is known.
     pub network: Option<String>,
+    /// True on a project network, whose clients get no container that they share no network with.
+    pub is_of_project: bool,
 }
 
 /// Returns the names of a container's unlisted records, without the domain. `aliases` are all its other names.
@@ -98,7 +100,28 @@ impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
     }
 
     fn as_weft(&self, query: &Query<'_>) -> Option<Lookup> {
-        find(query, self.view, true, |addr| self.endpoint_towards(addr).is_none())
+        let found = find(query, self.view, true, |addr| self.endpoint_towards(addr).is_none())?;
+        if !self.endpoints.iter().any(|endpoint| endpoint.is_of_project) {
+            return Some(found);
+        }
+        let is_in_domain = query.name.is_within(self.view.domain.wire());
+        match found {
+            Lookup::Addresses(mut addresses) => {
+                addresses.retain(|addr| self.endpoint_towards(*addr).is_some());
+                if addresses.is_empty() {
+                    is_in_domain.then_some(Lookup::NoName)
+                } else {
+                    Some(Lookup::Addresses(addresses))
+                }
+            }
+            Lookup::NoData if !is_in_domain => None,
+            Lookup::Names(_)
+            | Lookup::Authority
+            | Lookup::Any
+            | Lookup::NoData
+            | Lookup::NoName
+            | Lookup::Refused(_) => Some(found),
+        }
     }
 
     fn forward(&self, name: &str) -> Option<Vec<IpAddr>> {
@@ -194,6 +217,14 @@ mod tests {
     use crate::forwarding::Outcome;
 
     #[test]
+    fn only_a_client_on_a_project_network_gets_no_container_of_other_networks() {
+        assert!(matches!(ask("auth.", None, &[2]), Outcome::Addresses(all) if all.len() == 2));
+        assert_eq!(ask("auth.", None, &[3]), Outcome::Refused);
+        assert_eq!(ask("auth.weft.local.", None, &[3]), Outcome::NoName);
+        assert_eq!(ask("auth.weft.local.", None, &[3, 1]), found(1));
+    }
+
+    #[test]
     fn on_the_default_network_a_dotted_name_is_only_for_its_project() {
         assert_eq!(ask("auth.example.com.", Some("shop"), &[0]), found(0));
         assert_eq!(ask("auth.example.com.", Some("blog"), &[0]), Outcome::Refused);
@@ -218,7 +249,8 @@ mod tests {
         Outcome::Addresses(vec![([10, network, 0, 1].into(), 1)])
     }
 
-    /// Asks as a client on these networks. A container of the project `shop` is on the networks 0 and 1.
+    /// Asks as a client on these networks. A container of the project `shop` is on the networks 0 and 1, and
+    /// network 3 is a project network.
     fn ask(name: &str, project: Option<&str>, networks: &[u8]) -> Outcome {
         let domain = "weft.local".parse().unwrap();
         let mut table = NameTable::new(PeerName::from_bytes([2; 6]));
@@ -232,8 +264,11 @@ mod tests {
         }
         let client = project.map(|project| Client::Member { project: project.to_owned(), names: Default::default() });
         let view = View { table: &table, domain: &domain, ttl: 1, client: client.as_ref() };
-        let endpoints =
-            networks.iter().map(|n| Endpoint { address: [10, *n, 0, 2].into(), network: Some(format!("net{n}")) });
+        let endpoints = networks.iter().map(|n| Endpoint {
+            address: [10, *n, 0, 2].into(),
+            network: Some(format!("net{n}")),
+            is_of_project: *n == 3,
+        });
         let origin = Origin { endpoints: endpoints.collect(), transport: Transport::Udp, forwards: false };
 
         let mut query = Message::new();

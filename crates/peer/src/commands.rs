@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use tracing::info;
 use weft_api::gateway::Gateway as GatewaySpec;
 use weft_api::inspection::Inspect;
+use weft_api::project::ProjectNetwork;
 use weft_api::service::Service as ServiceSpec;
 use weft_api::{Cidr, roster, trust as trust_api, types as api};
 use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Policy, label_keys};
+use weft_desired::policy::{Labels, Policy, label_keys};
 use weft_desired::service::Service;
 use weft_gossip::Kind;
 use weft_ipam::RequestId;
@@ -43,32 +44,41 @@ impl Peer {
         Ok(())
     }
 
+    /// Replaces the networks of this host's Compose projects.
+    pub fn set_project_networks(&mut self, networks: Vec<ProjectNetwork>, now: Now) -> Outcome<()> {
+        self.containers.project_networks.set_local(networks, &mut self.mesh, now.instant);
+        Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
     /// Chooses the address that a gateway gets in the network.
     pub fn choose_gateway_address(&self, spec: &GatewaySpec) -> Result<ChosenAddress, Failure> {
         let before = self.objects.get::<Gateway>(&spec.name).and_then(|before| before.inner());
-        selection::of_gateway(spec, before, &self.default_subnets())
+        let mut subnets = self.default_subnets();
+        if !spec.labels.is_empty() {
+            subnets.splice(..0, self.subnets_for(&spec.labels));
+        }
+        selection::of_gateway(spec, before, &subnets)
     }
 
-    /// Finds the containers of all hosts that have a service's labels, if the choice of its addresses depends on them.
-    pub fn find_backends(&mut self, spec: &ServiceSpec, now: Now) -> Outcome<()> {
+    /// Finds the containers of all hosts that have an object's labels, if the choice of its addresses depends on them.
+    pub fn find_selected(&mut self, labels: &Labels, now: Now) -> Outcome<()> {
         let others = selection::other_ranges(&self.kernel.desired.ranges, &self.default_subnets());
-        if others.is_empty() || !spec.addresses.is_empty() {
+        if others.is_empty() || labels.is_empty() {
             return Ok(self.reply(Save::No, Enforce::No).with(()));
         }
-        self.containers.dry_run_labels.ask(
-            spec.labels.keys().map(String::as_str).collect(),
-            &mut self.mesh,
-            now.instant,
-        );
+        self.containers.dry_run_labels.ask(labels.keys().map(String::as_str).collect(), &mut self.mesh, now.instant);
         self.wait_for(Goal::Labels, now)
     }
 
-    /// Chooses the addresses of a service, once [`Self::find_backends`] has replied.
+    /// Chooses the addresses of a service, once [`Self::find_selected`] has replied.
     pub fn choose_service_addresses(&self, spec: &ServiceSpec) -> Result<Vec<ChosenAddress>, Failure> {
         let current = self.status().service(&spec.name).map(|service| service.spec().addresses.clone());
-        let subnets =
-            selection::subnets_for(spec, self.default_subnets(), &self.kernel.desired.ranges, &self.containers.all());
+        let subnets = self.subnets_for(&spec.labels);
         selection::of_service(spec, &current.unwrap_or_default(), &subnets)
+    }
+
+    fn subnets_for(&self, labels: &Labels) -> Vec<Cidr> {
+        selection::subnets_for(labels, self.default_subnets(), &self.kernel.desired.ranges, &self.containers.all())
     }
 
     /// Returns the default subnets for containers, at most one per family.

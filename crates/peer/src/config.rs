@@ -200,6 +200,12 @@ impl Config {
         self.disabled_rule != Some(rule)
     }
 
+    /// Returns whether an address is in a default subnet. Gateways and published ports there serve only the default
+    /// network, so that they open no other network by accident.
+    pub(crate) fn is_in_default_subnet(&self, addr: IpAddr) -> bool {
+        self.ipam.default_subnets.iter().any(|subnet| subnet.contains(addr.into()))
+    }
+
     /// Parses a name in the domain of containers.
     pub(crate) fn parse_name(&self, text: &str) -> Result<Name, Failure> {
         Name::new(text, self.domain()?).map_err(Failure::bad)

@@ -1,14 +1,14 @@
 //! The networks beside the default one: which ones this host is in and why, and which ones other hosts are in.
 //!
-//! A host is in a network as long as a local container or Docker network uses it. This is saved, so that the networks come
-//! back with the router, before any container asks. Every peer publishes its networks, and all network numbers are derived
-//! from that. The links of a network are named after the default bridge and a number, such as `weft-3fa2c1` and
-//! `weft-3fa2c1t`.
+//! A host is in a network as long as a local container, Docker network, gateway or published port uses it. This is
+//! saved, so that the networks come back with the router, before any container asks. Every peer publishes its networks,
+//! and all network numbers are derived from that. The links of a network are named after the default bridge and a
+//! number, such as `weft-3fa2c1` and `weft-3fa2c1t`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 use weft_api::report;
 use weft_desired::LinkNames;
 use weft_gossip::{Entry, Topic};
@@ -26,6 +26,9 @@ const MAX_BRIDGE_PREFIX_LEN: usize = 7;
 /// The number of names to try for a network's links, since other links may already have some of them.
 const MAX_LINK_NAME_TRIES: usize = 16;
 
+/// The user under which a host is in a network for its gateways and published ports.
+const ROUTING_USER: &str = "weft:routing";
+
 /// The networks of all hosts.
 #[derive(Debug)]
 pub(crate) struct Networks {
@@ -35,6 +38,8 @@ pub(crate) struct Networks {
     local: Counted<BTreeMap<NetworkKey, LocalNetwork>>,
     /// The number of times that other peers' networks have changed the network numbers.
     renumberings: u64,
+    /// The number of times that other peers have joined or left a network.
+    pub(crate) member_changes: u64,
 }
 
 /// A network that this host uses.
@@ -50,7 +55,7 @@ enum LinkState {
     #[default]
     Down,
     /// The links are being created, and these users wait for them.
-    Requested(Vec<(Ticket, String, UserState)>),
+    Requested(Vec<(Option<Ticket>, String, UserState)>),
     Up,
 }
 
@@ -71,7 +76,7 @@ impl Networks {
             }
             local.insert(key, LocalNetwork { saved: saved.clone(), links });
         }
-        Self { us, default_bridge, numbers, local: Counted::new(local), renumberings: 0 }
+        Self { us, default_bridge, numbers, local: Counted::new(local), renumberings: 0, member_changes: 0 }
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
@@ -95,7 +100,7 @@ impl Networks {
         key: &NetworkKey,
         user: String,
         options: UserState,
-        ticket: Ticket,
+        ticket: Option<Ticket>,
     ) -> Result<bool, Failure> {
         if self.bridge(key).is_some() {
             self.local.entry(key.clone()).or_default().saved.users.insert(user, options);
@@ -127,7 +132,7 @@ impl Networks {
             LinkState::Requested(waiting) => waiting,
             LinkState::Down | LinkState::Up => Vec::new(),
         };
-        let tickets = waiting.iter().map(|(ticket, ..)| *ticket).collect();
+        let tickets = waiting.iter().filter_map(|(ticket, ..)| *ticket).collect();
         let Some(LinkNames { bridge, tap }) = links else {
             self.take_down(key, mesh, now);
             return tickets;
@@ -156,6 +161,25 @@ impl Networks {
         is_gone
     }
 
+    /// Keeps this host in these networks, into which it routes for its gateways and published ports, and lets it leave
+    /// those into which it no longer does.
+    pub(crate) fn set_routed(&mut self, routed: &BTreeSet<Network>, mesh: &mut Mesh, now: Instant) {
+        for key in self.numbers.keys().cloned().collect::<Vec<_>>() {
+            let is_wanted = self.numbers.number(&key).is_some_and(|number| routed.contains(&number));
+            let local = self.local.get(&key);
+            let is_joined = local.is_some_and(|local| local.saved.users.contains_key(ROUTING_USER));
+            if is_wanted == is_joined || local.is_some_and(|local| matches!(local.links, LinkState::Requested(_))) {
+                continue;
+            }
+            if is_joined {
+                self.leave(&key, ROUTING_USER, mesh, now);
+            } else if let Err(failure) = self.join(&key, ROUTING_USER.to_owned(), UserState { multicast: false }, None)
+            {
+                debug!(network = %key, why = failure.error, "gateways and published ports do not reach a network");
+            }
+        }
+    }
+
     fn take_down(&mut self, key: &NetworkKey, mesh: &mut Mesh, now: Instant) {
         self.local.retain(|other, local| other != key || !local.saved.users.is_empty());
         self.numbers.remove(self.us, key);
@@ -164,6 +188,7 @@ impl Networks {
 
     /// Records that another peer has joined a network.
     pub(crate) fn add_peer(&mut self, peer: PeerName, key: &NetworkKey) {
+        self.member_changes += 1;
         match self.numbers.add(peer, key) {
             Ok(has_changed) => self.renumberings += u64::from(has_changed),
             Err(error) => warn!(%peer, network = %key, %error, "a network of a peer is ignored"),
@@ -172,6 +197,7 @@ impl Networks {
 
     /// Records that another peer has left a network.
     pub(crate) fn remove_peer(&mut self, peer: PeerName, key: &NetworkKey) {
+        self.member_changes += 1;
         self.renumberings += u64::from(self.numbers.remove(peer, key));
     }
 

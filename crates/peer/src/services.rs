@@ -23,7 +23,7 @@ use crate::kernel::Kernel;
 use crate::objects::Objects;
 use crate::objects::addresses::{Reservations, holder};
 use crate::outbox::Outbox;
-use crate::{Mesh, Now, convert};
+use crate::{Config, Mesh, Now, convert};
 
 /// The time for which the backends on an unreachable host are still used, if a service has no others.
 const LOST_BACKEND_TIMEOUT: Duration = Duration::from_secs(15);
@@ -98,6 +98,11 @@ impl Services {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.lost.values().flatten().min().copied()
+    }
+
+    /// Returns the services that this host publishes.
+    pub(crate) fn published(&self) -> &[Arc<Service>] {
+        &self.published
     }
 
     /// Returns the services that this host publishes without a floating address.
@@ -246,6 +251,7 @@ impl Services {
     pub(crate) fn host_rules(
         &self,
         all: &ServiceRules,
+        config: &Config,
         gateways: &Gateways,
         docker_subnets: &[Cidr],
         is_exposed: bool,
@@ -256,7 +262,9 @@ impl Services {
             docker_subnets: docker_subnets.to_vec(),
         };
         let mut rules = if is_exposed || !publishing.services.is_empty() {
-            all.for_networks(&[Network::DEFAULT].into())
+            let mut routed = all.clone();
+            routed.other_networks.retain(|addr, _| config.is_in_default_subnet(*addr));
+            routed.for_networks(&[Network::DEFAULT].into())
         } else {
             ServiceRules { ranges: all.ranges.clone(), is_complete: all.is_complete, ..ServiceRules::default() }
         };

@@ -232,9 +232,13 @@ pub(crate) enum Warning {
     #[error("{why}")]
     IgnoredSettings { why: String },
     #[error(
-        "several Compose projects use one name: {names}. This host has other containers on the default network, which may reach any of them by it: use NAME.PROJECT.{domain} there, and give each project a network of its own to end this warning"
+        "several Compose projects use one name: {names}. This host has other containers on the default network, which may reach any of them by it: use NAME.PROJECT.{domain} there, and give each project its own networks with `weft setup compose`"
     )]
     SharedName { names: String, domain: String },
+    #[error(
+        "the network {network} of the Compose project {project} {why}: run `weft setup compose`, give all hosts the same files, and recreate the project with `docker compose down` and `up`, without -f"
+    )]
+    ProjectNetwork { project: String, network: String, why: String },
 
     // Kubernetes
     #[error(
@@ -334,6 +338,7 @@ impl Warning {
             Self::PolicyNotUnderstood { .. } => Code::PolicyNotUnderstood,
             Self::PolicyBypass { .. } => Code::PolicyBypass,
             Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
+            Self::ProjectNetwork { .. } => Code::RangeDiffers,
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,
             Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,
             Self::KubernetesSilent { .. } => Code::KubernetesSilent,

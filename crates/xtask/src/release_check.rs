@@ -32,6 +32,7 @@ const PARTS: &[&str] = &[
     "machines --defaults",
     "machines --edge",
     "machines --first-host",
+    "machines --compose",
     "machines --install",
     "machines --names 10",
     "machines --upgrades 3",

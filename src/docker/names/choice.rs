@@ -5,6 +5,7 @@
 //!   the alias of a link          whoever answers for the linked container
 //!   any other name               Docker for the containers of this host, but not those of other projects;
 //!                                else weft, if it has the name; else the outside
+//!                                (on a project network weft comes first, since it knows all replicas)
 //!   an address of another host   weft, if it has a name for it; else the outside
 //! ```
 //!
@@ -141,14 +142,16 @@ impl Query<'_> {
             let local =
                 self.select(docker_addresses.as_deref(), is_ipv6, |address| container.accepts_from_docker(address));
             if local.is_some() {
-                return local;
+                let is_of_project =
+                    docker_addresses.iter().flatten().any(|(address, _)| self.is_on_project_network(*address));
+                return if is_of_project { self.all_replicas().await.or(local) } else { local };
             }
         }
         if container.local_names.borrow().is_of_stopped_neighbour(self.client, name) {
             return self.ask_docker(DOCKER_TIMEOUT).await;
         }
 
-        let reply = match self.ask_weft(if is_bare { WEFT_TIMEOUT } else { WEFT_DOTTED_NAME_TIMEOUT }).await {
+        let reply = match self.ask_weft(if is_bare { WEFT_TIMEOUT } else { WEFT_SHORT_TIMEOUT }).await {
             Some(reply) => reply,
             None if is_bare => return None,
             None => return self.ask_outside().await,
@@ -166,6 +169,18 @@ impl Query<'_> {
             Outcome::Failed => None,
         };
         selected.or(Some(reply))
+    }
+
+    fn is_on_project_network(&self, address: IpAddr) -> bool {
+        let sandbox = self.container.sandbox.borrow();
+        let mut shared = sandbox.alias.addresses.iter().filter(|own| own.contains(address));
+        shared.any(|own| self.client.project_addresses.contains(&own.addr()))
+    }
+
+    /// Returns weft's reply if it has any addresses. It has none for a container that has only just started.
+    async fn all_replicas(&self) -> Option<Vec<u8>> {
+        let reply = self.ask_weft(WEFT_SHORT_TIMEOUT).await?;
+        matches!(Outcome::of(&reply), Outcome::Addresses(addresses) if !addresses.is_empty()).then_some(reply)
     }
 
     /// Builds a reply from those of Docker's addresses that pass, if any do. Docker's answer that a name has no IPv6
@@ -255,5 +270,5 @@ const DOCKER_LOCAL_NAME_TIMEOUT: Duration = Duration::from_secs(1);
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(13);
 /// The timeout of weft's resolver. The C libraries give up on a query after five seconds.
 const WEFT_TIMEOUT: Duration = Duration::from_millis(3500);
-/// The timeout of weft's resolver for a name that may be an outside one, which must resolve even if the router hangs.
-const WEFT_DOTTED_NAME_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of weft's resolver for a name that Docker may answer, which must resolve even if the router hangs.
+const WEFT_SHORT_TIMEOUT: Duration = Duration::from_secs(2);

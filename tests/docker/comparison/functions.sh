@@ -43,6 +43,22 @@ service() {
     run "$1-$2-1" --network-alias "$2" -l "com.docker.compose.project=$1" -l "com.docker.compose.service=$2" "${@:3}"
 }
 
+# files NAME: makes NAME.yaml the Compose file of the site's hosts. `setup` then puts it on weft.
+files() {
+    rm -rf "$SHARED/shop"
+    install -D "$HERE/projects/$1.yaml" "$SHARED/shop/compose.yaml"
+    cd "$SHARED/shop" || return
+}
+setup() { [ "$DRIVER" = bridge ] || weft setup compose "$@"; }
+compose() { (cd "$SHARED/shop" && docker compose "$@"); }
+up() { compose up -d --no-deps "$@"; }
+
+# replica SERVICE: starts one more container of a service, which on weft is the first of its host.
+replica() { up --scale "$1=$([ "$DRIVER" = bridge ] && echo "$HOST" || echo 1)" "$1"; }
+
+# known CONTAINER NAME...: like `look`, but an answer of the outside server counts as none.
+known() { look "$@" | sed s/203.0.113.1/none/; }
+
 # The addresses and the short id that a container of any host had when it was created.
 address() { cut -d' ' -f1 "$SHARED/$1"; }
 address6() { cut -d' ' -f2 "$SHARED/$1"; }

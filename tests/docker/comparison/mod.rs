@@ -33,6 +33,16 @@ fn addresses_last_as_on_dockers_bridge() {
 }
 
 #[test]
+fn compose_projects_run_as_on_dockers_bridges() {
+    compare(include_str!("compose.txt"));
+}
+
+#[test]
+fn keepalived_alertmanager_and_haproxy_find_their_peers_as_on_dockers_bridge() {
+    compare(include_str!("clusters.txt"));
+}
+
+#[test]
 fn nginx_and_redis_survive_a_restart_of_their_backend_as_on_dockers_bridge() {
     compare(include_str!("restarts.txt"));
 }

@@ -8,6 +8,7 @@ use support::programs::tool;
 use support::{Outcome, ensure};
 use tempfile::TempDir;
 
+use crate::example::install_compose;
 use crate::first_query::serve_names;
 use crate::networks::wait_for_weft_network;
 
@@ -29,6 +30,7 @@ impl<'a> Site<'a> {
         bed.on_all(|bed, host| drop(bed.sh(host, "rm /etc/resolv.conf; echo nameserver 10.77.0.1 >/etc/resolv.conf")));
         bed.sh("node03", "docker network create weft");
         bed.sh("node01", "weft launch");
+        bed.on_all(install_compose);
         bed.ok("node02", &["weft", "join", &bed.invite()]);
         wait_for_weft_network(bed, "node01");
         wait_for_weft_network(bed, "node02");
@@ -45,7 +47,7 @@ impl<'a> Site<'a> {
     /// Runs a line on the host with this number, or on the only one.
     pub(super) fn run(&self, host: usize, line: &str) -> Outcome {
         let variables = format!(
-            "HERE={FOLDER} DRIVER={} SHARED={} SERVERS={}",
+            "HERE={FOLDER} HOST={host} DRIVER={} SHARED={} SERVERS={}",
             self.driver,
             self.shared.path().display(),
             tool("WEFT_TEST_SERVERS").display()

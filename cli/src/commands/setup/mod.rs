@@ -1,5 +1,6 @@
 //! `weft setup`: integrates weft with this host's container runtimes, and with scripts.
 
+mod compose;
 pub(super) mod docker;
 mod kubernetes;
 pub(super) mod record;
@@ -11,16 +12,18 @@ use clap::{Args, Subcommand};
 use weft_engines::cni::setup;
 use weft_engines::{podman, rootless};
 
+use self::compose::SetupComposeArgs;
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
 use super::weave::setup::SetupWeaveArgs;
 use crate::caller::{Caller, CommandResult};
 use crate::commands::weave;
 
-/// Set up Docker, podman, Nomad or Kubernetes to use weft
+/// Set up Compose, Docker, podman, Nomad or Kubernetes to use weft
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
+  weft setup compose      in a project's folder, to run it on several hosts
   weft setup docker       once, for `docker run --runtime=weft` and for `weft env`
   weft setup podman       for podman 5
   weft setup nomad        on each client of Nomad
@@ -35,6 +38,11 @@ pub struct SetupArgs {
 /// The programs that `weft setup` integrates weft with.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SetupCommand {
+    /// Put the networks of the Compose project in this folder on weft
+    ///
+    /// Writes compose.weft.yaml, and includes it in the project's override file. Give both files to all hosts; then a
+    /// plain `docker compose up` is all.
+    Compose(SetupComposeArgs),
     /// Add the runtime `weft` to Docker
     ///
     /// From then on `docker run --runtime=weft` puts a container on the network before its first
@@ -117,7 +125,7 @@ pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> CommandResult {
     };
     let entry = record::Entry::of(&what);
     carry_out(caller, what).await?;
-    if let Err(error) = entry.update() {
+    if let Some(Err(error)) = entry.map(record::Entry::update) {
         caller.output.note(&format!("`weft uninstall` will not know of this, so undo it with --undo: {error}"));
     }
     Ok(())
@@ -130,6 +138,7 @@ pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> Comman
             caller.print_notes(&notes);
             Ok(())
         }
+        SetupCommand::Compose(args) => compose::run(caller, &args).await,
         SetupCommand::Cni(args) => setup_cni(caller, &args),
         SetupCommand::Kubernetes(args) => kubernetes::run(caller, &args).await,
         SetupCommand::Nomad(args) => setup_nomad(caller, &args),

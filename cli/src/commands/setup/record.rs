@@ -30,8 +30,10 @@ struct CommandLine {
 }
 
 impl Entry {
-    pub(in crate::commands) fn of(command: &SetupCommand) -> Self {
+    pub(in crate::commands) fn of(command: &SetupCommand) -> Option<Self> {
         let (kind, is_undone, flags) = match command {
+            // Its files belong to the project, and not to this host.
+            SetupCommand::Compose(_) => return None,
             SetupCommand::Docker(args) => {
                 (DOCKER, args.undo || args.uninstall, vec![path_flag("config", &args.config)])
             }
@@ -42,7 +44,7 @@ impl Entry {
             SetupCommand::Podman(args) => (PODMAN, args.undo, vec![path_flag("driver-dir", &args.driver_dir)]),
             SetupCommand::Weave(args) => (WEAVE, args.undo, vec![path_flag("bin-dir", &args.bin_dir)]),
         };
-        Self { words: kind.map(str::to_owned).into_iter().chain(flags).collect(), is_undone }
+        Some(Self { words: kind.map(str::to_owned).into_iter().chain(flags).collect(), is_undone })
     }
 
     /// Adds the setup to the record, or removes it if it was undone. A setup with the default paths is not recorded.
@@ -51,7 +53,8 @@ impl Entry {
         let has_changed = if self.is_undone {
             all.remove(&self.words)
         } else {
-            !usual().any(|command| Self::of(&command).words == self.words) && all.insert(self.words)
+            !usual().any(|command| Self::of(&command).is_some_and(|usual| usual.words == self.words))
+                && all.insert(self.words)
         };
         if !has_changed {
             return Ok(());
@@ -113,11 +116,11 @@ mod tests {
 
     #[test]
     fn every_kind_of_setup_is_undone_by_the_words_that_are_recorded() {
-        let undoing: Vec<Words> = usual().map(|command| Entry::of(&command).words).collect();
-        for kind in CommandLine::command().get_subcommands() {
-            let made = Entry::of(&CommandLine::parse_from([kind.get_name()]).command);
+        let undoing: Vec<Words> = usual().map(|command| Entry::of(&command).unwrap().words).collect();
+        for kind in CommandLine::command().get_subcommands().filter(|kind| kind.get_name() != "compose") {
+            let made = Entry::of(&CommandLine::parse_from([kind.get_name()]).command).unwrap();
             assert!(!made.is_undone && undoing.contains(&made.words), "{made:?}");
-            let undone = Entry::of(&CommandLine::parse_from(&made.words).command);
+            let undone = Entry::of(&CommandLine::parse_from(&made.words).command).unwrap();
             assert!(undone.is_undone && undone.words == made.words, "{undone:?}");
         }
     }

@@ -35,11 +35,11 @@ const BY_FLOW: &str = "mark_by_flow";
 /// Adds the chains that set and clear the mark. The table of services marks the first packet to a published port.
 pub(super) fn add_chains(
     table: &mut Table,
-    bridge: &str,
+    bridges: &[&str],
     gateways: &[Arc<Gateway>],
     local_backends: &BTreeSet<IpAddr>,
 ) {
-    let from_bridge = Rule::new().eq(Iifname, bridge);
+    let from_bridge = Rule::new().on_links(Iifname, bridges);
     let mut by_flow = Vec::new();
     let mut arriving = Vec::new();
     let mut sent = Vec::new();
@@ -52,7 +52,7 @@ pub(super) fn add_chains(
         let reply = from_bridge.clone().ct_reply();
         arriving.push(reply.in_subnet(OriginalSaddr, inner.subnet()).goto(BY_FLOW));
         // A host without a default route finds these routes too, but it was not attached, so its own flows are dropped.
-        let own = Rule::new().eq(Oifname, bridge).eq(Saddr(gateway.ip()), inner.addr());
+        let own = Rule::new().on_links(Oifname, bridges).eq(Saddr(gateway.ip()), inner.addr());
         sent.push(own.ct_new().drop());
     }
     if !local_backends.is_empty() {

@@ -40,6 +40,8 @@ const FILTER_PRIORITY: i32 = -11;
 pub struct GatewayRules {
     /// The default network's bridge.
     pub bridge: String,
+    /// The bridges of the other networks that have users of these gateways.
+    pub other_bridges: BTreeSet<String>,
     /// The gateways for which this host is a candidate and has an uplink.
     pub gateways: Vec<Arc<Gateway>>,
     /// The containers of all hosts.
@@ -72,7 +74,8 @@ impl Builder {
 
 fn table(rules: &GatewayRules) -> Table {
     let mut table = Table::new(TABLE);
-    let outbound = Rule::new().eq(Iifname, &rules.bridge).ne(Oifname, &rules.bridge);
+    let bridges: Vec<&str> = rules.other_bridges.iter().chain([&rules.bridge]).map(String::as_str).collect();
+    let outbound = Rule::new().on_links(Iifname, &bridges).not_on_links(Oifname, &bridges);
     let mut pass = vec![Rule::new().ct_established().accept(), Rule::new().ct_dnat().accept()];
     let mut routes = Vec::new();
     for gateway in rules.gateways.iter().filter(|gateway| !gateway.spec().to.is_empty()) {
@@ -106,16 +109,17 @@ fn table(rules: &GatewayRules) -> Table {
             None => rule.masquerade(),
         });
     }
-    if !rules.is_exposed {
-        let inbound = Rule::new().ne(Iifname, &rules.bridge).eq(Oifname, &rules.bridge);
-        pass.extend([outbound.drop(), inbound.drop()]);
+    // Only the default network is exposed, and the host joins no two networks.
+    for bridge in bridges.iter().copied().filter(|bridge| !rules.is_exposed || *bridge != rules.bridge) {
+        pass.push(Rule::new().eq(Iifname, bridge).ne(Oifname, bridge).drop());
+        pass.push(Rule::new().ne(Iifname, bridge).eq(Oifname, bridge).drop());
     }
 
     table.add_chain("leave", Chain::nat(Hook::Postrouting, NAT_PRIORITY, leave));
     table.add_chain("hide", Chain::filter(Hook::Postrouting, AFTER_NAT, hide));
     table.add_chain("pass", Chain::filter(Hook::Forward, FILTER_PRIORITY, pass));
     table.add_chain("arrive", arrive(rules.gateways.iter().map(AsRef::as_ref)));
-    marks::add_chains(&mut table, &rules.bridge, &rules.gateways, &rules.local_backends);
+    marks::add_chains(&mut table, &bridges, &rules.gateways, &rules.local_backends);
     table
 }
 

@@ -254,6 +254,7 @@ pub enum Step {
     Snat(IpAddr),
     KeepSource(Ip),
     Dnat { ip: Ip, addr: Source, port: u16 },
+    DnatAddress(IpAddr),
     Reject,
     RejectWithReset,
     Verdict(Verdict),
@@ -307,6 +308,19 @@ impl Rule {
     /// Matches if the field has none of these values: `field != { values }`.
     pub fn none_of(self, field: Field, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
         self.is_not(field, Test::OneOf(values.into_iter().map(Into::into).collect()))
+    }
+
+    /// Matches if an interface's name is one of these. A single name needs no set.
+    pub fn on_links(self, field: Field, names: &[&str]) -> Self {
+        match names {
+            [name] => self.eq(field, *name),
+            _ => self.one_of(field, names.iter().copied()),
+        }
+    }
+
+    /// Matches if an interface's name is none of these.
+    pub fn not_on_links(self, field: Field, names: &[&str]) -> Self {
+        names.iter().fold(self, |rule, name| rule.ne(field, *name))
     }
 
     /// Matches if an interface's name starts with the prefix: `field "prefix*"`.
@@ -477,6 +491,11 @@ impl Rule {
     /// Translates the flow's destination: `dnat ip to addr:port`.
     pub fn dnat(self, ip: Ip, addr: impl Into<Source>, port: u16) -> Self {
         self.step(Step::Dnat { ip, addr: addr.into(), port })
+    }
+
+    /// Translates the flow's destination address, and keeps its port: `dnat ip to addr`.
+    pub fn dnat_address(self, addr: IpAddr) -> Self {
+        self.step(Step::DnatAddress(addr))
     }
 
     /// Rejects the packet with the ICMP error "port unreachable": `reject`.

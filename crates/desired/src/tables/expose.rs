@@ -43,6 +43,8 @@ pub const TABLE: TableId = TableId::new(Family::Inet, "weft_expose");
 pub struct Exposed {
     /// The default network's bridge.
     pub bridge: String,
+    /// The bridges of the other networks that gateways and published ports serve.
+    pub other_bridges: BTreeSet<String>,
     /// The TCP port that is blocked for traffic from the bridge.
     pub control_port: u16,
     /// The host's own addresses in the network. A host that only forwards for gateways or published ports has none.
@@ -54,6 +56,11 @@ pub struct Exposed {
 }
 
 impl Exposed {
+    /// Returns all bridges into which the host routes.
+    pub fn bridges(&self) -> Vec<&str> {
+        self.other_bridges.iter().chain([&self.bridge]).map(String::as_str).collect()
+    }
+
     /// Returns whether machines outside may route to containers through this host. That takes an address which the host
     /// has for another purpose than being the gateway of its CNI containers.
     fn admits_routed_clients(&self) -> bool {
@@ -90,9 +97,12 @@ pub fn table(exposed: &Exposed, links: &[String], guard: &ForwardingGuard) -> Ta
             }
         }
     }
-    forward.extend(engine_bridges::separate(&mut table, bridge, links));
+    let bridges = exposed.bridges();
+    for bridge in &bridges {
+        forward.extend(engine_bridges::separate(&mut table, bridge, links));
+    }
 
-    let control = Rule::new().eq(Iifname, bridge).tcp().eq(Dport, exposed.control_port);
+    let control = Rule::new().on_links(Iifname, &bridges).tcp().eq(Dport, exposed.control_port);
 
     let mut translated = Vec::new();
     if !exposed.masqueraded.is_empty() {
@@ -106,7 +116,7 @@ pub fn table(exposed: &Exposed, links: &[String], guard: &ForwardingGuard) -> Ta
     table.add_chain("forward", Chain::filter(Hook::Forward, -10, forward));
     host_ports::add_chains(&mut table, bridge, &exposed.ports);
     stray_resets::add_chain(&mut table);
-    guard.add_to(&mut table, bridge, exposed.admits_routed_clients());
+    guard.add_to(&mut table, &bridges, exposed.admits_routed_clients());
     table
 }
 

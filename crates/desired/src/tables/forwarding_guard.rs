@@ -27,7 +27,7 @@ pub struct ForwardingGuard {
 
 impl ForwardingGuard {
     /// Adds the chain that drops unwanted forwarding, unless no IP version needs it.
-    pub(super) fn add_to(&self, table: &mut Table, bridge: &str, admits_routed_clients: bool) {
+    pub(super) fn add_to(&self, table: &mut Table, bridges: &[&str], admits_routed_clients: bool) {
         if self.exempt_links.is_empty() {
             return;
         }
@@ -37,8 +37,8 @@ impl ForwardingGuard {
         }
         table.add_set(BRIDGED, bridged);
 
-        let to_bridge = Rule::new().eq(Oifname, bridge);
-        let mut rules = vec![Rule::new().eq(Iifname, bridge).accept()];
+        let to_bridge = Rule::new().on_links(Oifname, bridges);
+        let mut rules = vec![Rule::new().on_links(Iifname, bridges).accept()];
         if admits_routed_clients {
             rules.push(to_bridge.accept());
         } else {

@@ -295,6 +295,11 @@ impl Docker {
         Ok(networks)
     }
 
+    /// Returns the subnets of the networks with this name.
+    pub async fn subnets_of_network(&self, name: &str) -> Result<Vec<Cidr>, DockerError> {
+        Ok(self.networks_named(name).await?.iter().flat_map(Network::subnets).collect())
+    }
+
     /// Returns the driver of the network with this name; `None` if there is no such network.
     pub async fn driver_of_network(&self, name: &str) -> Result<Option<String>, DockerError> {
         let path = format!("/networks/{}", escape(name));
@@ -371,7 +376,12 @@ impl Docker {
     pub(crate) async fn create_network(&self, name: &str, driver: &str, subnet: Cidr) -> Result<String, DockerError> {
         let ipam = json!({ "Driver": driver, "Config": [{ "Subnet": subnet.to_string() }] });
         let network = json!({ "Name": name, "Driver": driver, "IPAM": ipam });
-        let created: Network = self.post("/networks/create").json(&network).read().await?;
+        self.create_network_from(&network).await
+    }
+
+    /// Creates a network from its description in Docker's API, and returns its id.
+    pub(crate) async fn create_network_from(&self, network: &serde_json::Value) -> Result<String, DockerError> {
+        let created: Network = self.post("/networks/create").json(network).read().await?;
         Ok(created.id)
     }
 

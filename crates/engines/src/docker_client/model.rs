@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use weft_api::Cidr;
 
 /// Declares structs, each field with its key in JSON. A field that is missing or `null` has its default value.
 macro_rules! objects {
@@ -179,6 +180,16 @@ objects! {
     struct Actor {
         id: String = "ID",
         attributes: BTreeMap<String, String> = "Attributes",
+    }
+}
+
+impl Network {
+    /// Returns the network's subnets in the order of dockerd's `CreateNetwork` call: those of IPv4 first.
+    pub(crate) fn subnets(&self) -> Vec<Cidr> {
+        let mut subnets: Vec<Cidr> =
+            self.ipam.config.iter().filter_map(|config| config.subnet.as_deref()?.parse().ok()).collect();
+        subnets.sort_by_key(|subnet| subnet.addr().is_ipv6());
+        subnets
     }
 }
 

@@ -172,7 +172,9 @@ pub async fn inspect(ns: &NetNs, ifname_prefix: &str) -> Result<Vec<InterfaceVie
         let all_addresses = inside.addresses_by_link().await?;
         let links = inside.all_links().await?;
         let mut views = Vec::new();
-        for link in links.iter().filter(|link| name_of(link).starts_with(&prefix)) {
+        for link in links.iter().filter(|link| {
+            name_of(link).starts_with(&prefix) || (prefix == INTERFACE_PREFIX && by_engine::is_of_project(link))
+        }) {
             let Some(mac) = mac_of(link) else { continue };
             let addresses =
                 all_addresses.iter().filter(|(index, _)| *index == link.header.index).map(|(_, cidr)| *cidr).collect();

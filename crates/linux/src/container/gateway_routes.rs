@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   from an address of another interface    the container's own routes: replies leave where requests came in
-//!   marked as a reply                       likewise, if its default route leads over weft's interface
+//!   marked as a reply                       likewise, if its default route has weft's interface or address
 //!   matching one of its non-default routes  that route
 //!   else                                    through a gateway, if one leads to the destination
 //!   else                                    the container's own default route
@@ -18,7 +18,7 @@ use thiserror::Error;
 use weft_api::Cidr;
 use weft_desired::gateway::replies;
 
-use crate::net::addresses::{MAIN_TABLE, Route, destination_of, link_of, table_of};
+use crate::net::addresses::{MAIN_TABLE, Route, destination_of, link_of, source_of, table_of};
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
@@ -99,7 +99,8 @@ async fn set_family(netlink: &Netlink, is_ipv4: bool, routes: &[(Cidr, IpAddr)])
         other_addresses.map(|addr| Rule { from: Some(addr), ..rule(PRIORITY, MAIN_TABLE) }).collect();
     let has_default_over_weft = own
         .iter()
-        .any(|route| destination_of(route).prefix() == 0 && link_of(route).is_some_and(|link| links.contains(&link)));
+        .filter(|route| destination_of(route).prefix() == 0)
+        .any(|route| source_of(route).is_some() || link_of(route).is_some_and(|link| links.contains(&link)));
     if has_default_over_weft {
         rules.push(Rule { mark: Some(replies::MARK), ..rule(PRIORITY, MAIN_TABLE) });
     }

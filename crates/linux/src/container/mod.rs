@@ -12,6 +12,7 @@ pub mod docker_queries;
 pub mod gateway_routes;
 pub mod inside;
 pub(crate) mod netns_lookup;
+pub mod own_address;
 pub mod poller;
 pub mod ports;
 pub(crate) mod return_routes;

@@ -17,7 +17,7 @@ use crate::net::links::{alias_of, name_of, peer_namespace_of};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
-/// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local`.
+/// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local project`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxAlias {
     /// The path at which Docker mounts the namespace.
@@ -26,6 +26,8 @@ pub struct SandboxAlias {
     pub addresses: Vec<Cidr>,
     /// True if the Docker network is known not to be a swarm network.
     pub is_local: bool,
+    /// True if the Docker network is a project network.
+    pub is_of_project: bool,
 }
 
 impl SandboxAlias {
@@ -36,6 +38,7 @@ impl SandboxAlias {
         Some(Self {
             key: key.to_owned(),
             addresses: words.clone().filter_map(|word| word.parse().ok()).collect(),
+            is_of_project: words.clone().any(|word| word == PROJECT),
             is_local: words.any(|word| word == LOCAL),
         })
     }
@@ -49,6 +52,9 @@ impl fmt::Display for SandboxAlias {
         }
         if self.is_local {
             write!(f, " {LOCAL}")?;
+        }
+        if self.is_of_project {
+            write!(f, " {PROJECT}")?;
         }
         Ok(())
     }
@@ -64,6 +70,11 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
+    /// Creates the sandbox behind one port, which has this alias.
+    pub fn behind(port: String, alias: SandboxAlias) -> Self {
+        Self { alias, port: Some(port) }
+    }
+
     /// Opens the sandbox's namespace, once it exists. A process that does not see Docker's mounts finds it only later,
     /// through the interface.
     pub async fn open(&self) -> Option<NetNs> {
@@ -105,6 +116,7 @@ impl Sandboxes {
             if let Some(sandbox) = sandboxes.get_mut(&note.key) {
                 sandbox.alias.addresses.extend(note.addresses);
                 sandbox.alias.is_local &= note.is_local;
+                sandbox.alias.is_of_project |= note.is_of_project;
                 sandbox.port = sandbox.port.take().or(port);
             } else {
                 sandboxes.insert(note.key.clone(), Sandbox { alias: note, port });
@@ -126,6 +138,7 @@ impl fmt::Debug for Sandboxes {
 }
 
 const LOCAL: &str = "local";
+const PROJECT: &str = "project";
 /// The interval at which all links are listed, in case the kernel has not announced a change.
 const SANDBOX_LIST_INTERVAL: Duration = Duration::from_secs(60);
 

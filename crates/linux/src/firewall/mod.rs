@@ -4,4 +4,5 @@
 //! * [`forward`]: lets frames through the tables of other programs.
 
 pub mod forward;
+pub mod gateway_bridge;
 pub mod nftables;

@@ -15,6 +15,7 @@ use rtnetlink::{IpVersion, RouteMessageBuilder, RouteNextHopBuilder};
 use weft_api::Cidr;
 use weft_wire::{MacAddr, masked_v4, masked_v6};
 
+use crate::net::links::name_of;
 use crate::net::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
 
@@ -229,6 +230,22 @@ impl Netlink {
         Ok(routes)
     }
 
+    /// Returns the destinations of this host's routes in all tables, apart from weft's own and from default routes,
+    /// which a VPN may split into halves.
+    ///
+    /// # Errors
+    /// The kernel does not list its routes.
+    pub async fn routed_subnets(&self) -> Result<Vec<Cidr>, NetlinkError> {
+        let mut routes = self.all_routes(true).await?;
+        // A kernel without IPv6 has no such routes.
+        routes.extend(self.all_routes(false).await.unwrap_or_default());
+        let links = self.all_links().await?;
+        let ours: Vec<u32> =
+            links.iter().filter(|link| name_of(link).starts_with("weft")).map(|link| link.header.index).collect();
+        routes.retain(|route| link_of(route).is_some_and(|link| !ours.contains(&link)));
+        Ok(routes.iter().map(destination_of).filter(|subnet| subnet.prefix() >= 8).collect())
+    }
+
     /// Returns the IPv4 or IPv6 routing rules, in the order in which the kernel evaluates them.
     pub(crate) async fn routing_rules(&self, is_ipv4: bool) -> Result<Vec<RuleMessage>, NetlinkError> {
         let family = if is_ipv4 { IpVersion::V4 } else { IpVersion::V6 };
@@ -357,6 +374,11 @@ pub(crate) fn destination_of(route: &RouteMessage) -> Cidr {
 /// Returns the index of a route's outgoing link; `None` if it has several.
 pub(crate) fn link_of(route: &RouteMessage) -> Option<u32> {
     attribute!(route.attributes, RouteAttribute::Oif(index) => *index)
+}
+
+/// Returns the source address that an IPv4 route prefers, if it names one.
+pub(crate) fn source_of(route: &RouteMessage) -> Option<IpAddr> {
+    attribute!(route.attributes, RouteAttribute::PrefSource(RouteAddress::Inet(addr)) => IpAddr::from(*addr))
 }
 
 pub(crate) fn table_of(route: &RouteMessage) -> u32 {

@@ -80,7 +80,10 @@ impl Reconcile for Filter {
             results.push(self.route_loopback(&exposed.bridge, is_needed).await);
         }
         for bridge in &spec.bridges {
-            let is_exposed = spec.exposed.iter().any(|exposed| exposed.bridge == *bridge);
+            let is_exposed = spec.exposed.iter().any(|exposed| exposed.bridges().contains(&bridge.as_str()));
+            if !is_exposed && previous.exposed.iter().any(|exposed| exposed.other_bridges.contains(bridge)) {
+                forward::remove_exposed(bridge);
+            }
             results.push(forward::accept(bridge, is_exposed));
         }
         results.push(self.block_router_advertisements(spec));

@@ -8,6 +8,7 @@
 //! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
 
 pub(crate) mod declared;
+mod project_networks;
 pub(crate) mod projects;
 pub(crate) mod reuse;
 pub(crate) mod scoping;
@@ -32,6 +33,7 @@ use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_wire::PeerName;
 
 use self::declared::{ADDRESSES_LABEL, Allocator, DeclaredServices, RunningServices};
+use self::project_networks::ProjectNetworks;
 use self::projects::{ProjectMembership, Projects};
 use self::reuse::Turnover;
 use self::scoping::{PublishedContainer, Scoping};
@@ -54,6 +56,7 @@ pub(crate) struct Containers {
     pub(crate) dry_run_labels: DryRunLabels,
     pub(crate) declared: DeclaredServices,
     projects: Projects,
+    pub(crate) project_networks: ProjectNetworks,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
     other_links: BTreeMap<String, Vec<OtherLink>>,
     /// The containers of this host by id, with one entry for each interface.
@@ -100,6 +103,7 @@ impl Containers {
             dry_run_labels: DryRunLabels::default(),
             declared: DeclaredServices::new(state),
             projects: Projects::default(),
+            project_networks: ProjectNetworks::default(),
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
             remote: Counted::default(),
@@ -166,6 +170,7 @@ impl Containers {
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.remote.retain(|(host, _), _| *host != peer);
         self.declared.records.forget(peer);
+        self.project_networks.forget(peer);
     }
 
     /// Rebuilds the local containers that have changed, and returns their ids.
@@ -372,7 +377,14 @@ impl Containers {
     }
 
     /// Returns the local containers for which names resolve in their own way.
-    pub(crate) fn clients(&mut self, gateways: &[Arc<Gateway>], mesh: &Mesh, domain: &Domain, now: Instant) -> Clients {
+    pub(crate) fn clients(
+        &mut self,
+        gateways: &[Arc<Gateway>],
+        config: &Config,
+        mesh: &Mesh,
+        domain: &Domain,
+        now: Instant,
+    ) -> Clients {
         let mut local = BTreeMap::new();
         for record in self.endpoints.iter() {
             let membership = match &record.labels.engine {
@@ -385,17 +397,11 @@ impl Containers {
                 local.extend(addresses.map(|addr| (*addr, membership.clone())));
             }
         }
-        let routes = &mesh.router().routes().control;
-        let projects = self.projects.update(
-            local,
-            mesh.names(),
-            domain,
-            |peer| peer == mesh.name() || routes.contains_key(&peer),
-            now,
-        );
+
+        let projects = self.projects.update(local, mesh.names(), domain, now);
 
         let mut outside = BTreeMap::new();
-        for record in self.endpoints.iter().filter(|record| !self.has_way_out(record, gateways)) {
+        for record in self.endpoints.iter().filter(|record| !self.has_way_out(record, gateways, config)) {
             for addr in record.interfaces.iter().flat_map(|interface| &interface.addresses) {
                 let is_pending = matches!(projects.get(addr), Some(Client::Pending(_)));
                 outside.insert(*addr, if is_pending { Outside::Unknown } else { Outside::Closed });
@@ -405,7 +411,7 @@ impl Containers {
     }
 
     /// Returns whether a local container is known to have a way to the outside, by its engine or by a gateway.
-    fn has_way_out(&self, record: &Endpoint, gateways: &[Arc<Gateway>]) -> bool {
+    fn has_way_out(&self, record: &Endpoint, gateways: &[Arc<Gateway>], config: &Config) -> bool {
         if record.owner == Owner::DockerEndpoint && record.labels.are_awaited() {
             return record.interfaces.iter().any(|interface| self.other_links.contains_key(&interface.port));
         }
@@ -414,8 +420,7 @@ impl Containers {
         }
         let labels = self.labels(&record.id);
         record.interfaces.iter().any(|interface| {
-            interface.is_on_default_network()
-                && !gateways::routes(gateways, labels.as_ref(), &interface.addresses).is_empty()
+            interface.is_routed(config) && !gateways::routes(gateways, labels.as_ref(), &interface.addresses).is_empty()
         })
     }
 

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use weft_api::project::{CLAIMS, Claim, project_of};
 use weft_dns::{Client, Domain, Name, NameTable};
-use weft_wire::{Network, PeerName};
+use weft_wire::Network;
 
 use crate::endpoints::{Endpoints, Interface};
 use crate::mesh::Mesh;
 use crate::warning::Warning;
 
-/// How long a project keeps a name after its container is removed: long enough for Compose to recreate the container.
+/// How long a project keeps its names after its last container is removed: long enough for Compose to recreate that.
 const PROJECT_NAME_RETENTION: Duration = Duration::from_secs(60);
 /// How long after a container appears its DNS queries may wait for its engine to report its labels. Resolvers give up
 /// on a query after about as long.
@@ -35,8 +35,8 @@ pub(super) enum ProjectMembership {
 /// The claims of local containers' projects, including those that the name table has lost.
 #[derive(Debug, Default)]
 pub(super) struct Projects {
-    /// The time at which each claim was last seen, by claim and publishing peer.
-    claims: BTreeMap<(Claim, PeerName), Instant>,
+    /// The time at which the project of each claim was last seen.
+    claims: BTreeMap<Claim, Instant>,
     /// The time at which each container without labels was first seen, by address.
     unknown: BTreeMap<IpAddr, Instant>,
 }
@@ -47,14 +47,14 @@ impl Projects {
         !self.claims.is_empty() || !self.unknown.is_empty()
     }
 
-    /// Updates the claims; returns the local containers as the resolver has to know them. The claims of a peer that is
-    /// not reachable hold for as long as their project has containers here.
+    /// Updates the claims; returns the local containers as the resolver has to know them. A claim holds for as long as
+    /// its project has any container.
     pub(super) fn update(
         &mut self,
         local: BTreeMap<IpAddr, ProjectMembership>,
         table: &NameTable,
         domain: &Domain,
-        is_reachable: impl Fn(PeerName) -> bool,
+
         now: Instant,
     ) -> BTreeMap<IpAddr, Client> {
         let mut names_by_project: BTreeMap<String, BTreeSet<Name>> = BTreeMap::new();
@@ -64,8 +64,12 @@ impl Projects {
             }
         }
 
-        self.claims.retain(|(claim, origin), last_seen| {
-            if !is_reachable(*origin) && names_by_project.contains_key(&claim.project) {
+        let published =
+            if local.is_empty() && self.claims.is_empty() { BTreeSet::new() } else { claims(table, domain) };
+        let existing: BTreeSet<&String> =
+            published.iter().map(|claim| &claim.project).chain(names_by_project.keys()).collect();
+        self.claims.retain(|claim, last_seen| {
+            if existing.contains(&claim.project) {
                 *last_seen = now;
             }
             now.saturating_duration_since(*last_seen) < PROJECT_NAME_RETENTION
@@ -76,15 +80,14 @@ impl Projects {
         }
 
         let mut all_claimed = BTreeSet::new();
-        for (claim, origin) in claims(table, domain) {
+        for claim in published {
             all_claimed.extend(claimed_name(&claim, domain));
             let is_local_project = names_by_project.contains_key(&claim.project);
-            let key = (claim, origin);
-            if is_local_project && (self.claims.len() < MAX_CLAIMS || self.claims.contains_key(&key)) {
-                self.claims.insert(key, now);
+            if is_local_project && self.claims.len() < MAX_CLAIMS {
+                self.claims.insert(claim, now);
             }
         }
-        for (claim, _) in self.claims.keys() {
+        for claim in self.claims.keys() {
             if let Some(names) = names_by_project.get_mut(&claim.project) {
                 names.extend(claimed_name(claim, domain));
             }
@@ -137,7 +140,7 @@ fn shared_names(
     is_on_default_network: impl Fn(IpAddr) -> bool,
 ) -> Option<Warning> {
     let mut projects: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let claims: BTreeSet<Claim> = claims(table, domain).into_iter().map(|(claim, _)| claim).collect();
+    let claims = claims(table, domain);
     for claim in &claims {
         let qualified = Name::new(&claim.qualified(domain.as_str()), domain);
         let addresses = qualified.map(|name| table.lookup(&name)).unwrap_or_default();
@@ -164,24 +167,19 @@ fn shared_names(
     Some(Warning::SharedName { names: shared.join(", "), domain: domain.as_str().trim_end_matches('.').to_owned() })
 }
 
-/// Returns the claims in the name table, each with the peer that publishes it.
-fn claims(table: &NameTable, domain: &Domain) -> Vec<(Claim, PeerName)> {
+/// Returns the claims in the name table.
+fn claims(table: &NameTable, domain: &Domain) -> BTreeSet<Claim> {
     let Ok(zone) = Name::new(CLAIMS, domain) else {
-        return Vec::new();
+        return BTreeSet::new();
     };
-    table
-        .records_under(&zone)
-        .filter_map(|record| {
-            let claim = Claim::parse(record.name.as_str(), domain.as_str())?;
-            Some((claim, record.origin))
-        })
-        .collect()
+    table.records_under(&zone).filter_map(|record| Claim::parse(record.name.as_str(), domain.as_str())).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use weft_api::project::CLAIM_ADDRESS;
     use weft_dns::Record;
+    use weft_wire::PeerName;
 
     use super::*;
 
@@ -208,21 +206,18 @@ mod tests {
     }
 
     #[test]
-    fn a_project_keeps_a_name_over_recreation_and_while_its_host_is_away() {
+    fn a_project_keeps_a_name_for_as_long_as_it_has_any_container() {
         let mut projects = Projects::default();
-        let start = crate::Now::for_test().instant;
-        let mut count = |names: &[&str], is_reachable: bool, after: Duration| {
-            let local = [(APP, ProjectMembership::Project("test".to_owned()))].into();
-            match &projects.update(local, &table(names), &domain(), |_| is_reachable, start + after)[&APP] {
-                Client::Member { names, .. } => names.len(),
-                Client::Pending(_) => panic!("its project is known"),
-            }
-        };
+        let mut now = crate::Now::for_test().instant;
         let claims = ["test.db._compose", "prod.cache._compose"];
-        assert_eq!(count(&claims, true, Duration::ZERO), 1);
-        assert_eq!(count(&[], true, PROJECT_NAME_RETENTION / 2), 1);
-        assert_eq!(count(&[], false, PROJECT_NAME_RETENTION * 10), 1);
-        assert_eq!(count(&[], true, PROJECT_NAME_RETENTION * 11), 0);
+        for (runs_here, names, kept) in
+            [(true, &claims[..], 1), (true, &[], 1), (false, &["test.app._compose"], 1), (false, &[], 0)]
+        {
+            let local = runs_here.then(|| (APP, ProjectMembership::Project("test".to_owned())));
+            projects.update(local.into_iter().collect(), &table(names), &domain(), now);
+            assert_eq!(projects.claims.len(), kept, "{names:?}");
+            now += PROJECT_NAME_RETENTION * 10;
+        }
     }
 
     #[test]
@@ -231,7 +226,7 @@ mod tests {
         let start = crate::Now::for_test().instant;
         let mut waits = |after| {
             let local = [(APP, ProjectMembership::Unknown)].into();
-            let clients = projects.update(local, &table(&["prod.db._compose"]), &domain(), |_| true, start + after);
+            let clients = projects.update(local, &table(&["prod.db._compose"]), &domain(), start + after);
             matches!(clients.get(&APP), Some(Client::Pending(names)) if names.len() == 1)
         };
         assert!(waits(Duration::ZERO) && !waits(PROJECT_LABELS_TIMEOUT));

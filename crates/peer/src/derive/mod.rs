@@ -53,6 +53,9 @@ pub(crate) struct Derived {
     /// The gateways, and the halves of gateways by which this host publishes services.
     pub(crate) all_gateways: Counted<Vec<Arc<Gateway>>>,
     roles: Counted<Roles>,
+    /// The containers outside the default network that this host's gateways and published ports serve, each with the
+    /// bridge of its network.
+    routed: Counted<BTreeMap<IpAddr, String>>,
     /// True if containers were attached before this run.
     has_older_containers: bool,
     pub(crate) service_names: Counted<Arc<FixedNames>>,
@@ -94,6 +97,7 @@ struct Steps {
     published_labels: Step,
     service_names: Step,
     gateways: Step,
+    routed: Step,
     links: Step,
     routes: Step,
     rules: Step,
@@ -176,6 +180,7 @@ impl Peer {
         }
         self.update_selectors(now);
         self.update_service_names();
+        self.update_routed(at);
         self.update_gateways(now);
         self.update_quarantines(at);
         self.update_links_and_rules(at);
@@ -377,16 +382,53 @@ impl Peer {
         }
     }
 
+    /// Joins the networks of the containers that this host's gateways and published ports serve.
+    fn update_routed(&mut self, now: Instant) {
+        let containers = self.containers.changes();
+        let is_up_to_date = self.derived.is_up_to_date();
+        let inputs = [
+            containers.local,
+            containers.remote,
+            self.mesh.changes().owners,
+            self.networks.changes(),
+            self.services.changes(),
+            self.derived.all_gateways.changes(),
+            self.derived.roles.changes(),
+            u64::from(is_up_to_date),
+        ];
+        if !self.derived.steps.routed.begin(&inputs) {
+            return;
+        }
+        let served = self.sources().served_elsewhere();
+        if is_up_to_date {
+            self.networks.set_routed(&served.values().copied().collect(), &mut self.mesh, now);
+        }
+        let bridges: BTreeMap<Network, &str> = self.networks.up().map(|(_, number, bridge)| (number, bridge)).collect();
+        let routed =
+            served.into_iter().filter_map(|(addr, network)| Some((addr, (*bridges.get(&network)?).to_owned())));
+        self.derived.routed.update(routed.collect());
+    }
+
     /// Decides which gateways this host is active for.
     fn update_gateways(&mut self, now: Now) {
         let all = &self.derived.all_gateways;
-        let inputs =
-            [all.changes(), self.gateways.reports(), self.kernel.reports(Part::GatewayRules), self.upkeep.refreshes];
+        let inputs = [
+            all.changes(),
+            self.derived.routed.changes(),
+            self.gateways.reports(),
+            self.kernel.reports(Part::GatewayRules),
+            self.upkeep.refreshes,
+        ];
         if !self.derived.steps.gateways.begin(&inputs) {
             return;
         }
         self.gateways.reconcile(all, &self.kernel, self.config.is_rule_enabled(Rule::Ranks), &mut self.mesh, now);
-        self.kernel.desired.gateways.set(self.gateways.instances(all, || self.containers.all(), now.instant));
+        self.kernel.desired.gateways.set(self.gateways.instances(
+            all,
+            &self.derived.routed,
+            || self.containers.all(),
+            now.instant,
+        ));
         self.derived.roles.update(self.gateways.roles(all));
     }
 
@@ -409,7 +451,10 @@ impl Peer {
     /// Updates the links and rules that the kernel should have.
     fn update_links_and_rules(&mut self, now: Instant) {
         let containers = self.containers.changes();
-        let host = self.networks.changes() + self.exposure.changes() + self.derived.roles.changes();
+        let host = self.networks.changes()
+            + self.exposure.changes()
+            + self.derived.roles.changes()
+            + self.derived.routed.changes();
         let enforces_owners = u64::from(self.mesh.macs().owners().is_enforced());
         let inputs =
             [host, containers.local, self.mesh.changes().pools, u64::from(self.cluster.is_node()), enforces_owners];
@@ -537,7 +582,7 @@ impl Peer {
         if !self.derived.steps.clients.begin(&inputs) {
             return;
         }
-        let clients = self.containers.clients(&selectors.gateways, &self.mesh, &dns.domain, now);
+        let clients = self.containers.clients(&selectors.gateways, &self.config, &self.mesh, &dns.domain, now);
         if clients != self.derived.clients {
             self.derived.clients = clients.clone();
             self.effects.push_back(Effect::Clients(clients));
@@ -599,7 +644,11 @@ impl Peer {
     /// Notifies the host of changes to forwarding, names and the desired state.
     fn announce_changes(&mut self) {
         let mesh = self.mesh.changes();
-        if self.derived.steps.forwarding.begin(&[mesh.forwarding, self.networks.changes()]) {
+        if self.derived.steps.forwarding.begin(&[
+            mesh.forwarding,
+            self.networks.changes(),
+            self.networks.member_changes,
+        ]) {
             self.effects.push_back(Effect::Forwarding);
         }
         let inputs = [

@@ -12,6 +12,7 @@ use weft_desired::{
     PolicyRules, ServiceRules,
 };
 use weft_gossip::Kind;
+use weft_wire::Network;
 
 use super::Derived;
 use crate::containers::Containers;
@@ -49,6 +50,7 @@ impl Sources<'_> {
         let exposed = if self.gateways.is_candidate() || self.exposure.is_exposed() {
             Some(Exposed {
                 bridge: self.config.bridge.clone(),
+                other_bridges: self.derived.routed.values().cloned().collect(),
                 control_port: self.config.mesh.port,
                 addresses: self.exposure.cidrs(),
                 masqueraded: self.exposure.masqueraded(),
@@ -75,6 +77,7 @@ impl Sources<'_> {
         let services = self.services.rules(all, self.derived.is_up_to_date(), self.kernel, self.containers, self.mesh);
         let host_services = self.services.host_rules(
             &services,
+            self.config,
             self.gateways,
             &self.derived.docker_subnets,
             self.exposure.is_exposed(),
@@ -100,6 +103,29 @@ impl Sources<'_> {
             desired.gateway_rules.set(self.gateway_rules(local_backends));
         }
         desired
+    }
+
+    /// Returns the containers outside the default network that use a gateway for which this host is a candidate, or
+    /// serve a port that it publishes, each with its network.
+    pub(super) fn served_elsewhere(&self) -> BTreeMap<IpAddr, Network> {
+        let us = self.mesh.name();
+        let all = self.derived.selectors.gateways.iter();
+        let gateways: Vec<_> = all.filter(|gateway| self.mesh.rank(&gateway.spec().hosts, us).is_some()).collect();
+        let services = self.services.published();
+        if self.networks.numbers().keys().next().is_none() || (gateways.is_empty() && services.is_empty()) {
+            return BTreeMap::new();
+        }
+
+        let mut served = BTreeSet::new();
+        for container in self.containers.all() {
+            if let Some(labels) = &container.labels {
+                served.extend(gateways.iter().filter_map(|gateway| gateway.user(labels, &container.addresses)));
+                served.extend(services.iter().flat_map(|service| service.backends(labels, &container.addresses)));
+            }
+        }
+        served.retain(|addr| !self.config.is_in_default_subnet(*addr));
+        let registered = self.mesh.macs().bindings().view();
+        registered.networks().filter(|(addr, network)| *network != Network::DEFAULT && served.contains(addr)).collect()
     }
 
     fn host_flows(&self, services: ServiceRules) -> HostFlows {
@@ -154,6 +180,7 @@ impl Sources<'_> {
         let gateways = self.gateways.with_uplink(&self.derived.all_gateways);
         GatewayRules {
             bridge: self.config.bridge.clone(),
+            other_bridges: self.derived.routed.values().cloned().collect(),
             containers: if gateways.iter().all(|gateway| gateway.spec().to.is_empty()) {
                 Vec::new()
             } else {
@@ -174,7 +201,7 @@ impl Sources<'_> {
         for interface in self.containers.endpoints.interfaces() {
             let network = interface.key.map(|(network, _)| network);
             let mut port = ContainerPort { network, mac: interface.mac, routes: None, return_routes: None };
-            if interface.is_on_default_network() && (had_gateways || publishing.is_some()) {
+            if interface.is_routed(self.config) && (had_gateways || publishing.is_some()) {
                 let labels = self.containers.labels(&interface.container);
                 let addresses = &interface.addresses;
                 if had_gateways {

@@ -468,7 +468,7 @@ impl EndpointCommands<'_> {
     pub fn join_network(&mut self, key: &NetworkKey, user: &ContainerId, how: &api::JoinNetwork) -> Outcome<()> {
         self.outbox.disk.ensure_writable()?;
         let ticket = self.outbox.ticket();
-        if self.networks.join(key, user.to_string(), UserState { multicast: how.multicast }, ticket)? {
+        if self.networks.join(key, user.to_string(), UserState { multicast: how.multicast }, Some(ticket))? {
             self.outbox.hold(ticket, ReplyData::Done, Save::Required, Enforce::No);
         }
         self.edit(user);

@@ -13,9 +13,9 @@ use weft_desired::Ports;
 use weft_router::networks::Networks;
 use weft_wire::{MacAddr, NetworkKey};
 
-use crate::Failure;
 use crate::mesh::{Key, Mesh};
 use crate::state::BindingState;
+use crate::{Config, Failure};
 
 /// How long an interface may be missing after it is registered. The caller of an attach creates it afterwards, for
 /// which this is ample even on a busy host.
@@ -87,6 +87,11 @@ impl Interface {
     /// Returns whether the interface is on the default network, the only one with gateways.
     pub(crate) fn is_on_default_network(&self) -> bool {
         self.network == NetworkKey::Default
+    }
+
+    /// Returns whether gateways and published ports may serve the interface.
+    pub(crate) fn is_routed(&self, config: &Config) -> bool {
+        self.is_on_default_network() || !self.addresses.iter().any(|addr| config.is_in_default_subnet(*addr))
     }
 
     /// Returns whether the interface's port is about to be created.

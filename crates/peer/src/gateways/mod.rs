@@ -219,6 +219,7 @@ impl Gateways {
     pub(crate) fn instances(
         &self,
         all: &[Arc<Gateway>],
+        routed: &BTreeMap<IpAddr, String>,
         containers: impl Fn() -> Vec<Arc<Container>>,
         now: Instant,
     ) -> Vec<GatewayInstance> {
@@ -228,7 +229,10 @@ impl Gateways {
                 continue;
             };
             let needs_users = local.is_active && gateway.spec().address.is_some() && gateway.inner().is_some();
+            let mut elsewhere = routed.clone();
+            elsewhere.retain(|addr, _| gateway.inner().is_some_and(|inner| inner.contains(*addr)));
             instances.push(GatewayInstance {
+                elsewhere,
                 gateway: gateway.clone(),
                 is_active: local.is_active,
                 announces: local.announced_until.is_some_and(|until| now < until),

@@ -86,6 +86,7 @@ impl Mesh {
             | Entry::Declared(..)
             | Entry::Ingress(_)
             | Entry::Reused(..)
+            | Entry::ProjectNetwork(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
@@ -121,6 +122,7 @@ impl Mesh {
             | Entry::Declared(..)
             | Entry::Ingress(_)
             | Entry::Reused(..)
+            | Entry::ProjectNetwork(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weft_api::{Cidr, ContainerId, gateway, service};
-use weft_desired::policy::Container;
+use weft_desired::policy::{Container, Labels};
 use weft_gossip::Kind;
 
 use super::addresses::holder;
@@ -66,9 +66,9 @@ pub(crate) fn other_ranges(ranges: &[Cidr], defaults: &[Cidr]) -> Vec<Cidr> {
     ranges.iter().copied().filter(|range| !defaults.iter().any(|subnet| range.contains(subnet.addr()))).collect()
 }
 
-/// Returns the subnets for a service: the default ones, unless all containers with its labels are in other `ranges`.
+/// Returns the subnets for an object: the default ones, unless all containers with its labels are in other `ranges`.
 pub(crate) fn subnets_for(
-    spec: &service::Service,
+    selector: &Labels,
     defaults: Vec<Cidr>,
     ranges: &[Cidr],
     containers: &[Arc<Container>],
@@ -77,7 +77,7 @@ pub(crate) fn subnets_for(
         container
             .labels
             .as_ref()
-            .is_some_and(|labels| spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value)))
+            .is_some_and(|labels| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
     });
     let held: Vec<_> = backends.flat_map(|container| container.addresses.iter().copied()).collect();
     let is_used = |subnet: &Cidr| held.iter().any(|addr| subnet.contains(*addr));

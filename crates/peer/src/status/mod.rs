@@ -10,7 +10,7 @@ mod scopes;
 mod views;
 mod warnings;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -297,13 +297,23 @@ impl<'a> Status<'a> {
         self.containers.endpoints.get(container.as_str()).map(Endpoint::at_restart).unwrap_or_default()
     }
 
+    /// Returns the neighbours that need the floods of each network but the default one.
+    pub fn network_hops(&self) -> BTreeMap<Network, BTreeSet<PeerName>> {
+        let numbers = self.networks.numbers();
+        let routes = self.mesh.router().routes();
+        numbers
+            .keys()
+            .filter_map(|key| Some((numbers.number(key)?, routes.flood_hops_to(numbers.users(key)))))
+            .collect()
+    }
+
     /// Returns the routes that a local container gets through gateways.
     pub fn gateway_routes(&self, container: &ContainerId) -> gateway::GatewayRoutes {
         let interfaces = self
             .containers
             .endpoints
             .interfaces_of(container.as_str())
-            .filter(|interface| interface.is_on_default_network());
+            .filter(|interface| interface.is_routed(self.config));
         let addresses: Vec<IpAddr> = interfaces.flat_map(|interface| interface.addresses.clone()).collect();
         let labels = self.containers.labels(container);
         let routes = gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), &addresses);

@@ -194,6 +194,7 @@ impl Status<'_> {
         warnings.extend(self.policy_warning());
         warnings.extend(self.objects.warnings(mesh));
         warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
+        warnings.extend(self.containers.project_networks.warnings(mesh));
         warnings.extend(
             self.config.dns.as_ref().and_then(|dns| projects::warning(&self.containers.endpoints, mesh, &dns.domain)),
         );

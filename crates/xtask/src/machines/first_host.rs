@@ -1,13 +1,11 @@
 //! The first host of a network is lost with the network key, and is replaced by the manual's commands alone.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use super::image;
 use super::machine::{Clock, Lan, Machine};
 use super::manual::Manual;
-use crate::capture::stdout_of;
 use crate::in_parallel;
 
 const SUITE: &str = "trixie";
@@ -19,10 +17,9 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     image::build_missing(&[SUITE])?;
     let lan = Lan::new()?;
     let manual = Manual::read()?;
-    let stripped = lan.folder.join("weft");
-    stdout_of(Command::new("strip").arg("-o").arg(&stripped).arg(program))?;
+
     let mut machines = (1..=3).map(|number| power_on(&lan, number)).collect::<Result<Vec<_>, _>>()?;
-    in_parallel(&machines, |machine| install(machine, &stripped))?;
+    in_parallel(&machines, |machine| install(machine, program))?;
 
     run_commands(&machines, manual.commands("host1# weft launch")?)?;
     run_commands(&machines, "host1# weft invite\nhost3# weft join weft1_…\n")?;
@@ -31,7 +28,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
 
     machines.remove(0);
     machines.insert(0, power_on(&lan, 1)?);
-    install(&machines[0], &stripped)?;
+    install(&machines[0], program)?;
     run_commands(&machines, manual.commands("host2# weft host revoke host1")?)?;
     check(&machines)?;
     println!("== the first host is lost, and replaced");
@@ -52,15 +49,17 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn power_on(lan: &Lan, number: usize) -> Result<Machine<'_>, String> {
+/// Starts a new Debian 13 machine.
+pub(super) fn power_on(lan: &Lan, number: usize) -> Result<Machine<'_>, String> {
     let mut machine = Machine::new(lan, number, SUITE)?;
     machine.power_on(Clock::Host)?;
     Ok(machine)
 }
 
-fn install(machine: &Machine<'_>, program: &Path) -> Result<(), String> {
+/// Gives a machine the program, once it is up.
+pub(super) fn install(machine: &Machine<'_>, program: &Path) -> Result<(), String> {
     machine.wait_until_up()?;
-    machine.upload(program, "/usr/local/bin/weft")
+    machine.upload_stripped(program, "/usr/local/bin/weft")
 }
 
 /// Runs each command of a block on the machine that its prompt names. A command with `…` is replaced by the output of

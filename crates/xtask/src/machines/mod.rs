@@ -5,6 +5,7 @@
 //! must have at least a fortieth of what the machines reach without weft: an emulated processor seals slowly. In the
 //! short form, which uses the unoptimised test build, a quarter of that is enough.
 
+mod compose;
 mod defaults;
 mod edge;
 mod first_host;
@@ -58,18 +59,14 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     for test in &options.single_machine_tests {
         run_on_single_machine(*test, &program)?;
     }
-    if options.first_host {
-        first_host::run(&program)?;
-    }
-    if options.install_line {
-        install_line::run(&program)?;
+    for scenario in &options.scenarios {
+        scenario(&program)?;
     }
     if let Some(count) = options.names {
         // The containers of this test take hours with an unoptimised program on an emulated processor.
         run_on_single_machine(|machine| names::run(machine, count), &static_program()?.file)?;
     }
-    let scenarios = [options.first_host, options.install_line, options.names.is_some()];
-    let passed = options.single_machine_tests.len() + scenarios.iter().filter(|has_run| **has_run).count();
+    let passed = options.single_machine_tests.len() + options.scenarios.len() + usize::from(options.names.is_some());
     if options.steps.is_empty() {
         println!("machines: {passed} passed, 0 failed");
         return Ok(());
@@ -89,6 +86,8 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
+/// A test that starts machines of its own, and gives them this program.
+type Scenario = fn(&Path) -> Result<(), String>;
 /// A test that needs a machine to itself.
 type SingleMachineTest = fn(&Machine<'_>) -> Result<(), String>;
 
@@ -109,10 +108,8 @@ struct Options<'a> {
     short: bool,
     /// The single-machine tests, which run instead of the steps.
     single_machine_tests: Vec<SingleMachineTest>,
-    /// True to test that the lost first host of a network with certificates can be replaced.
-    first_host: bool,
-    /// True to test a new user's way from the install line to two containers.
-    install_line: bool,
+    /// The scenarios, which run instead of the steps.
+    scenarios: Vec<Scenario>,
     /// The number of containers whose first DNS query is tested.
     names: Option<usize>,
     /// True to keep the machines running after a failure, until the user presses Enter.
@@ -130,8 +127,7 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
         let mut single_machine_tests: Vec<SingleMachineTest> = Vec::new();
-        let mut first_host = false;
-        let mut install_line = false;
+        let mut scenarios: Vec<Scenario> = Vec::new();
         let mut names = None;
         let mut short = false;
         let mut hold = false;
@@ -147,8 +143,9 @@ impl<'a> Options<'a> {
                 "--defaults" => single_machine_tests.push(defaults::run),
                 "--edge" => single_machine_tests.push(edge::run),
                 "--names" => names = Some(count_after(arg, args.next())?),
-                "--first-host" => first_host = true,
-                "--install" => install_line = true,
+                "--first-host" => scenarios.push(first_host::run),
+                "--install" => scenarios.push(install_line::run),
+                "--compose" => scenarios.push(compose::run),
                 "--hold" => hold = true,
                 "--images" => images = true,
                 "--tests" => tests = true,
@@ -172,7 +169,7 @@ impl<'a> Options<'a> {
             }
         }
 
-        if !single_machine_tests.is_empty() || first_host || install_line || names.is_some() {
+        if !single_machine_tests.is_empty() || !scenarios.is_empty() || names.is_some() {
             steps.clear();
         }
 
@@ -180,19 +177,7 @@ impl<'a> Options<'a> {
         if suites.len() < 2 && !images {
             return Err(format!("a network takes at least two machines, such as {default_suites}"));
         }
-        Ok(Self {
-            short,
-            single_machine_tests,
-            first_host,
-            install_line,
-            names,
-            hold,
-            images,
-            tests,
-            upgrades,
-            steps,
-            suites,
-        })
+        Ok(Self { short, single_machine_tests, scenarios, names, hold, images, tests, upgrades, steps, suites })
     }
 }
 

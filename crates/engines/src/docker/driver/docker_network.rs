@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tracing::info;
 use weft_api::{CallError, Client};
 
-use super::{DRIVER, is_our_driver};
+use super::{DRIVER, gateway_bridge, is_our_driver};
 use crate::docker_client::model::Network;
 use crate::docker_client::{Docker, DockerError};
 
@@ -121,7 +121,7 @@ pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &s
     Ok(())
 }
 
-/// Removes all networks of that name that belong to this plugin.
+/// Removes all networks of that name that belong to this plugin, and the gateway bridge that it has created.
 ///
 /// # Errors
 /// Fails if Docker does not answer in time, or refuses because containers are on the network.
@@ -136,7 +136,7 @@ pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<
                 docker.remove_network(&network.id).await?;
             }
         }
-        Ok(())
+        gateway_bridge::remove(&docker).await
     };
     timeout(NETWORK_REMOVAL_TIMEOUT, remove)
         .await

@@ -4,10 +4,12 @@
 //! list is wrong: networks unknown to the router are then registered again, and the router ends those that Docker lacks.
 
 use tracing::{info, warn};
+use weft_api::project::{ProjectNetwork, project_of};
 use weft_api::types::{self, JoinNetwork};
-use weft_api::{Cidr, Client, ContainerId};
+use weft_api::{Client, ContainerId};
+use weft_wire::NetworkKey;
 
-use super::network_options::{NetworkOptions, user};
+use super::network_options::{NetworkOptions, PROJECT_OPTION, project_user, user};
 use super::{PluginError, Role, is_our_driver};
 use crate::docker_client::Docker;
 use crate::docker_client::model::Network;
@@ -25,30 +27,56 @@ pub(super) async fn register_all(docker: &Docker, router: &Client) -> anyhow::Re
             continue;
         };
         if !known.contains(&id) {
-            match register_network(router, &network, &id, &default).await {
+            match register_network(router, &network, &default).await {
                 Ok(()) => info!(network = %id, "a Docker network was registered with the router again"),
                 Err(error) => warn!(network = %id, %error, "cannot register a Docker network"),
             }
         }
         ids.push(id);
+        if network.options.contains_key(PROJECT_OPTION) {
+            ids.extend(project_user(&network.id));
+        }
     }
     Ok(ids)
 }
 
-async fn register_network(
-    router: &Client,
-    network: &Network,
-    id: &ContainerId,
-    default: &types::Network,
-) -> Result<(), PluginError> {
-    let options = NetworkOptions::read(network.options.iter().map(|(name, value)| (name.as_str(), value.as_str())))?;
-    let subnets = network.ipam.config.iter().filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
-    // Use the order of dockerd's `CreateNetwork` call: IPv4 subnets first.
-    let first = subnets.min_by_key(|subnet| subnet.addr().is_ipv6());
-    let key = options.key(first, default)?;
-    let multicast = options.multicast;
-    router.join_network(&key, id, &JoinNetwork { multicast }).await?;
+async fn register_network(router: &Client, network: &Network, default: &types::Network) -> Result<(), PluginError> {
+    let (options, key) = read_options(network, default)?;
+    for user in options.users(&network.id, Role::Host)? {
+        router.join_network(&key, &user, &JoinNetwork { multicast: options.multicast }).await?;
+    }
     Ok(())
+}
+
+/// Tells the router of the networks of Compose projects, whatever their driver.
+pub(super) async fn report_projects(docker: &Docker, router: &Client) -> anyhow::Result<()> {
+    let default = router.network().await?;
+    let mut reports = Vec::new();
+    for network in docker.networks(|_| true).await?.into_iter().filter(|network| network.scope != "swarm") {
+        let Some(project) = network.options.get(PROJECT_OPTION).cloned().or_else(|| project_of(&network.labels)) else {
+            continue;
+        };
+        let mut report = ProjectNetwork::default();
+        if is_our_driver(&network.driver) {
+            match read_options(&network, &default)? {
+                // Its user has asked for the default network.
+                (NetworkOptions { name: Some(_), .. }, NetworkKey::Default) => continue,
+                (_, key) => report.key = Some(key),
+            }
+        }
+        report.project = project;
+        report.subnets = network.subnets();
+        report.internal = network.internal;
+        report.name = network.name;
+        reports.push(report);
+    }
+    Ok(router.set_project_networks(&reports).await?)
+}
+
+fn read_options(network: &Network, default: &types::Network) -> Result<(NetworkOptions, NetworkKey), PluginError> {
+    let options = NetworkOptions::read(network.options.iter().map(|(name, value)| (name.as_str(), value.as_str())))?;
+    let key = options.key(network.subnets().first().copied(), default)?;
+    Ok((options, key))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use tokio::task::spawn_blocking;
 use weft_api::Cidr;
 use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
-use weft_linux::container::sandboxes::SandboxAlias;
+use weft_linux::container::sandboxes::{Sandbox, SandboxAlias};
 use weft_linux::sockets::packet::PacketSender;
 use weft_linux::switch::fdb::fdb_add_static;
 use weft_linux::{Netlink, NetlinkError};
@@ -92,7 +92,12 @@ impl VethPair {
 
     /// Records the container's sandbox in the alias of the host's end. Returns whether the sandbox already has another
     /// weft endpoint, and this endpoint's addresses; or `None` if the veth pair does not exist.
-    pub(super) async fn join(&self, sandbox: &str, role: Role) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
+    pub(super) async fn join(
+        &self,
+        sandbox: &str,
+        role: Role,
+        is_of_project: bool,
+    ) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
         let links = Netlink::new()?;
         let Some(alias) = links.alias(&self.host).await? else {
             return Ok(None);
@@ -115,21 +120,31 @@ impl VethPair {
         }
 
         if !alias.starts_with(&sandbox_prefix) {
-            let joined =
-                SandboxAlias { key: sandbox.to_owned(), addresses: addresses.clone(), is_local: role == Role::Host };
+            let joined = SandboxAlias {
+                key: sandbox.to_owned(),
+                addresses: addresses.clone(),
+                is_local: role == Role::Host,
+                is_of_project,
+            };
             links.set_alias(&self.host, &joined.to_string()).await?;
         }
         Ok(Some((sandbox_ports.iter().any(|end| *end != self.host), addresses)))
     }
 
     /// Records in the alias of the container's end which routes Docker will add, so that they can be restored if lost.
-    pub(super) async fn expect_routes(&self, multicast: bool, dns: Option<Ipv4Addr>) -> Result<(), PluginError> {
-        Ok(expect_routes(&Netlink::new()?, &self.guest, multicast, dns).await?)
+    pub(super) async fn expect_routes(
+        &self,
+        multicast: bool,
+        dns: Option<Ipv4Addr>,
+        is_of_project: bool,
+    ) -> Result<(), PluginError> {
+        Ok(expect_routes(&Netlink::new()?, &self.guest, multicast, dns, is_of_project).await?)
     }
 
     /// Returns the endpoint's sandbox and addresses, once a container has joined.
-    pub(super) async fn sandbox(&self) -> Result<Option<SandboxAlias>, PluginError> {
-        Ok(Netlink::new()?.alias(&self.host).await?.as_deref().and_then(SandboxAlias::parse))
+    pub(super) async fn sandbox(&self) -> Result<Option<Sandbox>, PluginError> {
+        let alias = Netlink::new()?.alias(&self.host).await?.as_deref().and_then(SandboxAlias::parse);
+        Ok(alias.map(|alias| Sandbox::behind(self.host.clone(), alias)))
     }
 
     /// Deletes the veth pair, whichever namespace the container's end is in.

@@ -21,6 +21,7 @@
 mod adopt;
 mod call;
 mod docker_network;
+mod gateway_bridge;
 mod ipam;
 mod known;
 mod link;
@@ -49,8 +50,10 @@ use crate::calls::hint;
 
 pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
+pub use gateway_bridge::guard_gateway_bridge;
 pub(crate) use link::addresses_in_use;
 pub use link::host_end;
+pub use network_options::{NETWORK_OPTION, PROJECT_OPTION};
 use own_name::MendedEntry;
 use pool::Pool;
 use released::ReleasedAddresses;
@@ -136,7 +139,9 @@ pub(crate) enum PluginError {
         "weft: no range of IPv6 addresses is set (--ipalloc-range): name an IPv6 subnet with --subnet, such as fd57:1::/64"
     )]
     NoPool6,
-    #[error("weft: Docker's own IPAM would give the same addresses on every host: add `--ipam-driver weft`")]
+    #[error(
+        "weft: Docker's own IPAM would give the same addresses on every host: add `--ipam-driver weft`, or for a Compose project run `weft setup compose`"
+    )]
     ForeignIpam,
     #[error(
         "weft: the swarm does not know the addresses of other containers on `weft.network`: create the network with this plugin as its --ipam-driver too"
@@ -152,7 +157,7 @@ pub(crate) enum PluginError {
     SubnetRejected(weft_api::Cidr),
     #[error("weft: the option {name} must be {wanted}")]
     Option { name: String, wanted: &'static str },
-    #[error("weft: unknown option {0}; valid options: weft.network, weft.multicast")]
+    #[error("weft: unknown option {0}; valid options: weft.network, weft.project, weft.multicast")]
     UnknownOption(String),
     #[error(
         "weft: -o com.docker.network.driver.mtu={asked} is not the MTU of all weft's networks, {ours}: leave it out, or start every router with --mtu {asked}"
@@ -179,13 +184,19 @@ pub(crate) enum PluginError {
     )]
     SameSubnet(weft_api::Cidr),
     #[error(
-        "weft: two of the container's networks have the subnet {0}: give each its own, with `--subnet`, or in Compose with `ipam: {{config: [{{subnet: …}}]}}`"
+        "weft: two of the container's networks have the subnet {0}: give each its own, with `--subnet`, or for a Compose project with `weft setup compose`"
     )]
     NetworksOverlap(weft_api::Cidr),
     #[error("weft: {0:?} cannot be the id of an endpoint")]
     Endpoint(String),
     #[error("weft: {0:?} is not a MAC")]
     Mac(String),
+    #[error(
+        "weft: the containers on docker_gwbridge cannot be kept apart ({0}): the kernel needs nftables for bridges"
+    )]
+    Separation(std::io::Error),
+    #[error("weft: the container's default route cannot get its address ({0}): the kernel needs NAT in nftables")]
+    OwnAddress(std::io::Error),
     #[error("weft: the system provides no random numbers: {0}")]
     Random(#[from] getrandom::Error),
 }

@@ -16,11 +16,11 @@ use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::link::{VethPair, announce};
-use super::network_options::{NetworkOptions, user};
+use super::network_options::{NetworkOptions, project_user, user};
 use super::own_name::{self, MendedEntry};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
-use super::{Plugin, PluginError, Role, lock};
+use super::{Plugin, PluginError, Role, gateway_bridge, lock};
 use crate::attach::{IFNAME, addresses_of, is_ifname, overlap};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
@@ -47,7 +47,9 @@ impl Plugin {
             Role::Swarm | Role::Host => options.key(first_subnet, &default),
         }?;
         let multicast = options.multicast;
-        router.join_network(&key, &user(&request.network, self.role)?, &JoinNetwork { multicast }).await?;
+        for user in options.users(&request.network, self.role)? {
+            router.join_network(&key, &user, &JoinNetwork { multicast }).await?;
+        }
 
         for data in request.subnets() {
             self.clear_pending_pools(&data.pool);
@@ -76,8 +78,9 @@ impl Plugin {
     }
 
     pub(super) async fn delete_network(&self, request: &NetworkRequest) -> Result<(), PluginError> {
-        let user = user(&request.network, self.role)?;
-        self.router().await?.detach(&user, &Detach::All).await?;
+        for user in [user(&request.network, self.role)?, project_user(&request.network)?] {
+            self.router().await?.detach(&user, &Detach::All).await?;
+        }
         info!(network = request.network, "Docker removed a network");
         Ok(())
     }
@@ -128,45 +131,51 @@ impl Plugin {
     /// gateway bridge, which has the default route and the published ports.
     pub(super) async fn join(&self, request: &EndpointRequest) -> Result<Value, PluginError> {
         let veth = VethPair::of(&request.endpoint)?;
-        let Some((has_other_endpoint, addresses)) = veth.join(&request.sandbox, self.role).await? else {
+        let is_of_project = !self.router().await?.networks_of(&project_user(&request.network)?).await?.is_empty();
+        gateway_bridge::ensure_separation().await?;
+        let Some((has_other_endpoint, addresses)) = veth.join(&request.sandbox, self.role, is_of_project).await? else {
             return Err(PluginError::NoEndpoint(request.endpoint.clone()));
         };
         let others = existing_interfaces(&request.sandbox).await;
         refuse_same_subnet(&others, &addresses)?;
 
         let UsedNetwork { network, multicast } = self.network_of(&request.network).await?;
+        let is_first = !has_other_endpoint && others.is_empty();
+        veth.expect_routes(is_first && multicast, network.dns.filter(|_| is_first), is_of_project).await?;
         let mut routes = Vec::new();
-        if !has_other_endpoint && others.is_empty() {
-            veth.expect_routes(multicast, network.dns).await?;
-            if multicast {
-                routes.push(on_link(MULTICAST_SUBNET, 4));
-            }
+        if is_first {
+            routes.extend(multicast.then(|| on_link(MULTICAST_SUBNET, 4)));
             routes.extend(network.dns.map(|dns| on_link(dns, 32)));
+            routes.extend(is_of_project.then(|| on_link(Ipv4Addr::BROADCAST, 32)));
         }
-
         // dockerd appends a number to the prefix.
-        let interface = json!({ "SrcName": veth.guest, "DstPrefix": IFNAME });
+        let prefix = if is_of_project { "eth" } else { IFNAME };
+        let interface = json!({ "SrcName": veth.guest, "DstPrefix": prefix });
         Ok(json!({ "InterfaceName": interface, "StaticRoutes": routes }))
     }
 
     /// Handles `EndpointOperInfo`, the last call before a container's first process starts.
     pub(super) async fn finish_join(&self, request: &EndpointRequest, dockerd: Option<i32>) -> Result<(), PluginError> {
-        let Some(dockerd) = dockerd else {
-            return Ok(());
-        };
         let Some(sandbox) = VethPair::of(&request.endpoint)?.sandbox().await? else {
             return Ok(());
         };
-        match own_name::mend(dockerd, &sandbox.addresses) {
+        match dockerd.map_or(Ok(None), |pid| own_name::mend(pid, &sandbox.alias.addresses)) {
             Ok(entry) => lock(&self.mended).extend(entry.map(|entry| (request.endpoint.clone(), entry))),
             Err(error) => debug!(endpoint = request.endpoint, %error, "the container's /etc/hosts is not found"),
+        }
+        if sandbox.alias.is_of_project {
+            gateway_bridge::adopt_address(sandbox).await?;
         }
         Ok(())
     }
 
     /// Handles both `Leave` and `DeleteEndpoint`: whichever comes first deletes the interface.
     pub(super) async fn remove_endpoint(&self, request: &EndpointRequest) -> Result<(), PluginError> {
-        VethPair::of(&request.endpoint)?.remove().await?;
+        let veth = VethPair::of(&request.endpoint)?;
+        if let Some(sandbox) = veth.sandbox().await?.filter(|sandbox| sandbox.alias.is_of_project) {
+            gateway_bridge::give_up_address(sandbox).await;
+        }
+        veth.remove().await?;
         if let Some(Err(error)) = lock(&self.mended).remove(&request.endpoint).map(MendedEntry::remove) {
             debug!(endpoint = request.endpoint, %error, "the address stays in the container's /etc/hosts");
         }

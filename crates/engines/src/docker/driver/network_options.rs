@@ -1,7 +1,8 @@
 //! A Docker network's options, and the key that identifies the network on all hosts.
 //!
 //! The driver never receives a network's name, so the name comes from an option: `-o weft.network=NAME`. Without it, a
-//! network with its own subnet is identified by that subnet; any other is the default network.
+//! network with its own subnet is identified by that subnet; any other is the default network. A project network is
+//! never the default one.
 
 use serde_json::Value;
 use weft_api::endpoint::Owner;
@@ -12,11 +13,18 @@ use weft_wire::{NetworkKey, NetworkKeyError};
 use super::protocol::Options;
 use super::{PluginError, Role};
 
+/// The option that names a Docker network's weft network.
+pub const NETWORK_OPTION: &str = "weft.network";
+/// The option that makes a Docker network a project network, and names its project.
+pub const PROJECT_OPTION: &str = "weft.project";
+
 /// The options of `docker network create -o`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NetworkOptions {
     /// The option `weft.network`: the network's name on all hosts.
     pub(crate) name: Option<String>,
+    /// The option `weft.project`.
+    pub(crate) project: Option<String>,
     /// The option `weft.multicast`: true if containers get a multicast route over this network.
     pub(crate) multicast: bool,
     /// The option `com.docker.network.driver.mtu`, unparsed.
@@ -27,10 +35,14 @@ impl NetworkOptions {
     /// Parses options as Docker stores them. An unknown weft option is rejected, to catch typos; other options are
     /// ignored.
     pub(crate) fn read<'a>(options: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, PluginError> {
-        let mut read = Self { name: None, multicast: true, mtu: None };
+        let mut read = Self { name: None, project: None, multicast: true, mtu: None };
         for (name, value) in options {
             match name {
-                "weft.network" => read.name = Some(value.to_owned()),
+                NETWORK_OPTION => read.name = Some(value.to_owned()),
+                PROJECT_OPTION if value.is_empty() => {
+                    return Err(PluginError::Option { name: name.to_owned(), wanted: "the name of a project" });
+                }
+                PROJECT_OPTION => read.project = Some(value.to_owned()),
                 // The second name is Weave Net's. An empty value means true.
                 "weft.multicast" | "works.weave.multicast" => {
                     let given = if value.is_empty() { "true" } else { value };
@@ -38,12 +50,18 @@ impl NetworkOptions {
                         .parse()
                         .map_err(|_| PluginError::Option { name: name.to_owned(), wanted: "true or false" })?;
                 }
-                "com.docker.network.driver.mtu" => read.mtu = Some(value.to_owned()),
+                "com.docker.network.driver.mtu" if !value.is_empty() => read.mtu = Some(value.to_owned()),
                 other if other.starts_with("weft.") => {
                     return Err(PluginError::UnknownOption(other.to_owned()));
                 }
                 _ => {}
             }
+        }
+        if read.project.is_some() && read.name.as_deref() == Some("default") {
+            return Err(PluginError::Option {
+                name: NETWORK_OPTION.to_owned(),
+                wanted: "another network than `default` for a project",
+            });
         }
         Ok(read)
     }
@@ -57,12 +75,28 @@ impl NetworkOptions {
     /// Returns the key of the router's network: from the name if there is one, or else from `subnet`, the Docker
     /// network's first. A default subnet, or none, selects the default network.
     pub(super) fn key(&self, subnet: Option<Cidr>, default: &Network) -> Result<NetworkKey, NetworkKeyError> {
+        if let (None, Some(project), Some(subnet)) = (&self.name, &self.project, subnet) {
+            return NetworkKey::named(&format!("{project}_{}", subnet.addr()).replace(':', "-"));
+        }
         let own_subnet = subnet.filter(|subnet| default.default_subnets().all(|other| other != *subnet));
         match (&self.name, own_subnet) {
             (Some(name), _) => NetworkKey::from_user_input(name),
             (None, Some(subnet)) => NetworkKey::of_subnet(subnet.addr(), subnet.prefix()),
             (None, None) => Ok(NetworkKey::Default),
         }
+    }
+
+    /// Returns the ids under which a Docker network with these options uses the router's network. The last is [`user`],
+    /// so a network that has that one has all.
+    pub(super) fn users(&self, network: &str, role: Role) -> Result<Vec<ContainerId>, PluginError> {
+        let mark = match (&self.project, role) {
+            (None, _) => None,
+            (Some(_), Role::Host) => Some(project_user(network)?),
+            (Some(_), Role::Swarm) => {
+                return Err(PluginError::Option { name: PROJECT_OPTION.to_owned(), wanted: "left out in a swarm" });
+            }
+        };
+        Ok(mark.into_iter().chain([user(network, role)?]).collect())
     }
 }
 
@@ -73,6 +107,12 @@ pub(super) fn user(network: &str, role: Role) -> Result<ContainerId, PluginError
         Role::Swarm => Owner::SwarmNetwork,
     };
     owner.id(network).map_err(|_| PluginError::Network(network.to_owned()))
+}
+
+/// Returns the id of the further user that a project network has. dockerd gives the options only once, and the router
+/// remembers users.
+pub(super) fn project_user(network: &str) -> Result<ContainerId, PluginError> {
+    user(&format!("{network}-project"), Role::Host)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use weft_api::{Client, ContainerId};
 
 use super::docker_network::{is_transient, reconcile_network};
 use super::reserved_addresses::DockerStatus;
-use super::{Plugin, is_our_driver, known};
+use super::{Plugin, gateway_bridge, is_our_driver, known};
 use crate::docker_client::{Docker, DockerError};
 
 /// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created.
@@ -87,6 +87,9 @@ impl<'a> Upkeep<'a> {
             if is_settled {
                 self.plugin.checks.finished.send_modify(|count| *count += 1);
             }
+            if let Err(error) = known::report_projects(docker, self.router()).await {
+                debug!(%error, "the networks of Compose projects cannot be reported");
+            }
             if next_report <= Instant::now() {
                 let reported = self
                     .report(docker)
@@ -106,6 +109,12 @@ impl<'a> Upkeep<'a> {
         let Some(name) = self.docker_network else {
             return true;
         };
+        // Not without a router: `weft reset` has stopped it before it removes the bridge.
+        if self.router().network().await.is_ok() {
+            if let Err(error) = gateway_bridge::create(docker).await {
+                debug!(%error, "the gateway bridge is left to Docker");
+            }
+        }
         let Err(error) = reconcile_network(docker, self.router(), name).await else {
             last_logged.clear();
             return true;

@@ -42,6 +42,13 @@ pub(super) async fn reconcile(
         }
     }
 
+    // A project keeps the names of removed containers while it has others here, so that no other project answers for them.
+    let present: BTreeSet<Claim> = wanted.iter().map(|(_, claim)| claim.clone()).collect();
+    let projects: BTreeSet<&String> = present.iter().map(|claim| &claim.project).collect();
+    wanted.extend(
+        registered.iter().filter(|(_, claim)| projects.contains(&claim.project) && !present.contains(claim)).cloned(),
+    );
+
     for (holder, claim) in wanted.difference(&registered) {
         match add_name(router, holder, &claim.record(domain), CLAIM_ADDRESS).await {
             // Docker allows names that are invalid in DNS. The router logs the refusal.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::DockerNames;
-use crate::docker::driver::host_end;
+use crate::docker::driver::{PROJECT_OPTION, host_end};
 use crate::docker_client::model::Network;
 use crate::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
 
@@ -93,6 +93,11 @@ impl Inventory {
     /// Returns whether an endpoint's network does not lead to the outside.
     pub(super) fn is_internal(&self, endpoint: &Endpoint) -> bool {
         self.network_of(endpoint).is_some_and(|network| network.internal || network.driver == "null")
+    }
+
+    /// Returns whether an endpoint is on a project network.
+    pub(super) fn is_of_project(&self, endpoint: &Endpoint) -> bool {
+        self.network_of(endpoint).is_some_and(|network| network.options.contains_key(PROJECT_OPTION))
     }
 
     /// Returns whether Docker gives a container no way to the outside.

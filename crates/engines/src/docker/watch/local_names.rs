@@ -32,6 +32,8 @@ pub struct LocalNames {
 pub struct LocalClient {
     /// The container's endpoints on weft, in Docker's order of precedence.
     pub endpoints: Vec<Endpoint>,
+    /// The container's addresses on project networks.
+    pub project_addresses: Vec<IpAddr>,
     /// The name of each linked container, by the link's alias.
     pub links: BTreeMap<String, String>,
     /// True if the container has only internal networks, and no name servers of its own.
@@ -43,7 +45,11 @@ pub struct LocalClient {
 impl LocalClient {
     /// Returns the settings of a container that Docker has not described.
     pub fn undescribed(sandbox: &SandboxAlias) -> Self {
-        let endpoints = sandbox.addresses.iter().map(|cidr| Endpoint { address: cidr.addr(), network: None });
+        let endpoints = sandbox.addresses.iter().map(|cidr| Endpoint {
+            address: cidr.addr(),
+            network: None,
+            is_of_project: sandbox.is_of_project,
+        });
         Self { endpoints: endpoints.collect(), ..Self::default() }
     }
 
@@ -54,11 +60,17 @@ impl LocalClient {
             return None;
         }
         ours.sort_by_key(|end| (Reverse(end.priority), inventory.is_internal(end), &end.network));
-        let endpoints = ours.into_iter().filter_map(|end| {
-            Some(Endpoint { address: *end.addresses.first()?, network: Some(end.network.to_ascii_lowercase()) })
+        let of_projects = ours.iter().filter(|end| inventory.is_of_project(end));
+        let endpoints = ours.iter().filter_map(|end| {
+            Some(Endpoint {
+                address: *end.addresses.first()?,
+                network: Some(end.network.to_ascii_lowercase()),
+                is_of_project: inventory.is_of_project(end),
+            })
         });
         Some(Self {
             endpoints: endpoints.collect(),
+            project_addresses: of_projects.flat_map(|end| end.addresses.clone()).collect(),
             links: settings.links.clone(),
             is_forwarded_by_weft: inventory.is_enclosed(container) && !settings.has_own_servers,
             networks: container.endpoints.iter().map(|end| end.network.to_ascii_lowercase()).collect(),

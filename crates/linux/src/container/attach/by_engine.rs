@@ -6,6 +6,7 @@
 
 use std::net::Ipv4Addr;
 
+use rtnetlink::packet_route::link::LinkMessage;
 use weft_api::Cidr;
 use weft_wire::MacAddr;
 
@@ -37,6 +38,7 @@ pub async fn expect_routes(
     link: &str,
     multicast: bool,
     dns: Option<Ipv4Addr>,
+    is_of_project: bool,
 ) -> Result<(), NetlinkError> {
     let found = netlink.find_link(link).await?;
     let Some(mut record) = found.as_ref().and_then(Record::read) else {
@@ -44,5 +46,11 @@ pub async fn expect_routes(
     };
     record.multicast = multicast;
     record.dns = dns;
+    record.is_of_project = is_of_project;
     record.write(netlink, link).await
+}
+
+/// Returns whether a container's interface is on a project network.
+pub(crate) fn is_of_project(link: &LinkMessage) -> bool {
+    Record::read(link).is_some_and(|record| record.is_of_project)
 }

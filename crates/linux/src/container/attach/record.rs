@@ -34,6 +34,8 @@ pub(crate) struct Record {
     pub(crate) routes: Vec<(Cidr, IpAddr)>,
     /// True if an engine has yet to apply this configuration, see [`super::by_engine`].
     pub(crate) is_awaited: bool,
+    /// True if the interface is on a project network, where its name does not show that it is weft's.
+    pub(crate) is_of_project: bool,
 }
 
 impl Record {
@@ -56,6 +58,7 @@ impl Record {
                 record.multicast |= word == MULTICAST;
                 record.hairpin |= word == REFLECT;
                 record.is_awaited |= word == AWAITED;
+                record.is_of_project |= word == PROJECT;
             }
         }
         Some(record)
@@ -69,7 +72,12 @@ impl Record {
     fn text(&self) -> String {
         // Writing to a string cannot fail.
         let mut options = String::new();
-        for (flag, is_set) in [(MULTICAST, self.multicast), (REFLECT, self.hairpin), (AWAITED, self.is_awaited)] {
+        for (flag, is_set) in [
+            (MULTICAST, self.multicast),
+            (REFLECT, self.hairpin),
+            (AWAITED, self.is_awaited),
+            (PROJECT, self.is_of_project),
+        ] {
             if is_set {
                 let _ = write!(options, " {flag}");
             }
@@ -135,6 +143,7 @@ const PREFIX: &str = "weft: ";
 const MULTICAST: &str = "multicast";
 const REFLECT: &str = "reflect";
 const AWAITED: &str = "awaited";
+const PROJECT: &str = "project";
 const MTU: &str = "mtu=";
 const RATE: &str = "rate=";
 const ROUTE: &str = "to=";
@@ -166,8 +175,9 @@ mod tests {
             rate: Some(8000),
             routes: vec![("0.0.0.0/0".parse().unwrap(), [10, 32, 0, 9].into())],
             is_awaited: true,
+            is_of_project: true,
         };
-        let text = "weft: 02:00:00:00:00:07 10.32.0.1/12 fd00::1/64 multicast reflect awaited dns=169.254.67.83 mtu=1376 rate=8000 to=0.0.0.0/0>10.32.0.9";
+        let text = "weft: 02:00:00:00:00:07 10.32.0.1/12 fd00::1/64 multicast reflect awaited project dns=169.254.67.83 mtu=1376 rate=8000 to=0.0.0.0/0>10.32.0.9";
         assert_eq!(record.text(), text);
         assert_eq!(read(text), Some(record.clone()));
         // Unknown words, which a later release may add, are ignored.

@@ -9,33 +9,48 @@
 //!   if it has none                      to the bridge: the kernel needs a route before it builds a packet to mark
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use weft_api::Cidr;
 use weft_desired::gateway::TO_CONTAINERS;
 
-use crate::net::addresses::{Route, destination_of, table_of};
+use crate::net::addresses::{Route, destination_of, link_of, table_of};
 use crate::net::ipv4_switches::Ipv4Switch;
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
 
-/// Replaces the routes and routing rules with those that these inner addresses need.
-pub(super) async fn replace(netlink: &Netlink, bridge: &str, addresses: &BTreeSet<Cidr>) -> Result<(), NetlinkError> {
-    let mut missing: BTreeSet<_> = addresses.iter().map(|inner| inner.subnet()).collect();
+/// Replaces the routes and routing rules with those that these inner addresses need. Networks may share a subnet, so each
+/// container that is `elsewhere` than on the default `bridge` has a route of its own.
+pub(super) async fn replace(
+    netlink: &Netlink,
+    bridge: &str,
+    addresses: &BTreeSet<Cidr>,
+    elsewhere: &BTreeMap<IpAddr, String>,
+) -> Result<(), NetlinkError> {
+    let mut by_bridge = BTreeMap::from([(bridge, Vec::from_iter(addresses.iter().map(|inner| inner.subnet())))]);
+    for (addr, bridge) in elsewhere.iter().filter(|(addr, _)| addresses.iter().any(|inner| inner.contains(**addr))) {
+        by_bridge.entry(bridge).or_default().push(Cidr::of(*addr, if addr.is_ipv4() { 32 } else { 128 }));
+    }
+    let mut missing = BTreeMap::new();
+    for (bridge, subnets) in by_bridge {
+        if let Some(link) = netlink.find_link(bridge).await? {
+            missing.extend(subnets.into_iter().map(|subnet| ((subnet, link.header.index), bridge)));
+        }
+    }
     for is_ipv4 in [true, false] {
         // A kernel without IPv6 has no such routes.
         for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {
-            if table_of(&route) == TABLE && !missing.remove(&destination_of(&route)) {
+            if table_of(&route) == TABLE
+                && missing.remove(&(destination_of(&route), link_of(&route).unwrap_or(0))).is_none()
+            {
                 netlink.del_route(route).await?;
             }
         }
     }
-    if !missing.is_empty() {
+    for ((subnet, index), bridge) in missing {
         netlink.set_ipv4(bridge, Ipv4Switch::SrcValidMark, true).await?;
-        let index = netlink.link_index(bridge).await?;
-        for subnet in missing {
-            netlink.replace_route(Route { table: TABLE, ..Route::new(subnet, None, index) }).await?;
-        }
+        netlink.replace_route(Route { table: TABLE, ..Route::new(subnet, None, index) }).await?;
     }
 
     let mut first = BTreeSet::new();

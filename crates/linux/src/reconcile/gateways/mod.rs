@@ -98,8 +98,9 @@ impl Reconcile for Gateways {
         }
 
         let ingress = instances.iter().filter(|instance| instance.gateway.is_ingress());
+        let bridges = ingress.clone().flat_map(|instance| self.bridges_of(instance)).collect();
         let subnets: Vec<Cidr> = ingress.filter_map(|instance| Some(instance.gateway.inner()?.subnet())).collect();
-        if let Err(error) = self.reply_routes.reconcile(&self.netlink, &self.bridge, &subnets).await {
+        if let Err(error) = self.reply_routes.reconcile(&self.netlink, &bridges, &subnets).await {
             return Outcome::with_errors([error]);
         }
         if instances.is_empty() {
@@ -194,17 +195,18 @@ impl Gateways {
         let has_routes = !rules.is_empty() || !inner_addresses.is_empty();
         if self.has_routes || has_routes {
             self.has_routes = true;
-            replace_routes(&self.netlink, &self.bridge, &inner_addresses, rules).await?;
+            let elsewhere = instances.iter().flat_map(|instance| instance.elsewhere.clone()).collect();
+            replace_routes(&self.netlink, &self.bridge, &inner_addresses, &elsewhere, rules).await?;
             self.has_routes = has_routes;
         }
-        self.release_addresses_except(temporary).await;
+        self.release_addresses_except(temporary, instances).await;
         self.failed.retain(|name, _| statuses.contains_key(name));
         self.contested.retain(|name| statuses.contains_key(name));
         Ok(statuses)
     }
 
     /// Removes the addresses of the last round that are not in `temporary`, and remembers those that are.
-    async fn release_addresses_except(&mut self, temporary: BTreeSet<TemporaryAddress>) {
+    async fn release_addresses_except(&mut self, temporary: BTreeSet<TemporaryAddress>, instances: &[GatewayInstance]) {
         for (link, cidr) in self.temporary.difference(&temporary) {
             if let Err(error) = self.netlink.del_address(link, *cidr).await {
                 debug!(addr = %cidr.addr(), link, %error, "a gateway's address stays until it expires");
@@ -214,10 +216,18 @@ impl Gateways {
         self.temporary = temporary;
         if has_changed {
             self.translation_changed.notify_one();
-            if let Err(error) = link_local::reconcile(&self.netlink, &self.bridge).await {
-                debug!(%error, "the bridge's link-local address is left to the next repair");
+            let others = instances.iter().flat_map(|instance| instance.elsewhere.values());
+            for bridge in others.chain([&self.bridge]).collect::<BTreeSet<_>>() {
+                if let Err(error) = link_local::reconcile(&self.netlink, bridge).await {
+                    debug!(%error, "the bridge's link-local address is left to the next repair");
+                }
             }
         }
+    }
+
+    /// Returns the bridges that need a gateway's inner address.
+    fn bridges_of(&self, instance: &GatewayInstance) -> BTreeSet<String> {
+        instance.elsewhere.values().chain([&self.bridge]).cloned().collect()
     }
 
     /// Returns the routing rules that make the packets of a gateway's users leave as the host's own would from the
@@ -231,7 +241,7 @@ impl Gateways {
                     is_ipv4: user.is_ipv4(),
                     from: Some(*user),
                     to: (to.prefix() > 0).then_some(*to),
-                    iif: Some(self.bridge.clone()),
+                    iif: Some(instance.elsewhere.get(user).unwrap_or(&self.bridge).clone()),
                     table: *table,
                     ..Rule::default()
                 };
@@ -284,13 +294,13 @@ impl Gateways {
                 )));
             }
         } else {
-            allow_ipv6(&self.bridge);
+            self.bridges_of(instance).iter().for_each(|bridge| allow_ipv6(bridge));
         }
 
-        let inner = gateway.inner().map(|inner| (self.bridge.clone(), inner));
+        let inner = self.bridges_of(instance).into_iter().filter_map(|bridge| Some((bridge, gateway.inner()?)));
         let outer =
             outer.map(|(addr, link)| (link.name.clone(), Cidr::of(addr, if addr.is_ipv4() { 32 } else { 128 })));
-        for address in [inner, outer].into_iter().flatten() {
+        for address in inner.chain(outer) {
             let (link, cidr) = &address;
             let addr = cidr.addr();
             let is_new = !self.temporary.contains(&address);
@@ -299,10 +309,11 @@ impl Gateways {
             if !is_new && host_routes.has_temporary_with_route(*cidr) {
                 self.netlink.del_address(link, *cidr).await.map_err(|error| error.to_string())?;
             }
-            self.netlink
-                .add_temporary_address(link, *cidr, GATEWAY_ADDRESS_LIFETIME)
-                .await
-                .map_err(|error| error.to_string())?;
+            match self.netlink.add_temporary_address(link, *cidr, GATEWAY_ADDRESS_LIFETIME).await {
+                // A network that is being removed must not cost the others their gateway.
+                Err(_) if instance.elsewhere.values().any(|bridge| bridge == link) => continue,
+                added => added.map_err(|error| error.to_string())?,
+            }
             if is_new || instance.announces {
                 if let Err(error) = self.announce(link, addr).await {
                     warn!(%addr, link, %error, "a gateway's address is not announced to the LAN");
@@ -353,7 +364,7 @@ impl Gateways {
 /// Removes all routes and routing rules of gateways and published ports.
 pub(super) async fn remove_routes(netlink: &Netlink, bridge: &str) -> Result<(), NetlinkError> {
     reply_routes::replace_rules(netlink, BTreeSet::new()).await?;
-    replace_routes(netlink, bridge, &BTreeSet::new(), BTreeSet::new()).await
+    replace_routes(netlink, bridge, &BTreeSet::new(), &BTreeMap::new(), BTreeSet::new()).await
 }
 
 /// Replaces the host's routes from these inner addresses, and its routing rules for detours.
@@ -361,9 +372,10 @@ async fn replace_routes(
     netlink: &Netlink,
     bridge: &str,
     inner_addresses: &BTreeSet<Cidr>,
+    elsewhere: &BTreeMap<IpAddr, String>,
     detours: BTreeSet<Rule>,
 ) -> Result<(), NetlinkError> {
-    inner_routes::replace(netlink, bridge, inner_addresses).await?;
+    inner_routes::replace(netlink, bridge, inner_addresses, elsewhere).await?;
     routing_rules::replace(netlink, DETOUR_PRIORITY..=DETOUR_PRIORITY + 1, detours).await
 }
 

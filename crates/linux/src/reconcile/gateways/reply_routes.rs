@@ -48,7 +48,7 @@ impl ReplyRoutes {
     pub(super) async fn reconcile(
         &mut self,
         netlink: &Netlink,
-        bridge: &str,
+        bridges: &BTreeSet<String>,
         subnets: &[Cidr],
     ) -> Result<(), ReplyRoutesError> {
         let mut by_source = Vec::new();
@@ -70,18 +70,20 @@ impl ReplyRoutes {
                 continue;
             };
             sources.push((*source, mark));
-            let rule = Rule {
-                priority: PRIORITY + 1,
-                is_ipv4: source.addr().is_ipv4(),
-                iif: Some(bridge.to_owned()),
-                mark: Some(mark),
-                mark_mask: Some(uplinks::MASK),
-                table: *table,
-                ..Rule::default()
-            };
-            // Replies to clients on the host's own links, such as Docker's containers, still use the main table.
-            rules.insert(Rule { priority: PRIORITY, table: MAIN_TABLE, skips_default: true, ..rule.clone() });
-            rules.insert(rule);
+            for bridge in bridges {
+                let rule = Rule {
+                    priority: PRIORITY + 1,
+                    is_ipv4: source.addr().is_ipv4(),
+                    iif: Some(bridge.clone()),
+                    mark: Some(mark),
+                    mark_mask: Some(uplinks::MASK),
+                    table: *table,
+                    ..Rule::default()
+                };
+                // Replies to clients on the host's own links, such as Docker's containers, still use the main table.
+                rules.insert(Rule { priority: PRIORITY, table: MAIN_TABLE, skips_default: true, ..rule.clone() });
+                rules.insert(rule);
+            }
         }
 
         replace_rules(netlink, rules).await?;

@@ -212,7 +212,7 @@ fn a_docker_interface_is_restored_only_after_docker_has_configured_it() {
         netlink.set_up(CONTAINER_PORT).await.unwrap();
         let addresses = ["10.32.0.1/12".parse().unwrap()];
         expect_addresses(&netlink, "guest", mac, 1376, &addresses).await.unwrap();
-        expect_routes(&netlink, "guest", true, Some(dns)).await.unwrap();
+        expect_routes(&netlink, "guest", true, Some(dns), false).await.unwrap();
         set_ports(&mut host, &[CONTAINER_PORT], None).await;
         netlink.set_ns("guest", ns).await.unwrap();
         // weft must add nothing yet: dockerd fails if a route that it adds exists already.

@@ -18,6 +18,7 @@ async fn set(host: &mut Host, exposed: Option<Exposed>) {
 
 fn exposed(cidr: &str) -> Exposed {
     Exposed {
+        other_bridges: [].into(),
         ports: Vec::new(),
         bridge: BRIDGE.to_owned(),
         control_port: 6783,

@@ -12,6 +12,7 @@ async fn set(host: &mut Host, is_active: bool) {
     let spec = r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;
     let gateway = gateway::Gateway::new(serde_json::from_str(spec).unwrap());
     let instance = GatewayInstance {
+        elsewhere: [].into(),
         yields: false,
         gateway: Arc::new(gateway.unwrap()),
         is_active,

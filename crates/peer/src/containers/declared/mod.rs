@@ -239,6 +239,11 @@ impl DeclaredServices {
             },
         };
         service(name, &labels, &addresses).ok()?;
+        let mut held = local.iter().flat_map(|declarer| declarer.addresses);
+        if !local.is_empty() && !held.any(|addr| addresses.iter().any(|own| own.contains(*addr))) {
+            *problem =
+                Some("other containers have declared it in another subnet: give this one another name".to_owned());
+        }
         let hosts = local.iter().chain(remote).map(|declarer| declarer.host).collect();
         Some(ServiceRecord { addresses, labels, hosts, ..ServiceRecord::default() })
     }

@@ -1,0 +1,15 @@
+services:
+  web:
+    extends: &base { file: $HERE/projects/base.yaml, service: base }
+  haproxy:
+    extends: *base
+    command: haproxy -f /here/haproxy.cfg
+  first: &keepalived
+    extends: *base
+    cap_add: [NET_ADMIN]
+    command: sh -c 'install -m 644 /here/keepalived.conf /tmp/; exec keepalived -nlP -f /tmp/keepalived.conf'
+  second: *keepalived
+  alerts:
+    extends: *base
+    entrypoint: prometheus-alertmanager --config.file /here/alertmanager.yaml --storage.path /tmp
+    command: --cluster.peer alerts:9094
