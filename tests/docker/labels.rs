@@ -1,6 +1,5 @@
 //! Labels, and the permissions that follow from them, count for the containers that were meant.
 
-
 use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 

@@ -34,14 +34,15 @@ pub async fn set(ns: &NetNs, leaving: Vec<Cidr>, patience: Duration) -> io::Resu
     let Ok(bridge) = Netlink::new().map_err(io::Error::other)?.list_addresses(BRIDGE).await else {
         return Ok(());
     };
-    let deadline = Instant::now() + patience;
+    let started = Instant::now();
     let done = with_netlink(ns, async move |_, inside| {
         loop {
             let routes = inside.list_routes(MAIN_TABLE).await.map_err(io::Error::other)?;
             match routes.into_iter().find(|route| destination_of(route).prefix() == 0) {
                 Some(default) => return translate(&inside, default, &bridge, &leaving).await,
-                None if deadline <= Instant::now() => return Ok(()),
-                None => sleep(POLL_INTERVAL).await,
+                None if patience <= started.elapsed() => return Ok(()),
+                // A container on internal networks never gets one, so the pauses grow.
+                None => sleep(POLL_INTERVAL.max(started.elapsed() / 50)).await,
             }
         }
     });

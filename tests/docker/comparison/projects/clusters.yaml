@@ -7,9 +7,11 @@ services:
   first: &keepalived
     extends: *base
     cap_add: [NET_ADMIN]
+    tmpfs: /run
     command: sh -c 'install -m 644 /here/keepalived.conf /tmp/; exec keepalived -nlP -f /tmp/keepalived.conf'
   second: *keepalived
   alerts:
     extends: *base
+    volumes: [$SERVERS/usr/share/prometheus:/usr/share/prometheus:ro]
     entrypoint: prometheus-alertmanager --config.file /here/alertmanager.yaml --storage.path /tmp
     command: --cluster.peer alerts:9094

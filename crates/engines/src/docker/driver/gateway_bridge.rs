@@ -74,18 +74,21 @@ pub async fn guard_gateway_bridge() -> anyhow::Result<()> {
     }
 }
 
-/// Makes a container's address on a project network its own. Docker 28 has set its namespace up by now. Earlier releases
-/// do so after their last call, so the work goes on beside them.
+/// Makes a container's address on a project network its own, if Docker has set its namespace up.
 pub(super) async fn adopt_address(sandbox: Sandbox) -> Result<(), PluginError> {
-    if let Some(ns) = sandbox.open().await {
-        return own_address::set(&ns, Vec::new(), Duration::ZERO).await.map_err(PluginError::OwnAddress);
-    }
+    let Some(ns) = sandbox.open().await else {
+        return Ok(());
+    };
+    own_address::set(&ns, Vec::new(), Duration::ZERO).await.map_err(PluginError::OwnAddress)
+}
+
+/// Does the same as soon as the container has a default route, since Docker before 28 makes no call after `Join`.
+pub(super) fn adopt_address_when_routed(sandbox: Sandbox) {
     tokio::spawn(async move {
         if let Err(error) = adopt_address_later(&sandbox).await {
             warn!(sandbox = sandbox.alias.key, %error, "the default route does not have the container's address");
         }
     });
-    Ok(())
 }
 
 async fn adopt_address_later(sandbox: &Sandbox) -> anyhow::Result<()> {

@@ -142,6 +142,11 @@ impl Plugin {
         let UsedNetwork { network, multicast } = self.network_of(&request.network).await?;
         let is_first = !has_other_endpoint && others.is_empty();
         veth.expect_routes(is_first && multicast, network.dns.filter(|_| is_first), is_of_project).await?;
+        if is_of_project {
+            if let Some(sandbox) = veth.sandbox().await? {
+                gateway_bridge::adopt_address_when_routed(sandbox);
+            }
+        }
         let mut routes = Vec::new();
         if is_first {
             routes.extend(multicast.then(|| on_link(MULTICAST_SUBNET, 4)));
@@ -154,7 +159,7 @@ impl Plugin {
         Ok(json!({ "InterfaceName": interface, "StaticRoutes": routes }))
     }
 
-    /// Handles `EndpointOperInfo`, the last call before a container's first process starts.
+    /// Handles `EndpointOperInfo`, from Docker 28 on the last call before a container's first process starts.
     pub(super) async fn finish_join(&self, request: &EndpointRequest, dockerd: Option<i32>) -> Result<(), PluginError> {
         let Some(sandbox) = VethPair::of(&request.endpoint)?.sandbox().await? else {
             return Ok(());
