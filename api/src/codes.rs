@@ -3,9 +3,11 @@
 //! The structs of the report and the survey are released and cannot gain fields, so [`WithCodes`] adds the key `codes`
 //! beside theirs. Routers of release 0.2.0 send no codes, and `classify` is the only function that reads their texts.
 
+use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
+use weft_wire::PeerName;
 
 use crate::Report;
 use crate::report::{Connection, OPEN_WARNING, TargetStatus};
@@ -91,11 +93,14 @@ pub struct SurveyWithCodes {
     pub hosts: Vec<WithCodes<Host>>,
     /// Known hosts that did not answer.
     pub silent: Vec<Silent>,
+    /// The advice on how to end each host of the roster that is down.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub remedies: BTreeMap<PeerName, String>,
 }
 
 impl From<Survey> for SurveyWithCodes {
     fn from(Survey { hosts, silent }: Survey) -> Self {
-        Self { hosts: hosts.into_iter().map(WithCodes::from).collect(), silent }
+        Self { hosts: hosts.into_iter().map(WithCodes::from).collect(), silent, remedies: BTreeMap::new() }
     }
 }
 

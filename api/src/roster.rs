@@ -89,12 +89,27 @@ pub struct ListedHost {
     /// The namespaces that the host's containers may be in; empty for any.
     #[serde(default)]
     pub namespaces: Vec<String>,
+    /// The time since which this host has not reached the host, in Unix seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub down_since: Option<u64>,
+    /// The advice on how to end the host, while it is down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
 }
 
 impl ListedHost {
     /// Creates an entry for a host that has no network key, invitation or scope.
     pub fn new(name: PeerName, nickname: String, role: HostRole) -> Self {
-        Self { name, nickname, role, holds_key: false, invitation: None, namespaces: Vec::new() }
+        Self {
+            name,
+            nickname,
+            role,
+            holds_key: false,
+            invitation: None,
+            namespaces: Vec::new(),
+            down_since: None,
+            remedy: None,
+        }
     }
 }
 
@@ -147,4 +162,24 @@ impl ReplacedKey {
 pub struct Departed {
     /// True if another host knows that this host's certificate is no longer valid.
     pub is_revoked: bool,
+}
+
+/// The request `POST /consequences`: a change that is only compared with the present state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Change {
+    /// A host gets a scope.
+    Scope {
+        /// The host's name or nickname.
+        host: String,
+        /// The namespaces of the scope; empty for none.
+        namespaces: Vec<String>,
+    },
+    /// The hosts with these names or nicknames are revoked.
+    Revoke(Vec<String>),
+    /// This host trusts only this network key, which another host has created.
+    TrustOnly(String),
+    /// This host restarts with another DNS domain, or without DNS.
+    Domain(Option<String>),
 }

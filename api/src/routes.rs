@@ -75,6 +75,8 @@ pub const INVITED_HOSTS: &str = "/invitations/{id}/hosts";
 pub const ROSTER_INVITATIONS: &str = "/roster/invitations";
 /// `PUT` with [`SetScope`](crate::roster::SetScope): 204.
 pub const SCOPE: &str = "/scopes/{host}";
+/// `POST` with a [`Change`](crate::roster::Change): a sentence for each thing that it would end.
+pub const CONSEQUENCES: &str = "/consequences";
 /// `POST` with [`RevokeHosts`]: [`Kept`].
 pub const REVOCATIONS: &str = "/revocations";
 /// `DELETE`, by name or nickname: 204.

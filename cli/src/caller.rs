@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use anyhow::ensure;
 use serde::Serialize;
 use thiserror::Error;
+use weft_api::roster::Change;
 use weft_api::{CallError, Client};
 
 use crate::table::Table;
@@ -79,6 +80,13 @@ impl Caller {
         io::stdin().read_line(&mut answer)?;
         ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was changed");
         Ok(())
+    }
+
+    /// Prints what a change would end. If that is anything, asks on a terminal whether to go on.
+    pub(crate) async fn announce(&mut self, change: &Change) -> CommandResult {
+        let consequences = self.client.consequences(change).await?;
+        self.print_notes(&consequences);
+        if consequences.is_empty() { Ok(()) } else { self.confirm() }
     }
 
     /// Prints a value: as JSON with `--json`, and otherwise as `text` formats it.

@@ -19,6 +19,7 @@ mod reconcile;
 mod renewals;
 mod replica;
 mod reuse_without_lease;
+mod shares;
 pub(crate) mod status;
 mod takeover;
 
@@ -43,8 +44,8 @@ use crate::codec::unknown;
 use crate::digest::Digest;
 use crate::event::{BootstrapMode, Config, Event};
 use crate::lease_rules::{Clock, Rule};
+use crate::listing::Listing;
 use crate::message::Message;
-use crate::node_listing::NodeListing;
 use crate::quarantine::Quarantines;
 use crate::requests::{AddressRequest, FreeError, Pending, RequestError, RequestId};
 use crate::ring::{Ring, SavedRing, Takeover};
@@ -59,6 +60,8 @@ pub struct Allocator {
     space_requests: SpaceRequests,
     /// True if the last request for space was refused because the ring has too many entries.
     ring_full: bool,
+    /// True if a network of this host has its addresses in the pool.
+    pub(crate) expects_requests: bool,
     bootstrap: Bootstrap,
     settling: Settling,
     pub(crate) lease: Lease,
@@ -83,6 +86,7 @@ impl Allocator {
             pending: Vec::new(),
             space_requests: SpaceRequests::default(),
             ring_full: false,
+            expects_requests: false,
             bootstrap: Bootstrap::new(config.targets),
             settling: Settling::default(),
             lease: Lease::default(),
@@ -172,8 +176,8 @@ impl Allocator {
         self.replica.metered.clone_from(metered);
     }
 
-    /// Sets the lease exemptions and restrictions that follow from a Kubernetes cluster's list of nodes.
-    pub fn set_listing(&mut self, listing: NodeListing, now: Instant) {
+    /// Sets the lease exemptions and restrictions that follow from a list of hosts.
+    pub fn set_listing(&mut self, listing: Listing, now: Instant) {
         self.replica.listing = listing;
         self.advance(now);
     }
@@ -477,6 +481,7 @@ impl Allocator {
     /// is preferred that is not `ephemeral` and owns ranges already. Returns the new owner, or `None`, with nothing
     /// changed, if no peer is reachable or we own nothing.
     pub fn hand_over(&mut self, ephemeral: &BTreeSet<PeerName>, now: Instant) -> Option<PeerName> {
+        self.expects_requests = false;
         let mut ring = self.replica.ring.clone()?;
         let live = self.replica.live_peers();
         let live_owners = ring.entries().values().map(|entry| entry.owner).filter(|owner| live.contains(owner));

@@ -20,7 +20,7 @@
 //!     lease, takeover, renewals                      detecting dead peers and reassigning their ranges
 //!     reuse_without_lease, pool_removal              reusing addresses after a restart, removing an unused pool
 //!     replica                                        the ring and the addresses that these parts work on
-//!   event, requests, node_listing                  the inputs and outputs
+//!   event, requests, listing                       the inputs and outputs
 //!   state                                          the saved state
 //!   allocations, quarantine, space_requests        held and free addresses, requests to other peers for more
 //!   address_reuse                                  the order and the timer for reusing freed addresses
@@ -43,8 +43,8 @@ mod decision;
 mod digest;
 mod event;
 mod lease_rules;
+mod listing;
 mod message;
-mod node_listing;
 mod paxos;
 mod pools;
 mod quarantine;
@@ -63,7 +63,7 @@ pub use decision::{Decision, Decree};
 pub use digest::{Digest, ParseDigestError};
 pub use event::{BootstrapMode, Config, Event};
 pub use lease_rules::{LeaseTimes, Rule, SafetyRules};
-pub use node_listing::NodeListing;
+pub use listing::Listing;
 pub use paxos::{Acceptor, Ballot};
 pub use pools::{AddPoolError, MAX_CONFLICTING, MAX_POOLS, Pools, PoolsConfig};
 pub use quarantine::Quarantine;

@@ -31,8 +31,8 @@ use crate::allocator::lease::HandedLease;
 use crate::digest::Digest;
 use crate::event::{BootstrapMode, Config, Event};
 use crate::lease_rules::{Clock, LeaseTimes, SafetyRules};
+use crate::listing::Listing;
 use crate::message::pool_of;
-use crate::node_listing::NodeListing;
 use crate::paxos::Acceptor;
 use crate::requests::{FreeError, RequestError, RequestId, RequestOutcome};
 use crate::state::{Allocation, LoadError, SavedPool, Votes};
@@ -107,7 +107,7 @@ pub struct Pools {
     removal_requests: BTreeMap<RequestId, Subnet>,
     neighbours: BTreeSet<PeerName>,
     reachable: BTreeSet<PeerName>,
-    listing: NodeListing,
+    listing: Listing,
     /// The pools of other peers that this peer cannot join, each with the reason.
     conflicting: BTreeMap<(Subnet, PeerName), AddPoolError>,
     /// The number of conflicting pools that were not recorded because of [`MAX_CONFLICTING`].
@@ -132,7 +132,7 @@ impl Pools {
             unsynced: BTreeMap::new(),
             priming: BTreeMap::new(),
             removal_requests: BTreeMap::new(),
-            listing: NodeListing::default(),
+            listing: Listing::default(),
             neighbours: BTreeSet::new(),
             reachable: BTreeSet::new(),
             conflicting: BTreeMap::new(),
@@ -174,15 +174,17 @@ impl Pools {
     /// # Errors
     /// See [`AddPoolError`]; nothing was changed.
     pub fn add(&mut self, subnet: Subnet, now: Instant) -> Result<Subnet, AddPoolError> {
-        if let Some(pool) = self.overlapping(subnet) {
-            return if pool.prefix() <= subnet.prefix() {
-                Ok(pool)
-            } else {
-                Err(AddPoolError::Overlaps { pool: subnet, with: pool })
-            };
+        let pool = match self.overlapping(subnet) {
+            Some(pool) if pool.prefix() <= subnet.prefix() => pool,
+            Some(pool) => return Err(AddPoolError::Overlaps { pool: subnet, with: pool }),
+            None => self.join(subnet, now).map(|()| subnet)?,
+        };
+        if let Some(allocator) = self.allocators.get_mut(&pool) {
+            allocator.expects_requests = true;
+            allocator.request_shortages(now);
+            allocator.flush();
         }
-        self.join(subnet, now)?;
-        Ok(subnet)
+        Ok(pool)
     }
 
     /// Requests an address of a subnet, the default one if none is given; see [`Allocator::allocate`].
@@ -270,8 +272,8 @@ impl Pools {
         }
     }
 
-    /// Sets the lease exemptions and restrictions that follow from a Kubernetes cluster's list of nodes.
-    pub fn set_listing(&mut self, listing: NodeListing, now: Instant) {
+    /// Sets the lease exemptions and restrictions that follow from a list of hosts.
+    pub fn set_listing(&mut self, listing: Listing, now: Instant) {
         if listing != self.listing {
             for allocator in self.allocators.values_mut() {
                 allocator.set_listing(listing.clone(), now);
@@ -654,6 +656,7 @@ impl Pools {
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
         let mut allocator = Allocator::new(config, saved, seed, now)?;
+        allocator.expects_requests = self.is_configured(pool);
         allocator.removal.is_allowed = !self.is_configured(pool);
         allocator.replica.listing = self.listing.clone();
         // A configured pool is announced before it has a ring: distant peers have no other way to learn that

@@ -87,6 +87,12 @@ impl Keys {
         now >= self.rekey_at
     }
 
+    /// Postpones the rotation until a key exchange has ended. Returns `false` if the key is too old to wait any longer.
+    pub(crate) fn await_exchange(&mut self, now: Instant) -> bool {
+        self.rekey_at = now + OLD_KEY_LIFETIME;
+        self.receiving.is_none_or(|(_, offered)| now < offered + MAX_KEY_AGE)
+    }
+
     /// Removes the old keys that have expired, and returns their receiver indexes.
     pub(crate) fn retire(&mut self, now: Instant) -> Vec<ReceiverIndex> {
         let due: Vec<_>;
@@ -115,6 +121,8 @@ impl Keys {
 
 /// The mean time for which a session key is used; each rotation has a jitter of ±5%.
 const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(120);
+/// The age of a key at which a connection ends whose peer does not complete a key exchange.
+const MAX_KEY_AGE: Duration = Duration::from_secs(300);
 /// The time for which a receiving key stays valid after its successor was offered. No key is renewed sooner than this.
 const OLD_KEY_LIFETIME: Duration = Duration::from_secs(10);
 

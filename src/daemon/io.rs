@@ -1,14 +1,13 @@
 //! Carries out the peer's effects on this host. None of them waits.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
-use tracing::debug;
+use tokio::sync::watch;
 use weft_dataplane::Leftovers;
 use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
+use weft_peer::state::KnownHosts;
 use weft_peer::{Effect, Failure, HostWarning, Input, Peer, ReplyData, Ticket};
 use weft_router::{ConnId, Event as RouterEvent};
 
@@ -19,7 +18,7 @@ use crate::handover::gate::Gate;
 use crate::host::inspection::inspect;
 use crate::kubernetes::Kubernetes;
 use crate::resolver::{AddressNetworks, ClientNetworks, Resolver};
-use crate::state::{Writer, neighbours};
+use crate::state::Writer;
 
 /// The sockets, threads and drivers on which the peer's effects are carried out.
 pub(crate) struct Io {
@@ -29,7 +28,7 @@ pub(crate) struct Io {
     pub(crate) writer: Writer,
     pub(crate) resolver: Option<Resolver>,
     pub(crate) kubernetes: Option<Kubernetes>,
-    pub(crate) state_dir: PathBuf,
+    pub(crate) known_hosts: watch::Sender<KnownHosts>,
     pub(crate) waiting: Waiters,
     pub(crate) sockets: Sockets,
     pub(crate) gate: Gate,
@@ -68,11 +67,8 @@ impl Io {
                 });
             }
             Effect::Save(changes) => self.writer.write(*changes),
-            Effect::SaveNeighbours(all) => {
-                let dir = self.state_dir.clone();
-                spawn_blocking(move || {
-                    neighbours::save(&dir, &all).inspect_err(|error| debug!(%error, "neighbours are not remembered"))
-                });
+            Effect::SaveKnownHosts(all) => {
+                self.known_hosts.send_replace(all);
             }
             Effect::Reply(ticket, result) => {
                 if let Some(reply) = self.waiting.replies.remove(&ticket) {

@@ -51,7 +51,10 @@ async fn run_survey(
 }
 
 async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
-    Ok(Json(run_survey(&daemon, Peer::survey).await?.0))
+    let (mut survey, _) = run_survey(&daemon, Peer::survey).await?;
+    let roster = daemon.call(|daemon, now| daemon.peer.status().roster(now)).await?;
+    survey.remedies = roster.hosts.into_iter().filter_map(|host| Some((host.name, host.remedy?))).collect();
+    Ok(Json(survey))
 }
 
 pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {

@@ -90,6 +90,8 @@ struct RosterEntry {
     nickname: String,
     role: HostRole,
     namespaces: Vec<String>,
+    down_since: Option<u64>,
+    remedy: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -129,6 +131,8 @@ impl Overview {
             nickname: host.nickname,
             role: host.role,
             namespaces: host.namespaces,
+            down_since: host.down_since,
+            remedy: host.remedy,
         });
         Self { report, containers, services, gateways, policy_list: policies.collect(), roster: roster.collect() }
     }

@@ -16,7 +16,7 @@ use crate::config::Config;
 use crate::handover::Sockets;
 use crate::host::machine_identity;
 use crate::host::random;
-use crate::state::{Launched, PoolState, RuntimeCopy, State, StateError, Store, history, neighbours};
+use crate::state::{Launched, PoolState, RuntimeCopy, State, StateError, Store, history, known_hosts};
 
 /// The name of the state's lock among the descriptors of a handover.
 const LOCK_DESCRIPTOR: &str = "lock";
@@ -105,7 +105,7 @@ impl LoadedState {
             names: self.state.names.clone(),
             sections: self.state.sections(),
             history: history::load(self.store.path()),
-            neighbours: neighbours::load(self.store.path()),
+            known_hosts: known_hosts::load(self.store.path()),
         })
     }
 }

@@ -347,7 +347,7 @@ impl Starter<'_> {
             writer: Writer::start(loaded.store, loaded.state, loaded.unconfirmed_machine)?,
             resolver,
             kubernetes,
-            state_dir: config.host.state_dir.clone(),
+            known_hosts: crate::state::known_hosts::spawn_writer(config.host.state_dir.clone()),
             waiting: Waiters::default(),
             sockets: sockets.clone(),
             gate: Gate::default(),

@@ -3,7 +3,7 @@
 use hyper::Method;
 
 use super::{Called, Client, NO_BODY, default_if_unsupported};
-use crate::roster::{Departed, InviteHosts, ReplaceKey, ReplacedKey, Roster, SetScope};
+use crate::roster::{Change, Departed, InviteHosts, ReplaceKey, ReplacedKey, Roster, SetScope};
 use crate::routes;
 use crate::trust::{Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
 
@@ -16,6 +16,11 @@ impl Client {
     /// Returns the hosts that may connect. The roster is empty if the router is of release 0.2.0.
     pub async fn roster(&self) -> Called<Roster> {
         default_if_unsupported(self.get(routes::ROSTER).await)
+    }
+
+    /// Returns a sentence for each protection or thing in use that a change would end; none from a router before 0.4.0.
+    pub async fn consequences(&self, change: &Change) -> Called<Vec<String>> {
+        default_if_unsupported(self.fetch(Method::POST, routes::CONSEQUENCES, Some(change)).await)
     }
 
     /// Asks the admins to revoke this host's certificate. Call it after the host's addresses are handed over.

@@ -7,7 +7,7 @@ use anyhow::bail;
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 use weft_api::codes::Code;
-use weft_api::roster::{Roster, SetScope};
+use weft_api::roster::{Change, Roster, SetScope};
 use weft_api::trust::{Convert, Host, Kept, Lock, Role, Trust};
 use weft_settings::parse::duration;
 
@@ -127,6 +127,7 @@ pub(super) async fn run(caller: &mut Caller, command: AdminCommand) -> CommandRe
             caller.show(&kept, |_| String::new())
         }
         AdminCommand::Scope { host, namespaces, none: _ } => {
+            caller.announce(&Change::Scope { host: host.clone(), namespaces: namespaces.clone() }).await?;
             client.set_scope(&host, &SetScope { namespaces }).await?;
             note_unenforced_scopes(caller).await
         }
@@ -236,7 +237,11 @@ pub(super) fn warn_of_signed_items(caller: &mut Caller, kept: &Kept) {
 }
 
 pub(super) fn nicknames(hosts: &[Host]) -> String {
-    joined(hosts.iter().map(|host| &host.nickname), ", ")
+    let names = hosts.iter().map(|host| {
+        let has_namesake = hosts.iter().any(|other| other.nickname == host.nickname && other.name != host.name);
+        if has_namesake { format!("{} ({})", host.nickname, host.name) } else { host.nickname.clone() }
+    });
+    joined(names, ", ")
 }
 
 /// Formats a duration in the largest unit that gives a number of at least 2, such as `90 s` or `3 h`.

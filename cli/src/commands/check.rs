@@ -188,7 +188,7 @@ fn findings(survey: &SurveyWithCodes) -> Vec<Finding> {
     // An isolated host that already reports why need not list every other host as missing.
     if hosts.len() > 1 || lost.is_empty() {
         let port = most_common(hosts.iter().map(|host| host.port)).unwrap_or_default();
-        findings.extend(survey.silent.iter().map(|host| silent_host(host, port)));
+        findings.extend(survey.silent.iter().map(|host| silent_host(host, survey.remedies.get(&host.name), port)));
     }
     if !survey.silent.is_empty() {
         findings.extend(refused_peers(hosts));
@@ -204,14 +204,18 @@ fn findings(survey: &SurveyWithCodes) -> Vec<Finding> {
 }
 
 /// Describes a host that has not answered the survey. `port` is the port that the other hosts listen on.
-fn silent_host(host: &weft_api::survey::Silent, port: u16) -> Finding {
+fn silent_host(host: &weft_api::survey::Silent, remedy: Option<&String>, port: u16) -> Finding {
     let name = match host.nickname.as_str() {
         "" => host.name.to_string(),
         nickname => nickname.to_owned(),
     };
+    let remedy = remedy.map_or_else(
+        || format!("If it is permanently gone: weft host remove {name}"),
+        |remedy| remedy.replacen("if", "If", 1),
+    );
     let problem = match host.why {
         Silence::Unreachable => format!(
-            "unreachable: is weft running on it, and does its firewall let TCP and UDP port {port} in? If it is permanently gone: weft host remove {name}{FOR_SCRIPTS} {name}"
+            "unreachable: is weft running on it, and does its firewall let TCP and UDP port {port} in? {remedy}{FOR_SCRIPTS} {name}"
         ),
         Silence::TooOld => "its version does not support this query: upgrade weft there".to_owned(),
         Silence::NoAnswer => "connected, but it does not answer: look at its log".to_owned(),
@@ -316,7 +320,7 @@ fn lost_targets(host: &Host, survey: &SurveyWithCodes) -> Vec<Finding> {
     for (target, diagnosis) in host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves) {
         let problem = match target.peer {
             None => target.info.clone(),
-            Some(peer) if surveyed.contains(&peer) => continue,
+            Some(peer) if surveyed.contains(&peer) || survey.remedies.contains_key(&peer) => continue,
             Some(_) => format!(
                 "{}; that host is gone, so run `weft host forget {}` on {}",
                 target.info, target.target, host.nickname
@@ -476,7 +480,8 @@ mod tests {
     #[test]
     fn a_terminal_gets_no_advice_for_scripts() {
         let host = Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::Unreachable };
-        let text = without_advice_for_scripts(&format!("{}\nanother problem\n", silent_host(&host, 7000).problem));
+        let text =
+            without_advice_for_scripts(&format!("{}\nanother problem\n", silent_host(&host, None, 7000).problem));
         assert!(text.ends_with("gone: weft host remove host9\nanother problem\n"), "{text}");
     }
 

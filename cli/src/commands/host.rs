@@ -1,5 +1,7 @@
 //! `weft host`: the hosts of the network.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -8,6 +10,7 @@ use weft_api::roster::{HostRole, ListedHost};
 use weft_api::types::Connect;
 use weft_wire::PeerName;
 
+use super::admin::span;
 use super::host_paths::{self, PathsArgs};
 use super::revoke::{self, RevokeArgs};
 use crate::caller::{Caller, CommandResult};
@@ -48,8 +51,8 @@ pub enum HostCommand {
     /// Remove hosts that are permanently gone, and take over their addresses
     ///
     /// Use this only if the host's containers and state directory will never come back. If they do, its containers
-    /// lose the addresses that were given out again. Without this command, a network of three or more hosts usually
-    /// takes the addresses over after a day. The host's certificate stays valid unless you use `weft host revoke`.
+    /// lose the addresses that were given out again. The host's certificate stays valid unless you use
+    /// `weft host revoke`.
     #[command(visible_alias = "rm", alias = "delete")]
     Remove(RemoveArgs),
     Revoke(RevokeArgs),
@@ -122,6 +125,9 @@ struct Record {
     invitation: Option<String>,
     /// The host's scope; empty if it has none.
     namespaces: Vec<String>,
+    /// The time since which the host has been down, in Unix seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    down_since: Option<u64>,
 }
 
 pub(super) async fn list(caller: &mut Caller) -> CommandResult {
@@ -144,6 +150,7 @@ fn add_roster(hosts: &mut Vec<Host>, roster: Vec<ListedHost>) {
             holds_key: listed.holds_key,
             invitation: listed.invitation,
             namespaces: listed.namespaces,
+            down_since: listed.down_since,
         });
         match hosts.iter_mut().find(|host| host.id == Some(listed.name)) {
             Some(host) => host.record = record,
@@ -240,7 +247,7 @@ pub(super) fn table(hosts: &[Host]) -> Table {
             let scope = host.record.as_ref().map(|record| record.namespaces.join(","));
             cells.push(or_dash(scope.filter(|scope| !scope.is_empty())));
         }
-        (cells, Vec::from_iter(host.note.clone()))
+        (cells, absence(host).into_iter().chain(host.note.clone()).collect())
     });
 
     const HEADINGS: &[&str] =
@@ -255,6 +262,12 @@ pub(super) fn table(hosts: &[Host]) -> Table {
     Table::with_notes(&HEADINGS[..columns], rows)
 }
 
+/// Says for how long a host of the roster has been down, with its id, which tells it from a namesake.
+fn absence(host: &Host) -> Option<String> {
+    let since = UNIX_EPOCH.checked_add(Duration::from_secs(host.record.as_ref()?.down_since?))?;
+    Some(format!("{} has been down for {}", host.id?, span(since.elapsed().unwrap_or_default().as_secs())))
+}
+
 /// Makes the router dial peers, and reports whether they answer.
 pub(super) async fn connect(caller: &mut Caller, args: ConnectArgs) -> CommandResult {
     caller.client.connect(&Connect { targets: args.peers.clone(), replace: args.replace }).await?;
@@ -264,15 +277,21 @@ pub(super) async fn connect(caller: &mut Caller, args: ConnectArgs) -> CommandRe
 }
 
 pub(super) async fn forget(caller: &mut Caller, ForgetArgs { peers }: ForgetArgs) -> CommandResult {
-    let known = caller.client.status().await?.router.target_status;
-    for peer in &peers {
-        let named = std::slice::from_ref(peer);
-        if !known.iter().any(|target| is_named(target, named)) {
-            let note = format!("{peer} was not among the hosts to connect to: `weft debug connections` lists them");
-            caller.output.note(&note);
+    let router = caller.client.status().await?.router;
+    let mut targets = Vec::new();
+    for peer in peers {
+        // An invitation's address has a port, which nobody types.
+        let spellings = [format!("{peer}:{}", router.port), peer.clone()];
+        let known = router.target_status.iter().filter(|target| is_named(target, &spellings));
+        if known.clone().next().is_none() {
+            caller
+                .output
+                .note(&format!("{peer} was not among the hosts to connect to: `weft debug connections` lists them"));
         }
+        targets.extend(known.map(|target| target.target.clone()).filter(|target| *target != peer));
+        targets.push(peer);
     }
-    Ok(caller.client.forget(peers).await?)
+    Ok(caller.client.forget(targets).await?)
 }
 
 /// Takes over the addresses of dead hosts. Tries every host, even if an earlier one fails.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde::Serialize;
-use weft_api::roster::{HostRole, ReplaceKey};
+use weft_api::roster::{Change, HostRole, ReplaceKey};
 use weft_api::trust::{Lock, NetworkKey, Recover};
 use weft_api::values::decoded;
 use weft_linux::system::files;
@@ -96,6 +96,7 @@ pub(super) async fn recover(caller: &mut Caller, replace: bool) -> CommandResult
 /// Trusts the key that another host has created.
 pub(super) async fn trust(caller: &mut Caller, public_key: String, replace: bool) -> CommandResult {
     let trusted = if replace {
+        caller.announce(&Change::TrustOnly(public_key.clone())).await?;
         Recover { public_key: Some(caller.client.replace_keys(&ReplaceKey::Trust(public_key)).await?.public_key) }
     } else {
         caller.client.recover(&Recover { public_key: Some(public_key) }).await?

@@ -16,6 +16,7 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use clap::Args;
 use weft_api::Client;
+use weft_api::roster::Change;
 use weft_daemon::process::program::{DETACHED, STANDING_BY};
 use weft_linux::system::descriptors::trusted_peer;
 use weft_linux::system::executor::block_on;
@@ -23,10 +24,11 @@ use weft_settings::file::DEFAULT_CONFIG_PATH;
 use weft_settings::weave::AFTER_CRASH;
 use weft_settings::{Flags, Layers, Settings, Syntax, table};
 
+use crate::caller::Caller;
 use crate::commands::launch::{self, greeting};
 use crate::values::LAUNCH;
 use crate::variables::{ARGS, SOURCES};
-use crate::{GlobalArgs, service};
+use crate::{GlobalArgs, Output, service};
 
 /// Restart the router without losing traffic, to upgrade it or change settings
 ///
@@ -61,6 +63,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
                 "the router is the service {unit}: put its settings into {DEFAULT_CONFIG_PATH}, and run `weft restart` without arguments"
             );
         }
+        announce_domain(global, &router, Flags::new())?;
         restart_service(&router, &unit)?;
         greeting::greet(global);
         return Ok(());
@@ -74,6 +77,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
     let before = launch::flags_of_command_line(&router.read_entries("cmdline")?)?;
     let changes = launch::flags_of_arguments(&args.arguments)?;
     let words = successor_arguments(&before, &changes, |name| std::env::var_os(name).is_some());
+    announce_domain(global, &router, changes)?;
     let mut settings = router.variables()?;
     settings.retain(|name, _| std::env::var_os(name).is_none());
     let mut launch = Command::new("/proc/self/exe");
@@ -82,6 +86,20 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
     let error =
         launch.env("WEFT_SOCKET", std::path::absolute(&global.socket)?).current_dir(router.0.join("cwd")).exec();
     Err(error).context("cannot launch the new router")
+}
+
+/// Says which names end if the new router has another DNS domain or none, and on a terminal asks whether to go on.
+fn announce_domain(global: &GlobalArgs, router: &RouterProcess, changes: Flags) -> anyhow::Result<()> {
+    // The new router reports the mistakes in its settings.
+    let Ok(settings) = router.settings(changes) else {
+        return Ok(());
+    };
+    if !settings.no_dns && settings.left_to_network().contains("dns-domain") {
+        return Ok(());
+    }
+    let change = Change::Domain((!settings.no_dns).then(|| settings.dns_domain.clone()));
+    let mut caller = Caller { client: Client::new(&global.socket), output: Output::new(global.json) };
+    block_on(caller.announce(&change))?
 }
 
 /// Returns the arguments that launch a router to take over from one that has the flags `before`. A setting that is among the
@@ -122,8 +140,7 @@ pub(crate) fn hand_over_to_service(socket: &Path) -> anyhow::Result<bool> {
     if router.unit().is_some() || !router.shares_our_root() {
         return Ok(false);
     }
-    let flags = launch::flags_of_command_line(&router.read_entries("cmdline")?)?;
-    let settings = Settings::merge(Layers { variables: router.variables()?, ..Layers::read(flags)? })?;
+    let settings = router.settings(Flags::new())?;
     service::Configuration::with(&settings, &fs::read_link(router.0.join("cwd"))?)?.save()?;
     service::enable()?;
     service::control("start", service::UNIT)?;
@@ -152,6 +169,13 @@ fn restart_service(router: &RouterProcess, unit: &str) -> anyhow::Result<()> {
 struct RouterProcess(PathBuf);
 
 impl RouterProcess {
+    /// Returns the settings of the router's flags with these changes, its variables and the configuration file.
+    fn settings(&self, changes: Flags) -> anyhow::Result<Settings> {
+        let mut flags = launch::flags_of_command_line(&self.read_entries("cmdline")?)?;
+        flags.extend(changes);
+        Ok(Settings::merge(Layers { variables: self.variables()?, ..Layers::read(flags)? })?)
+    }
+
     /// Returns the router's `WEFT_` variables that are settings.
     fn variables(&self) -> anyhow::Result<BTreeMap<String, OsString>> {
         let mut variables = BTreeMap::new();

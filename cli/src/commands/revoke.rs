@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
-use weft_api::roster::{HostRole, ListedHost};
-use weft_api::trust::RevokeHosts;
+use weft_api::roster::{Change, HostRole};
+use weft_api::trust::{Host, RevokeHosts};
 use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
 use weft_settings::password::{generate_revocation_password, is_revocation_password};
@@ -39,7 +39,7 @@ pub struct RevokeArgs {
     /// Read the new password from the first line of this file [default: generate one]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Revoke even if that excludes hosts that cannot be given the new password
+    /// Revoke without asking, even if that excludes hosts that cannot be given the new password
     #[arg(long)]
     pub force: bool,
     /// Lift their revocations instead; needs certificates
@@ -60,6 +60,9 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> CommandResult 
             args.password_file.is_none(),
             "this network has certificates, and needs no new password: leave --password-file out"
         );
+        if !args.force {
+            caller.announce(&Change::Revoke(args.hosts.clone())).await?;
+        }
         return revoke_certificates(caller, args.hosts).await;
     }
 
@@ -150,21 +153,33 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Command
     MissedHosts::note_other_keys(caller, "revocations").await;
 
     let still_listed = caller.client.roster().await?.hosts;
-    let gone: Vec<String> = request.hosts.iter().map(|host| id_of_revoked(host, &listed, &still_listed)).collect();
+    for spared in still_listed.iter().filter(|host| request.hosts.contains(&host.nickname)) {
+        caller.output.note(&format!(
+            "an earlier {} is revoked, but the one that is up is not: to ban it too, run `weft host revoke {}`",
+            spared.nickname, spared.name
+        ));
+    }
+    let gone: Vec<String> = request.hosts.iter().flat_map(|host| ids_of_revoked(host, &after.revoked)).collect();
     let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
     caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| String::new())
 }
 
-/// Returns the id of the host with this nickname that has just left the roster, or else the text itself. The nickname
-/// alone is ambiguous, since an earlier host may have had it too.
-fn id_of_revoked(text: &str, before: &[ListedHost], after: &[ListedHost]) -> String {
-    let revoked =
-        before.iter().find(|host| host.nickname == text && !after.iter().any(|other| other.name == host.name));
-    revoked.map_or_else(|| text.to_owned(), |host| host.name.to_string())
+/// Returns the ids of the revoked hosts with this nickname, which another host may have now, or else the text itself.
+fn ids_of_revoked(text: &str, revoked: &[Host]) -> Vec<String> {
+    let ids: Vec<_> = revoked.iter().filter(|host| host.nickname == text).map(|host| host.name.to_string()).collect();
+    if ids.is_empty() { vec![text.to_owned()] } else { ids }
 }
 
 /// Runs `weft invite --cancel ID --revoke`.
 pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> CommandResult {
+    let invited = caller
+        .client
+        .roster()
+        .await?
+        .hosts
+        .into_iter()
+        .filter(|host| host.invitation.as_deref() == Some(id) && host.role != HostRole::Admin);
+    caller.announce(&Change::Revoke(invited.map(|host| host.name.to_string()).collect())).await?;
     let revoked = caller.client.revoke_invitation(id).await?;
     if !revoked.is_empty() {
         caller

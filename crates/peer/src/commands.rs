@@ -403,8 +403,9 @@ impl Peer {
         self.set_uptime(now);
         let addresses = convert::saturating_count(self.mesh.ipam.take_over(name, now.instant));
         info!(peer = %name, addresses, "took over the addresses of a peer");
-        self.mesh.dismiss(name);
-        if addresses == 0 {
+        self.upkeep.fleet.remove(name, &mut self.mesh);
+        self.update_fleet(now);
+        if addresses == 0 || self.trust.is_enforced() {
             announce_removal(&mut self.mesh, name, now);
         }
         Ok(self.reply_when_saved(api::TakenOver { addresses }))

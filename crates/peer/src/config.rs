@@ -166,6 +166,14 @@ pub enum Rule {
     Resigning,
     /// An ephemeral host is no elector.
     Observers,
+    /// Hosts of the roster are dialled at their last addresses.
+    Seeking,
+    /// A permanent host asks for a share before it needs one.
+    Reserves,
+    /// A permanent host needs no lease from the other hosts of the roster.
+    Guarantors,
+    /// No timer takes the share of a permanent host.
+    KeptShares,
     /// An ephemeral host that has vanished is removed.
     Vanishing,
     /// No clock makes an invitation valid again.

@@ -211,14 +211,14 @@ pub(crate) fn connection(
 pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> out::Ipam {
     let status = ipam.status();
     let nickname_of = |peer: PeerName| nicknames.get(&peer).cloned().unwrap_or_default();
-    let electors = status.electors.iter().map(|elector| out::Elector {
+    let electors = status.electors.iter().filter(|_| !status.is_protected).map(|elector| out::Elector {
         peer: elector.peer,
         nickname: nickname_of(elector.peer),
         reachable: elector.reachable,
         acked_s: elector.acked.map(|age| age.as_secs()),
         refuses: elector.refuses,
     });
-    let reclaims = status.takeovers.iter().map(|takeover| out::Reclaim {
+    let reclaims = status.takeovers.iter().filter(|_| !status.is_protected).map(|takeover| out::Reclaim {
         peer: takeover.peer,
         nickname: nickname_of(takeover.peer),
         silent_s: takeover.silent.as_secs(),

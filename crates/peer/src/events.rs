@@ -10,7 +10,7 @@ use weft_api::codes::WithCodes;
 use weft_api::survey::Host;
 use weft_desired::Report;
 use weft_gossip::{Entry, Kind, PeerInfo};
-use weft_ipam::{Event as IpamEvent, RequestError, RequestOutcome as Allocation};
+use weft_ipam::{Event as IpamEvent, RequestError, RequestId, RequestOutcome as Allocation};
 use weft_router::frames::macs::local::Port;
 use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
@@ -28,7 +28,7 @@ use crate::survey::{self, Topic};
 use crate::warning::Warning;
 use crate::{
     AddressMessage, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer, REFRESH_INTERVAL, ReplyData,
-    Rule, Setting, SurveyDetails, SurveyRequester, Ticket, convert, neighbours, time,
+    Rule, Setting, SurveyDetails, SurveyRequester, Ticket, Upkeep, convert, time,
 };
 
 impl Peer {
@@ -103,6 +103,9 @@ impl Peer {
         if self.trust.expire(at) {
             self.derive_trust(now);
         }
+        if self.upkeep.shares.expire(at) {
+            self.update_fleet(now);
+        }
         self.containers.dry_run_labels.expire(&mut self.mesh, at);
         self.endpoints(now).expire_attaches();
 
@@ -128,11 +131,22 @@ impl Peer {
             || self.datapaths.kernel_peers().next().is_some()
     }
 
-    /// Saves the neighbours' addresses if they have changed, or dials the saved ones if there is no neighbour.
-    pub(crate) fn update_neighbours(&mut self, now: Instant) {
-        if neighbours::update_or_dial(&mut self.upkeep.neighbours, &mut self.mesh, now) {
-            self.effects.push_back(Effect::SaveNeighbours(self.upkeep.neighbours.clone()));
+    /// Applies the roster to dialling and to the allocator, and saves what is known of its hosts.
+    pub(crate) fn update_fleet(&mut self, now: Now) {
+        let Upkeep { fleet, shares, .. } = &mut self.upkeep;
+        if let Some(permanent) = self.trust.permanent_hosts() {
+            fleet.update(&permanent, &mut self.mesh, &self.config, now);
+            if !self.cluster.is_node() {
+                let listing = shares.listing(&permanent, fleet.known(), &self.mesh, &self.config);
+                self.mesh.ipam.set_listing(listing, now.instant);
+                if self.trust.is_admin() && shares.take_need_of_ring(&permanent, &self.mesh, &self.config) {
+                    self.mesh.ipam.prime(RequestId(self.outbox.ticket().0), now.instant);
+                }
+            }
+        } else {
+            fleet.note_company(&self.mesh);
         }
+        self.effects.extend(fleet.take_unsaved().map(Effect::SaveKnownHosts));
     }
 
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
@@ -157,7 +171,6 @@ impl Peer {
             at,
         );
 
-        self.update_neighbours(at);
         self.warnings.find_duplicate_macs(&self.mesh);
         self.mesh.set_max_generation(time::max_run_number(now.unix_seconds()));
         self.mesh.maintain(at);
@@ -298,7 +311,10 @@ impl Peer {
                 self.passwords.rejoining.handle_caught_up();
                 self.derived.hold_connection(peer);
             }
-            Event::PeersChanged => self.cluster.update_nodes(&mut self.mesh, &self.config, now.instant),
+            Event::PeersChanged => {
+                self.upkeep.peer_changes += 1;
+                self.cluster.update_nodes(&mut self.mesh, &self.config, now.instant);
+            }
             Event::Forget(peer) => {
                 self.objects.forget(peer);
                 self.passwords.forget(peer);
@@ -477,7 +493,7 @@ impl Peer {
         match kind {
             QUESTION => self.on_question(SurveyRequester { peer: from, number }, text, now),
             REMOVED => match serde_json::from_slice(text) {
-                Ok(removed) => self.mesh.dismiss(removed),
+                Ok(removed) => self.upkeep.fleet.remove(removed, &mut self.mesh),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
             },
             REUSE_CONFIRMED => match serde_json::from_slice(text) {
@@ -562,6 +578,13 @@ impl Peer {
             IpamEvent::Forget(pool) => self.outbox.disk.set_pool(pool, None),
             IpamEvent::Send { to, bytes } => self.outbox.hold_message(AddressMessage { to, bytes }),
             IpamEvent::Answer { id, result } => self.on_allocation(Ticket(id.0), result),
+            // Whoever owns the address of an object holds it for that object, so only a container there is a conflict.
+            IpamEvent::Conflict { container, addr, holder }
+                if is_holder(container.as_str()) && !self.containers.is_in_use_on(holder, addr.into()) =>
+            {
+                // The call fails only if the address was freed meanwhile.
+                let _ = self.mesh.ipam.free(&container, addr, now.instant);
+            }
             // The status tells the operator how to give the container a new address.
             IpamEvent::Conflict { container, addr, holder } => {
                 error!(%container, %addr, %holder, "address conflict: two rings met, and {holder} holds {addr} in the one that stays");

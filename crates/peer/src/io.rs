@@ -17,7 +17,7 @@ use weft_wire::{MacAddr, Network, NetworkKey, Nickname, PeerName};
 
 use crate::kubernetes::ClusterView;
 use crate::mesh::Key;
-use crate::state::{Changes, Neighbours};
+use crate::state::{Changes, KnownHosts};
 use crate::warning::HostWarning;
 use crate::{Failure, MeshConfig};
 
@@ -87,8 +87,8 @@ pub enum Effect {
     Router(weft_router::Event),
     /// Write these changes, and answer with [`Input::Saved`]. Only one write is asked for at a time.
     Save(Box<Changes>),
-    /// Save the neighbours' addresses for the next run, if that is possible.
-    SaveNeighbours(Neighbours),
+    /// Save what is known of the other hosts. Nothing waits for this write.
+    SaveKnownHosts(KnownHosts),
     /// Pass this message to [`Input::Send`]: the state that it reveals is on the disk. The protocol copes if the
     /// message is lost instead.
     Release(AddressMessage),

@@ -28,6 +28,7 @@ mod endpoints;
 mod events;
 mod exposure;
 mod failure;
+mod fleet;
 mod gateways;
 mod handover;
 mod host_message;
@@ -35,7 +36,7 @@ mod io;
 mod kernel;
 mod kubernetes;
 mod mesh;
-mod neighbours;
+
 mod networks;
 mod objects;
 mod outbox;
@@ -94,6 +95,7 @@ use self::datapaths::Datapaths;
 use self::derive::Derived;
 use self::endpoints::{AddressRequest, Attaches};
 use self::exposure::Exposure;
+use self::fleet::{Fleet, Shares};
 use self::gateways::Gateways;
 use self::kernel::Kernel;
 use self::kubernetes::Cluster;
@@ -103,7 +105,7 @@ use self::objects::addresses::Reservations;
 use self::outbox::{Disk, Outbox};
 use self::passwords::Passwords;
 use self::remembered_warnings::RememberedWarnings;
-use self::state::{Neighbours, State};
+use self::state::{KnownHosts, State};
 use self::survey::Surveys;
 use self::trust::{Registrar, Trust};
 use self::waits::Waits;
@@ -194,10 +196,13 @@ struct Upkeep {
     refreshes: u64,
     /// The number of maintenance runs so far, which derivation steps use in the same way.
     maintenances: u64,
+    /// The number of changes of the set of reachable peers.
+    peer_changes: u64,
     /// The moment that the allocator was last given the uptime for.
     uptime_set: Instant,
     reservations: Reservations,
-    neighbours: Neighbours,
+    fleet: Fleet,
+    shares: Shares,
     host_name: Option<weft_wire::Nickname>,
     /// The number of connections that ended after they were established.
     terminations: u64,
@@ -236,6 +241,7 @@ impl Peer {
             }
         }
 
+        let have_names_moved = config.dns.as_ref().is_some_and(|dns| start.state.move_names_to(dns.domain.as_str()));
         let Start { state, password, .. } = &start;
         let sections = &state.sections;
         let at = now.instant;
@@ -248,6 +254,7 @@ impl Peer {
             warnings.add(objection);
         }
 
+        let known_hosts = if config.mesh.resume { state.known_hosts.clone() } else { KnownHosts::new() };
         let mut peer = Self {
             objects: Objects::new(state),
             containers: Containers::new(sections, start.ports.as_ref(), &mesh, at),
@@ -270,9 +277,11 @@ impl Peer {
                 next_maintenance: at,
                 refreshes: 0,
                 maintenances: 0,
+                peer_changes: 0,
                 uptime_set: at,
                 reservations: Reservations::default(),
-                neighbours: if config.mesh.resume { state.neighbours.clone() } else { Neighbours::new() },
+                fleet: Fleet::new(known_hosts, &mut mesh, at),
+                shares: Shares::new(handover.is_some(), at),
                 host_name: None,
                 terminations: 0,
                 mesh_errors: 0,
@@ -293,6 +302,9 @@ impl Peer {
             config,
         };
 
+        if have_names_moved {
+            peer.outbox.disk.set_names(peer.mesh.names().clone());
+        }
         peer.derive_trust(now);
         peer.set_addresses(start.addresses);
         if let Some(view) = start.cluster {
@@ -384,6 +396,7 @@ impl Peer {
             (self.containers.dry_run_labels.poll_timeout(), "dry run"),
             (self.attaches.poll_timeout(), "attach"),
             (self.derived.quarantines.poll_timeout(), "reused address"),
+            (self.upkeep.shares.poll_timeout(), "grace for newer rings"),
         ];
         timers
             .into_iter()

@@ -1,5 +1,6 @@
 //! The state that a peer saves, in the formats of the state files. Earlier and later releases depend on those formats.
 
+mod known_hosts;
 mod machine;
 mod pool;
 mod readable;
@@ -7,20 +8,21 @@ mod sections;
 mod service_record;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_dns::NameTable;
 use weft_ipam::{SavedPool, Subnet};
-use weft_router::Psk;
+use weft_router::{NetworkSettings, Psk};
 use weft_trust::{AdminSignature, Certificate, Fingerprint, PublicKey, Role, SigningKey, Succession};
+use weft_wire::NetworkKey;
 use weft_wire::hex::unhex;
-use weft_wire::{NetworkKey, PeerName};
 use zeroize::Zeroizing;
 
 pub use self::service_record::ServiceRecord;
+pub use known_hosts::{KnownHost, KnownHosts};
 pub use machine::{Machine, MachineMatch};
 pub use pool::{PoolForm, PoolState, RingError};
 pub use readable::{Pool, Promises, ReadablePoolError};
@@ -37,12 +39,25 @@ pub struct State {
     pub sections: Sections,
     /// The peer's earlier passwords, and the changes of objects that were made on this host.
     pub history: History,
-    /// The last known addresses of the peer's neighbours.
-    pub neighbours: Neighbours,
+    /// The other hosts that the peer has met.
+    pub known_hosts: KnownHosts,
 }
 
-/// The last known addresses of some neighbours, by peer name.
-pub type Neighbours = BTreeMap<PeerName, SocketAddr>;
+impl State {
+    /// Moves the saved names from the domain that the network had in the last run to this one. Returns whether the
+    /// domain is new.
+    pub(crate) fn move_names_to(&mut self, domain: &str) -> bool {
+        let Some(old) = self.sections.network_settings.get(NetworkSettings::DOMAIN).filter(|old| *old != domain) else {
+            return false;
+        };
+        for saved in self.names.iter_mut().chain(&mut self.sections.suspended_names) {
+            if let Some(head) = saved.name.strip_suffix(&format!(".{old}")) {
+                saved.name = format!("{head}.{domain}");
+            }
+        }
+        true
+    }
+}
 
 /// The parts of the state that have changed since the last [`crate::Effect::Save`], whether or not that write
 /// succeeded.

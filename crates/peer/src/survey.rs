@@ -198,7 +198,7 @@ pub(crate) fn answer(
     }
 }
 
-/// Notifies all reachable hosts that a host was removed. This is needed if its removal does not change the ring.
+/// Notifies all reachable hosts that a host was removed. The ring does not always tell.
 pub(crate) fn announce_removal(mesh: &mut Mesh, removed: PeerName, now: Now) {
     let name = serde_json::to_vec(&removed).unwrap_or_default();
     let notice = [header(REMOVED, 0), name].concat();

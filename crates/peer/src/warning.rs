@@ -49,8 +49,18 @@ pub(crate) enum Warning {
     Alone,
     #[error("{host} is not connected: {why}")]
     NotConnected { host: String, why: String },
-    #[error("{host} is down or unreachable; if it is permanently gone: weft host remove {host}")]
-    HostDown { host: String },
+    #[error("{host} is down or unreachable; {remedy}")]
+    HostDown { host: String, remedy: String },
+    #[error("another host called {host} is down, and its certificate is still valid; {remedy}")]
+    Predecessor { host: String, remedy: String },
+    #[error(
+        "hosts that are down hold {held} addresses of {range}, and the others only {left}: end those that are permanently gone, as `weft check` says, and invite short-lived hosts with --ephemeral"
+    )]
+    RangeStranded { range: String, held: u128, left: u128 },
+    #[error(
+        "{host} has another DNS domain, so its names, such as {name}, are unknown here: give all hosts the same --dns-domain"
+    )]
+    DomainDiffers { host: String, name: String },
     #[error("so are {count} more: `weft host list` names them")]
     MoreHostsDown { count: usize },
     #[error(
@@ -209,6 +219,10 @@ pub(crate) enum Warning {
     )]
     ObjectMissing { host: String, kind: Kind, id: String },
 
+    #[error(
+        "the {object} was dropped here, because the present network key and admins have not signed it: apply it again on an admin host, or run `weft restart` here if it is to stay dropped"
+    )]
+    ObjectDropped { object: String },
     // Policies
     #[error("policies are not in force on this host: {why}")]
     PoliciesNotInForce { why: String },
@@ -289,7 +303,10 @@ impl Warning {
         let code = match self {
             Self::Alone => Code::Alone,
             Self::NotConnected { host, .. } => return Diagnosis::about(Code::NotConnected, host),
-            Self::HostDown { host } => return Diagnosis::about(Code::HostDown, host),
+            Self::Predecessor { .. } => Code::HostDown,
+            Self::RangeStranded { .. } => Code::Limit,
+            Self::DomainDiffers { .. } => Code::Resolver,
+            Self::HostDown { host, .. } => return Diagnosis::about(Code::HostDown, host),
             Self::MoreHostsDown { .. } => Code::MoreHostsDown,
             Self::UdpBlocked { .. } => Code::UdpBlocked,
             Self::Lossy { .. } => Code::Lossy,
@@ -330,7 +347,7 @@ impl Warning {
             Self::Host(HostWarning::Resolver(_)) => Code::Resolver,
             Self::Host(HostWarning::SettingsFile(_)) => Code::SettingsFile,
             Self::Host(HostWarning::HalfMoved) => Code::HalfMoved,
-            Self::ChangeLost { .. } => Code::ChangeLost,
+            Self::ChangeLost { .. } | Self::ObjectDropped { .. } => Code::ChangeLost,
             Self::ObjectNotUnderstood { .. } => Code::ObjectNotUnderstood,
             Self::ObjectMissing { .. } => Code::ObjectMissing,
             Self::PoliciesNotInForce { .. } => Code::PoliciesNotInForce,

@@ -306,6 +306,17 @@ pub struct PathOptions {
     pub is_tcp_only: bool,
 }
 
+/// A message of the key exchange that renews the keys of a control connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Exchange {
+    /// The first message of a Noise `NN` handshake.
+    Offer(Vec<u8>),
+    /// The second message of the handshake, and the last one under its sender's old key.
+    Answer(Vec<u8>),
+    /// The last message under the old key of the side that made the offer.
+    Done,
+}
+
 /// One message on a control connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
@@ -338,6 +349,8 @@ pub enum Control {
     StreamTicket(Ticket),
     /// The sender's settings for paths; only for a peer that is known to read them.
     PathOptions(PathOptions),
+    /// A step of a key exchange; only for a peer that is known to read it.
+    Exchange(Exchange),
 }
 
 const HELLO: u8 = 1;
@@ -354,6 +367,9 @@ const JOIN: u8 = 11;
 const STREAM_REQUEST: u8 = 12;
 const STREAM_TICKET: u8 = 13;
 const PATH_OPTIONS: u8 = 14;
+const EXCHANGE_OFFER: u8 = 15;
+const EXCHANGE_ANSWER: u8 = 16;
+const EXCHANGE_DONE: u8 = 17;
 
 impl Control {
     /// Encodes the control message.
@@ -391,6 +407,15 @@ impl Control {
             Self::StreamTicket(ticket) => {
                 writer.u8(STREAM_TICKET).u64(ticket.0);
             }
+            Self::Exchange(Exchange::Offer(bytes)) => {
+                writer.u8(EXCHANGE_OFFER).raw(bytes);
+            }
+            Self::Exchange(Exchange::Answer(bytes)) => {
+                writer.u8(EXCHANGE_ANSWER).raw(bytes);
+            }
+            Self::Exchange(Exchange::Done) => {
+                writer.u8(EXCHANGE_DONE);
+            }
             Self::PathOptions(options) => {
                 writer.u8(PATH_OPTIONS).bool(options.is_metered).bool(options.is_tcp_only);
             }
@@ -423,6 +448,9 @@ impl Control {
             JOIN => Self::Join(reader.rest().to_vec()),
             STREAM_REQUEST => Self::StreamRequest,
             STREAM_TICKET => Self::StreamTicket(Ticket(reader.u64("ticket")?)),
+            EXCHANGE_OFFER => Self::Exchange(Exchange::Offer(reader.rest().to_vec())),
+            EXCHANGE_ANSWER => Self::Exchange(Exchange::Answer(reader.rest().to_vec())),
+            EXCHANGE_DONE => Self::Exchange(Exchange::Done),
             PATH_OPTIONS => Self::PathOptions(PathOptions {
                 is_metered: reader.bool("metered flag")?,
                 is_tcp_only: reader.bool("TCP flag")?,

@@ -250,7 +250,13 @@ impl Allocator {
 
     fn shortages(&self, now: Instant) -> BTreeSet<Shortage> {
         let mut shortages: BTreeSet<_> = self.replica.unsettled().map(|(_, addr, _)| Shortage::Exact(addr)).collect();
-        if self.settling.is_waiting(&self.replica, now) || self.pending.is_empty() {
+        if self.settling.is_waiting(&self.replica, now) {
+            return shortages;
+        }
+        if self.lacks_reserve() {
+            shortages.insert(Shortage::Space(self.replica.config.default_subnet));
+        }
+        if self.pending.is_empty() {
             return shortages;
         }
         let no_lease = !self.is_leased(now);

@@ -191,6 +191,8 @@ impl Allocator {
         let spare = if self.replica.config.shared {
             // A peer that shares the pool with another system does not allocate from it, so it grants all that is free.
             self.replica.allocations.free_parts(&usable, subnet)
+        } else if self.replica.listing.grants_small_shares {
+            Vec::from_iter(self.next_share(&ring, from, &usable, subnet))
         } else {
             Vec::from_iter(self.replica.allocations.spare(&usable, subnet))
         };

@@ -163,7 +163,11 @@ impl Renewals {
                 let has_passed_probation =
                     uptime.saturating_sub(record.first) >= probation && uptime.saturating_sub(record.last) < probation;
                 let is_live_owner = replica.is_live(**peer) && owners.contains_key(*peer);
-                record.willing && has_passed_probation && is_live_owner && !electors.contains(*peer)
+                record.willing
+                    && has_passed_probation
+                    && is_live_owner
+                    && !electors.contains(*peer)
+                    && replica.may_decide(**peer)
             })
             .map(|(peer, _)| *peer)
     }
@@ -171,7 +175,7 @@ impl Renewals {
     /// Returns the time at which the next unreachable peer will have been silent for long enough to be taken over.
     pub(crate) fn next_takeover(&self, replica: &Replica, now: Instant) -> Option<Instant> {
         replica
-            .unreachable_members(replica.ring.as_ref()?)
+            .expiring_members(replica.ring.as_ref()?)
             .into_iter()
             .map(|peer| self.until_takeover(replica, peer, now))
             .filter(|left| !left.is_zero())

@@ -16,8 +16,8 @@ use crate::allocations::{Allocations, HoldStatus};
 use crate::digest::Digest;
 use crate::event::{Config, Event};
 use crate::lease_rules::{Clock, Rule};
+use crate::listing::Listing;
 use crate::message::Message;
-use crate::node_listing::NodeListing;
 use crate::requests::{RequestError, RequestId, RequestOutcome};
 use crate::ring::{Ring, RingId, majority};
 use crate::state::SavedPool;
@@ -37,7 +37,7 @@ pub(crate) struct Replica {
     pub(crate) reachable: BTreeSet<PeerName>,
     /// The neighbours that are behind metered links.
     pub(crate) metered: BTreeSet<PeerName>,
-    pub(crate) listing: NodeListing,
+    pub(crate) listing: Listing,
     out: EventQueue,
 }
 
@@ -60,7 +60,7 @@ impl Replica {
             clock: Clock::new(config.uptime, now),
             reachable: BTreeSet::new(),
             metered: BTreeSet::new(),
-            listing: NodeListing::default(),
+            listing: Listing::default(),
             out: EventQueue::default(),
             config,
         }
@@ -154,11 +154,23 @@ impl Replica {
     }
 
     /// Returns the owners and electors that are unreachable.
-    pub(crate) fn unreachable_members(&self, ring: &Ring) -> BTreeSet<PeerName> {
+    fn unreachable_members(&self, ring: &Ring) -> BTreeSet<PeerName> {
         let mut peers: BTreeSet<_> = ring.owners().into_keys().collect();
         peers.extend(ring.electorate().electors());
         peers.retain(|peer| *peer != self.config.us && !self.is_live(*peer));
         peers
+    }
+
+    /// Returns the unreachable owners and electors that a timer may take over.
+    pub(crate) fn expiring_members(&self, ring: &Ring) -> BTreeSet<PeerName> {
+        &self.unreachable_members(ring) - &self.listing.protected
+    }
+
+    /// Returns whether a peer may propose a decision or become an elector. One of an earlier release may not while a
+    /// protected peer is away, since it would work towards that peer's takeover.
+    pub(crate) fn may_decide(&self, peer: PeerName) -> bool {
+        let protected = &self.listing.protected;
+        protected.contains(&peer) || self.ring.iter().all(|ring| self.unreachable_members(ring).is_disjoint(protected))
     }
 
     /// Returns the number of electors that are reachable, this peer included.

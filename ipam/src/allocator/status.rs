@@ -48,6 +48,8 @@ pub struct Status {
     pub electors: Vec<Elector>,
     /// True if this peer has a lease on all its ranges.
     pub leased: bool,
+    /// True if a roster protects the ranges of this peer from all electors, which then are of no concern to operators.
+    pub is_protected: bool,
     /// The unreachable peers whose ranges the electors will take over. Empty unless this peer is an elector.
     pub takeovers: Vec<PendingTakeover>,
     /// The number of malformed messages received since the start.
@@ -207,9 +209,17 @@ impl Allocator {
             conflicts: self.conflicts(),
             electors: self.elector_list(),
             leased: self.is_leased(self.replica.clock.read_at()),
+            is_protected: self.is_protected(),
             takeovers: self.takeovers(),
             malformed: self.malformed,
         }
+    }
+
+    fn is_protected(&self) -> bool {
+        let listing = &self.replica.listing;
+        let mut electors = self.replica.ring.iter().flat_map(|ring| ring.electorate().electors());
+        listing.keeps_reserve
+            && electors.all(|peer| peer == self.replica.config.us || listing.protected.contains(&peer))
     }
 
     fn state(&self) -> State {
@@ -298,7 +308,7 @@ impl Allocator {
         }
         let quorum = self.replica.reachable_electors(&electors) >= self.replica.votes_needed(&electors);
         self.replica
-            .unreachable_members(ring)
+            .expiring_members(ring)
             .into_iter()
             .map(|peer| PendingTakeover {
                 peer,

@@ -188,7 +188,7 @@ impl TakeoverConsensus {
         let new_owner = replica.config.us;
         let requires_silence = replica.config.rules.is_enforced(Rule::TakeoverAge);
         let taken: BTreeSet<_> = replica
-            .unreachable_members(ring)
+            .expiring_members(ring)
             .into_iter()
             .filter(|peer| !requires_silence || renewals.silence(replica, *peer, now) >= replica.config.times.takeover)
             .take(MAX_PEERS_PER_TAKEOVER)
@@ -338,7 +338,7 @@ impl TakeoverConsensus {
     }
 
     fn may_vote_for(&mut self, replica: &Replica, renewals: &Renewals, decision: &Decision, now: Instant) -> bool {
-        if decision.taken.contains(&replica.config.us) {
+        if decision.taken.contains(&replica.config.us) || !decision.taken.is_disjoint(&replica.listing.protected) {
             return false;
         }
         if replica.listing.defers_takeovers && !decision.taken.is_empty() {
@@ -378,7 +378,7 @@ impl TakeoverConsensus {
         ballot: Ballot,
         digest: Digest,
     ) {
-        if !sync_with_proposer(replica, from, id, number) {
+        if !sync_with_proposer(replica, from, id, number) || !replica.may_decide(from) {
             return;
         }
         if digest != replica.digest {

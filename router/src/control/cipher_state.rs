@@ -4,6 +4,7 @@
 //!
 //! Invariant: a nonce is used once, and the last one never: it is reserved for `REKEY`.
 
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 use snow::Error;
 use snow::error::StateProblem;
@@ -46,6 +47,11 @@ impl CipherState {
         if let Ok(cipher) = self.cipher() {
             self.key = next_key(&cipher).as_slice().into();
         }
+    }
+
+    /// Replaces the key with one that depends on it and on a fresh secret, by HKDF-Extract (RFC 5869).
+    pub(super) fn mix(&mut self, secret: &Bytes) {
+        self.key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.key.0), &secret.0).as_ref().into();
     }
 
     fn cipher(&self) -> Result<Aead, Error> {

@@ -12,25 +12,28 @@
 
 mod cipher_state;
 mod crypto;
+mod exchange;
 mod framing;
 mod handshake;
 
 use std::fmt;
 use std::sync::Arc;
 
+use rand_core::Rng;
 use serde::{Deserialize, Serialize};
 use snow::HandshakeState;
 use thiserror::Error;
 use weft_trust::InvitationId;
 use weft_wire::Malformed;
 use weft_wire::codec::{Reader, Writer};
-use weft_wire::control::{Control, MAX_CONTROL, PREAMBLE_LEN, Preamble, Refusal, RefusalReason};
+use weft_wire::control::{Control, Exchange, MAX_CONTROL, PREAMBLE_LEN, Preamble, Refusal, RefusalReason};
 use weft_wire::data_stream::Ticket;
 use weft_wire::handover::Bytes;
 use zeroize::Zeroizing;
 
 use cipher_state::CipherState;
 use crypto::TAG_LEN;
+use exchange::{KeyExchange, Reaction};
 use framing::{Chunk, ChunkError, Inbox, MAX_CHUNK};
 pub(crate) use handshake::{Credentials, Joining, PreambleError, Side};
 
@@ -57,6 +60,7 @@ pub(crate) struct Channel {
     opened: u64,
     /// The invitation whose key the other side knows in place of the network's.
     invitation: Option<InvitationId>,
+    exchange: KeyExchange,
 }
 
 enum Stage {
@@ -117,6 +121,8 @@ pub(crate) struct HandedChannel {
     unread: Bytes,
     /// The pieces of a message that is not complete yet.
     assembly: Bytes,
+    #[serde(default)]
+    exchange: KeyExchange,
 }
 
 /// One item that a [`Channel`] has decoded from the received bytes.
@@ -191,6 +197,7 @@ impl Channel {
             inbox: Inbox::default(),
             output,
             assembly: Vec::new(),
+            exchange: KeyExchange::Idle,
             opened: 0,
             invitation: None,
         }
@@ -255,6 +262,29 @@ impl Channel {
         Ok(())
     }
 
+    /// Starts a key exchange, unless one is under way.
+    pub(crate) fn begin_exchange(&mut self, rng: &mut impl Rng) -> Result<(), ChannelError> {
+        let reply = self.exchange.begin(rng).map_err(ChannelError::Handshake)?;
+        self.react(Reaction { reply, ..Reaction::default() })
+    }
+
+    /// Handles a message of a key exchange. Call it before the next [`Channel::step`], which may need the new key.
+    pub(crate) fn handle_exchange(&mut self, message: &Exchange, rng: &mut impl Rng) -> Result<(), ChannelError> {
+        let reaction = self.exchange.handle(message, self.side, rng).map_err(ChannelError::Handshake)?;
+        self.react(reaction)
+    }
+
+    fn react(&mut self, reaction: Reaction) -> Result<(), ChannelError> {
+        if let Some(reply) = reaction.reply {
+            self.send(&Control::Exchange(reply)).map_err(|CannotSend| ChannelError::Unexpected("a key exchange"))?;
+        }
+        if let Stage::Sealed { sending, receiving, .. } = &mut self.stage {
+            reaction.sending.inspect(|secret| sending.mix(secret));
+            reaction.receiving.inspect(|secret| receiving.mix(secret));
+        }
+        Ok(())
+    }
+
     /// Queues a refusal for the other side: sealed if possible, else in clear.
     pub(crate) fn refuse(&mut self, refusal: &Refusal) {
         if self.send(&Control::Refusal(refusal.clone())).is_err() {
@@ -295,6 +325,7 @@ impl Channel {
             receiving: receiving.clone(),
             unread: self.inbox.rest().into(),
             assembly: self.assembly.as_slice().into(),
+            exchange: self.exchange.clone(),
         })
     }
 
@@ -308,6 +339,7 @@ impl Channel {
             inbox,
             output: Vec::new(),
             assembly: handed.assembly.0.to_vec(),
+            exchange: handed.exchange,
             opened: 0,
             invitation: None,
         })
@@ -457,6 +489,51 @@ mod tests {
 
     use super::*;
     use crate::{Identity, Psk};
+
+    /// Returns what a handover, or a thief of its memory, makes of a channel.
+    fn copy(channel: &Channel) -> Channel {
+        Channel::resume(channel.side, channel.hand_over().unwrap()).unwrap()
+    }
+
+    /// Passes bytes to a channel that takes part in key exchanges, and returns the other messages in them.
+    fn follow(channel: &mut Channel, bytes: &[u8], rng: &mut ChaCha20Rng) -> Received {
+        channel.push(bytes)?;
+        let mut steps = Vec::new();
+        while let Some(step) = channel.step()? {
+            if let Step::Message(Control::Exchange(message)) = step {
+                channel.handle_exchange(&message, rng)?;
+            } else {
+                steps.push(step);
+            }
+        }
+        Ok(steps)
+    }
+
+    #[test]
+    fn a_copy_of_the_keys_opens_nothing_after_the_next_exchange_and_handovers_lose_nothing() {
+        let rng = &mut ChaCha20Rng::seed_from_u64(1);
+        let key = Control::Key(SessionKey { receiver: ReceiverIndex(1), suite: Suite::Aes256Gcm, key: [9; 32] });
+        let opened = Ok(vec![Step::Message(key.clone())]);
+        for offers in [[false, false], [true, false], [false, true], [true, true]] {
+            let mut pair = Pair::new(Some("one"), Some("one"));
+            let _ = pair.handshake();
+            let mut ends = [pair.a, pair.b];
+            let mut thieves = ends.each_ref().map(copy);
+            for end in (0..2).filter(|end| offers[*end]) {
+                ends[end].begin_exchange(rng).unwrap();
+                thieves[end].begin_exchange(rng).unwrap();
+            }
+            let mut thieves_read = [false; 2];
+            for (from, to) in [(0, 1), (1, 0)].repeat(3) {
+                ends[from].send(&key).unwrap();
+                let bytes = ends[from].take_output();
+                ends[from] = copy(&ends[from]);
+                assert_eq!(follow(&mut ends[to], &bytes, rng), opened, "{offers:?}");
+                thieves_read[to] = follow(&mut thieves[to], &bytes, rng) == opened;
+            }
+            assert_eq!(thieves_read, [!offers.contains(&true); 2], "{offers:?}");
+        }
+    }
 
     #[test]
     fn both_ends_learn_each_others_key_and_exchange_messages() {

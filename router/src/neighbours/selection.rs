@@ -39,6 +39,8 @@ pub(crate) struct NeighbourSelection {
     churn: Churn,
     /// Peers that frames of this host are sent to.
     demand: BTreeMap<PeerName, Demand>,
+    /// Peers to which no route leads, and which are therefore on no ring.
+    pub(crate) sought: BTreeSet<PeerName>,
     /// The time of the next update of the selection.
     update_at: Option<Instant>,
 }
@@ -74,6 +76,7 @@ impl NeighbourSelection {
             outer: BTreeSet::new(),
             churn: Churn::default(),
             demand: BTreeMap::new(),
+            sought: BTreeSet::new(),
             update_at: None,
         }
     }
@@ -161,7 +164,7 @@ impl NeighbourSelection {
 
     /// Returns whether we want a connection with this peer.
     pub(crate) fn wants(&self, peer: PeerName) -> bool {
-        !self.is_sparse || self.is_ring_neighbour(peer) || self.is_demanded(peer)
+        !self.is_sparse || self.is_ring_neighbour(peer) || self.is_demanded(peer) || self.sought.contains(&peer)
     }
 
     /// Returns whether this peer is next to us on a ring.

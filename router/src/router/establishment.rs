@@ -9,7 +9,7 @@
 
 use std::time::Instant;
 
-use weft_wire::control::{Control, RefusalReason, SessionKey};
+use weft_wire::control::{Control, Exchange, RefusalReason, SessionKey};
 
 use crate::neighbours::link::{HELLO_TIMEOUT, Link, Stage};
 use crate::{ConnId, Event, Reason};
@@ -43,6 +43,7 @@ impl Router {
             Control::Refusal(refusal) => self.end(conn, End::Refused(refusal), now),
             Control::Heartbeat => {}
             Control::Key(key) => self.handle_key(conn, key, now),
+            Control::Exchange(message) => self.handle_exchange(conn, &message, now),
             Control::Ready(ready) => {
                 let was_established = up.is_established();
                 up.they_ready = ready;
@@ -55,6 +56,37 @@ impl Router {
                 self.carry_out_datapath(peer, now);
             }
             Control::Relayed(relayed) => self.handle_relayed(conn, relayed, now),
+        }
+    }
+
+    /// Renews the keys of frames, after a key exchange if the peer takes part in one.
+    pub(super) fn renew_keys(&mut self, conn: ConnId, now: Instant) {
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        if !link.name().is_some_and(|peer| self.key_exchangers.contains(&peer)) {
+            self.offer_key(conn, now);
+            return;
+        }
+        if link.up_mut().is_some_and(|up| !up.keys.await_exchange(now)) {
+            self.disconnect(conn, Reason::KeyExhausted, now);
+            return;
+        }
+        match link.channel.begin_exchange(&mut self.rng) {
+            Ok(()) => self.transmit(conn, now),
+            Err(error) => self.end(conn, End::Broken(error), now),
+        }
+    }
+
+    fn handle_exchange(&mut self, conn: ConnId, message: &Exchange, now: Instant) {
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        match link.channel.handle_exchange(message, &mut self.rng) {
+            // The peer replies to this key with one of its own.
+            Ok(()) if matches!(message, Exchange::Answer(_)) => self.offer_key(conn, now),
+            Ok(()) => self.transmit(conn, now),
+            Err(error) => self.end(conn, End::Broken(error), now),
         }
     }
 
@@ -147,7 +179,7 @@ impl Router {
             self.send_control(conn, &Control::Heartbeat, now);
         }
         if is_rekey_due {
-            self.offer_key(conn, now);
+            self.renew_keys(conn, now);
         }
         self.send_segments(conn, now);
     }

@@ -50,6 +50,7 @@ mod trust;
 mod verdict;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -101,6 +102,8 @@ pub struct Router {
     targets: Targets,
     discovery: Discovery,
     selection: NeighbourSelection,
+    /// The peers that take part in key exchanges. A handshake cannot tell, since a connection outlasts upgrades.
+    key_exchangers: BTreeSet<PeerName>,
     handshakes: HandshakeLimits,
     failures: Failures,
     mesh: Mesh,
@@ -171,6 +174,7 @@ impl Router {
             targets: Targets::default(),
             discovery: Discovery::new(config.name),
             selection: NeighbourSelection::new(config.name, config.conn_limit),
+            key_exchangers: BTreeSet::new(),
             handshakes: HandshakeLimits::default(),
             failures: Failures::default(),
             mesh: Mesh::new(config.name),
@@ -277,7 +281,7 @@ impl Router {
     /// Renews a connection's keys, because the data plane has sealed about as much as one key should.
     pub fn handle_rekey_due(&mut self, conn: ConnId, now: Instant) {
         if self.conns.links.up(conn).is_some_and(|up| up.keys.may_renew(now)) {
-            self.offer_key(conn, now);
+            self.renew_keys(conn, now);
         }
         self.finish(now);
     }
@@ -297,6 +301,7 @@ impl Router {
 
     /// Removes a peer that is gone from gossip: discovery stops dialling it, and no route leads to it.
     pub fn handle_peer_gone(&mut self, peer: PeerName, now: Instant) {
+        self.key_exchangers.remove(&peer);
         if self.mesh.remove(peer, now) {
             self.peers_changed(now);
         }
@@ -767,6 +772,7 @@ fn name_of(message: &Control) -> &'static str {
         Control::StreamRequest => "request for a data stream",
         Control::StreamTicket(_) => "ticket for a data stream",
         Control::PathOptions(_) => "list of path options",
+        Control::Exchange(_) => "key exchange",
     }
 }
 

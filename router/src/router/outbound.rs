@@ -1,6 +1,6 @@
 //! Outbound connections: to configured targets, and to peers learned through gossip.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,8 @@ pub struct PeerInfo {
     pub interfaces: Vec<SocketAddr>,
     /// True if the peer's router reads path options.
     pub reads_path_options: bool,
+    /// True if the peer's router takes part in key exchanges on a connection that is up.
+    pub exchanges_keys: bool,
 }
 
 impl Router {
@@ -93,6 +95,11 @@ impl Router {
 
     /// Handles a peer's addresses from gossip.
     pub fn handle_peer_info(&mut self, peer: PeerName, info: PeerInfo, now: Instant) {
+        if info.exchanges_keys {
+            self.key_exchangers.insert(peer);
+        } else {
+            self.key_exchangers.remove(&peer);
+        }
         let connected = self.conns.peers.get(&peer).copied();
         if self.config.discovery {
             self.discovery.handle_peer_info(peer, &info, connected, &mut self.rng, now);
@@ -107,6 +114,29 @@ impl Router {
             }
         }
         self.finish(now);
+    }
+
+    /// Dials peers that gossip does not know at these addresses, in place of the peers of the last call.
+    pub fn seek(
+        &mut self,
+        peers: BTreeMap<PeerName, Vec<SocketAddr>>,
+        is_known: impl Fn(PeerName) -> bool,
+        now: Instant,
+    ) {
+        for peer in std::mem::replace(&mut self.selection.sought, peers.keys().copied().collect()) {
+            if !peers.contains_key(&peer) && !is_known(peer) && !self.conns.peers.contains_key(&peer) {
+                self.handle_peer_gone(peer, now);
+            }
+        }
+        self.discovery.wake(|peer| peers.contains_key(&peer), &mut self.rng, now);
+        for (peer, addresses) in peers {
+            self.handle_peer_info(peer, PeerInfo { addresses, ..PeerInfo::default() }, now);
+        }
+    }
+
+    /// Records the peer that a target has led to in an earlier run.
+    pub fn attribute_target(&mut self, target: &Target, peer: PeerName) {
+        self.targets.leads_to(target, peer);
     }
 
     /// Returns the peers that discovery has failed to connect to, each with the address that is dialled next.

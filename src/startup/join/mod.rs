@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use weft_api::types::Connect;
 use weft_api::{CallError, Client};
 use weft_ipam::{RingId, SavedPool};
 use weft_peer::state::{MachineMatch as Ownership, TrustState};
@@ -25,14 +26,14 @@ use self::applicant::{Applicant, JoinError};
 use super::loaded_state::{copied_certificate, new_state};
 use crate::host::machine_identity;
 use crate::process::stop::wait_until_stopped;
-use crate::state::{Launched, PoolState, State, Store, neighbours};
+use crate::state::{Launched, PoolState, State, Store, known_hosts};
 
 /// The result of joining a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// The host has a new certificate or new network keys, and its router is stopped.
     Joined,
-    /// The host was in the network, and nothing has changed.
+    /// The host was in the network, and now dials the invitation's host too.
     AlreadyMember,
 }
 
@@ -45,10 +46,10 @@ pub async fn join(client: &Client, token: &Token, dir: &Path, mut report: impl F
     let state = own_state(dir, &mut report).await?;
     let identity = state.identity().with_context(|| format!("the key in {} is damaged", dir.display()))?;
     let applicant = Applicant { identity: &identity, token };
-    let is_connected = client.status().await.ok().map(|report| report.router.peers.len() > 1);
+
     let admission = match &state.trust {
-        Some(trust) => return_to_network(applicant, trust, is_connected).await?,
-        None if is_connected == Some(true) => {
+        Some(trust) => return_to_network(applicant, trust, client, dir).await?,
+        None if is_connected(client).await == Some(true) => {
             bail!("this host is connected to a network without certificates: to leave that, run `weft reset` first")
         }
         None => Some(applicant.redeem_with_retries(&mut report).await?),
@@ -70,7 +71,7 @@ pub async fn join(client: &Client, token: &Token, dir: &Path, mut report: impl F
     let mut state = store.load()?.unwrap_or(state);
     if state.trust.is_none() && !keep_own_rings(&mut state, joined.rings.as_ref())? {
         state.targets.clear();
-        neighbours::forget(dir).context("cannot forget the hosts of the former network")?;
+        known_hosts::forget(dir).context("cannot forget the hosts of the former network")?;
     }
     store_admission(&mut state, address, joined);
     store.save(&state)?;
@@ -104,19 +105,20 @@ async fn own_state(dir: &Path, report: &mut impl FnMut(&str)) -> anyhow::Result<
     Ok(state)
 }
 
-/// Returns the new admission that a host with a certificate needs, if any. `is_connected` is `None` while its router
-/// does not run.
+/// Returns the new admission that a host with a certificate needs, if any.
 async fn return_to_network(
     applicant: Applicant<'_>,
     trust: &TrustState,
-    is_connected: Option<bool>,
+    client: &Client,
+    dir: &Path,
 ) -> anyhow::Result<Option<(String, Joined)>> {
     let is_same_network = trust.has_name(applicant.token.network);
     match applicant.inquire(&trust.certificate).await {
         Ok((_, Verdict::Revoked)) => bail!(
             "this host was revoked: `weft host revoke --undo` on an admin host takes it back, or `weft reset --force` here gives it a new identity, with which it can join"
         ),
-        Ok((_, Verdict::Admitted(_))) if is_same_network => Ok(None),
+        // All hosts that this one knows may have moved or been revoked.
+        Ok((address, Verdict::Admitted(_))) if is_same_network => add_target(address, client, dir).await.map(|()| None),
         // This host has missed the replacement of the network key.
         Ok((address, Verdict::Admitted(joined))) => Ok(Some((address, *joined))),
         _ if !is_same_network => bail!(
@@ -124,9 +126,30 @@ async fn return_to_network(
         ),
         Ok((_, Verdict::Unknown)) => Ok(Some(applicant.redeem().await?)),
         // An admin without a roster answers no inquiry. A router that nobody admits may need another certificate.
-        Err(JoinError::Refused(_)) if is_connected == Some(false) => Ok(Some(applicant.redeem().await?)),
+        Err(JoinError::Refused(_)) if is_connected(client).await == Some(false) => Ok(Some(applicant.redeem().await?)),
         Err(_) => Ok(None),
     }
+}
+
+/// Returns whether the router knows another host; `None` while it does not run.
+async fn is_connected(client: &Client) -> Option<bool> {
+    client.status().await.ok().map(|report| report.router.peers.len() > 1)
+}
+
+/// Makes the router dial an address, now or when it starts.
+async fn add_target(address: String, client: &Client, dir: &Path) -> anyhow::Result<()> {
+    match client.connect(&Connect { targets: vec![address.clone()], replace: false }).await {
+        Err(CallError::NotRunning { .. }) => {}
+        connected => return Ok(connected?),
+    }
+    if crate::state::peek(dir).is_some_and(|state| !state.targets.contains(&address)) {
+        let store = Store::open_when_free(dir).await?;
+        if let Some(mut state) = store.load()? {
+            state.targets.push(address);
+            store.save(&state)?;
+        }
+    }
+    Ok(())
 }
 
 /// Drops the rings of a former network, which could win over those of this one. Containers claim their addresses anew.

@@ -62,6 +62,14 @@ pub(crate) enum Broken {
     NoUndo,
     /// An endpoint's record ends only by a detach, not when its container is gone.
     NoEndings,
+    /// A timer takes the share of a permanent host.
+    NoKeptShares,
+    /// A permanent host needs a lease.
+    NoGuarantors,
+    /// A host asks for a share only with its first container.
+    NoReserves,
+    /// Hosts dial only their targets and what gossip names.
+    NoSeeking,
     /// A container is open at once, whoever has had its address.
     NoReuse,
     /// The roster admits no host; only a valid certificate does.
@@ -97,7 +105,7 @@ pub(crate) enum Broken {
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 44] = [
+    pub(crate) const ALL: [Self; 48] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -126,6 +134,10 @@ impl Broken {
         Self::NoRevocations,
         Self::NoUndo,
         Self::NoEndings,
+        Self::NoKeptShares,
+        Self::NoGuarantors,
+        Self::NoReserves,
+        Self::NoSeeking,
         Self::NoReuse,
         Self::NoRoster,
         Self::NoSuccessions,
@@ -176,6 +188,10 @@ impl Broken {
             Self::NoRevocations => "revocations",
             Self::NoUndo => "undo",
             Self::NoEndings => "endings",
+            Self::NoKeptShares => "kept-shares",
+            Self::NoGuarantors => "guarantors",
+            Self::NoReserves => "reserves",
+            Self::NoSeeking => "seeking",
             Self::NoReuse => "reuse",
             Self::NoRoster => "roster",
             Self::NoSuccessions => "successions",
@@ -227,6 +243,10 @@ impl Broken {
             Self::NoRevocations => "a revoked host's certificate is not valid",
             Self::NoUndo => "an attach that fails or gets no interface is undone",
             Self::NoEndings => "a record ends when its owner no longer has it",
+            Self::NoKeptShares => "a timer takes the share of a permanent host",
+            Self::NoGuarantors => "a permanent host needs a lease",
+            Self::NoReserves => "a host asks for a share only with its first container",
+            Self::NoSeeking => "hosts of the roster are not dialled at their last addresses",
             Self::NoReuse => "a container is closed until no host has its predecessor's labels in force",
             Self::NoRoster => "the roster admits its hosts, whoever has signed their certificates",
             Self::NoSuccessions => "a host applies a rotation of the network key",
@@ -279,6 +299,10 @@ impl Broken {
             Self::NoRevocations => &["still talks to the revoked host", "admits a host that has ended"],
             Self::NoUndo => &["was cut short and has left"],
             Self::NoEndings => &["outlives its container"],
+            Self::NoKeptShares => &["may give out the same addresses"],
+            Self::NoGuarantors => &["gets no address"],
+            Self::NoReserves => &["gets no address"],
+            Self::NoSeeking => &["cannot connect to"],
             Self::NoReuse => &["by its predecessor's labels"],
             Self::NoRoster => &["cannot connect", "has lost a connection"],
             Self::NoSuccessions => &["trusts other keys"],
@@ -328,7 +352,11 @@ impl Broken {
             | Self::NoResigning
             | Self::EphemeralElectors
             | Self::NoVanishing
-            | Self::NoExpiry => "year",
+            | Self::NoExpiry
+            | Self::NoSeeking
+            | Self::NoReserves
+            | Self::NoGuarantors
+            | Self::NoKeptShares => "year",
             Self::NoScopes | Self::NoScopedNames | Self::NoScopedHosts | Self::NoServiceAddresses | Self::NoSources => {
                 "stolen"
             }
@@ -354,6 +382,10 @@ impl Broken {
             Self::NoRevocations => Some(weft_peer::Rule::Revocations),
             Self::NoUndo => Some(weft_peer::Rule::Undo),
             Self::NoEndings => Some(weft_peer::Rule::Endings),
+            Self::NoKeptShares => Some(weft_peer::Rule::KeptShares),
+            Self::NoGuarantors => Some(weft_peer::Rule::Guarantors),
+            Self::NoReserves => Some(weft_peer::Rule::Reserves),
+            Self::NoSeeking => Some(weft_peer::Rule::Seeking),
             Self::NoReuse => Some(weft_peer::Rule::Reuse),
             Self::NoRoster => Some(weft_peer::Rule::Roster),
             Self::NoSuccessions => Some(weft_peer::Rule::Successions),

@@ -14,7 +14,7 @@ use weft_wire::hex::hex;
 
 use crate::commands::Request;
 use crate::peer::{Peer, Settings};
-use crate::wires::{Nic, address};
+use crate::wires::Nic;
 use crate::world::World;
 
 /// Verifies a signature. Valid ones are cached for all peers of a thread, to save processor time.
@@ -154,7 +154,8 @@ impl World {
         let seed = self.seed_bytes();
         let now = self.now_at(at);
         let mut joining = Joining::new(&self.peers[n].identity, token, certificate, seed);
-        let conn = self.up(at).accept(address(n, Nic::Uplink), now).unwrap();
+        let remote = self.net.wires.address(n, Nic::Uplink);
+        let conn = self.up(at).accept(remote, now).unwrap();
         let end = self.end(at, conn);
         self.net.to_applicants.insert(end, Vec::new());
         loop {

@@ -20,10 +20,12 @@ pub(crate) struct Clock {
     pub(crate) ahead: Duration,
     /// The seconds by which the time of day is behind.
     pub(crate) late: u64,
+    /// The uptime that has passed without being simulated. Leases and takeovers count it.
+    pub(crate) skipped: Duration,
 }
 
 impl Clock {
-    pub(crate) const EXACT: Self = Self { rate: EXACT_RATE, ahead: Duration::ZERO, late: 0 };
+    pub(crate) const EXACT: Self = Self { rate: EXACT_RATE, ahead: Duration::ZERO, late: 0, skipped: Duration::ZERO };
 
     /// Returns the clock's reading when `passed` has elapsed in the world.
     fn shows(self, passed: Duration) -> Duration {
@@ -51,6 +53,7 @@ impl World {
             rate: clock_rates.start + u32::try_from(self.random(clock_rates.len() as u64)).unwrap(),
             ahead: Duration::from_millis(self.random(86_400_000)),
             late: self.random(86_400),
+            skipped: Duration::ZERO,
         }
     }
 
@@ -65,7 +68,11 @@ impl World {
         let clock = self.peers[n].clock;
         let instant = self.clock(n);
         let uptime = instant - self.start;
-        Now { instant, unix: Duration::from_secs(START_UNIX_SECS - clock.late) + uptime - clock.ahead, uptime }
+        Now {
+            instant,
+            unix: Duration::from_secs(START_UNIX_SECS - clock.late) + uptime - clock.ahead,
+            uptime: uptime + clock.skipped,
+        }
     }
 
     /// Converts an instant of a peer's clock to the world's time.
@@ -83,7 +90,7 @@ const START_UNIX_SECS: u64 = 1_800_000_000;
 fn a_deadline_converted_to_world_time_is_never_early_by_the_peers_clock() {
     let ahead = Duration::from_secs(86_400);
     for (rate, ahead) in [(600, ahead), (999, Duration::ZERO), (1000, ahead), (1600, ahead)] {
-        let clock = Clock { rate, ahead, late: 0 };
+        let clock = Clock { rate, ahead, late: 0, skipped: Duration::ZERO };
         for nanos in (1..5_000_000_000).step_by(7_777_777) {
             let deadline = ahead + Duration::from_nanos(nanos);
             let shown = clock.shows(clock.will_show(deadline));

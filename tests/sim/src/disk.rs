@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use weft_ipam::{ContainerId, SavedPool, Subnet};
 use weft_peer::Input;
-use weft_peer::state::{Changes, History, NameState, Neighbours, Sections, State};
+use weft_peer::state::{Changes, History, KnownHosts, NameState, Sections, State};
 
 use crate::world::{Delivery, World};
 
@@ -25,7 +25,7 @@ pub(crate) struct Disk {
     pub(crate) names: Vec<NameState>,
     pub(crate) sections: Arc<Sections>,
     pub(crate) history: Arc<History>,
-    pub(crate) neighbours: Neighbours,
+    pub(crate) known_hosts: KnownHosts,
 }
 
 /// The current faults of a host's disk device.
@@ -55,7 +55,7 @@ impl Disk {
             names: self.names.clone(),
             sections: Sections::clone(&self.sections),
             history: History::clone(&self.history),
-            neighbours: self.neighbours.clone(),
+            known_hosts: self.known_hosts.clone(),
         }
     }
 
@@ -141,9 +141,9 @@ impl World {
         self.dispatch(n, Input::Saved(Ok(())));
     }
 
-    pub(crate) fn save_neighbours(&mut self, n: usize, neighbours: Neighbours) {
-        self.up(n).writer.state.neighbours = neighbours.clone();
-        self.peers[n].disk.neighbours = neighbours;
+    pub(crate) fn save_known_hosts(&mut self, n: usize, known_hosts: KnownHosts) {
+        self.up(n).writer.state.known_hosts = known_hosts.clone();
+        self.peers[n].disk.known_hosts = known_hosts;
     }
 
     /// Checks that a peer sends no address message while an earlier change of a pool is unsaved.

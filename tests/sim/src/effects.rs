@@ -114,7 +114,7 @@ impl World {
         match effect {
             Effect::Router(event) => self.on_router(n, event),
             Effect::Save(changes) => self.start_write(n, *changes),
-            Effect::SaveNeighbours(neighbours) => self.save_neighbours(n, neighbours),
+            Effect::SaveKnownHosts(known_hosts) => self.save_known_hosts(n, known_hosts),
             Effect::Release(message) => {
                 self.check_release(n);
                 if self.chance(self.net.impairments.message_loss) {

@@ -15,7 +15,7 @@ use weft_peer::{ClusterView, Input};
 use crate::broken::Broken;
 use crate::chaos::partition;
 use crate::peer::Settings;
-use crate::wires::{Nic, address};
+use crate::wires::Nic;
 use crate::world::World;
 
 /// The electors' timers, short enough that a wrongful takeover of a powered-off node would happen within a run.
@@ -178,7 +178,10 @@ impl Cluster {
             node: format!("n{n}"),
             id: Some("cluster".to_owned()),
             uid: known.get(&n).map(ToString::to_string),
-            nodes: known.keys().map(|n| (format!("n{n}"), Some(address(*n, Nic::Uplink).ip()))).collect(),
+            nodes: known
+                .keys()
+                .map(|n| (format!("n{n}"), Some(self.world.net.wires.address(*n, Nic::Uplink).ip())))
+                .collect(),
             are_nodes_current,
             ..ClusterView::default()
         };

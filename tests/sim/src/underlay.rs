@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use weft_peer::Input;
 use weft_router::{ConnId, Reason, Target};
 
-use crate::wires::{Nic, PORT, Wire, Wires, address, wire_to};
+use crate::wires::{Nic, PORT, Wire, Wires};
 use crate::world::{Delivery, World};
 
 /// The time that the daemon waits for a dial.
@@ -110,10 +110,10 @@ impl Underlay {
 }
 
 /// Returns the wire that leads from a host to a target.
-fn resolve(from: usize, target: &Target) -> Option<Wire> {
+fn resolve(wires: &Wires, from: usize, target: &Target) -> Option<Wire> {
     match target.host.strip_prefix('n').and_then(|n| n.parse().ok()) {
         Some(to) => Some(Wire { from, to, nic: Nic::Uplink }),
-        None => wire_to(from, SocketAddr::new(target.host.parse().ok()?, PORT)),
+        None => wires.wire_to(from, SocketAddr::new(target.host.parse().ok()?, PORT)),
     }
 }
 
@@ -126,14 +126,14 @@ impl World {
 
     pub(crate) fn dial(&mut self, end: PipeEnd, target: &Target) {
         self.net.dialling.insert(end);
-        let Some(wire) = resolve(end.0, target).filter(|wire| wire.to < self.peers.len()) else {
+        let Some(wire) = resolve(&self.net.wires, end.0, target).filter(|wire| wire.to < self.peers.len()) else {
             let why = Reason::NoAddress(target.host.clone());
             self.schedule_in(Duration::ZERO, Delivery::DialFailed(end, why));
             return;
         };
         let delay = self.delay();
         self.schedule_in(delay, Delivery::DialArrived(end, wire));
-        let why = Reason::NoAnswer(address(wire.to, wire.nic), DIAL_TIMEOUT);
+        let why = Reason::NoAnswer(self.net.wires.address(wire.to, wire.nic), DIAL_TIMEOUT);
         self.schedule_in(DIAL_TIMEOUT, Delivery::DialFailed(end, why));
     }
 
@@ -156,20 +156,20 @@ impl World {
         }
         if self.peers[to].up.is_none() || fails {
             let delay = self.delay();
-            let why = Reason::PortClosed(address(to, nic), "connection refused".to_owned());
+            let why = Reason::PortClosed(self.net.wires.address(to, nic), "connection refused".to_owned());
             self.schedule_in(delay, Delivery::DialFailed(end, why));
             return;
         }
 
         let port = 40_000 + u16::try_from(end.2.0 % 20_000).unwrap();
-        let remote = SocketAddr::new(address(from, nic).ip(), port);
+        let remote = SocketAddr::new(self.net.wires.address(from, nic).ip(), port);
         let now = self.now_at(to);
         let run = self.peers[to].run;
         let accepted = self.up(to).accept(remote, now);
         // A connection that the peer closes at once gets an id that the peer does not know.
         let there = (to, run, accepted.unwrap_or(ConnId(u64::MAX - end.2.0)));
         self.open_pipe(there, end, wire.back());
-        self.write(there, Item::Dialed(address(to, nic)));
+        self.write(there, Item::Dialed(self.net.wires.address(to, nic)));
         match accepted {
             Some(_) => self.open_pipe(end, there, wire),
             None => self.close(there),
@@ -271,7 +271,9 @@ impl World {
             Item::Bytes(bytes) if open => {
                 self.dispatch_to_end(to, Input::Bytes(to.2, bytes));
             }
-            Item::Record(datagram) if open => self.receive_record(to, address(wire.from, wire.nic), datagram),
+            Item::Record(datagram) if open => {
+                self.receive_record(to, self.net.wires.address(wire.from, wire.nic), datagram)
+            }
             Item::Close(why) if open => self.closed(to, why),
             // The receiver has no such connection, so its kernel resets it.
             Item::Bytes(_) | Item::Record(_) if self.net.pipes.remove(&from).is_some_and(|pipe| !pipe.closed) => {
@@ -337,7 +339,7 @@ impl World {
     pub(crate) fn send_datagram(&mut self, from: usize, to: SocketAddr, bytes: &[u8]) {
         self.net.traffic.messages += 1;
         self.net.traffic.bytes += bytes.len() as u64 + UDP_HEADERS;
-        let Some(wire) = wire_to(from, to).filter(|wire| wire.to < self.peers.len()) else {
+        let Some(wire) = self.net.wires.wire_to(from, to).filter(|wire| wire.to < self.peers.len()) else {
             return;
         };
         if !self.net.wires.send(wire, to.port(), bytes.len(), self.now) {

@@ -61,6 +61,8 @@ pub(crate) struct Wires {
     /// The hosts whose uplinks are behind a NAT. Those of one LAN share it, and it has no hairpin.
     pub(crate) behind_nat: BTreeSet<usize>,
     pub(crate) flaws: BTreeMap<Wire, Flaw>,
+    /// The number of times that each host has got new addresses.
+    pub(crate) moves: BTreeMap<usize, u8>,
     /// The time at which a datagram last left through a NAT, by wire.
     mappings: BTreeMap<Wire, Instant>,
 }
@@ -102,28 +104,28 @@ impl Wires {
     /// Returns the source address that the receiver sees on datagrams of this wire.
     pub(crate) fn source(&self, wire: Wire) -> SocketAddr {
         let port = if self.ends_at_nat(wire.back()) { MAPPED_PORT } else { PORT };
-        SocketAddr::new(address(wire.from, wire.nic).ip(), port)
+        SocketAddr::new(self.address(wire.from, wire.nic).ip(), port)
     }
 
     fn ends_at_nat(&self, wire: Wire) -> bool {
         wire.nic == Nic::Uplink && self.behind_nat.contains(&wire.to)
     }
-}
 
-/// Returns the address at which a host's router listens on one of its network interfaces.
-pub(crate) fn address(n: usize, nic: Nic) -> SocketAddr {
-    let [high, low] = u16::try_from(n + 1).unwrap().to_be_bytes();
-    SocketAddr::from(([10, u8::from(nic == Nic::Lan), high, low], PORT))
-}
+    /// Returns the address at which a host's router listens on one of its network interfaces.
+    pub(crate) fn address(&self, n: usize, nic: Nic) -> SocketAddr {
+        let [high, low] = u16::try_from(n + 1).unwrap().to_be_bytes();
+        let moves = self.moves.get(&n).unwrap_or(&0);
+        SocketAddr::from(([10, 2 * moves + u8::from(nic == Nic::Lan), high, low], PORT))
+    }
 
-/// Returns the wire that leads from a host to an address.
-pub(crate) fn wire_to(from: usize, address: SocketAddr) -> Option<Wire> {
-    let SocketAddr::V4(v4) = address else {
-        return None;
-    };
-    let [10, nic @ 0..=1, high, low] = v4.ip().octets() else {
-        return None;
-    };
-    let to = usize::from(u16::from_be_bytes([high, low])).checked_sub(1)?;
-    Some(Wire { from, to, nic: if nic == 1 { Nic::Lan } else { Nic::Uplink } })
+    /// Returns the wire that leads from a host to an address, if a host has that.
+    pub(crate) fn wire_to(&self, from: usize, address: SocketAddr) -> Option<Wire> {
+        let SocketAddr::V4(v4) = address else {
+            return None;
+        };
+        let [.., high, low] = v4.ip().octets();
+        let to = usize::from(u16::from_be_bytes([high, low])).checked_sub(1)?;
+        let nic = [Nic::Uplink, Nic::Lan].into_iter().find(|nic| self.address(to, *nic).ip() == address.ip())?;
+        Some(Wire { from, to, nic })
+    }
 }

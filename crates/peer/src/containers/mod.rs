@@ -340,6 +340,11 @@ impl Containers {
         self.remote.iter().map(|(key, described)| (key.0, self.restricted.get(key).unwrap_or(described)))
     }
 
+    /// Returns whether a container of another host has an address.
+    pub(crate) fn is_in_use_on(&self, host: PeerName, addr: IpAddr) -> bool {
+        self.remote().any(|(peer, container)| peer == host && container.addresses.contains(&addr))
+    }
+
     /// Returns the addresses that keep a DNS `name` although a service of that name is declared: those on hosts that do
     /// not declare it.
     ///

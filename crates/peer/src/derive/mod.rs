@@ -94,6 +94,7 @@ struct Steps {
     reservations: Step,
     services: Step,
     selectors: Step,
+    fleet: Step,
     published_labels: Step,
     service_names: Step,
     gateways: Step,
@@ -193,9 +194,9 @@ impl Peer {
             self.derive_fast_datapath(now);
         }
         self.update_dns_clients(at);
-        if self.upkeep.neighbours.is_empty() {
-            // The first neighbour is saved at once, so that the next run knows that it is not alone.
-            self.update_neighbours(at);
+        let inputs = [self.objects.changes(), self.trust.changes(), self.upkeep.peer_changes, self.upkeep.maintenances];
+        if self.derived.steps.fleet.begin(&inputs) {
+            self.update_fleet(now);
         }
         self.update_saved_state();
         self.announce_changes();

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tracing::info;
-use weft_ipam::{Allocator, NodeListing};
+use weft_ipam::{Allocator, Listing};
 use weft_wire::PeerName;
 
 use super::ClusterView;
@@ -122,10 +122,11 @@ impl Nodes {
         }
 
         let is_listed = view.are_nodes_current && view.uid.is_some() && !self.is_fenced;
-        let listing = NodeListing {
+        let listing = Listing {
             guarantors: if is_listed { self.peers().collect() } else { BTreeSet::new() },
             is_fenced: self.is_fenced,
             defers_takeovers: !is_in_sync_with_all && config.is_rule_enabled(Rule::NodesVote),
+            ..Listing::default()
         };
         mesh.ipam.set_listing(listing, now);
     }

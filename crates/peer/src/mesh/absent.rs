@@ -1,7 +1,7 @@
 //! Hosts that are down: gossip forgets them within a minute, but people need to see them until they are removed.
 //!
-//! A host that owns addresses is down for as long as the ring has it. Any other host that died is remembered by this
-//! peer alone, for a day or until it learns of the host's removal.
+//! A host that owns addresses is down for as long as the ring has it. A permanent host of a roster is down until it
+//! is removed or revoked. Any other host that died is remembered for a day, or until this peer learns of its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,6 +34,8 @@ pub(super) struct AbsentPeers {
     /// The known peers whose death alone does not make them down: they have owned addresses, so the ring decides, or
     /// they were removed.
     accounted: BTreeSet<PeerName>,
+    /// The roster's hosts that should be up.
+    pub(super) expected: BTreeSet<PeerName>,
 }
 
 #[derive(Debug)]
@@ -47,7 +49,7 @@ struct DeadPeer {
 
 impl AbsentPeers {
     pub(super) fn new(now: Instant) -> Self {
-        Self { started: Some(now), dead: BTreeMap::new(), accounted: BTreeSet::new() }
+        Self { started: Some(now), dead: BTreeMap::new(), accounted: BTreeSet::new(), expected: BTreeSet::new() }
     }
 
     /// Returns the peers that are down: those `owners` of addresses and missed peers that gossip has forgotten and no
@@ -60,6 +62,7 @@ impl AbsentPeers {
         owners
             .into_iter()
             .chain(missed)
+            .chain(self.expected.iter().copied())
             .filter(|peer| !links.knows(*peer) && !routes.unicast.contains_key(peer))
             .collect()
     }
@@ -76,6 +79,7 @@ impl AbsentPeers {
 
     /// Stops showing a peer as down, because it was removed.
     pub(super) fn dismiss(&mut self, peer: PeerName, links: &Links) {
+        self.expected.remove(&peer);
         self.dead.remove(&peer);
         if links.knows(peer) {
             self.accounted.insert(peer);

@@ -1,7 +1,7 @@
 //! Queries about the other hosts: their nicknames and scopes, whether they are down, and how they are reached.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -27,6 +27,11 @@ impl Mesh {
             Some(via) if *via == peer => Reach::Direct,
             Some(via) => Reach::Via(*via),
         }
+    }
+
+    /// Returns whether a host is this one, or control messages reach it.
+    pub(crate) fn is_present(&self, host: PeerName) -> bool {
+        host == self.name() || self.router.routes().control.contains_key(&host)
     }
 
     /// Returns the peers that own addresses, whether gossip still knows them or not.
@@ -155,6 +160,21 @@ impl Mesh {
     /// Stops showing a peer as down, because it was removed.
     pub(crate) fn dismiss(&mut self, peer: PeerName) {
         self.absent.dismiss(peer, &self.links);
+    }
+
+    /// Sets the hosts that are down whenever they are unreachable, whether they own addresses or not.
+    pub(crate) fn expect(&mut self, hosts: BTreeSet<PeerName>) {
+        self.absent.expected = hosts;
+    }
+
+    /// Dials hosts that gossip has forgotten, in place of those of the last call.
+    pub(crate) fn seek(&mut self, hosts: BTreeMap<PeerName, Vec<SocketAddr>>, now: Instant) {
+        self.router.seek(hosts, |host| self.links.knows(host), now);
+    }
+
+    /// Returns one name of each host that has another DNS domain.
+    pub(crate) fn foreign_names(&self) -> &BTreeMap<PeerName, String> {
+        &self.names.foreign
     }
 
     /// Returns a peer's effective nickname, which for a scoped host is the assigned one; empty if the peer publishes

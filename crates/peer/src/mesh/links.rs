@@ -16,6 +16,11 @@ use weft_router::routing::topology::{LinkState, MAX_PEERS};
 use weft_router::{MAX_DISCOVERED, OwnLink, Router};
 use weft_wire::{Nickname, PeerName, Subnet};
 
+use crate::host_message::is_at_least;
+
+/// The first release that takes part in key exchanges on a connection that is up.
+const FIRST_KEY_EXCHANGING_RELEASE: (u64, u64) = (0, 4);
+
 /// The peer information and connections that peers publish.
 #[derive(Debug, Default)]
 pub struct Links {
@@ -220,27 +225,31 @@ impl Links {
         router.handle_links(peer, links, now);
     }
 
-    /// Gives the router a peer's addresses. The router dials those that the peer advertises, those at which others have
-    /// reached it, and those of its network interfaces in this host's subnets. A peer that is neither known nor
-    /// mentioned any more is not dialled.
+    /// Gives the router a peer's addresses. A peer that is neither known nor mentioned any more is not dialled.
     fn update_addresses(&self, peer: PeerName, router: &mut Router, now: Instant) {
         let info = self.info.get(&peer);
-        let advertised = info.map_or(&[][..], |info| &info.addresses);
-        let (near, far): (Vec<_>, Vec<_>) =
-            self.interface_addresses(peer).partition(|address| self.is_in_own_subnet(address.ip()));
-        let seen = self.remote.dialled(peer).into_iter().chain(near);
-        let addresses = address_preference::in_order(advertised, seen, &self.subnets);
+        let addresses = self.addresses_to_dial(peer);
+        let far = self.interface_addresses(peer).filter(|address| !self.is_in_own_subnet(address.ip())).collect();
         let datagrams = self.remote.datagrams(peer);
         if info.is_none() && addresses.is_empty() && datagrams.is_empty() {
             router.handle_peer_gone(peer, now);
             return;
         }
         let reads_path_options = info.is_some_and(|info| info.interface_addresses.is_some());
+        let exchanges_keys = info.is_some_and(|info| is_at_least(&info.version, FIRST_KEY_EXCHANGING_RELEASE));
         router.handle_peer_info(
             peer,
-            weft_router::PeerInfo { addresses, datagrams, interfaces: far, reads_path_options },
+            weft_router::PeerInfo { addresses, datagrams, interfaces: far, reads_path_options, exchanges_keys },
             now,
         );
+    }
+
+    /// Returns the addresses that a peer advertises, those at which others have reached it, and those of its network
+    /// interfaces in this host's subnets, the most promising first.
+    pub(crate) fn addresses_to_dial(&self, peer: PeerName) -> Vec<SocketAddr> {
+        let advertised = self.info.get(&peer).map_or(&[][..], |info| &info.addresses);
+        let near = self.interface_addresses(peer).filter(|address| self.is_in_own_subnet(address.ip()));
+        address_preference::in_order(advertised, self.remote.dialled(peer).into_iter().chain(near), &self.subnets)
     }
 
     /// Returns the addresses of a peer's network interfaces that this host could reach.

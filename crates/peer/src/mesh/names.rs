@@ -1,5 +1,6 @@
 //! The names of all containers: this host's, which it publishes, and those that other peers publish.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tracing::debug;
@@ -15,11 +16,13 @@ pub(crate) struct Names {
     domain: Option<Domain>,
     changes: u64,
     own_changes: u64,
+    /// One name of each peer whose names are in another domain.
+    pub(super) foreign: BTreeMap<PeerName, String>,
 }
 
 impl Names {
     pub(crate) fn new(table: NameTable, domain: Option<Domain>) -> Self {
-        Self { table, domain, changes: 0, own_changes: 0 }
+        Self { table, domain, changes: 0, own_changes: 0, foreign: BTreeMap::new() }
     }
 
     pub(super) fn table(&self) -> &NameTable {
@@ -65,6 +68,9 @@ impl Names {
         primary: bool,
     ) -> Result<(), SetError> {
         let Some(name) = self.name_in_domain(origin, fqdn) else {
+            if self.domain.as_ref().is_some_and(|domain| !fqdn.ends_with(domain.as_str())) {
+                self.foreign.insert(origin, fqdn.to_owned());
+            }
             return Ok(());
         };
         let record = Record { name, container, origin, addr };
@@ -76,6 +82,9 @@ impl Names {
 
     /// Removes a name that another peer has withdrawn.
     pub(super) fn unset(&mut self, origin: PeerName, fqdn: &str, container: &str, addr: IpAddr) {
+        if self.foreign.get(&origin).is_some_and(|name| name == fqdn) {
+            self.foreign.remove(&origin);
+        }
         if let Some(name) = self.name_in_domain(origin, fqdn) {
             self.changes += u64::from(self.table.unset(origin, &name, container, addr));
         }
@@ -83,6 +92,7 @@ impl Names {
 
     /// Removes all names of a peer that is gone.
     pub(super) fn forget(&mut self, origin: PeerName) {
+        self.foreign.remove(&origin);
         self.changes += u64::from(self.table.drop_origin(origin) > 0);
     }
 

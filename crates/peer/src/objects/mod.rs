@@ -45,6 +45,8 @@ use crate::{Failure, Now, Ticket};
 
 /// The most objects that are named in warnings of one kind, so that the status stays short.
 const MAX_OBJECT_WARNINGS: usize = 8;
+/// The kinds of objects that operators write.
+const OPERATORS_KINDS: [Kind; 3] = [Kind::Policy, Kind::Gateway, Kind::Service];
 
 /// A kind of object that all peers agree on.
 pub trait Object: Any + Send + Sync + Sized {
@@ -88,6 +90,10 @@ pub(crate) struct Objects {
     own_changes: BTreeMap<String, BTreeMap<String, SharedState>>,
     /// Objects whose change on this host has lost to one made elsewhere at the same time.
     overruled: BTreeSet<(Kind, String)>,
+    /// The stored objects that some peer has published with a signature that this host does not trust.
+    signed_by_others: BTreeSet<(Kind, String)>,
+    /// The objects that were dropped for want of a valid signature.
+    dropped: BTreeSet<(Kind, String)>,
     /// Objects for which the next [`Self::publish`] has to decide again whether this peer publishes them.
     unpublished: BTreeSet<(Kind, String)>,
     /// The number of changes of a revision or of `trust`. Most revisions that peers publish are known, and change
@@ -122,6 +128,8 @@ impl Objects {
             staged: Staged::new(),
             own_changes: state.history.changes.clone(),
             overruled: BTreeSet::new(),
+            signed_by_others: BTreeSet::new(),
+            dropped: BTreeSet::new(),
             unpublished: BTreeSet::new(),
             changes: 0,
         };
@@ -349,6 +357,7 @@ impl Objects {
             Edit::Revisions(kind, revisions) => (kind, revisions),
             Edit::Trust(trust) => {
                 self.trust = Some(*trust);
+                self.signed_by_others.clear();
                 self.changes += 1;
                 return None;
             }
@@ -385,6 +394,9 @@ impl Objects {
     pub(crate) fn handle_published(&mut self, peer: PeerName, kind: Kind, id: String, revision: Revision, now: Now) {
         if !self.is_authentic(kind, &id, &revision) {
             debug!(%peer, %kind, id, "a revision without an admin's signature is ignored");
+            if revision.manifest.is_some() && self.set(kind).knows(&id) {
+                self.signed_by_others.insert((kind, id.clone()));
+            }
             self.handle_withdrawn(peer, kind, id);
             return;
         }
@@ -499,6 +511,28 @@ impl Objects {
         dropped
     }
 
+    /// Drops the revisions without a valid signature like [`Self::drop_provisional`], and warns of each object that is
+    /// gone until it is applied again.
+    pub(crate) fn drop_void(&mut self) -> Vec<String> {
+        let before = self.of_operators();
+        let dropped = self.drop_provisional();
+        self.dropped = &before - &self.of_operators();
+        dropped
+    }
+
+    /// Returns the kinds and ids of all policies, gateways and services.
+    pub(crate) fn of_operators(&self) -> BTreeSet<(Kind, String)> {
+        let existing = self
+            .revisions()
+            .filter(|(kind, _, revision)| OPERATORS_KINDS.contains(kind) && revision.manifest.is_some());
+        existing.map(|(kind, id, _)| (kind, id.clone())).collect()
+    }
+
+    /// Returns the objects that are known to have been signed by a key that this host does not trust yet.
+    pub(crate) fn signed_by_others(&self) -> &BTreeSet<(Kind, String)> {
+        &self.signed_by_others
+    }
+
     pub(crate) fn has_provisional(&self) -> bool {
         self.stored().any(|(.., stored)| !stored.is_confirmed())
     }
@@ -532,7 +566,9 @@ impl Objects {
                 id: id.to_owned(),
             })
         });
-        lost.take(MAX_OBJECT_WARNINGS)
+        let dropped = self.dropped.iter().filter(|(kind, id)| !self.set(*kind).knows(id));
+        lost.chain(dropped.map(|(kind, id)| Warning::ObjectDropped { object: format!("{kind} {id}") }))
+            .take(MAX_OBJECT_WARNINGS)
             .chain(not_understood.take(MAX_OBJECT_WARNINGS))
             .chain(missing.take(MAX_OBJECT_WARNINGS))
             .collect()
@@ -550,6 +586,14 @@ impl Edit {
             }
             Self::Revisions(..) | Self::Trust(_) => Vec::new(),
         }
+    }
+
+    /// Describes the removals of policies, gateways and services in the edit.
+    pub(crate) fn removals(&self) -> impl Iterator<Item = String> {
+        OPERATORS_KINDS.into_iter().flat_map(move |kind| {
+            let removed = self.revisions_of(kind).iter().filter(|(_, revision)| revision.manifest.is_none());
+            removed.map(move |(id, _)| format!("removal of {kind} {id}"))
+        })
     }
 
     /// Returns the objects of one type that the edit creates or changes.

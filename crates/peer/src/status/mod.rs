@@ -1,5 +1,6 @@
 //! Queries of a peer. [`Status`] borrows the peer's parts, and combines their data in the API's types.
 
+mod consequences;
 mod default_ranges;
 mod descriptions;
 mod directory;
@@ -80,7 +81,7 @@ impl<'a> Status<'a> {
     /// Returns whether an unknown name may become known in a moment, because this run has just started and expects
     /// peers.
     pub fn awaits_names(&self) -> bool {
-        self.derived.awaits_names() && (!self.upkeep.neighbours.is_empty() || !self.mesh.router.targets().is_empty())
+        self.derived.awaits_names() && (!self.upkeep.fleet.known().is_empty() || !self.mesh.router.targets().is_empty())
     }
 
     /// Returns the number of messages, entries and MACs that the peer has dropped as malformed or too many. The log
@@ -139,7 +140,7 @@ impl<'a> Status<'a> {
     }
 
     fn trust_report(&self) -> TrustReport<'a> {
-        TrustReport { trust: self.trust, objects: self.objects, mesh: self.mesh }
+        TrustReport { trust: self.trust, known: self.upkeep.fleet.known(), objects: self.objects, mesh: self.mesh }
     }
 
     /// Returns the valid passwords.

@@ -14,7 +14,7 @@ use weft_wire::weave;
 use super::{Status, default_ranges};
 use crate::containers::projects;
 use crate::warning::{MAX_NAMED, Warning};
-use crate::{Duplicate, Now};
+use crate::{Duplicate, Now, fleet};
 
 /// The time for which the disk of a Kubernetes node may fail before the node is reported as not ready.
 const NODE_DISK_FAILURE_GRACE: Duration = Duration::from_secs(60);
@@ -72,13 +72,18 @@ impl Status<'_> {
     /// Returns warnings about the lost peers, and then about the other hosts that are down.
     pub(super) fn missing_hosts(&self, now: Now) -> Vec<Warning> {
         let mut warnings = self.lost_peers(now);
-        let mut down = self.mesh.display_names(self.mesh.down().into_iter());
-        down.retain(|down| {
+        let peers = self.mesh.down();
+        let mut down: Vec<_> = self.mesh.display_names(peers.iter().copied()).into_iter().zip(peers).collect();
+        down.retain(|(down, _)| {
             !warnings.iter().any(|lost| matches!(lost, Warning::NotConnected { host, .. } if host == down))
         });
         down.sort();
         let unnamed = down.len().saturating_sub(MAX_NAMED);
-        warnings.extend(down.into_iter().take(MAX_NAMED).map(|host| Warning::HostDown { host }));
+        warnings.extend(
+            down.into_iter()
+                .take(MAX_NAMED)
+                .map(|(host, peer)| Warning::HostDown { remedy: self.trust_report().remedy(peer, &host), host }),
+        );
         if unnamed > 0 {
             warnings.push(Warning::MoreHostsDown { count: unnamed });
         }
@@ -89,11 +94,19 @@ impl Status<'_> {
     fn lost_peers(&self, now: Now) -> Vec<Warning> {
         let (connections, _) = self.connections(now);
         let targets = self.mesh.router().targets();
-        let ephemeral_addresses: Vec<String> = self
+        // A dial of a host that is down says no more than that, unless this host reaches nobody.
+        let down = if self.trust.is_enforced() && !self.mesh.reachable().is_empty() {
+            self.mesh.down()
+        } else {
+            BTreeSet::new()
+        };
+        let is_excused =
+            |peer| self.mesh.is_ephemeral(peer) || self.upkeep.fleet.is_removed(peer) || down.contains(&peer);
+        let excused_addresses: Vec<String> = self
             .mesh
             .router()
             .failed_discovery_dials()
-            .filter(|(peer, _)| self.mesh.is_ephemeral(*peer))
+            .filter(|(peer, _)| is_excused(*peer))
             .map(|(_, address)| Target::from(address).to_string())
             .collect();
         let replaced = self.replaced_addresses();
@@ -105,9 +118,9 @@ impl Status<'_> {
             let is_us = target.is_some_and(|status| status.state == TargetState::Suspended);
             let peer = connection.peer.or(target.and_then(|status| status.peer));
             let is_reached = peer.is_some_and(|peer| self.mesh.reach(peer) != Reach::Unreachable);
-            let is_ephemeral = match peer {
-                Some(peer) => self.mesh.is_ephemeral(peer),
-                None => ephemeral_addresses.contains(&connection.address),
+            let is_excused = match peer {
+                Some(peer) => is_excused(peer),
+                None => excused_addresses.contains(&connection.address),
             };
             // A failed inbound connection is the remote operator's concern.
             let is_ours = connection.outbound || connection.state == ConnectionState::Pending;
@@ -115,7 +128,7 @@ impl Status<'_> {
             let last_error = target.and_then(|status| status.last_error.as_ref());
             let is_unmoved =
                 is_migrating && peer.is_none() && matches!(last_error, Some(Reason::Mute(_) | Reason::Closed(_)));
-            if is_ephemeral || is_us || is_reached || is_unmoved || !is_ours {
+            if is_excused || is_us || is_reached || is_unmoved || !is_ours {
                 continue;
             }
 
@@ -133,7 +146,10 @@ impl Status<'_> {
             };
             if let Some(status) = target {
                 // If other hosts answer, this target may be gone for good.
-                if !self.mesh.reachable().is_empty() && !self.cluster.is_node() {
+                if !self.mesh.reachable().is_empty()
+                    && !self.cluster.is_node()
+                    && !peer.is_some_and(|_| self.trust.is_enforced())
+                {
                     why =
                         format!("{why}; if no host will be at that address again: weft host forget {}", status.target);
                 }
@@ -290,6 +306,12 @@ impl Status<'_> {
             });
         }
         warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers.values()));
+        if self.trust.is_enforced() {
+            warnings.extend(fleet::warnings(mesh).take(MAX_NAMED));
+            for (peer, name) in mesh.foreign_names().iter().take(MAX_NAMED) {
+                warnings.push(Warning::DomainDiffers { host: self.display_name(*peer), name: name.clone() });
+            }
+        }
         for conflict in mesh.ipam().iter().flat_map(Allocator::conflicts) {
             warnings.push(Warning::AddressConflict {
                 container: conflict.container.to_string(),

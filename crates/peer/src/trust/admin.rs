@@ -76,7 +76,7 @@ impl Trust {
         now: Now,
     ) -> Result<(api::Kept, Vec<Edit>), Failure> {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
-        let hosts = texts.iter().map(|text| self.find_admitted(text, mesh)).collect::<Result<BTreeSet<_>, _>>()?;
+        let hosts = texts.iter().map(|text| self.find_to_revoke(text, mesh)).collect::<Result<BTreeSet<_>, _>>()?;
         if hosts.contains(&mesh.name()) {
             return Err(Failure::bad("a host cannot revoke itself")
                 .hint("run it on a host that is to stay, or `weft reset` to leave"));
@@ -132,7 +132,7 @@ impl Trust {
         now: Now,
     ) -> Result<Vec<Edit>, Failure> {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
-        let host = self.roster.find(text, |host| self.is_revoked(host), mesh)?;
+        let host = self.roster.find(text, |host| (!self.is_revoked(host)).then_some(host), mesh)?;
         let authority = self.authority()?;
 
         let mut edits = Vec::new();
@@ -202,15 +202,28 @@ impl Trust {
         kept.retain(|host| !hosts.contains(host) && !self.is_revoked(*host) && *host != mesh.name());
         let kept = api::Kept {
             hosts: kept.into_iter().map(|host| self.describe_host(host, mesh)).collect(),
-            objects: edits.iter().flat_map(Edit::objects).collect(),
+            objects: edits.iter().flat_map(Edit::objects).chain(edits.iter().flat_map(Edit::removals)).collect(),
         };
         edits.push(objects.apply(&decrees, now)?);
         Ok((kept, edits))
     }
 
-    /// Finds the host with this name or nickname. A revoked host matches only if no other host has that nickname.
-    pub(super) fn find_admitted(&self, text: &str, mesh: &Mesh) -> Result<PeerName, Failure> {
-        self.roster.find(text, |host| !self.is_revoked(host), mesh)
+    /// Finds the host with this name or nickname. Of namesakes, one that is up comes first, and a revoked one last.
+    pub(crate) fn find_admitted(&self, text: &str, mesh: &Mesh) -> Result<PeerName, Failure> {
+        self.roster.find(text, |host| (self.is_revoked(host).then_some(host), !mesh.is_present(host)), mesh)
+    }
+
+    /// Finds the host that a revocation means. Of namesakes, one that is down comes first, and then one that an
+    /// operator has revoked, so that repeating the command spares the replacement.
+    pub(crate) fn find_to_revoke(&self, text: &str, mesh: &Mesh) -> Result<PeerName, Failure> {
+        // Hosts that have ended are ranked by name, since it does not matter which of them is meant.
+        let rank = |host| match (self.is_revoked(host), self.has_left(host), mesh.is_present(host)) {
+            (false, _, false) => (0, None),
+            (true, false, _) => (1, Some(host)),
+            (false, _, true) => (2, None),
+            (true, true, _) => (3, Some(host)),
+        };
+        self.roster.find(text, rank, mesh)
     }
 
     fn require_network_key(&self, purpose: &str, objects: &Objects) -> Result<Admin, Failure> {

@@ -158,6 +158,13 @@ impl Trust {
         self.member.as_ref().is_some_and(|member| member.is_enforced)
     }
 
+    /// Returns the hosts that may connect and are not ephemeral; `None` in a network without a roster.
+    pub(crate) fn permanent_hosts(&self) -> Option<BTreeSet<PeerName>> {
+        let member = self.member.as_ref().filter(|member| member.is_enforced)?;
+        let admitted = self.roster.admitted(&member.authority).map(|record| record.subject.name);
+        Some(admitted.filter(|host| !self.roster.ephemeral.contains(host)).collect())
+    }
+
     /// Returns whether this host is an admin or has an unlocked network key.
     pub(crate) fn is_admin(&self) -> bool {
         self.unlocked.is_some() || self.authority().is_ok_and(|authority| authority.is_admin(self.subject.name))
@@ -267,7 +274,7 @@ impl Trust {
         if now < since + REPLACEMENT_TIMEOUT {
             self.awaits_replacements = Some(since);
         } else {
-            let dropped = objects.drop_provisional().join(", ");
+            let dropped = objects.drop_void().join(", ");
             warn!(dropped, "objects without the signature of a current admin were dropped");
         }
     }

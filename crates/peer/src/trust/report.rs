@@ -12,7 +12,8 @@ use super::{Trust, conversion, invitation_lifetime, invitations};
 use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::objects::trust::{Decree, HostRecord};
-use crate::warning::Warning;
+use crate::state::KnownHosts;
+use crate::warning::{MAX_NAMED, Warning};
 use crate::{Config, Now, Rule};
 
 /// The most hosts that get a warning for trusting other network keys, so that the status stays short.
@@ -23,6 +24,7 @@ pub(crate) struct TrustReport<'a> {
     pub(crate) trust: &'a Trust,
     pub(crate) objects: &'a Objects,
     pub(crate) mesh: &'a Mesh,
+    pub(crate) known: &'a KnownHosts,
 }
 
 impl TrustReport<'_> {
@@ -62,6 +64,10 @@ impl TrustReport<'_> {
             return roster;
         };
         roster.hosts = self.trust.roster.list(authority, self.mesh);
+        for host in roster.hosts.iter_mut().filter(|host| !self.mesh.is_present(host.name)) {
+            host.down_since = self.known.get(&host.name).and_then(|known| known.down_since);
+            host.remedy = Some(self.remedy(host.name, &host.nickname));
+        }
         roster.network_keys = authority.network_keys.iter().map(ToString::to_string).collect();
 
         let ephemeral = invitations::open(self.objects, now).filter(|invitation| invitation.is_ephemeral);
@@ -105,11 +111,45 @@ impl TrustReport<'_> {
                 warnings.push(Warning::RevokedHostHasKey { host: self.trust.roster.display_name(host, self.mesh) });
             }
         }
+        warnings.extend(self.predecessors(authority));
         if !self.may_have_admin(authority) {
             let removed = self.describe_hosts(authority.admins());
             warnings.push(Warning::NoAdmin { removed: removed.into_iter().map(|host| host.nickname).collect() });
         }
         warnings
+    }
+
+    /// Returns the advice for a host that is down: the command that ends it, and where that works.
+    pub(crate) fn remedy(&self, host: PeerName, name: &str) -> String {
+        let Some(admin) = self.revoker(host) else {
+            return format!("if it is permanently gone: weft host remove {name}");
+        };
+        let admin = self.trust.roster.display_name(admin, self.mesh);
+        format!("if it is permanently gone, run on {admin}: weft host revoke {name}")
+    }
+
+    /// Returns a reachable host that can revoke this one.
+    fn revoker(&self, host: PeerName) -> Option<PeerName> {
+        let authority = self.trust.authority().ok().filter(|authority| !authority.is_revoked(host))?;
+        let has_key = |admin| self.trust.roster.records.get(&admin).is_some_and(|record| holds_key(record, authority));
+        authority.admins().find(|admin| self.mesh.is_present(*admin) && (!authority.is_admin(host) || has_key(*admin)))
+    }
+
+    /// Returns a warning for each permanent host that is away while another has its nickname, as after a reinstallation.
+    fn predecessors(&self, authority: &Authority) -> Vec<Warning> {
+        let roster = &self.trust.roster;
+        let permanent = roster.admitted(authority).filter(|record| !roster.ephemeral.contains(&record.subject.name));
+        let (present, away): (Vec<_>, Vec<_>) = permanent.partition(|record| self.mesh.is_present(record.subject.name));
+        let taken: BTreeSet<&str> =
+            present.iter().map(|record| self.mesh.claimed_nickname(record.subject.name)).collect();
+        let twins =
+            away.into_iter().filter(|record| !record.nickname.is_empty() && taken.contains(record.nickname.as_str()));
+        let warnings = twins.filter_map(|record| {
+            let id = record.subject.name;
+            self.revoker(id)?;
+            Some(Warning::Predecessor { host: record.nickname.clone(), remedy: self.remedy(id, &id.to_string()) })
+        });
+        warnings.take(MAX_NAMED).collect()
     }
 
     /// Returns a warning for each host that trusts other network keys than this one.

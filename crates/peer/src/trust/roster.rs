@@ -90,12 +90,11 @@ impl Roster {
         known.find(|nickname| !nickname.is_empty()).map_or_else(|| host.to_string(), str::to_owned)
     }
 
-    /// Finds the host with this name or nickname. If several have the nickname, those for which `is_preferred` is true
-    /// win.
-    pub(super) fn find(
+    /// Finds the host with this name or nickname. If several have the nickname, the one with the lowest `rank` wins.
+    pub(super) fn find<Rank: Ord>(
         &self,
         text: &str,
-        is_preferred: impl Fn(PeerName) -> bool,
+        rank: impl Fn(PeerName) -> Rank,
         mesh: &Mesh,
     ) -> Result<PeerName, Failure> {
         if let Ok(name) = text.parse() {
@@ -103,13 +102,13 @@ impl Roster {
         }
         let known = self.records.keys().chain(self.revocations.keys()).chain(mesh.links().info().keys());
         let named: BTreeSet<PeerName> = known.copied().filter(|host| self.display_name(*host, mesh) == text).collect();
-        let (preferred, others): (Vec<PeerName>, Vec<PeerName>) =
-            named.into_iter().partition(|host| is_preferred(*host));
-        match (preferred.as_slice(), others.first()) {
-            ([first, second, ..], _) => Err(Failure::bad(format!("several hosts are called {text:?}"))
+        let lowest = named.iter().map(|host| rank(*host)).min();
+        let best: Vec<PeerName> = named.into_iter().filter(|host| Some(rank(*host)) == lowest).collect();
+        match best.as_slice() {
+            [first, second, ..] => Err(Failure::bad(format!("several hosts are called {text:?}"))
                 .hint(format!("give its id instead, such as {first} or {second}: `weft host list --json` has all"))),
-            ([host], _) | ([], Some(host)) => Ok(*host),
-            ([], None) => mesh.find_peer(text),
+            [host] => Ok(*host),
+            [] => mesh.find_peer(text),
         }
     }
 

@@ -525,3 +525,20 @@ fn line_of_three() -> Net {
     assert!(net.established(0, 1) && net.established(1, 2));
     net
 }
+
+#[test]
+fn with_key_exchanges_both_ends_renew_their_keys_every_two_minutes_and_stay_connected() {
+    let mut net = Net::of(2);
+    net.connect(0, "n1");
+    net.run_secs(2);
+    for (n, other) in [(0, 1), (1, 0)] {
+        let peer = net.nodes[other].name;
+        let info = crate::PeerInfo { exchanges_keys: true, ..Default::default() };
+        net.nodes[n].router.handle_peer_info(peer, info, net.now);
+    }
+    net.run_secs(640);
+    for n in 0..2 {
+        assert_eq!(net.count(n, |event| matches!(event, Event::InstallSend { .. })), 6);
+        assert_eq!(net.disconnects(n), 0);
+    }
+}

@@ -19,7 +19,7 @@ use weft_router::{PathStatus, Usage};
 use weft_wire::PeerName;
 
 use crate::broken::Broken;
-use crate::wires::{Flaw, Nic, Wire, address};
+use crate::wires::{Flaw, Nic, Wire};
 use crate::world::World;
 
 /// The time within which paths must converge. It covers the longest wait between two dials, the recovery of a distant
@@ -164,9 +164,9 @@ impl World {
 
     /// Reports a host's addresses to its peer, as its kernel would.
     fn report_addresses(&mut self, n: usize) {
-        let mut addresses = vec![Cidr::new(address(n, Nic::Uplink).ip(), 32).unwrap()];
+        let mut addresses = vec![Cidr::new(self.net.wires.address(n, Nic::Uplink).ip(), 32).unwrap()];
         if self.net.wires.lans.contains_key(&n) {
-            addresses.push(Cidr::new(address(n, Nic::Lan).ip(), 16).unwrap());
+            addresses.push(Cidr::new(self.net.wires.address(n, Nic::Lan).ip(), 16).unwrap());
         }
         let interfaces = InterfaceAddresses {
             underlay: addresses.iter().map(|cidr| cidr.addr()).collect(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_router::routing::costs::HOP_COST;
 use weft_router::{Loss, Rank, path_cost};
 
-use crate::wires::{Nic, Wire, wire_to};
+use crate::wires::{Nic, Wire};
 use crate::world::World;
 
 /// The mean round trip of a wire without a flaw.
@@ -117,7 +117,7 @@ impl World {
 
     fn path_in_use(&self, from: usize, to: usize) -> Option<Path> {
         let status = *self.paths_between(from, to).first()?;
-        Some(Path { wire: wire_to(from, status.address)?, is_tcp: status.is_tcp })
+        Some(Path { wire: self.net.wires.wire_to(from, status.address)?, is_tcp: status.is_tcp })
     }
 
     fn paths(&self, from: usize, to: usize) -> impl Iterator<Item = Path> {

@@ -56,12 +56,18 @@ impl Year {
     /// Checks that a new container on a random host gets an address.
     pub(super) fn check_that_addresses_come(&mut self) {
         let n = self.any_host(|_, _| true);
+        self.check_that_an_address_comes_on(n);
+    }
+
+    /// Checks that a new container on this host gets an address, and returns the container.
+    pub(super) fn check_that_an_address_comes_on(&mut self, n: usize) -> usize {
         let c = self.world.launch(n);
         self.wait_until_no_problem(|year| {
             let pools = year.world.peers[n].up().ipam().iter();
             let pending: Vec<_> = pools.flat_map(|pool| pool.status().pending).collect();
             year.world.model.address(c).is_none().then(|| format!("n{n} gets no address: {pending:?}"))
         });
+        c
     }
 
     /// Returns the number of connections that have ended on running hosts; `None` while a host is absent, since its

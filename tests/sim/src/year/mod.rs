@@ -1,12 +1,13 @@
 //! The story `year`: a year in the life of a network with certificates.
 //!
-//! The story has *chapters*, weeks apart, each with one action of the operator: `hosts` has those about hosts, and
-//! `keys` those about the network key and the clocks. Meanwhile a host may be down or cut off. After each chapter,
-//! `checks` waits until the network is in the state that the operator expects.
+//! The story has *chapters*, weeks apart, each with one action of the operator: `hosts` has those about hosts, `keys`
+//! those about the network key and the clocks, and `outages` the incidents that need no operator. Meanwhile a host may
+//! be down or cut off. After each chapter, `checks` waits until the network is in the state that the operator expects.
 
 mod checks;
 mod hosts;
 mod keys;
+mod outages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +34,7 @@ const CHAPTER_INTERVAL_SECS: u64 = 45 * 86_400;
 /// One action of the operator, or one incident in the network.
 type Chapter = fn(&mut Year);
 
-const CHAPTERS: [(&str, Chapter); 12] = [
+const CHAPTERS: [(&str, Chapter); 15] = [
     ("invite", Year::invite),
     ("clone", Year::clone_a_host),
     ("restore", Year::restore_a_backup),
@@ -46,6 +47,9 @@ const CHAPTERS: [(&str, Chapter); 12] = [
     ("lose the key", Year::lose_the_key),
     ("steal the key", Year::steal_the_key),
     ("wrong clock", Year::boot_with_a_wrong_clock),
+    ("split", Year::split_the_sites),
+    ("move", Year::move_hosts),
+    ("boot alone", Year::boot_alone),
 ];
 
 /// The simulated network, with the state that its operator expects.

@@ -313,7 +313,10 @@ async fn move_back(caller: &mut Caller, dry_run: bool) -> CommandResult {
             WeftSnapshot::take(&docker, report.as_ref(), &record.exposed, residents).await?
         }
     };
-    if !announce(caller, &Plan::of_back(&record, &snapshot.residents).await, dry_run)? {
+    // The first host listens beside Weave Net's port for as long as it runs both.
+    let hosts = caller.client.survey_with_codes().await.unwrap_or_default().hosts;
+    let has_bridging_host = hosts.first().is_some_and(|own| hosts.iter().any(|host| host.port != own.port));
+    if !announce(caller, &Plan::of_back(&record, &snapshot.residents, has_bridging_host).await, dry_run)? {
         return Ok(());
     }
 

@@ -93,8 +93,8 @@ impl Plan {
         plan
     }
 
-    /// Plans `back` on a host that has moved.
-    pub(super) async fn of_back(record: &Record, residents: &Workloads) -> Self {
+    /// Plans `back` on a host that has moved. Until `finish`, the first host bridges the two networks.
+    pub(super) async fn of_back(record: &Record, residents: &Workloads, has_bridging_host: bool) -> Self {
         let mut plan = Self::default();
         plan.add("container", &record.container, "is started again");
         let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
@@ -103,7 +103,7 @@ impl Plan {
             plan.warn("container", name, outcome);
         }
         plan.add_names(&residents.names);
-        if record.is_first_host {
+        if record.is_first_host || !has_bridging_host {
             plan.warn("hosts", "that run weft", "lose this one, until they go back too");
         }
         for program in &record.programs {

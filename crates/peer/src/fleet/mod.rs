@@ -1,0 +1,128 @@
+//! The permanent hosts of the roster over time: where they were, since when they are down, and what follows from that.
+//!
+//! ```text
+//!   roster, gossip, ring ──▶ known hosts ──┬─▶ seeking: the hosts to dial although gossip has forgotten them
+//!                            (saved)       ├─▶ mesh: the hosts that are missed
+//!                                          └─▶ shares: the allocator's listing
+//! ```
+
+mod seeking;
+mod shares;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use weft_wire::PeerName;
+
+pub(crate) use self::shares::{Shares, warnings};
+use crate::host_message::is_at_least;
+use crate::mesh::Mesh;
+use crate::state::{KnownHost, KnownHosts};
+use crate::{Config, Now, Rule};
+
+/// The first release in which no timer takes the share of a permanent host.
+const FIRST_SHARE_KEEPING_RELEASE: (u64, u64) = (0, 4);
+/// The most addresses that are kept of one host. They are dialled in turn, so each further one delays a reunion.
+const MAX_ADDRESSES: usize = 3;
+
+/// The hosts that this one has met.
+#[derive(Debug)]
+pub(crate) struct Fleet {
+    known: KnownHosts,
+    saved: KnownHosts,
+    started: Instant,
+}
+
+impl Fleet {
+    /// Restores the hosts of the last run, and tells the router whose its targets are.
+    pub(crate) fn new(known: KnownHosts, mesh: &mut Mesh, now: Instant) -> Self {
+        for (name, host) in &known {
+            for target in &host.targets {
+                mesh.router.attribute_target(target, *name);
+            }
+        }
+        Self { saved: known.clone(), known, started: now }
+    }
+
+    pub(crate) fn known(&self) -> &KnownHosts {
+        &self.known
+    }
+
+    /// Returns whether an operator has removed a host that has not been back since.
+    pub(crate) fn is_removed(&self, host: PeerName) -> bool {
+        self.known.get(&host).is_some_and(|host| host.is_removed)
+    }
+
+    /// Stops missing a host, because an operator has removed it. It is still sought, since it may return.
+    pub(crate) fn remove(&mut self, host: PeerName, mesh: &mut Mesh) {
+        mesh.dismiss(host);
+        self.known.entry(host).and_modify(|host| host.is_removed = true);
+    }
+
+    /// Records the state of the roster's `permanent` hosts, and seeks those that are away.
+    pub(crate) fn update(&mut self, permanent: &BTreeSet<PeerName>, mesh: &mut Mesh, config: &Config, now: Now) {
+        let reachable = mesh.reachable();
+        let owners = mesh.address_owners();
+        self.known.retain(|name, _| permanent.contains(name));
+        for &name in permanent.iter().filter(|name| **name != mesh.name()) {
+            let has_share = owners.contains(&name);
+            if !has_share && !reachable.contains(&name) && !self.known.contains_key(&name) {
+                continue;
+            }
+            let host = self.known.entry(name).or_default();
+            if reachable.contains(&name) {
+                record_presence(host, name, mesh);
+            } else {
+                host.down_since.get_or_insert(now.unix_seconds());
+                // The ring tells of a removal that this host was not there for.
+                host.is_removed |= host.had_share && !has_share && host.keeps_shares != Some(false);
+            }
+            host.had_share = has_share;
+        }
+        let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
+        for status in mesh.router.targets() {
+            targets.entry(status.peer).or_default().insert(status.target);
+        }
+        for (name, host) in &mut self.known {
+            host.targets = targets.remove(&Some(*name)).unwrap_or_default();
+        }
+        mesh.expect(self.known.iter().filter(|(_, host)| !host.is_removed).map(|(name, _)| *name).collect());
+        if config.is_rule_enabled(Rule::Seeking) {
+            let away = self.known.iter().filter(|(name, _)| !mesh.links().knows(**name));
+            mesh.seek(seeking::choose(mesh.name(), away, now.since(self.started)), now.instant);
+        }
+    }
+
+    /// Remembers one neighbour in a network without a roster, so that the next run knows that it is not alone.
+    pub(crate) fn note_company(&mut self, mesh: &Mesh) {
+        if self.known.is_empty() {
+            self.known.extend(mesh.links().published().take(1).map(|(name, _)| (name, KnownHost::default())));
+        }
+    }
+
+    /// Returns the known hosts if they have changed since the last call.
+    pub(crate) fn take_unsaved(&mut self) -> Option<KnownHosts> {
+        if self.saved == self.known {
+            return None;
+        }
+        self.saved.clone_from(&self.known);
+        Some(self.known.clone())
+    }
+}
+
+/// Updates the record of a host that is reachable.
+fn record_presence(host: &mut KnownHost, name: PeerName, mesh: &Mesh) {
+    let links = mesh.links();
+    host.down_since = None;
+    host.is_removed = false;
+    if let Some(info) = links.info().get(&name) {
+        // A node of Kubernetes follows the list of nodes instead.
+        host.keeps_shares = Some(is_at_least(&info.version, FIRST_SHARE_KEEPING_RELEASE) && info.node.is_none());
+    }
+    let direct = links.published().find(|(peer, link)| *peer == name && !link.relayed).map(|(_, link)| link.address);
+    let others = links.addresses_to_dial(name).into_iter().filter(|address| Some(*address) != direct);
+    let addresses: Vec<_> = direct.into_iter().chain(others).take(MAX_ADDRESSES).collect();
+    if !addresses.is_empty() {
+        host.addresses = addresses;
+    }
+}

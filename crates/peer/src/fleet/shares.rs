@@ -1,0 +1,106 @@
+//! Lets the roster stand in for leases: a permanent host keeps its share until an operator ends it.
+//!
+//! 1. A host votes for no takeover of a permanent host, unless it knows that one to run an earlier release.
+//! 2. So a permanent host needs no acknowledgement from an elector that it has seen with this release.
+//! 3. It relies on that only once it has had time to learn the others' rings, since its own may be from a backup.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use weft_ipam::{Allocator, BootstrapMode, Digest, Listing};
+use weft_wire::PeerName;
+
+use crate::mesh::Mesh;
+use crate::state::KnownHosts;
+use crate::warning::Warning;
+use crate::{Config, Rule};
+
+/// The time after a start in which other hosts can connect and bring a newer ring.
+const RING_GRACE: Duration = Duration::from_secs(5);
+/// The number of dead owners from which their shares are a problem of their own. The first host owns most of a range,
+/// and its being down is reported anyway.
+const MANY_DEAD_OWNERS: usize = 3;
+
+/// The hosts that this one relies on to leave its share alone.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    guarantors: BTreeSet<PeerName>,
+    grace_until: Option<Instant>,
+    has_asked_for_ring: bool,
+}
+
+impl Shares {
+    /// Starts without guarantors. The successor in a handover has a current ring, and needs no grace.
+    pub(crate) fn new(is_successor: bool, now: Instant) -> Self {
+        Self {
+            guarantors: BTreeSet::new(),
+            grace_until: (!is_successor).then(|| now + RING_GRACE),
+            has_asked_for_ring: false,
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.grace_until
+    }
+
+    /// Ends the grace after the start if that is due, and returns whether it did.
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+        self.grace_until.take_if(|until| *until <= now).is_some()
+    }
+
+    /// Returns the allocator's listing for a roster with these `permanent` hosts.
+    pub(crate) fn listing(
+        &mut self,
+        permanent: &BTreeSet<PeerName>,
+        known: &KnownHosts,
+        mesh: &Mesh,
+        config: &Config,
+    ) -> Listing {
+        let keeps_shares = |name: &PeerName| known.get(name).and_then(|host| host.keeps_shares);
+        let is_permanent = permanent.contains(&mesh.name());
+        let is_mixed = known.values().any(|host| host.had_share && host.keeps_shares == Some(false));
+        let may_rely = is_permanent && !is_mixed && config.is_rule_enabled(Rule::Guarantors);
+        if self.grace_until.is_none() && mesh.ipam().iter().all(Allocator::is_in_sync) {
+            self.guarantors.clone_from(permanent);
+        }
+        self.guarantors.retain(|name| may_rely && keeps_shares(name) == Some(true));
+        let mut protected = permanent.clone();
+        protected.retain(|name| keeps_shares(name) != Some(false) && config.is_rule_enabled(Rule::KeptShares));
+        Listing {
+            guarantors: self.guarantors.clone(),
+            protected,
+            grants_small_shares: true,
+            keeps_reserve: is_permanent && config.is_rule_enabled(Rule::Reserves),
+            ..Listing::default()
+        }
+    }
+
+    /// Returns `true` once if this host should create the first ring now, while all `permanent` hosts are there. A
+    /// host that is left alone could not create one.
+    pub(crate) fn take_need_of_ring(&mut self, permanent: &BTreeSet<PeerName>, mesh: &Mesh, config: &Config) -> bool {
+        let is_needed = !self.has_asked_for_ring
+            && config.ipam.init == BootstrapMode::Consensus(None)
+            && mesh.ipam().default_allocator().is_some_and(|pool| pool.digest() == Digest::NONE)
+            && permanent.difference(&mesh.reachable()).eq([&mesh.name()]);
+        self.has_asked_for_ring |= is_needed;
+        is_needed
+    }
+}
+
+/// Returns a warning for each range of which dead hosts hold half, or all that this host does not use.
+pub(crate) fn warnings(mesh: &Mesh) -> impl Iterator<Item = Warning> {
+    mesh.ipam().iter().map(Allocator::status).filter_map(|pool| {
+        let (alive, dead): (Vec<&_>, Vec<&_>) = pool.owners.iter().partition(|owner| owner.reachable);
+        let held: u128 = dead.iter().map(|owner| owner.addresses).sum();
+        let left: u128 = alive.iter().map(|owner| owner.addresses).sum();
+        let is_needed =
+            pool.active > 0 || mesh.ipam().default_allocator().is_some_and(|first| first.pool() == pool.pool);
+        let is_used_up = is_needed && held > 0 && left <= pool.active as u128;
+        let is_stranded = is_used_up || (dead.len() >= MANY_DEAD_OWNERS && held >= left);
+        (is_stranded && mesh.knows_who_is_down()).then(|| Warning::RangeStranded {
+            range: pool.pool.to_string(),
+            held,
+            left,
+        })
+    })
+}

@@ -1,0 +1,41 @@
+//! What a host remembers of the others. It has a file of its own, since a host can do without it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use weft_router::Target;
+use weft_wire::PeerName;
+
+/// The other hosts that this one has met, by peer name.
+pub type KnownHosts = BTreeMap<PeerName, KnownHost>;
+
+/// What was last known of another host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KnownHost {
+    /// The addresses at which the host listened, the most promising first.
+    pub addresses: Vec<SocketAddr>,
+    /// This host's targets that have led to the host.
+    pub targets: BTreeSet<Target>,
+    /// The time at which the host was found to be unreachable, in Unix seconds.
+    pub down_since: Option<u64>,
+    /// True if the host's release never lets a timer take the share of a permanent host; `None` if that is not known.
+    pub keeps_shares: Option<bool>,
+    /// True if the host owned addresses.
+    pub had_share: bool,
+    /// True if an operator has removed the host since it was last reachable.
+    pub is_removed: bool,
+}
+
+impl From<SocketAddr> for KnownHost {
+    /// Converts what release 0.3.0 saved of a neighbour.
+    fn from(address: SocketAddr) -> Self {
+        Self {
+            addresses: vec![address],
+            targets: [address.into()].into(),
+            keeps_shares: Some(false),
+            ..Self::default()
+        }
+    }
+}

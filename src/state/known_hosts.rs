@@ -1,0 +1,67 @@
+//! The file with what this host last knew of the others.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::{debug, warn};
+use weft_peer::state::KnownHosts;
+use weft_wire::PeerName;
+
+use super::private_file;
+
+/// The file in the state directory. `weft reset` deletes it and its temporary file.
+const FILE: &str = "neighbours.json";
+const TEMP_FILE: &str = ".state-neighbours";
+
+/// Loads the hosts of the last run; none if the file is missing or damaged, since it is only a hint.
+pub(crate) fn load(dir: &Path) -> KnownHosts {
+    // Release 0.3.0 saves one address for each host.
+    if let Ok(Some(addresses)) = private_file::load::<BTreeMap<PeerName, SocketAddr>>(dir, FILE) {
+        return addresses.into_iter().map(|(name, address)| (name, address.into())).collect();
+    }
+    let read = private_file::load(dir, FILE)
+        .inspect_err(|error| warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours"));
+    read.ok().flatten().unwrap_or_default()
+}
+
+/// Starts a task that saves the latest value that is sent to it, one write at a time.
+pub(crate) fn spawn_writer(dir: PathBuf) -> watch::Sender<KnownHosts> {
+    let (sender, mut latest) = watch::channel(KnownHosts::new());
+    tokio::spawn(async move {
+        while latest.changed().await.is_ok() {
+            let (dir, hosts) = (dir.clone(), latest.borrow_and_update().clone());
+            if let Ok(Err(error)) = spawn_blocking(move || private_file::save(&dir, TEMP_FILE, FILE, &hosts)).await {
+                debug!(%error, "the other hosts are not remembered");
+            }
+        }
+    });
+    sender
+}
+
+/// Forgets the hosts of a former network.
+pub(crate) fn forget(dir: &Path) -> io::Result<()> {
+    weft_linux::system::files::remove_if_present(&dir.join(FILE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_of_each_release_is_loaded_and_a_damaged_one_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(load(dir.path()), KnownHosts::new());
+        let address: SocketAddr = "[fd00::1]:6783".parse().unwrap();
+        let known = KnownHosts::from([(PeerName::from_bytes([2; 6]), address.into())]);
+        let current = serde_json::to_string(&known).unwrap();
+        let released = r#"{"02:02:02:02:02:02":"[fd00::1]:6783"}"#;
+        for (text, expected) in [(current.as_str(), &known), (released, &known), ("{", &KnownHosts::new())] {
+            std::fs::write(dir.path().join(FILE), text).unwrap();
+            assert_eq!(load(dir.path()), *expected, "{text}");
+        }
+    }
+}
