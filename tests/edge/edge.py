@@ -8,7 +8,7 @@
 Every place tries every server, before each feature is turned on, while it is on, and after it is off again. The only
 differences allowed are those that the feature promises. The host's firewall drops what `stranger` and `banned` send
 through it, and `office` has an address inside weft's range. `web` is on weft's network and `engine` on an engine's own
-bridge; both send everything to the host, as do the neighbours.
+bridge; both send everything to the host, as do the neighbours. Two virtual machines share a bridge of their own.
 
 FIREWALL is one of these:
     open    nftables that forwards by default, on a host that has forwarding off
@@ -44,6 +44,7 @@ CLIENTS = {
     "engine": ("engine", "0.0.0.0"),
     "web": ("web", "10.32.1.2"),
     "host": ("host", "0.0.0.0"),
+    "vm1": ("vm1", "192.168.9.1"),
     "friend6": ("public", "2001:db8:1::2"),
     "private6": ("private", "2001:db8:7::2"),
 }
@@ -57,6 +58,7 @@ SERVERS = {
     "host": ("host", "192.0.2.1", 2222),
     "filtered": ("host", "192.0.2.1", 5432),
     "published": ("nowhere", "192.0.2.1", 80),
+    "vm2": ("vm2", "192.168.9.2", 8080),
     "friend6": ("public", "2001:db8:1::2", 8080),
     "private6": ("private", "2001:db8:7::2", 8080),
 }
@@ -74,6 +76,22 @@ ip route replace default via 192.0.2.2
 ip netns add web; ip netns add pod
 """
 
+MACHINES = """
+ip link add vmbr0 up type bridge
+for n in 1 2; do
+  ip netns add vm$n; ip link add tap$n up master vmbr0 type veth peer name eth0 netns vm$n
+  ip -n vm$n addr add 192.168.9.$n/24 dev eth0; ip -n vm$n link set eth0 up
+done
+"""
+
+# A full tunnel as wg-quick sets it up. Its rules have no priority, and so land just before weft's.
+VPN = """
+ip route VERB default via 192.0.2.2 table 51820
+ip rule VERB not fwmark 51820 table 51820; ip rule VERB table main suppress_prefixlength 0
+"""
+# What `sysctl --system` does on a hardened host.
+SYSCTL_RELOAD = "for file in /proc/sys/net/ipv[46]/conf/*/forwarding; do echo 0 >$file; done"
+
 ENGINE_BRIDGE = """
 ip link add podman0 up type bridge; ip addr add 172.17.0.1/16 dev podman0
 ip netns add engine; ip link add veth0 up master podman0 type veth peer name eth0 netns engine
@@ -87,7 +105,7 @@ nft 'table inet own {
   chain forward { type filter hook forward priority 0; policy POLICY
     ip saddr { 192.0.2.66, 192.0.2.67 } drop
     ct state established,related accept
-    iifname podman0 accept
+    iifname { podman0, vmbr0 } accept
   }
 }'
 """
@@ -101,7 +119,7 @@ FIREWALLS = {
     + NFTABLES.replace("POLICY", "drop"),
     "docker": """
 ufw allow 22/tcp; ufw allow 2222/tcp; ufw route deny from 192.0.2.67; ufw --force enable
-iptables -I DOCKER-USER -s 192.0.2.66 -j DROP
+iptables -I DOCKER-USER -s 192.0.2.66 -j DROP; iptables -I DOCKER-USER -i vmbr0 -o vmbr0 -j ACCEPT
 tar -C / -c usr/bin/busybox | docker import - busybox
 docker run -d --name engine busybox /usr/bin/busybox sleep 3600
 ip netns attach engine $(docker inspect -f '{{.State.Pid}}' engine)
@@ -190,12 +208,16 @@ class Host:
             expected = {connection for connection in expected if "office" not in connection}
         sh(feature.on)
         expect(f"with {feature.name}", expected)
+        sh(VPN.replace("VERB", "add"))
         sh("weft restart")
+        if self.firewall == "open":
+            sh(SYSCTL_RELOAD)
         if self.firewall == "docker":
             sh("ufw reload")
         else:
             sh("{ echo flush ruleset; nft list ruleset; } >/run/saved; nft -f /run/saved")
-        expect(f"with {feature.name}, after a restart and a reload of the firewall", expected)
+        expect(f"with {feature.name}, beside a VPN, after a restart and the reloads", expected)
+        sh(VPN.replace("VERB", "del"))
         sh(feature.off)
         self.expect_untouched(f"after {feature.name}")
 
@@ -214,13 +236,15 @@ def main() -> None:
     if len(sys.argv) != 2 or sys.argv[1] not in FIREWALLS:
         sys.exit(__doc__)
     host = Host(sys.argv[1])
-    sh(NEIGHBOURS + FIREWALLS[host.firewall])
+    sh(NEIGHBOURS + MACHINES + FIREWALLS[host.firewall])
     serve()
     # The first round also fills the neighbour caches.
     host.baseline = probe() | probe()
     for client in ["friend", "office", "private", "engine"]:
         if (client, "host") not in host.baseline:
             sys.exit(f"without weft, {client} does not reach the host")
+    if ("vm1", "vm2") not in host.baseline:
+        sys.exit("without weft, the virtual machines do not reach each other")
     without_weft = sh(SETTINGS)
 
     sh(JOIN)
@@ -232,6 +256,11 @@ def main() -> None:
 
     sh(features[0].on)
     expect("before the reset", host.baseline | features[0].opens)
+    if host.firewall == "closed":
+        sh("sysctl -w net.ipv4.conf.private.forwarding=0")
+        # The engine's container loses the replies that the host no longer forwards.
+        expect("with a link that does not forward", host.baseline - {("engine", "private")} | features[0].opens)
+        sh("sysctl -w net.ipv4.conf.private.forwarding=1")
     sh("weft reset --force")
     host.settings = without_weft
     host.expect_untouched("after a reset")

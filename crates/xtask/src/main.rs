@@ -72,6 +72,8 @@ cargo xtask machines --defaults|--edge|--names N
                     on one Debian 13 machine: mistakes in /etc/default/weft, what each
                     feature opens on a host with Docker and ufw, or the first queries of N containers with
                     systemd-resolved, which take up to a minute each (root)
+cargo xtask machines --stock
+                    bridged bystanders and a crowded service, with the kernel's defaults and Docker 28 (root)
 cargo xtask machines --compose
                     a Compose project on two Debian 13 machines outlasts their reboot (root)
 cargo xtask machines --first-host

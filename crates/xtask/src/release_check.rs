@@ -31,6 +31,7 @@ const PARTS: &[&str] = &[
     "machines --tests",
     "machines --defaults",
     "machines --edge",
+    "machines --stock",
     "machines --first-host",
     "machines --compose",
     "machines --install",

@@ -58,7 +58,7 @@ pub(crate) async fn replace(netlink: &Netlink, routes: &Routes) -> Result<bool, 
         rules.extend(set_family(netlink, is_ipv4, &of_family).await?);
     }
     let needs_marks = rules.iter().any(|rule| rule.mark.is_some());
-    routing_rules::replace(netlink, PRIORITY..=PRIORITY + 2, rules).await?;
+    routing_rules::replace(netlink, |rule| (PRIORITY..=PRIORITY + 2).contains(&rule.priority), rules).await?;
     Ok(needs_marks)
 }
 

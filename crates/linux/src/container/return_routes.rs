@@ -52,7 +52,7 @@ pub(crate) async fn replace(netlink: &Netlink, routes: &BTreeSet<ReturnRoute>) -
             rules.insert(Rule { priority: UDP_PRIORITY + 1, ..rule });
         }
     }
-    routing_rules::replace(netlink, PRIORITY..=UDP_PRIORITY + 1, rules).await?;
+    routing_rules::replace(netlink, |rule| (PRIORITY..=UDP_PRIORITY + 1).contains(&rule.priority), rules).await?;
 
     for is_ipv4 in [true, false] {
         // A kernel without IPv6 has no such routes.

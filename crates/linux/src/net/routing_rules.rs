@@ -1,4 +1,6 @@
-//! Routing rules (`ip rule`). weft recognises its own rules by their priorities.
+//! Routing rules (`ip rule`).
+//!
+//! A priority alone does not make a rule of the host weft's: a VPN that gives none gets the one just before weft's.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,17 +33,17 @@ pub(crate) struct Rule {
     pub(crate) skips_default: bool,
 }
 
-/// Makes `rules` the only routing rules with these priorities. Rules that exist already are left untouched.
+/// Makes `rules` the only routing rules for which `is_ours` holds. Rules that exist already are left untouched.
 pub(crate) async fn replace(
     netlink: &Netlink,
-    priorities: RangeInclusive<u32>,
+    is_ours: impl Fn(&Rule) -> bool,
     rules: BTreeSet<Rule>,
 ) -> Result<(), NetlinkError> {
     let mut missing = rules;
     for is_ipv4 in [true, false] {
         for message in netlink.routing_rules(is_ipv4).await? {
             let rule = Rule::read(&message);
-            if priorities.contains(&rule.priority) && !missing.remove(&rule) {
+            if is_ours(&rule) && !missing.remove(&rule) {
                 netlink.del_rule(message).await?;
             }
         }
@@ -52,6 +54,11 @@ pub(crate) async fn replace(
         request.execute().await.to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
     }
     Ok(())
+}
+
+/// Returns the routing rules of one IP version.
+pub(crate) async fn list(netlink: &Netlink, is_ipv4: bool) -> Result<Vec<Rule>, NetlinkError> {
+    Ok(netlink.routing_rules(is_ipv4).await?.iter().map(Rule::read).collect())
 }
 
 impl Rule {

@@ -174,11 +174,16 @@ fn sync(writer: &mut TableWriter, table: Option<Table>) -> Result<Forwarding, nf
     Ok(Forwarding::NotFiltered)
 }
 
-/// Enables IPv4 forwarding for masqueraded traffic, and extends it to new links if a gateway or CNI has enabled it.
+/// Enables forwarding for masqueraded traffic, and extends it to new links if a gateway or CNI has enabled it.
 fn enable_forwarding(exposed: &Exposed) -> Result<Forwarding, ForwardError> {
     let masquerades = exposed.masqueraded.iter().any(|subnet| subnet.cidr.addr().is_ipv4());
     if masquerades || ip_forwarding::enabled_by(Ip::V4, &exposed.bridge) == EnabledBy::Weft {
         ip_forwarding::enable_ipv4().map_err(|error| ForwardError::CannotEnableForwarding(error.to_string()))?;
+    }
+    // The IPv6 switch is one for all links, so it is turned on only for containers that have no other way out.
+    if exposed.masqueraded.iter().any(|subnet| subnet.is_gateway && subnet.cidr.addr().is_ipv6()) {
+        ip_forwarding::enable_ipv6()
+            .map_err(|error| ForwardError::Exposed(format!("the host does not forward IPv6: {error}")))?;
     }
     Ok(Forwarding::NotFiltered)
 }

@@ -1,7 +1,8 @@
-//! Deletes the host's stale tracked flows, and reports how full the connection tracking table is.
+//! Deletes the host's stale tracked flows, and watches how full the kernel's tables of flows and neighbours are.
 //!
 //! A sweep compares all flows with the desired state. It runs whenever that state, a table or an address has changed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use crate::Netlink;
 use crate::firewall::nftables::conntrack::{self, SweepError, Usage};
+use crate::system::neighbour_limits;
 
 /// The times after a change at which flows are swept again. Containers' routes and neighbours' ARP caches catch up
 /// seconds later, and until then their packets create new stale flows.
@@ -108,6 +110,7 @@ impl Reconcile for Flows {
                 .unwrap_or(started + pause);
         }
 
+        let crowded = neighbour_limits::raise(Path::new("/proc"));
         let usage = Usage::read();
         if self.reported_percent != usage.percent {
             self.reported_percent = usage.percent;
@@ -115,7 +118,7 @@ impl Reconcile for Flows {
         }
         Outcome {
             next: Some(self.next_sweep.min(Instant::now() + FLOW_COUNT_INTERVAL)),
-            ..Outcome::with_errors(self.failure.clone().into_iter().chain(usage.warning("this host")))
+            ..Outcome::with_errors(self.failure.clone().into_iter().chain(usage.warning("this host")).chain(crowded))
         }
     }
 

@@ -78,10 +78,11 @@ pub fn trusted_peer(socket: &UnixStream) -> io::Result<u32> {
 /// kernel memory, which is never swapped.
 ///
 /// # Errors
-/// The capability `CAP_NET_ADMIN` is missing.
+/// The sockets cannot be created.
 pub fn buffered_pair(bytes: usize) -> io::Result<(UnixStream, UnixStream)> {
     let (sender, receiver) = UnixStream::pair()?;
-    setsockopt(&sender, sockopt::SndBufForce, &bytes)?;
+    // A user namespace gets no more than `net.core.wmem_max`, which is enough in a small network.
+    setsockopt(&sender, sockopt::SndBufForce, &bytes).or_else(|_| setsockopt(&sender, sockopt::SndBuf, &bytes))?;
     sender.set_nonblocking(true)?;
     Ok((sender, receiver))
 }

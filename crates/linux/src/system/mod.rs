@@ -16,6 +16,7 @@ pub mod files;
 pub mod host_lookup;
 pub mod interrupt;
 pub mod mounts;
+pub(crate) mod neighbour_limits;
 pub mod priority;
 pub mod process;
 pub mod sandbox;

@@ -50,7 +50,9 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if options.tests {
         return run_on_single_machine(fresh_boot::run, &suite::program()?);
     }
-    let (program, min_share) = if options.short {
+    let (program, min_share) = if let Some(other) = std::env::var_os("WEFT_TEST_ROUTER") {
+        (other.into(), MIN_THROUGHPUT_SHARE / 4.0)
+    } else if options.short {
         (suite::program()?, MIN_THROUGHPUT_SHARE / 4.0)
     } else {
         // The static build also runs on releases older than this machine's.
@@ -142,6 +144,7 @@ impl<'a> Options<'a> {
                 "--short" => short = true,
                 "--defaults" => single_machine_tests.push(defaults::run),
                 "--edge" => single_machine_tests.push(edge::run),
+                "--stock" => single_machine_tests.push(edge::run_stock),
                 "--names" => names = Some(count_after(arg, args.next())?),
                 "--first-host" => scenarios.push(first_host::run),
                 "--install" => scenarios.push(install_line::run),

@@ -31,14 +31,11 @@ pub(crate) enum EnabledBy {
     Others,
 }
 
-/// Enables IPv4 forwarding on each link that lacks it, unless another program has enabled it for the whole host.
+/// Enables IPv4 forwarding on each link that lacks it.
 ///
 /// # Errors
 /// A setting cannot be written.
 pub fn enable_ipv4() -> io::Result<()> {
-    if enabled_by(Ip::V4, ALL) == EnabledBy::Others {
-        return Ok(());
-    }
     for link in links(Ip::V4) {
         if enabled_by(Ip::V4, &link) == EnabledBy::Nobody {
             write(Ip::V4, &link, FORWARDING, BY_WEFT)?;
@@ -85,9 +82,9 @@ pub fn disable() -> io::Result<()> {
 /// IP version that weft or its CNI plugin may enable.
 pub(crate) async fn guard(netlink: &Netlink, exposed: &Exposed) -> Result<ForwardingGuard, NetlinkError> {
     let mut guard = ForwardingGuard::default();
-    if enabled_by(Ip::V4, ALL) != EnabledBy::Others {
-        let mut exempt = BTreeSet::from_iter(links(Ip::V4));
-        exempt.retain(|link| enabled_by(Ip::V4, link) == EnabledBy::Others);
+    let (exempt, guarded): (BTreeSet<_>, BTreeSet<_>) =
+        links(Ip::V4).into_iter().partition(|link| enabled_by(Ip::V4, link) == EnabledBy::Others);
+    if enabled_by(Ip::V4, ALL) != EnabledBy::Others || !guarded.is_empty() {
         guard.exempt_links.insert(Ip::V4, exempt);
     }
     let guards_ipv6 = match enabled_by(Ip::V6, ALL) {

@@ -53,21 +53,27 @@ pub(super) async fn replace(
         netlink.replace_route(Route { table: TABLE, ..Route::new(subnet, None, index) }).await?;
     }
 
-    let mut first = BTreeSet::new();
-    let mut last = BTreeSet::new();
+    let mut rules = BTreeSet::new();
     for inner in addresses {
-        let rule = Rule { priority: FIRST_PRIORITY, is_ipv4: inner.addr().is_ipv4(), table: TABLE, ..Rule::default() };
-        first.insert(Rule { mark: Some(TO_CONTAINERS), mark_mask: Some(TO_CONTAINERS), ..rule.clone() });
-        first.insert(Rule { from: Some(inner.addr()), ..rule.clone() });
-        last.insert(Rule { priority: LAST_PRIORITY, ..rule });
+        let is_ipv4 = inner.addr().is_ipv4();
+        let priority = first_priority(&routing_rules::list(netlink, is_ipv4).await?);
+        let rule = Rule { priority, is_ipv4, table: TABLE, ..Rule::default() };
+        rules.insert(Rule { mark: Some(TO_CONTAINERS), mark_mask: Some(TO_CONTAINERS), ..rule.clone() });
+        rules.insert(Rule { from: Some(inner.addr()), ..rule.clone() });
+        rules.insert(Rule { priority: LAST_PRIORITY, ..rule });
     }
-    routing_rules::replace(netlink, FIRST_PRIORITY..=FIRST_PRIORITY, first).await?;
-    routing_rules::replace(netlink, LAST_PRIORITY..=LAST_PRIORITY, last).await
+    routing_rules::replace(netlink, |rule| rule.table == TABLE, rules).await
+}
+
+/// Returns a priority before all rules that may lead any packet elsewhere, as those of a VPN with a default route do.
+fn first_priority(rules: &[Rule]) -> u32 {
+    let general = rules.iter().filter(|rule| rule.table != TABLE && rule.iif.is_none() && rule.from.is_none());
+    general.filter(|rule| rule.priority > 1).map(|rule| rule.priority - 1).fold(FIRST_PRIORITY, u32::min)
 }
 
 /// The number of the routing table: the one after the resolver's.
 const TABLE: u32 = 6784;
-/// The priority of the rules for marked packets and inner addresses: before the rules for detours.
+/// The latest priority of the rules for marked packets and inner addresses: before the rules for detours.
 const FIRST_PRIORITY: u32 = 6782;
 /// The priority of the fallback rule: after the kernel's rules for the tables `main` and `default`.
 const LAST_PRIORITY: u32 = 67_820;

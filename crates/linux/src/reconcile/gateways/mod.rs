@@ -376,7 +376,12 @@ async fn replace_routes(
     detours: BTreeSet<Rule>,
 ) -> Result<(), NetlinkError> {
     inner_routes::replace(netlink, bridge, inner_addresses, elsewhere).await?;
-    routing_rules::replace(netlink, DETOUR_PRIORITY..=DETOUR_PRIORITY + 1, detours).await
+    routing_rules::replace(
+        netlink,
+        |rule| (DETOUR_PRIORITY..=DETOUR_PRIORITY + 1).contains(&rule.priority) && rule.iif.is_some(),
+        detours,
+    )
+    .await
 }
 
 /// The priority of the first rule for detours: after that of the resolver.

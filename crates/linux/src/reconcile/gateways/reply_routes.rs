@@ -129,7 +129,12 @@ impl ReplyRoutes {
 
 /// Replaces the routing rules for replies of published ports.
 pub(super) async fn replace_rules(netlink: &Netlink, rules: BTreeSet<Rule>) -> Result<(), NetlinkError> {
-    routing_rules::replace(netlink, PRIORITY..=PRIORITY + 1, rules).await
+    routing_rules::replace(
+        netlink,
+        |rule| (PRIORITY..=PRIORITY + 1).contains(&rule.priority) && rule.iif.is_some(),
+        rules,
+    )
+    .await
 }
 
 /// Returns the subnet and the table of a rule that selects by the source address alone, unless it is weft's or leads to
