@@ -30,6 +30,9 @@ pub(super) fn run(words: &[OsString]) -> Option<ExitCode> {
     if called == cni::NAME {
         return Some(cni::run());
     }
+    if called == cni::loopback::NAME {
+        return Some(cni::loopback::run());
+    }
     if called == cni::portmap::NAME {
         return Some(cni::portmap::run());
     }

@@ -22,6 +22,7 @@ mod engine;
 mod failure;
 mod host;
 mod identity;
+pub mod loopback;
 pub mod netavark;
 pub mod portmap;
 pub mod setup;
@@ -48,12 +49,17 @@ const CNI_ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the command given by the environment and standard input, and prints the result.
 pub fn run() -> ExitCode {
+    respond(run_command)
+}
+
+/// Passes standard input to a plugin, and prints its result or failure.
+fn respond(plugin: impl AsyncFnOnce(&str) -> Result<String, Failure>) -> ExitCode {
     // A container's start waits for this process. At normal priority it would be delayed by all other containers that
     // start at the same time.
     let _ = weft_linux::system::priority::raise_second_highest();
     let mut text = String::new();
     let read = std::io::stdin().take(MAX_CONFIG_SIZE).read_to_string(&mut text);
-    let result = read.and_then(|_| block_on(run_command(&text))).unwrap_or_else(|error| Err(Failure::io(&error)));
+    let result = read.and_then(|_| block_on(plugin(&text))).unwrap_or_else(|error| Err(Failure::io(&error)));
     let (stdout, code) = match result {
         Ok(result) => (result, ExitCode::SUCCESS),
         Err(failure) => (failure.json(&version_of(&text)), ExitCode::FAILURE),
@@ -69,11 +75,14 @@ fn version_of(text: &str) -> String {
     config["cniVersion"].as_str().unwrap_or("1.0.0").to_owned()
 }
 
+fn supported_versions(config: &str) -> String {
+    json!({ "cniVersion": version_of(config), "supportedVersions": VERSIONS }).to_string()
+}
+
 async fn run_command(text: &str) -> Result<String, Failure> {
     let command = variable("CNI_COMMAND")?;
     if command == "VERSION" {
-        let version = version_of(text);
-        return Ok(json!({ "cniVersion": version, "supportedVersions": VERSIONS }).to_string());
+        return Ok(supported_versions(text));
     }
     let json: Value = serde_json::from_str(text).map_err(Failure::config)?;
     let client = Client::new(config::socket(&json));

@@ -42,6 +42,7 @@ struct Options {
     interface_name: String,
     static_ips: Option<Vec<String>>,
     static_mac: Option<String>,
+    options: Option<BTreeMap<String, Value>>,
 }
 
 /// Handles a netavark call, if the arguments are one; `weft setup docker` and the like are not.
@@ -74,6 +75,7 @@ fn read_request() -> anyhow::Result<String> {
 /// allocation switched off, since weft does both.
 fn create(text: &str) -> anyhow::Result<Value> {
     let mut network: Value = serde_json::from_str(text)?;
+    let unsupported = unsupported_flags(&network);
     let Value::Object(fields) = &mut network else {
         bail!("the network is not described");
     };
@@ -84,12 +86,27 @@ fn create(text: &str) -> anyhow::Result<Value> {
     let mut ignored_keys = config_of(&network, json!({}))?.ignored_keys;
     // Options that are not weft's are accepted, and `weft status` lists them as ignored.
     ignored_keys.retain(|what| !what.starts_with("-o ") || what.starts_with("-o weft."));
+    ignored_keys.extend(unsupported);
     ensure!(
         ignored_keys.is_empty(),
         "weft: its networks have no {}: leave that out; its own options are weft.network, weft.namespace and weft.label.KEY",
         ignored_keys.join(", ")
     );
     Ok(network)
+}
+
+/// Returns the flags of `podman network create` that weft cannot obey. Only at this call are their fields the user's:
+/// netavark fills some in afterwards.
+fn unsupported_flags(network: &Value) -> Vec<String> {
+    let subnets = network["subnets"].as_array().map_or(&[][..], Vec::as_slice);
+    let has_only_ipv4 = !subnets.is_empty() && subnets.iter().all(|subnet| !subnet["subnet"].to_string().contains(':'));
+    let flags = [
+        ("--gateway", subnets.iter().any(|subnet| !subnet["gateway"].is_null())),
+        ("--interface-name", network["network_interface"].as_str().is_some_and(|name| !name.is_empty())),
+        ("--ipam-driver dhcp", network["ipam_options"]["driver"] == "dhcp"),
+        ("--ipv6 with only IPv4 subnets", network["ipv6_enabled"] == true && has_only_ipv4),
+    ];
+    flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag.to_owned()).collect()
 }
 
 fn setup(text: &str, netns: &str) -> anyhow::Result<Value> {
@@ -134,7 +151,10 @@ impl Request {
 
     fn config(&self) -> anyhow::Result<Config> {
         let ports: Vec<Value> = self.port_mappings.iter().flatten().map(cni_port).collect();
-        let Options { aliases, static_ips, static_mac, .. } = &self.network_options;
+        let Options { aliases, static_ips, static_mac, options, .. } = &self.network_options;
+        if let Some((name, _)) = options.iter().flatten().next() {
+            bail!("weft: a container has no option {name} on its networks: leave that out");
+        }
         let container = json!({ "ips": static_ips, "mac": static_mac, "aliases": aliases, "portMappings": ports });
         let mut config = config_of(&self.network, container)?;
         // netavark passes a container's ports to all its networks; only a network with a default gateway publishes
@@ -172,8 +192,8 @@ fn config_of(network: &Value, container: Value) -> anyhow::Result<Config> {
             _ => ignored_keys.push(format!("-o {name}")),
         }
     }
-    if list("subnets").any(|subnet| !subnet["gateway"].is_null()) {
-        ignored_keys.push("--gateway".to_owned());
+    for kind in list("routes").filter_map(|route| route["route_type"].as_str()) {
+        ensure!(["", "unicast"].contains(&kind), "weft: its networks have no routes of the type {kind}: use a policy");
     }
 
     let mut config = Config::parse(config)?;
@@ -202,6 +222,12 @@ fn cni_route(route: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_gateway_that_netavark_fills_in_is_not_the_users() {
+        let network = json!({ "name": "n", "subnets": [{ "subnet": "10.50.0.0/16", "gateway": "10.50.0.1" }] });
+        assert!(config_of(&network, json!({})).unwrap().ignored_keys.is_empty());
+    }
 
     #[test]
     fn only_calls_of_netavark_are_answered() {
@@ -243,12 +269,16 @@ mod tests {
     }
 
     #[test]
-    fn create_refuses_invalid_weft_options_and_a_gateway() {
+    fn create_refuses_what_weft_cannot_obey() {
         for (wrong, named) in [
             (json!({ "options": { "weft.netwrok": "blue" } }), "weft.netwrok"),
             (json!({ "options": { "weft.network": "a b" } }), "a b"),
             (json!({ "options": { "mtu": "big" } }), "mtu"),
             (json!({ "subnets": [{ "subnet": "10.50.0.0/16", "gateway": "10.50.0.9" }] }), "--gateway"),
+            (json!({ "network_interface": "br7" }), "--interface-name"),
+            (json!({ "ipam_options": { "driver": "dhcp" } }), "dhcp"),
+            (json!({ "ipv6_enabled": true, "subnets": [{ "subnet": "10.50.0.0/16" }] }), "--ipv6"),
+            (json!({ "routes": [{ "destination": "10.9.0.0/16", "route_type": "blackhole" }] }), "blackhole"),
         ] {
             let message = create(&wrong.to_string()).unwrap_err().to_string();
             assert!(message.contains(named), "{message}");

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use weft_linux::system::files;
 
-use super::NAME;
 use super::portmap::{self, DEBIAN_BIN_DIR};
+use super::{NAME, loopback};
 
 /// The directory in which container engines look for CNI plugins.
 pub const BIN_DIR: &str = "/opt/cni/bin";
@@ -50,6 +50,10 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     files::replace_entry(&bin.join(portmap::NAME), &fresh, |fresh| fs::hard_link(&program, fresh))?;
     // A rename leaves both names if they are links to the same file.
     files::remove_if_present(&fresh)?;
+    // This one is a copy, since another network's installer may write into it. It outlasts weft for the same reason.
+    if !bin.join(loopback::NAME).exists() {
+        files::replace_entry(&bin.join(loopback::NAME), &fresh, |fresh| fs::copy(&program, fresh).map(drop))?;
+    }
     Ok([program, write_configuration(conf, has_portmap(bin), ConfigVariant::Node)?])
 }
 
@@ -60,7 +64,9 @@ pub(super) fn restore_on_node(bin: &Path, conf: &Path) -> io::Result<()> {
 
 /// Returns whether all files that [`install_on_node`] writes exist.
 pub fn is_on_node(bin: &Path, conf: &Path) -> bool {
-    [bin.join(NAME), bin.join(portmap::NAME), conf.join(CONF)].iter().all(|file| file.exists())
+    [bin.join(NAME), bin.join(portmap::NAME), bin.join(loopback::NAME), conf.join(CONF)]
+        .iter()
+        .all(|file| file.exists())
 }
 
 /// Returns whether the `portmap` plugin, which provides host ports, is installed.

@@ -16,7 +16,7 @@ use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::link::{VethPair, announce};
-use super::network_options::{NetworkOptions, project_user, user};
+use super::network_options::{NetworkOptions, check_endpoint_options, project_user, user};
 use super::own_name::{self, MendedEntry};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
@@ -94,6 +94,7 @@ impl Plugin {
     }
 
     pub(super) async fn create_endpoint(&self, request: &CreateEndpoint) -> Result<Value, PluginError> {
+        check_endpoint_options(&request.options)?;
         let veth = VethPair::of(&request.endpoint)?;
         let router = self.router().await?;
         let network = self.network_of(&request.network).await?.network;

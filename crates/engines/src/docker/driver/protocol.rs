@@ -102,6 +102,9 @@ pub(crate) struct CreateEndpoint {
     /// The addresses and MAC that dockerd has already chosen for the endpoint.
     #[serde(rename = "Interface", default, deserialize_with = "or_default")]
     pub(crate) interface: Interface,
+    /// The options of `--driver-opt`, beside those that dockerd carries out itself.
+    #[serde(rename = "Options", default, deserialize_with = "or_default")]
+    pub(crate) options: Options,
 }
 
 /// An endpoint's addresses. A field is empty if dockerd has not chosen a value.
