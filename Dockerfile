@@ -1,13 +1,20 @@
 # The router as a container image; docs/install.md says how it is run.
 #
-#   cargo build --release && docker build -t weft .
+#   docker build -t weft .
 #
-# BASE may be any root with glibc of Debian 12 or newer; iptables is installed where it has none.
+# BASE needs a C library at least as new as that of BUILDER; iptables is installed where it has none.
+ARG BUILDER=rust:1-bookworm
 ARG BASE=debian:bookworm-slim
+
+FROM ${BUILDER} AS build
+WORKDIR /src
+COPY . .
+RUN cargo build --release --locked --bin weft
+
 FROM ${BASE}
 RUN command -v iptables || \
     (apt-get update && apt-get install -y --no-install-recommends iptables && rm -rf /var/lib/apt/lists/*)
-COPY target/release/weft /usr/local/bin/weft
+COPY --from=build /src/target/release/weft /usr/local/bin/weft
 # The host's name servers, where docs/install.md has /etc mounted. Its resolv.conf may be a link that leads to /run.
 RUN mkdir -p /host && ln -s /run /host/run
 ENV WEFT_RESOLV_CONF=/host/etc/resolv.conf

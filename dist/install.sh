@@ -27,8 +27,8 @@ choose_file() {
     Linux-aarch64) architecture=arm64 ;;
     *) fail "there is no release for $(uname -sm): weft runs on Linux, on x86-64 and arm64" ;;
     esac
-    # A package would be hidden by a program that was installed by hand.
-    if [ -f /usr/local/bin/weft ] && [ ! -L /usr/local/bin/weft ]; then
+    # A package would be hidden by a program that was installed by hand, and cannot go into a read-only /usr.
+    if { [ -f /usr/local/bin/weft ] && [ ! -L /usr/local/bin/weft ]; } || [ ! -w /usr/bin ]; then
         echo "weft-$VERSION-$machine.tar.gz"
     elif has dpkg && has apt-get; then
         echo "weft_${VERSION}_$architecture.deb"
@@ -57,10 +57,12 @@ download() {
 install_file() {
     case $1 in
     *.deb) DEBIAN_FRONTEND=noninteractive apt-get -qq -y -o Dpkg::Use-Pty=0 -o DPkg::Lock::Timeout=120 -o APT::Sandbox::User=root install "./$1" ;;
-    *.rpm) rpm --upgrade --replacepkgs "$1" ;;
+    # The package has no signature, but its checksum is verified.
+    *.rpm) rpm --nosignature --upgrade --replacepkgs "$1" ;;
     *)
         tar -xzf "$1" weft
-        install -D -m 755 weft /usr/local/bin/weft
+        install -D -m 755 weft /usr/local/bin/weft ||
+            fail "/usr/local/bin cannot be written, so nothing was installed: run weft as a container on this system"
         if /usr/local/bin/weft status >/dev/null 2>&1; then
             /usr/local/bin/weft restart
         fi

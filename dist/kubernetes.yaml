@@ -83,6 +83,9 @@ spec:
     spec:
       serviceAccountName: weft
       hostNetwork: true
+      # SELinux lets no confined container write to the node's folders.
+      securityContext:
+        seLinuxOptions: { type: spc_t }
       priorityClassName: system-node-critical
       nodeSelector:
         kubernetes.io/os: linux

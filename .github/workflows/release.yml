@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
+
   build:
     runs-on: ubuntu-latest
     container: rust:1.95-bookworm
@@ -32,17 +35,27 @@ jobs:
           path: target/dist
 
   publish:
-    needs: build
+    needs: [test, build]
     runs-on: ubuntu-latest
     permissions:
       contents: write
       packages: write
+      id-token: write
+      attestations: write
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
       - uses: actions/download-artifact@v4
         with:
           name: dist
+      - uses: actions/attest-build-provenance@v2
+        with:
+          subject-path: '*'
+      - name: Find out whether this is the highest version that is no preview
+        run: |
+          gh api --paginate "repos/$GITHUB_REPOSITORY/tags" --jq '.[].name' >"$RUNNER_TEMP/tags"
+          highest=$(grep -xE 'v[0-9.]+' "$RUNNER_TEMP/tags" | sort -V | tail -n 1)
+          if [ "$highest" = "$GITHUB_REF_NAME" ]; then echo LATEST=true; else echo LATEST=false; fi >>"$GITHUB_ENV"
       - name: Push the image for both processors, and the chart
         run: |
           sha256sum --check SHA256SUMS
@@ -50,7 +63,8 @@ jobs:
           podman login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
           podman manifest create weft
           for file in weft-*.oci.tar; do podman manifest add weft "oci-archive:$file"; done
-          for tag in "${GITHUB_REF_NAME#v}" latest; do podman manifest push --all weft "$image:$tag"; done
+          podman manifest push --all weft "$image:${GITHUB_REF_NAME#v}"
+          if "$LATEST"; then podman manifest push --all weft "$image:latest"; fi
           helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
           helm push "weft-${GITHUB_REF_NAME#v}.tgz" "oci://$image/charts"
       # The release comes last, so that all that its notes name exists.
@@ -58,7 +72,7 @@ jobs:
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}
           home=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
-          gh release create "$GITHUB_REF_NAME" ./* --repo "$GITHUB_REPOSITORY" --verify-tag --notes-file - <<END
+          gh release create "$GITHUB_REF_NAME" ./* --repo "$GITHUB_REPOSITORY" --verify-tag --latest="$LATEST" --notes-file - <<END
           Install or upgrade weft on a host, as root:
 
               curl -fsSL $home/releases/download/$GITHUB_REF_NAME/install.sh | sh

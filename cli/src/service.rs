@@ -87,9 +87,20 @@ pub(crate) fn given_values(settings: &Settings) -> Vec<&Value> {
 
 /// Returns whether this host runs systemd, and the socket and state directory are the defaults that the service uses.
 pub fn is_available(socket: &Path, state_dir: &Path) -> bool {
+    has_systemd() && socket == Path::new(DEFAULT_SOCKET) && state_dir == Path::new(DEFAULT_STATE_DIR)
+}
+
+fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
-        && socket == Path::new(DEFAULT_SOCKET)
-        && state_dir == Path::new(DEFAULT_STATE_DIR)
+}
+
+/// Says what must run at boot, if this host has no systemd to do it.
+pub(crate) fn note_manual_start(output: &mut crate::Output) {
+    if !has_systemd() {
+        output.note(
+            "there is no systemd here: make sure that `weft launch` runs at each boot, before the container engine",
+        );
+    }
 }
 
 /// Returns whether systemd starts the router with this socket and state directory at boot.

@@ -93,6 +93,7 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult 
             "the network now admits only invited hosts. This host holds the network key: keep a copy with `weft admin export >FILE`",
         );
         become_service(caller).await;
+        service::note_manual_start(&mut caller.output);
     }
     let hosts = if args.reusable { "any number of new hosts" } else { "one new host" };
     let time = super::admin::span(request.invite.seconds);

@@ -79,6 +79,9 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
         Outcome::Joined => output.note("this host has joined the network"),
         Outcome::AlreadyMember => output.note("this host is in that network already"),
     }
+    if !settings.foreground {
+        service::note_manual_start(&mut output);
+    }
     let is_running = block_on(client.network())?.is_ok();
     match configuration {
         Some(configuration) if is_running && !configuration.has_changes => Ok(()),

@@ -82,8 +82,8 @@ pub struct AddServiceArgs {
     /// Host that publishes; repeatable, in order of preference [default: all]
     #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "publish")]
     pub publish_host: Vec<String>,
-    /// Subnet of the clients that the published ports admit; repeatable [default: all]
-    #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "publish")]
+    /// Address or subnet of the clients that the published ports admit; repeatable [default: all]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "publish", value_parser = clients)]
     pub publish_from: Vec<Cidr>,
     /// Forward each host's published ports only to its own backends, which then see the client's address
     #[arg(long, requires = "publish")]
@@ -101,6 +101,18 @@ fn address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Err> {
         Some(subnet) => subnet.parse().map(Cidr::subnet),
         None => text.parse(),
     }
+}
+
+/// Parses one client's address, or a subnet. Host bits are refused, since a slip in the prefix would admit strangers.
+fn clients(text: &str) -> Result<Cidr, String> {
+    if let Ok(addr) = text.parse::<IpAddr>() {
+        return Ok(Cidr::of(addr, if addr.is_ipv4() { 32 } else { 128 }));
+    }
+    let cidr: Cidr = text.parse().map_err(|_| "give an address or a subnet, such as 203.0.113.0/24")?;
+    if cidr != cidr.subnet() {
+        return Err(format!("write {} for one client, or {} for all of that subnet", cidr.addr(), cidr.subnet()));
+    }
+    Ok(cidr)
 }
 
 pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> CommandResult {
@@ -233,6 +245,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_bare_address_is_one_client_and_host_bits_are_refused() {
+        assert_eq!(clients("203.0.113.5"), clients("203.0.113.5/32"));
+        assert!(clients("2001:db8::/32").is_ok());
+        assert!(clients("203.0.113.5/2").unwrap_err().contains("192.0.0.0/2"));
+    }
 
     #[test]
     fn service_list_shows_faults_below_the_row() {

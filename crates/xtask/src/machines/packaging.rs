@@ -19,6 +19,10 @@ impl Site<'_> {
         last.sh("tar -C / -c --exclude 'usr/*bin/docker*' --exclude 'usr/bin/containerd*' --exclude usr/bin/ctr \
                  bin sbin lib lib64 usr/bin usr/sbin usr/lib64 usr/lib/x86_64-linux-gnu etc 2>/dev/null | \
                  docker import - debian:bookworm-slim")?;
+        // The machine has the built program, and would take hours to compile it.
+        last.sh(
+            "printf 'FROM alpine\\nRUN echo : >/bin/cargo && chmod +x /bin/cargo' | docker build -t rust:1-bookworm -",
+        )?;
         last.sh("systemctl disable --now weft")?;
         self.run_from_manual(last, RUN_IMAGE).map(drop)
     }

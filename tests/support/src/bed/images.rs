@@ -1,7 +1,7 @@
 //! Container images made from what is on this machine: no registry is needed.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -30,9 +30,9 @@ pub fn build_router(bed: &Bed, host: &str) {
     let (_folder, tar) = pack(base);
     bed.ok(host, &["docker", "import", tar.to_str().unwrap(), BASE]);
     let context = build_context();
-    let argument = format!("BASE={BASE}");
+    let [base, builder] = ["BASE", "BUILDER"].map(|name| format!("{name}={BASE}"));
     // The classic builder: BuildKit would want a front end from a registry.
-    let build = ["env", "DOCKER_BUILDKIT=0", "docker", "build", "--build-arg", &argument];
+    let build = ["env", "DOCKER_BUILDKIT=0", "docker", "build", "--build-arg", &base, "--build-arg", &builder];
     let command = [&build, ["-t", ROUTER, context.path().to_str().unwrap()].as_slice()].concat();
     run_within(std::time::Duration::from_secs(120), &mut bed.command(host, &command)).success();
 }
@@ -69,6 +69,9 @@ pub fn busybox(root: &Path) {
 /// Fills a folder with what Debian's base image would give the router: its libraries, and iptables with its own.
 fn base(root: &Path) {
     busybox(root);
+    // The base stands in for Rust's image too, since a release build takes ten minutes.
+    fs::write(root.join("bin/cargo"), "#!/bin/sh\ninstall -D weft target/release/weft\n").unwrap();
+    fs::set_permissions(root.join("bin/cargo"), fs::Permissions::from_mode(0o755)).unwrap();
     for program in ["/usr/sbin/xtables-nft-multi", "/usr/sbin/xtables-legacy-multi"] {
         copy(root, program);
         copy_libraries(root, program);
@@ -113,16 +116,15 @@ fn copy(root: &Path, path: &str) {
     fs::copy(path, &to).unwrap();
 }
 
-/// Creates the context for `docker build`: the project's `Dockerfile`, and the program where that expects it.
+/// Creates the context for `docker build`: the project's `Dockerfile`, and the program in place of its source.
 fn build_context() -> TempDir {
     let folder = TempDir::with_prefix("weft-build-").unwrap();
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for file in ["Dockerfile", ".dockerignore"] {
         fs::copy(project.join(file), folder.path().join(file)).unwrap();
     }
-    let release = folder.path().join("target/release");
-    fs::create_dir_all(&release).unwrap();
-    fs::copy(stripped().path().join("weft"), release.join("weft")).unwrap();
+
+    fs::copy(stripped().path().join("weft"), folder.path().join("weft")).unwrap();
     folder
 }
 
