@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::ops::RangeInclusive;
 
 use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
