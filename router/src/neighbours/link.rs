@@ -369,7 +369,11 @@ impl Up {
         }
         let rtt = self.paths.liveness().rtt().unwrap_or_default();
         let segments = std::iter::from_fn(|| self.segments.poll_segment(rtt, now));
-        segments.map(|(header, payload)| Event::SendSegment { conn, header, payload }).collect()
+        // While the connection has TCP, a segment only acknowledges, and the next one does so too.
+        segments
+            .filter(|(header, _)| header.is_detached || !self.paths.awaits_allowed_path())
+            .map(|(header, payload)| Event::SendSegment { conn, header, payload })
+            .collect()
     }
 
     fn timeouts(&self) -> impl Iterator<Item = (Instant, &'static str)> {

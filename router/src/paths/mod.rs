@@ -356,6 +356,11 @@ impl Paths {
         self.options.is_some_and(|options| options.is_metered)
     }
 
+    /// Returns whether an operator has ruled out the path in use, as until the first data stream of a forced TCP link is up.
+    pub(crate) fn awaits_allowed_path(&self) -> bool {
+        self.is_forbidden(&self.in_use)
+    }
+
     /// Returns whether any path has ever answered.
     pub(crate) fn has_worked(&self) -> bool {
         self.all().any(|path| path.liveness.has_answered())
