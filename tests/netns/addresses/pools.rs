@@ -153,13 +153,9 @@ fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
 #[ignore = "needs root"]
 fn after_a_power_cut_the_first_host_back_gives_its_containers_their_addresses_again() {
     let hosts = ["host1", "host2", "host3"];
-    let lab = Lab::bare("cut", 3, 1);
-    lab.launch(3, &[]);
+    // Only a network without a roster needs leases.
+    let lab = Lab::without_certificates("cut", 3, 1, &[]);
     let before = lab.ok("host1", &["weft", "attach", "netns:c1"]);
-    // All three hosts allocate, so the pool has three electors.
-    for (host, target) in [("host2", "netns:c2"), ("host3", "netns:c3")] {
-        lab.ok(host, &["weft", "attach", target]);
-    }
     eventually("all hosts are electors", PROPAGATION_TIMEOUT, || {
         let electors = lab.report("host1").ipam.unwrap().electors;
         ensure(electors.len() == 3, format!("{electors:?}"))

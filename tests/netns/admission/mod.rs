@@ -2,6 +2,7 @@
 
 mod certificates;
 mod clones;
+mod fleet;
 pub(crate) mod joining;
 mod missed_hosts;
 mod network_key;

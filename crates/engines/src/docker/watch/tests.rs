@@ -52,8 +52,8 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
         for _ in 0..2 {
             watch.reconcile(&api).await.unwrap();
             let addr = IpAddr::from([10, 32, 0, 7]);
-            let both = ["web.weft.local", "www.weft.local"].map(|name| (name.to_owned(), addr));
-            assert_eq!(router.names(), both);
+            let all = ["1f0e9c2b7a5d._id._docker", "web._reverse._docker", "web", "www"];
+            assert_eq!(router.names(), all.map(|name| (format!("{name}.weft.local"), addr)));
             // An alias on another driver's network is not registered, and a paused container keeps its names.
             let mut contents = docker.contents();
             let container = contents.containers.get_mut(WEB).unwrap();
@@ -64,7 +64,8 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
         docker.put(WEB, "store", true, "10.32.0.7");
         watch.reconcile(&api).await.unwrap();
         let names: BTreeSet<_> = router.names().into_iter().map(|(name, _)| name).collect();
-        assert_eq!(names, ["store.weft.local", "www.weft.local"].map(str::to_owned).into());
+        let all = ["1f0e9c2b7a5d._id._docker", "store._reverse._docker", "store", "www"];
+        assert_eq!(names, all.map(|name| format!("{name}.weft.local")).into());
         docker.put(WEB, "store", false, "");
         watch.reconcile(&api).await.unwrap();
         assert_eq!(router.names(), []);
@@ -90,7 +91,7 @@ fn a_project_claims_a_containers_names_until_the_container_is_removed() {
         let mut names = async || {
             reconcile_twice(&mut watch, &api).await;
             let names = router.names().into_iter().map(|(name, _)| name.replace(".weft.local", ""));
-            Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" ")
+            Vec::from_iter(names.filter(|name| !name.ends_with("._docker")).collect::<BTreeSet<_>>()).join(" ")
         };
         put(false, "");
         assert_eq!(names().await, "shop.db._compose");
@@ -115,7 +116,7 @@ fn health_is_reported_to_the_router_only_when_it_changes() {
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
         let api = docker.open().await;
         watch.reconcile(&api).await.unwrap();
-        assert_eq!(router.state().labels, BTreeMap::new());
+        assert!(router.state().labels.values().all(BTreeMap::is_empty));
         let endpoint = id(&format!("{ENDPOINT_PREFIX}{ENDPOINT}"));
         for health in ["starting", "healthy", "unhealthy"] {
             docker.set_health(WEB, health);
@@ -124,7 +125,7 @@ fn health_is_reported_to_the_router_only_when_it_changes() {
             let labels = [(HEALTH_LABEL.to_owned(), health.to_owned())].into();
             assert_eq!(published, [(endpoint.clone(), labels)].into());
             watch.reconcile(&api).await.unwrap();
-            assert_eq!(router.state().labels, BTreeMap::new());
+            assert!(router.state().labels.values().all(BTreeMap::is_empty));
         }
     });
 }
@@ -181,7 +182,7 @@ fn each_event_triggers_a_check_until_the_event_stream_ends() {
                     sleep(Duration::from_millis(5)).await;
                 }
             };
-            for (running, names) in [(true, 2), (false, 0), (true, 2)] {
+            for (running, names) in [(true, 4), (false, 0), (true, 4)] {
                 docker.put(WEB, "web", running, if running { "10.32.0.7" } else { "" });
                 let event = json!({ "Type": "container", "Action": "rename", "Actor": { "ID": WEB } });
                 sender.send(format!("{event}\n").into()).await.unwrap();
