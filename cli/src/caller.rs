@@ -82,11 +82,17 @@ impl Caller {
         Ok(())
     }
 
+    /// Prints what a change would end. Returns whether that is anything.
+    pub(crate) async fn note_consequences(&mut self, change: &Change) -> bool {
+        // The command reports a bad request itself, and a restart must work with a router that hangs.
+        let consequences = self.client.consequences(change).await.unwrap_or_default();
+        self.print_notes(&consequences);
+        !consequences.is_empty()
+    }
+
     /// Prints what a change would end. If that is anything, asks on a terminal whether to go on.
     pub(crate) async fn announce(&mut self, change: &Change) -> CommandResult {
-        let consequences = self.client.consequences(change).await?;
-        self.print_notes(&consequences);
-        if consequences.is_empty() { Ok(()) } else { self.confirm() }
+        if self.note_consequences(change).await { self.confirm() } else { Ok(()) }
     }
 
     /// Prints a value: as JSON with `--json`, and otherwise as `text` formats it.

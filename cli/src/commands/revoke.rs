@@ -60,8 +60,8 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> CommandResult 
             args.password_file.is_none(),
             "this network has certificates, and needs no new password: leave --password-file out"
         );
-        if !args.force {
-            caller.announce(&Change::Revoke(args.hosts.clone())).await?;
+        if caller.note_consequences(&Change::Revoke(args.hosts.clone())).await && !args.force {
+            caller.confirm()?;
         }
         return revoke_certificates(caller, args.hosts).await;
     }
