@@ -38,7 +38,9 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
     let kernel = "ip -d link; ip addr; ip rule; ip -6 rule; ip route show table all; ip -6 route show table all; nft list ruleset; iptables-save; ip6tables-save";
     let kernel = bed.sh(HOST, kernel);
     let markers = ["weft", "169.254.67.83", "10.32.", "fd57:"];
-    let traces: Vec<_> = kernel.lines().filter(|line| markers.iter().any(|marker| line.contains(marker))).collect();
+    let mut traces: Vec<_> = kernel.lines().filter(|line| markers.iter().any(|marker| line.contains(marker))).collect();
+    // A swarm goes on using the gateway bridge, whose containers must stay apart.
+    traces.retain(|line| !(line.contains("weft_gwbridge") && kernel.contains("master docker_gwbridge")));
     assert_eq!(traces, [""; 0]);
 
     // overlayfs marks a deleted file of a lower layer with a character device.

@@ -50,7 +50,7 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     files::replace_entry(&bin.join(portmap::NAME), &fresh, |fresh| fs::hard_link(&program, fresh))?;
     // A rename leaves both names if they are links to the same file.
     files::remove_if_present(&fresh)?;
-    // This one is a copy, since another network's installer may write into it. It outlasts weft for the same reason.
+    // This one is a copy, since another network's installer may write into it. It stays when weft goes.
     if !bin.join(loopback::NAME).exists() {
         files::replace_entry(&bin.join(loopback::NAME), &fresh, |fresh| fs::copy(&program, fresh).map(drop))?;
     }

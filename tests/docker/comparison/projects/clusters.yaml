@@ -8,7 +8,7 @@ services:
     extends: *base
     cap_add: [NET_ADMIN]
     tmpfs: /run
-    command: sh -c 'install -m 644 /here/keepalived.conf /tmp/; exec keepalived -nlP -f /tmp/keepalived.conf'
+    command: sh -c 'cat /here/keepalived.conf >/tmp/keepalived.conf; exec keepalived -nlP -f /tmp/keepalived.conf'
   second: *keepalived
   alerts:
     extends: *base

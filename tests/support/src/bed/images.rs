@@ -70,7 +70,7 @@ pub fn busybox(root: &Path) {
 fn base(root: &Path) {
     busybox(root);
     // The base stands in for Rust's image too, since a release build takes ten minutes.
-    fs::write(root.join("bin/cargo"), "#!/bin/sh\ninstall -D weft target/release/weft\n").unwrap();
+    fs::write(root.join("bin/cargo"), "#!/bin/sh\nmkdir -p target/release; cp weft target/release\n").unwrap();
     fs::set_permissions(root.join("bin/cargo"), fs::Permissions::from_mode(0o755)).unwrap();
     for program in ["/usr/sbin/xtables-nft-multi", "/usr/sbin/xtables-legacy-multi"] {
         copy(root, program);
