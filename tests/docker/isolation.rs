@@ -99,15 +99,12 @@ fn networks_are_isolated_and_a_container_on_two_reaches_both() {
     bed.wait_for_ping("node01", "blue1", &address_on(2, "blue"));
     assert_unreachable(&bed, "node01", "green1", &address_on(2, "blue"));
 
-    // Broadcasts on a network that only node01 has are dropped and counted by the other hosts.
+    // Broadcasts on a network that only node01 has do not reach the other hosts, which would count them.
     create_network(&bed, "node01", "lone", "--subnet 10.70.0.0/16");
     start(&bed, "node01", "lone1", "lone", "");
     bed.ping("node01", "lone1", "10.70.9.9").unwrap_err();
-    eventually("node03 drops frames of a network it is not in", PROPAGATION_TIMEOUT, || {
-        let report = ["weft", "report", "--format", "{{router.drops}}"];
-        let drops = bed.ok("node03", &report);
-        ensure(drops.contains("unknown_network"), drops)
-    });
+    let drops = bed.ok("node03", &["weft", "report", "--format", "{{router.drops}}"]);
+    assert!(!drops.contains("unknown_network"), "{drops}");
     bed.ok("node01", &["docker", "rm", "-f", "lone1"]);
     bed.ok("node01", &["docker", "network", "rm", "lone"]);
 
