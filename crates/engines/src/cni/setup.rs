@@ -282,7 +282,7 @@ mod tests {
             assert_eq!(list["plugins"][0]["services"], true);
             assert_eq!(list["plugins"][1]["type"], portmap::NAME);
             let names = |dir: &Path| fs::read_dir(dir).unwrap().count();
-            assert_eq!((names(&bin), names(&conf)), (3, 1), "nothing else is left");
+            assert_eq!((names(&bin), names(&conf)), (4, 1), "nothing else is left");
         }
         leave_node(&conf).unwrap();
         assert!(bin.join(NAME).exists() && fs::read_dir(&conf).unwrap().next().is_none());
