@@ -20,8 +20,9 @@ services:
 networks: { front: , back: { internal: true } }
 END
 weft setup compose";
-/// A script that lists the links, rules and held addresses of a machine.
-const TRACES: &str = "{ ls /sys/class/net; ip rule; iptables -S | grep weft; nft list tables | grep weft
+/// A script that lists the links, rules and held addresses of a machine. The default bridge's rule is left out, since a
+/// router that boots before Docker puts it into another chain.
+const TRACES: &str = "{ ls /sys/class/net; ip rule; iptables -S | grep weft-; nft list tables | grep weft
 weft report --json | grep -c '\"docker[:-]' || true; } | sort";
 
 /// Runs the scenario on two new machines.
