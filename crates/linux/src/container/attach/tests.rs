@@ -333,8 +333,14 @@ fn a_reused_address_is_announced_to_neighbours() {
             for (from, to) in [("10.32.0.1:0", "10.32.0.2:7000"), ("[fd00::1]:0", "[fd00::2]:7000")] {
                 let client = udp_in(&watcher, from);
                 let server = udp_in(&ns, to);
-                client.send_to(b"you", to).unwrap();
-                server.recv(&mut buf).unwrap();
+                server.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+                // The kernel activates a link and its IPv6 addresses a moment after they are set. Without an
+                // announcement, a neighbour would keep the old MAC for at least 8 s.
+                let has_arrived = (0..50).any(|_| {
+                    client.send_to(b"you", to).unwrap();
+                    server.recv(&mut buf).is_ok()
+                });
+                assert!(has_arrived, "container {number} is not reached at {to}");
             }
             detach(&ns, "ethwe", None).await.unwrap();
         }
