@@ -54,12 +54,13 @@ pub(super) async fn replace(
     }
 
     let mut rules = BTreeSet::new();
-    for inner in addresses {
-        let is_ipv4 = inner.addr().is_ipv4();
+    for is_ipv4 in BTreeSet::from_iter(addresses.iter().map(|inner| inner.addr().is_ipv4())) {
         let priority = first_priority(&routing_rules::list(netlink, is_ipv4).await?);
         let rule = Rule { priority, is_ipv4, table: TABLE, ..Rule::default() };
         rules.insert(Rule { mark: Some(TO_CONTAINERS), mark_mask: Some(TO_CONTAINERS), ..rule.clone() });
-        rules.insert(Rule { from: Some(inner.addr()), ..rule.clone() });
+        for inner in addresses.iter().filter(|inner| inner.addr().is_ipv4() == is_ipv4) {
+            rules.insert(Rule { from: Some(inner.addr()), ..rule.clone() });
+        }
         rules.insert(Rule { priority: LAST_PRIORITY, ..rule });
     }
     routing_rules::replace(netlink, |rule| rule.table == TABLE, rules).await
