@@ -219,7 +219,7 @@ impl Allocator {
         let listing = &self.replica.listing;
         let mut electors = self.replica.ring.iter().flat_map(|ring| ring.electorate().electors());
         listing.keeps_reserve
-            && electors.all(|peer| peer == self.replica.config.us || listing.protected.contains(&peer))
+            && electors.all(|peer| peer == self.replica.config.us || listing.guarantors.contains(&peer))
     }
 
     fn state(&self) -> State {
