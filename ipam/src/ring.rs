@@ -358,7 +358,8 @@ impl Ring {
         let ranges: Vec<_> = self.ranges().filter(|(_, entry)| entry.owner == us).collect();
         for (span, _) in ranges {
             let free = u32::try_from(free(span)).unwrap_or(u32::MAX);
-            if let Some(entry) = self.entries.get_mut(&span.first()).filter(|entry| entry.free != free) {
+            if let Some(entry) = self.entries.get_mut(&span.first()).filter(|entry| entry.reported_free() != Some(free))
+            {
                 entry.free = free;
                 entry.stamp = entry.stamp.saturating_add(1);
             }
@@ -524,6 +525,16 @@ impl Ring {
 }
 
 impl Entry {
+    /// Returns the number of addresses in a part of the range that may be free. Hints travel only with other changes
+    /// of the ring, so a range counts as unused until its new owner has reported on it.
+    pub(crate) fn free_in(self, part: Span) -> u128 {
+        part.size().min(self.reported_free().unwrap_or(u32::MAX).into())
+    }
+
+    fn reported_free(self) -> Option<u32> {
+        (self.stamp > 0 || self.free > 0).then_some(self.free)
+    }
+
     fn transferred_to(self, owner: PeerName, step: u32) -> Self {
         Self { decision: self.decision, version: self.version.saturating_add(step), owner, stamp: 0, free: 0 }
     }

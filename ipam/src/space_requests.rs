@@ -184,8 +184,7 @@ pub(crate) fn choose_donor(
     for (span, entry) in ring.ranges().filter(|(_, entry)| eligible(entry.owner)) {
         let overlap = span.intersect(Span::hosts(subnet));
         if !overlap.is_empty() {
-            let free = u64::try_from(overlap.size()).unwrap_or(u64::MAX);
-            *weights.entry(entry.owner).or_default() += free.min(entry.free.into());
+            *weights.entry(entry.owner).or_default() += entry.free_in(overlap) as u64;
         }
     }
     if weights.values().all(|weight| *weight == 0) {

@@ -27,12 +27,14 @@ impl Allocator {
             return false;
         };
         let first = first_share(subnet);
-        if share_of(ring, replica.config.us, subnet).saturating_sub(used) > first.max(used) / 4 {
+        let share = share_of(ring, replica.config.us, subnet);
+        if share.saturating_sub(used) > first.max(used) / 4 {
             return false;
         }
+        // While the owner of most addresses is down, half of another host's share is better than none.
+        let to_spare = if share == 0 { first / 2 + 2 } else { SHARES_TO_SPARE * first };
         ring.ranges().any(|(span, entry)| {
-            let free = span.intersect(Span::hosts(subnet)).size().min(entry.free.into());
-            replica.is_live(entry.owner) && free >= SHARES_TO_SPARE * first
+            replica.is_live(entry.owner) && entry.free_in(span.intersect(Span::hosts(subnet))) >= to_spare
         })
     }
 

@@ -189,6 +189,16 @@ fn an_operator_takeover_outranks_the_dead_peers_last_grant() {
 }
 
 #[test]
+fn a_range_that_was_handed_over_counts_as_free_until_its_owner_reports() {
+    let free = |ring: &Ring| ring.ranges().map(|(span, entry)| entry.free_in(span)).sum::<u128>();
+    let mut ring = standalone();
+    ring.take_over(peer(1), peer(2), Takeover::Owner);
+    assert_eq!(free(&ring), pool().size());
+    ring.set_free(peer(2), |_| 0);
+    assert_eq!(free(&ring), 0);
+}
+
+#[test]
 fn a_range_at_the_maximum_version_cannot_be_granted() {
     let entry = Entry { decision: 0, version: u32::MAX, owner: peer(1), stamp: 0, free: 0 };
     let mut ring = ring_of(vec![(addr(0), entry)], vec![]).unwrap();
