@@ -244,8 +244,11 @@ mod tests {
     /// Creates the veth pair `a` and `b`, and returns their indices.
     async fn pair(netlink: &Netlink) -> (u32, u32) {
         netlink.add_veth("a", "b").await.unwrap();
-        netlink.set_up("a").await.unwrap();
-        netlink.set_up("b").await.unwrap();
+        for link in ["a", "b"] {
+            // The kernel's own IPv6 packets would come between those of a test.
+            netlink.disable_ipv6_address_generation(link).await.unwrap();
+            netlink.set_up(link).await.unwrap();
+        }
         (netlink.link_index("a").await.unwrap(), netlink.link_index("b").await.unwrap())
     }
 
