@@ -106,9 +106,9 @@ cargo xtask msrv    whether the oldest supported compiler, that of Debian 13, ac
 cargo xtask bench [--instructions] [NAME]
                     how long each stage of the data path takes, or how many instructions, counted by valgrind; only
                     benches with NAME in their name, if it is given
-cargo xtask bench --overlays [ROUNDS [NAME]]
-                    weft beside kernel VXLAN, wireguard-go, nebula and the program in WEFT_RELEASED, or those with NAME
-                    in their name; writes a table and a chart (root, five minutes for each of 3 rounds)
+cargo xtask bench --overlays [ROUNDS [CASE,… [CONTENDER,…]]]
+                    weft beside kernel VXLAN, wireguard-go, nebula and the program in WEFT_RELEASED, or the cases and
+                    contenders with these words in their names; writes tables and a chart (root, 5 rounds)
 cargo xtask bench --threads
                     throughput between one host and four others, by the number of its threads (root)
 cargo xtask fuzz [SECONDS]
@@ -146,9 +146,7 @@ fn main() -> ExitCode {
         ["bench"] => bench::time(""),
         ["bench", "--instructions"] => bench::count(""),
         ["bench", "--instructions", name] => bench::count(name),
-        ["bench", "--overlays"] => overlays::measure("3", ""),
-        ["bench", "--overlays", rounds] => overlays::measure(rounds, ""),
-        ["bench", "--overlays", rounds, name] => overlays::measure(rounds, name),
+        ["bench", "--overlays", args @ ..] => overlays::measure(args),
         ["bench", "--threads"] => threads::measure(),
         ["bench", name] => bench::time(name),
         ["fuzz"] => fuzz::fuzz("60"),

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::capture::stdout_of;
+use crate::overlays::report::{figure, middle, ratio};
+use crate::overlays::shuffled;
 use crate::{built, in_parallel, install_packages, iperf, optimised_program, prepare_for_namespaces, project_root};
 
 const THREADS: [&str; 4] = ["1", "2", "4", "8"];
@@ -13,23 +15,26 @@ const THREADS: [&str; 4] = ["1", "2", "4", "8"];
 const OTHER_CONTAINERS: [&str; 4] = ["c2", "c3", "c4", "c5"];
 const ROUNDS: usize = 3;
 
-/// Prints the medians of interleaved rounds as a table.
+/// Prints the medians of shuffled rounds, and their ratios to one thread.
 pub(crate) fn measure() -> Result<(), String> {
     prepare_for_namespaces()?;
     install_packages(&[("iperf3", "iperf3")])?;
     optimised_program()?;
-    let mut rows = THREADS.map(|threads| (threads, Vec::new(), Vec::new()));
+    let mut rates = THREADS.map(|_| [Vec::new(), Vec::new()]);
     for _ in 0..ROUNDS {
-        for (threads, sent, received) in &mut rows {
-            let lab = Lab::up(threads)?;
-            sent.push(lab.throughput(&[])?);
-            received.push(lab.throughput(&["--reverse"])?);
+        for turn in shuffled(THREADS.len()) {
+            let lab = Lab::up(THREADS[turn])?;
+            let [sent, received] = &mut rates[turn];
+            sent.push(Some(lab.throughput(&[])?));
+            received.push(Some(lab.throughput(&["--reverse"])?));
         }
     }
-    println!("| `--threads` | sent, Gbit/s | received, Gbit/s |\n| --- | --- | --- |");
-    for (threads, sent, received) in rows {
-        let [sent, received] = [sent, received].map(|rates| iperf::median(rates).unwrap_or_default());
-        println!("| {threads} | {sent:.1} | {received:.1} |");
+    println!("| `--threads` | sent, Gbit/s | of one thread | received, Gbit/s | of one thread |");
+    println!("| --- | --- | --- | --- | --- |");
+    for (threads, ours) in THREADS.iter().zip(&rates) {
+        let [sent, received] =
+            [0, 1].map(|way| format!("{} | {}", figure(middle(&ours[way])), ratio(&ours[way], &rates[0][way])));
+        println!("| {threads} | {sent} | {received} |");
     }
     Ok(())
 }

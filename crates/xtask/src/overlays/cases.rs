@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::everyday;
 use super::hosts::Hosts;
+use crate::iperf::median;
 
 /// One measurement, which becomes one row of the table.
 pub(super) struct Case {
@@ -29,6 +30,14 @@ enum Load {
     Nginx,
     /// This number of pings a second, measured in percent of a processor that the daemons use.
     Pings(u32),
+    /// Single pings, measured in the daemons' system calls for each.
+    SystemCalls,
+    /// Single pings, measured in the daemons' wake-ups for each.
+    WakeUps,
+    /// This number of streams on a card with this rate, measured in Mbit/s.
+    Backup(u8, u16),
+    /// Pings beside such a backup, measured as their median round trip in milliseconds.
+    BesideBackup(u8, u16),
     /// No traffic, measured in resident megabytes of a daemon.
     Idle,
 }
@@ -39,7 +48,7 @@ const fn case(name: &'static str, load: Load, has_offloads: bool, drops: Option<
 
 /// All cases, in the order of measurement. Memory comes before any load has filled buffers. Blocked UDP comes last,
 /// since it leaves the contenders without UDP.
-pub(super) const CASES: [Case; 16] = [
+pub(super) static CASES: [Case; 23] = [
     case("a daemon at rest, resident MB", Load::Idle, true, None),
     case("1,000 pings a second, % of a processor", Load::Pings(1000), true, None),
     case("6,000 pings a second, % of a processor", Load::Pings(6000), true, None),
@@ -50,10 +59,22 @@ pub(super) const CASES: [Case; 16] = [
     case("4 streams", Load::Streams(4), true, None),
     case("64-byte UDP, 1000/s", Load::SmallPackets, true, None),
     case("round trip, µs", Load::RoundTrip, true, None),
+    case("system calls for a ping", Load::SystemCalls, true, None),
+    case("wake-ups for a ping", Load::WakeUps, true, None),
     case("no offloads: 1 stream, Gbit/s", Load::Streams(1), false, None),
     case("no offloads: 4 streams", Load::Streams(4), false, None),
     case("no offloads: 64-byte UDP, 1000/s", Load::SmallPackets, false, None),
     case("no offloads: round trip, µs", Load::RoundTrip, false, None),
+    case("card of 20 Mbit/s: 1 stream, Mbit/s", Load::Backup(1, 20), false, None),
+    case("card of 20 Mbit/s: a ping beside it, ms", Load::BesideBackup(1, 20), false, None),
+    case("card of 100 Mbit/s: 4 streams, Mbit/s", Load::Backup(4, 100), false, None),
+    case("card of 100 Mbit/s: a ping beside them, ms", Load::BesideBackup(4, 100), false, None),
+    case(
+        "card of 100 Mbit/s, 1 % loss: 1 stream, Mbit/s",
+        Load::Backup(1, 100),
+        false,
+        Some("numgen random mod 100 0"),
+    ),
     case(
         "0.2 Gbit/s for each UDP flow: 8 streams",
         Load::Streams(8),
@@ -113,9 +134,30 @@ impl Load {
             Self::Redis(clients) => everyday::redis(hosts, clients),
             Self::Nginx => everyday::nginx(hosts),
             Self::Pings(rate) => everyday::processor_use(hosts, rate),
+            Self::SystemCalls => everyday::system_calls(hosts),
+            Self::WakeUps => everyday::wake_ups(hosts),
+            Self::Backup(streams, mbit) => Ok(backup(hosts, streams, mbit)?.0),
+            Self::BesideBackup(streams, mbit) => Ok(backup(hosts, streams, mbit)?.1),
             Self::Idle => everyday::memory(hosts),
         }
     }
+}
+
+/// Runs streams through a limited card with Linux's plain queue. Returns their Mbit/s, and a ping's milliseconds.
+fn backup(hosts: &mut Hosts, streams: u8, mbit: u16) -> Result<(f64, f64), String> {
+    let card = format!(
+        "tc qdisc add dev u0 root handle 1: htb default 1
+        tc class add dev u0 parent 1: classid 1:1 htb rate {mbit}mbit burst 16k cburst 16k quantum 1514
+        tc qdisc add dev u0 parent 1:1 pfifo limit 1000"
+    );
+    hosts.run("host1", &card)?;
+    hosts.run("c1", "(sleep 2; exec ping -c 21 -i 0.09 -W 5 10.32.0.2) >pings 2>&1 &")?;
+    let end = iperf(hosts, &format!("-C cubic -O2 -P{streams}"))?;
+    hosts.wait("c1", "grep -q transmitted pings")?;
+    hosts.run("host1", "tc qdisc del dev u0 root")?;
+    let pings = hosts.run("c1", "cat pings")?;
+    let times = pings.lines().filter_map(|line| everyday::number_after(line, "time=").ok());
+    Ok((number(&end["sum_received"]["bits_per_second"])? / 1e6, median(times.collect()).unwrap_or(f64::INFINITY)))
 }
 
 /// Runs iperf3 once between the containers, and returns the `end` section of its JSON report.

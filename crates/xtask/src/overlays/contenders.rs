@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use super::hosts::{Hosts, SIDES, namespace};
+use super::hosts::{Hosts, SIDES};
 use crate::{debian, failed_at, optimised_program, write_file};
 
 /// An overlay network that the benchmark measures.
@@ -15,20 +15,30 @@ pub(super) struct Contender {
     pub(super) set_up: fn(&mut Hosts, &Programs) -> Result<(), String>,
 }
 
-pub(super) const CONTENDERS: [Contender; 7] = [
-    Contender { name: "weft", is_available: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "") },
+pub(super) const CONTENDERS: [Contender; 9] = [
+    Contender { name: "weft", is_available: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "", "") },
+    Contender {
+        name: "named network",
+        is_available: |_| true,
+        set_up: |hosts, programs| weft(hosts, &programs.weft, "--ipalloc-range 10.48.0.0/16", "--network named"),
+    },
+    Contender {
+        name: "four workers",
+        is_available: |_| true,
+        set_up: |hosts, programs| weft(hosts, &programs.weft, "--threads 4", ""),
+    },
     Contender { name: "policy and service", is_available: |_| true, set_up: weft_with_policy_and_service },
     Contender {
         name: "weft, last release",
         is_available: |programs| programs.released.exists(),
-        set_up: |hosts, programs| weft(hosts, &programs.released, ""),
+        set_up: |hosts, programs| weft(hosts, &programs.released, "", ""),
     },
     Contender { name: "wireguard-go", is_available: Programs::has_other_overlays, set_up: wireguard },
     Contender { name: "nebula", is_available: Programs::has_other_overlays, set_up: nebula },
     Contender {
         name: "trusted subnet",
         is_available: |_| true,
-        set_up: |hosts, programs| weft(hosts, &programs.weft, "--trusted-subnets 192.168.99.0/24"),
+        set_up: |hosts, programs| weft(hosts, &programs.weft, "--trusted-subnets 192.168.99.0/24", ""),
     },
     Contender { name: "kernel VXLAN", is_available: |_| true, set_up: |hosts, _| vxlan(hosts) },
 ];
@@ -44,7 +54,7 @@ impl Programs {
     /// Builds weft and downloads the other overlays. These always come from Debian 13, since older versions lack
     /// offloads.
     pub(super) fn get() -> Result<Self, String> {
-        let weft = optimised_program()?;
+        let weft = std::env::var_os("WEFT_TEST_ROUTER").map_or_else(optimised_program, |given| Ok(given.into()))?;
         let root = debian::cache("overlays-trixie")?;
         if let Err(why) = debian::unpack("trixie", &["wireguard-go", "nebula"], &root) {
             println!("wireguard-go and nebula are left out: {why}");
@@ -65,7 +75,7 @@ impl Programs {
     }
 }
 
-fn weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
+fn weft(hosts: &mut Hosts, program: &Path, flags: &str, attach_flags: &str) -> Result<(), String> {
     for (n, _) in SIDES {
         let start = if n == 1 {
             "launch"
@@ -79,17 +89,20 @@ fn weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
             &format!("{} {start} --foreground {host_flags}", weft_command(program, n)),
         )?;
     }
-    let ready = if flags.is_empty() { "established" } else { "established.*fastdp" };
+    let ready = if flags.contains("--trusted") { "established.*fastdp" } else { "established" };
     for (n, _) in SIDES {
         let host = format!("host{n}");
-        let container = namespace(&format!("c{n}"));
+        let container = hosts.namespace(&format!("c{n}"));
         hosts.wait(
             &host,
             &format!("{} status connections | grep -v 'no fastdp' | grep -q '{ready}'", weft_command(program, n)),
         )?;
         hosts.run(
             &host,
-            &format!("{} attach --label side={n} 10.32.0.{n}/24 netns:{container}", weft_command(program, n)),
+            &format!(
+                "{} attach {attach_flags} --label side={n} 10.32.0.{n}/24 netns:{container}",
+                weft_command(program, n)
+            ),
         )?;
     }
     Ok(())
@@ -102,7 +115,7 @@ fn weft_command(program: &Path, n: u8) -> String {
 
 /// Sets up weft with a policy that admits only the client to the server, and a service in front of the server.
 fn weft_with_policy_and_service(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
-    weft(hosts, &programs.weft, "")?;
+    weft(hosts, &programs.weft, "", "")?;
     write_file(&hosts.folder.join("policy.yaml"), POLICY)?;
     hosts.server = "10.32.0.9";
     let weft = weft_command(&programs.weft, 1);
@@ -127,7 +140,7 @@ fn vxlan(hosts: &Hosts) -> Result<(), String> {
             "ip link add br0 up type bridge
             ip link add vx0 master br0 up type vxlan id 42 remote 192.168.99.{other} dstport 4789 dev u0
             ip link add port mtu 1450 master br0 up type veth peer name eth0 netns {}",
-            namespace(&format!("c{n}"))
+            hosts.namespace(&format!("c{n}"))
         );
         hosts.run(&format!("host{n}"), &script)?;
         configure_link(hosts, n, "eth0", 1450)?;
@@ -150,7 +163,7 @@ const WIREGUARD_KEYS: [[&str; 2]; 2] = [
 fn wireguard(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
     for (n, other) in SIDES {
         let host = format!("host{n}");
-        let link = format!("wg{}-{n}", std::process::id());
+        let link = format!("wg{}-{n}", hosts.id);
         let socket = PathBuf::from(format!("/var/run/wireguard/{link}.sock"));
         // A daemon that was killed in an earlier round leaves its socket behind.
         let _ = std::fs::remove_file(&socket);
@@ -198,7 +211,7 @@ firewall: {{outbound: {any}, inbound: {any}}}
 
 /// Moves a tunnel's device into the container, so that its traffic skips the bridge and veth of the other overlays.
 fn move_to_container(hosts: &Hosts, n: u8, link: &str) -> Result<(), String> {
-    let container = namespace(&format!("c{n}"));
+    let container = hosts.namespace(&format!("c{n}"));
     hosts.run(&format!("host{n}"), &format!("ip link set {link} netns {container}"))?;
     configure_link(hosts, n, link, 1420)
 }

@@ -18,6 +18,8 @@ const SETTINGS: &str = "ip link set lo up; cd /proc/sys/net
 
 /// The benchmark's namespaces and the processes in them. All are removed on drop.
 pub(super) struct Hosts {
+    /// The suffix that tells these hosts from those of other contenders and runs.
+    pub(super) id: String,
     /// The folder for a contender's files, which is also the working directory of all commands.
     pub(super) folder: PathBuf,
     /// The address at which the client in `c1` reaches the servers in `c2`.
@@ -27,25 +29,26 @@ pub(super) struct Hosts {
     children: Vec<Child>,
 }
 
-/// Returns the name of the network namespace of a host or container.
-pub(super) fn namespace(node: &str) -> String {
-    format!("bench{}-{node}", std::process::id())
-}
-
 impl Hosts {
-    pub(super) fn new() -> Result<Self, String> {
-        let folder = std::env::temp_dir().join(namespace("files"));
+    pub(super) fn new(number: usize) -> Result<Self, String> {
+        let id = format!("{}-{number}", std::process::id());
+        let folder = std::env::temp_dir().join(format!("bench{id}"));
         fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
-        let hosts = Self { folder, server: "10.32.0.2", daemon_pids: Vec::new(), children: Vec::new() };
+        let hosts = Self { id, folder, server: "10.32.0.2", daemon_pids: Vec::new(), children: Vec::new() };
         for node in NODES {
-            stdout_of(Command::new("ip").args(["netns", "add", &namespace(node)]))?;
+            stdout_of(Command::new("ip").args(["netns", "add", &hosts.namespace(node)]))?;
             hosts.run(node, SETTINGS)?;
         }
-        hosts.run("host1", &format!("ip link add u0 type veth peer name u0 netns {}", namespace("host2")))?;
+        hosts.run("host1", &format!("ip link add u0 type veth peer name u0 netns {}", hosts.namespace("host2")))?;
         for (n, _) in SIDES {
             hosts.run(&format!("host{n}"), &format!("ip addr add 192.168.99.{n}/24 dev u0; ip link set u0 up"))?;
         }
         Ok(hosts)
+    }
+
+    /// Returns the name of the network namespace of a host or container.
+    pub(super) fn namespace(&self, node: &str) -> String {
+        format!("bench{}-{node}", self.id)
     }
 
     /// Runs a shell script in a host or container, and returns its standard output.
@@ -100,7 +103,7 @@ impl Hosts {
 
     fn command(&self, node: &str, script: &str) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &namespace(node), "sh", "-ec", script]);
+        command.args(["netns", "exec", &self.namespace(node), "sh", "-ec", script]);
         command.current_dir(&self.folder).stdin(Stdio::null());
         command
     }
@@ -112,7 +115,7 @@ impl Drop for Hosts {
             let _ = child.kill().and_then(|()| child.wait());
         }
         for node in NODES {
-            let _ = stdout_of(Command::new("ip").args(["netns", "delete", &namespace(node)]));
+            let _ = stdout_of(Command::new("ip").args(["netns", "delete", &self.namespace(node)]));
         }
         let _ = fs::remove_dir_all(&self.folder);
     }

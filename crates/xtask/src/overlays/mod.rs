@@ -1,24 +1,28 @@
 //! `cargo xtask bench --overlays`: weft beside other overlays, between two hosts on this machine.
 //!
-//! The contenders take turns in each round, so that a machine whose speed drifts treats all alike.
+//! All contenders are up at once. Each round of a case measures them back to back in a new order, and only ratios
+//! within a round are compared, so the machine's drifting speed cancels out.
 
 mod cases;
 mod contenders;
 mod everyday;
 mod hosts;
-mod report;
+pub(crate) mod report;
 
-use self::cases::CASES;
+use std::hash::{BuildHasher, RandomState};
+
+use self::cases::{CASES, Case};
 use self::contenders::{CONTENDERS, Programs};
 use self::hosts::Hosts;
-use crate::iperf::median;
+
 use crate::{built, install_packages, prepare_for_namespaces, write_file};
 
-/// A contender's name, and its median in each case; `None` where no traffic gets through.
-type Row = (&'static str, Vec<Option<f64>>);
+/// A case, and each contender's value in each round; `None` where no traffic gets through.
+type Row = (&'static Case, Vec<Vec<Option<f64>>>);
 
-/// Measures the available contenders that have `filter` in their names, and writes a table and a chart.
-pub(crate) fn measure(rounds: &str, filter: &str) -> Result<(), String> {
+/// Measures the chosen cases with the chosen contenders, and writes tables and a chart.
+pub(crate) fn measure(args: &[&str]) -> Result<(), String> {
+    let rounds = args.first().unwrap_or(&"5");
     let rounds: usize = rounds.parse().map_err(|_| format!("{rounds} is not a number of rounds"))?;
     prepare_for_namespaces()?;
     install_packages(&[
@@ -26,39 +30,60 @@ pub(crate) fn measure(rounds: &str, filter: &str) -> Result<(), String> {
         ("sockperf", "sockperf"),
         ("redis-benchmark", "redis-tools"),
         ("wrk", "wrk"),
+        ("strace", "strace"),
         ("ethtool", "ethtool"),
         ("ping", "iputils-ping"),
     ])?;
 
     let programs = Programs::get()?;
-    let chosen =
-        CONTENDERS.iter().filter(|contender| contender.name.contains(filter) && (contender.is_available)(&programs));
-    let mut results: Vec<_> = chosen.map(|contender| (contender, vec![Vec::new(); CASES.len()])).collect();
-    for round in 1..=rounds {
-        for (contender, by_case) in &mut results {
-            let mut hosts = Hosts::new()?;
-            (contender.set_up)(&mut hosts, &programs)?;
-            if !hosts.containers_are_connected(30) {
-                return Err(format!("{}: no ping is answered", contender.name));
-            }
-            print!("round {round}, {}:", contender.name);
-            for (case, values) in CASES.iter().zip(by_case) {
-                let value = case.measure(&mut hosts)?;
-                print!(" {}", report::figure(value));
-                values.extend(value);
-            }
-            println!();
+    let chosen = CONTENDERS
+        .iter()
+        .filter(|contender| is_chosen(contender.name, args.get(2)) && (contender.is_available)(&programs));
+    let mut names = Vec::new();
+    let mut beds = Vec::new();
+    for contender in chosen {
+        let mut hosts = Hosts::new(beds.len())?;
+        (contender.set_up)(&mut hosts, &programs)?;
+        if !hosts.containers_are_connected(30) {
+            return Err(format!("{}: no ping is answered", contender.name));
         }
+        names.push(contender.name);
+        beds.push(hosts);
     }
 
-    let rows: Vec<Row> = results
-        .into_iter()
-        .map(|(contender, by_case)| (contender.name, by_case.into_iter().map(median).collect()))
-        .collect();
+    let mut rows = Vec::new();
+    for case in CASES.iter().filter(|case| is_chosen(case.name, args.get(1))) {
+        let mut values = vec![Vec::new(); beds.len()];
+        for _ in 0..rounds {
+            for turn in shuffled(beds.len()) {
+                values[turn].push(case.measure(&mut beds[turn])?);
+            }
+        }
+        println!(
+            "{}: {}",
+            case.name,
+            values.iter().map(|rounds| report::figure(report::middle(rounds))).collect::<Vec<_>>().join(" ")
+        );
+        rows.push((case, values));
+    }
+
     let folder = built("bench")?;
-    let table = report::table(&rows);
+    let table = report::tables(&names, &rows);
     write_file(&folder.join("performance.md"), &table)?;
-    write_file(&folder.join("performance.svg"), report::chart(&rows))?;
+    write_file(&folder.join("performance.svg"), report::chart(&names, &rows))?;
     println!("\n{table}\nThe table and a chart are in {}", folder.display());
     Ok(())
+}
+
+/// Returns whether a name contains one of the comma-separated words. Without any, all names are chosen.
+fn is_chosen(name: &str, words: Option<&&str>) -> bool {
+    words.is_none_or(|words| words.split(',').any(|word| name.contains(word)))
+}
+
+/// Returns the numbers below `count` in a random order.
+pub(crate) fn shuffled(count: usize) -> Vec<usize> {
+    let random = RandomState::new();
+    let mut order: Vec<usize> = (0..count).collect();
+    order.sort_by_key(|turn| random.hash_one(turn));
+    order
 }
