@@ -54,6 +54,8 @@ impl CheckedLab {
     fn wait_for_report(&self, host: &str, expected: &[&str]) {
         for _ in 0..2 {
             eventually(&format!("the check reports {expected:?}"), DETECTION_TIMEOUT, || {
+                // A path's MTU is confirmed only while frames take it.
+                let _ = self.0.ping("c1", "c2");
                 let stdout = self.check(host).stdout;
                 ensure(expected.iter().all(|part| stdout.contains(part)), stdout)
             });
