@@ -7,6 +7,7 @@
 //!  ring/<pool>                      digest=<hex>
 //!  name/<fqdn>/<container>/<addr>   primary=1, or empty
 //!  mac/<network>/<mac>              registered=0|1 addresses=a,b
+//!  groups                           macs=a,b
 //!  net/<network>                    (empty)
 //!  password/<id>                    since=.. key=<hex>, without a key once it is removed
 //!  policy/<namespace/name>          since=.. manifest=<json> after=a,b, without a manifest once it is removed
@@ -45,7 +46,7 @@ use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
-    Binding, ContainerEntry, GatewayEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
+    Binding, ContainerEntry, GatewayEntry, Groups, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
     TrustEntry, WantedLabels, parse_certificate, parse_digest, parse_record, parsed,
 };
 
@@ -76,6 +77,8 @@ pub enum Entry {
     },
     /// A MAC on the peer's host: its network, the MAC, and its registration and IP addresses.
     Mac(Network, MacAddr, Binding),
+    /// The multicast groups that have listeners on the peer's host. A peer without this entry needs all groups.
+    Groups(Groups),
     /// A non-default network that the peer's containers are in.
     Network(NetworkKey),
     /// A cluster password that the peer knows, with its id of eight hex digits.
@@ -150,6 +153,8 @@ pub enum Topic {
     },
     /// A MAC on the peer's host, with its network.
     Mac(Network, MacAddr),
+    /// The multicast groups that have listeners on the peer's host.
+    Groups,
     /// A non-default network that the peer's containers are in.
     Network(NetworkKey),
     /// The cluster password with this id.
@@ -221,6 +226,7 @@ impl Entry {
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
             Self::Grant(certificate) => Topic::Grant(certificate.subject.name),
+            Self::Groups(_) => Topic::Groups,
             Self::Trust(_) => Topic::Trust,
         }
     }
@@ -278,6 +284,7 @@ impl Entry {
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
             Topic::RelayKeys => Self::RelayKeys(RelayKeys::parse(&fields)?),
+            Topic::Groups => Self::Groups(Groups::parse(&fields)?),
             Topic::Trust => Self::Trust(TrustEntry::parse(&fields)?),
             Topic::Grant(host) => {
                 let certificate = parse_certificate(&fields)?;
@@ -307,6 +314,7 @@ impl Entry {
             Self::WantedLabels(wanted) => wanted.to_string(),
             Self::Certificate(certificate) | Self::Grant(certificate) => format!("certificate={certificate}"),
             Self::RelayKeys(keys) => keys.to_string(),
+            Self::Groups(groups) => groups.to_string(),
             Self::Trust(trust) => trust.to_string(),
         }
     }
@@ -336,6 +344,7 @@ impl Topic {
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
             Self::Grant(host) => format!("grant/{host}"),
+            Self::Groups => "groups".to_owned(),
             Self::Trust => "trust".to_owned(),
         }
     }
@@ -360,6 +369,7 @@ impl Topic {
             "labels" => Some(Self::WantedLabels),
             CERTIFICATE => Some(Self::Certificate),
             "relay" => Some(Self::RelayKeys),
+            "groups" => Some(Self::Groups),
             "trust" => Some(Self::Trust),
             "grant" => rest.parse().ok().map(Self::Grant),
             "carrier" => unescape(rest).map(Self::Gateway),

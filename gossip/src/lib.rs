@@ -48,8 +48,8 @@ pub use handover::HandedGossip;
 pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
 pub use value::{
-    Binding, ContainerEntry, DefaultRange, GatewayEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys,
-    Revision, SecretKey, TrustEntry, WantedLabels,
+    Binding, ContainerEntry, DefaultRange, GatewayEntry, Groups, Link, ParseEntryError, PasswordEntry, PeerInfo,
+    RelayKeys, Revision, SecretKey, TrustEntry, WantedLabels,
 };
 pub use view::UNREACHABLE_TIMEOUT;
 

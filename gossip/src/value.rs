@@ -12,7 +12,7 @@ use std::sync::Arc;
 use thiserror::Error;
 use weft_trust::{AdminSignature, Certificate, PublicKey, Subject, Succession};
 use weft_wire::hex::{hex, unhex};
-use weft_wire::{Nickname, PeerUid};
+use weft_wire::{MacAddr, Nickname, PeerUid};
 
 use crate::text::{Fields, escape, is_hex, unescape};
 
@@ -78,6 +78,10 @@ pub struct Binding {
     /// The known IP addresses of the MAC, at most [`Binding::MAX_ADDRESSES`].
     pub addresses: Vec<IpAddr>,
 }
+
+/// The MACs of the multicast groups that have listeners on a host, at most [`Groups::MAX`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Groups(pub BTreeSet<MacAddr>);
 
 /// A cluster password as a peer publishes it. Only peers that already have a password receive this entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -351,6 +355,22 @@ impl Binding {
             registered: flag(fields, "registered")?,
             addresses: parse_list(fields, "addresses", Self::MAX_ADDRESSES)?,
         })
+    }
+}
+
+impl fmt::Display for Groups {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("macs=")?;
+        write_list(f, &Vec::from_iter(&self.0))
+    }
+}
+
+impl Groups {
+    /// The most groups that a host lists. One with more asks for all.
+    pub const MAX: usize = 256;
+
+    pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
+        Ok(Self(parse_list(fields, "macs", Self::MAX)?.into_iter().collect()))
     }
 }
 

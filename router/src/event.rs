@@ -10,7 +10,7 @@ use weft_wire::lane::Lanes;
 use weft_wire::message::{Heartbeat, Probe, SegmentHeader};
 use weft_wire::packet::ReceiverIndex;
 
-use crate::ConnId;
+use crate::{ConnId, PathChange};
 use crate::{Datapath, Target, Via};
 
 /// An action or notification for the caller, from [`crate::Router::poll_event`].
@@ -39,6 +39,8 @@ pub enum Event {
         conn: ConnId,
         /// The host and port to dial.
         target: Target,
+        /// True to use segments as long as the path carries, instead of those that every path does.
+        has_full_segments: bool,
     },
     /// Write bytes to a control connection, after all before them.
     Transmit {
@@ -215,6 +217,13 @@ pub enum Event {
     LinksChanged,
     /// [`crate::Router::routes`] or [`crate::Router::neighbours`] has changed: forward by the new ones.
     RoutesChanged,
+    /// The frames to a neighbour have moved to another path.
+    PathChanged {
+        /// The neighbour's name.
+        peer: PeerName,
+        /// The new path, and the reason for it.
+        change: PathChange,
+    },
     /// [`crate::Router::targets`] has changed: save the targets.
     TargetsChanged,
     /// [`crate::Router::tunnels`] has changed: publish its keys, and forward by it.

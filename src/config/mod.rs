@@ -56,6 +56,8 @@ pub(crate) struct HostConfig {
     pub(crate) has_docker_names: bool,
     /// Data-plane threads in each direction.
     pub(crate) threads: NonZeroUsize,
+    /// The interfaces and subnets that no path to another host may use.
+    pub(crate) excluded: Vec<String>,
     pub(crate) socket: PathBuf,
     pub(crate) status_addr: Option<SocketAddr>,
     /// True if the status address gives other machines only metrics and health checks.
@@ -156,6 +158,7 @@ impl Config {
                 tap: settings.tap.as_str().to_owned(),
                 vxlan: settings.vxlan.as_str().to_owned(),
                 has_docker_names: !(settings.no_docker_names || settings.no_plugin || settings.no_dns),
+                excluded: settings.exclude_underlay.clone(),
                 threads: settings.threads.unwrap_or_else(weft_dataplane::default_threads),
                 socket: socket.to_owned(),
                 is_status_private: settings.status_private,
@@ -177,6 +180,8 @@ impl Config {
             mac: self.peer.name.to_mac(),
             mtu: self.peer.mesh.mtu.into(),
             tap_queues: self.host.threads,
+            excluded_links: self.host.excluded.iter().filter(|name| name.parse::<Cidr>().is_err()).cloned().collect(),
+            excluded_subnets: self.host.excluded.iter().filter_map(|subnet| subnet.parse().ok()).collect(),
             vxlan: self.host.vxlan.clone(),
             vxlan_port: self.peer.mesh.fast_port.unwrap_or_default(),
             port_prefix: HOST_PREFIX,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use weft_linux::system::host_lookup::look_up;
 use weft_peer::{AdvertisedName, HostWarning, Input};
+use weft_router::dialling::address_preference::is_private;
 
 /// The interval at which the advertised names are resolved.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -22,6 +23,8 @@ pub(super) struct AdvertisedNames {
     due: Option<Instant>,
     running: Option<oneshot::Receiver<LookupResult>>,
     warnings: Vec<HostWarning>,
+    /// True if the names last resolved to private addresses alone.
+    are_private: bool,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +49,12 @@ impl AdvertisedNames {
             Some(ended) => ended.unwrap_or_default(),
         };
         self.running = None;
+        let are_private =
+            !result.addresses.is_empty() && result.addresses.iter().all(|address| is_private(address.ip()));
+        if !std::mem::replace(&mut self.are_private, are_private) && are_private {
+            tracing::warn!(addresses = ?result.addresses, "--advertise-address resolves only to private addresses here: for hosts at other sites, give the public address");
+        }
+
         self.due = Some(now + if result.failures.is_empty() { LOOKUP_INTERVAL } else { LOOKUP_RETRY_DELAY });
         let cleared = self.warnings.iter().filter(|warning| !result.failures.contains(warning));
         let mut inputs: Vec<Input> = cleared.cloned().map(Input::WarningOver).collect();

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tracing::debug;
 use weft_dataplane::{
-    Activity, BigTcpDestinations, ByPeer, Counters, DataPlane, DataStream, Forwarding, Leftovers, PeerRoute, Receiver,
-    Report, SequenceNumbers, Streams, Taps, Traffic, Transport,
+    Activity, BigTcpDestinations, ByPeer, Counters, DataPlane, DataStream, Forwarding, Leftovers, PeerRoute, PerWorker,
+    Receiver, Report, SequenceNumbers, Streams, Taps, Traffic, Transport,
 };
 use weft_linux::reconcile::Kernel;
 use weft_linux::sockets::tap::{HEADER_LEN, Tap};
@@ -25,6 +25,9 @@ use weft_wire::{Network, PeerName};
 use super::outgoing::Outgoing;
 use crate::handover::{HandedStream, Sending, Session, Sessions, Sockets};
 
+/// The number of flooded frames between two reports of traffic, 100 a second, from which the bridges filter them.
+const MANY_FLOODED_FRAMES: u64 = 50;
+
 /// The data plane, with the sessions and traffic counters of each connection.
 pub(crate) struct Forwarder {
     data: DataPlane,
@@ -38,6 +41,8 @@ pub(crate) struct Forwarder {
     taps: Arc<Taps>,
     streams: Arc<Streams>,
     is_stale: bool,
+    /// The number of flooded frames at the last report of traffic.
+    flooded: u64,
 }
 
 impl Forwarder {
@@ -50,6 +55,7 @@ impl Forwarder {
             demand: BTreeMap::new(),
             taps: Arc::default(),
             is_stale: true,
+            flooded: 0,
         }
     }
 
@@ -87,6 +93,7 @@ impl Forwarder {
             limit: sending.limit,
             joins: sending.joins,
             reads_bundles: sending.reads_bundles,
+            reads_congestion_signals: false,
             open: sending.open,
             stream: sending.stream,
         };
@@ -190,7 +197,7 @@ impl Forwarder {
         self.data.install(index, Receiver { conn, peer, session, activity });
     }
 
-    pub(super) fn counters(&self) -> &Counters {
+    pub(super) fn counters(&self) -> &PerWorker<Counters> {
         self.data.counters()
     }
 
@@ -210,8 +217,20 @@ impl Forwarder {
                 let (open, stream) = before.unwrap_or_default();
                 let sessions = sessions.map(Arc::new).collect();
                 let limit = limit.into();
-                self.outgoing
-                    .insert(conn, Outgoing { peer, sessions, remote, limit, joins, reads_bundles, open, stream });
+                self.outgoing.insert(
+                    conn,
+                    Outgoing {
+                        peer,
+                        sessions,
+                        remote,
+                        limit,
+                        joins,
+                        reads_bundles,
+                        reads_congestion_signals: false,
+                        open,
+                        stream,
+                    },
+                );
             }
             Event::InstallReceive { conn, peer, key, has_lanes } => {
                 for key in lanes::keys(key, has_lanes) {
@@ -254,13 +273,10 @@ impl Forwarder {
     }
 
     /// Passes a data-plane thread's report on to the peer.
-    pub(super) fn handle_report(&self, report: Report, peer: &mut Peer, now: Now) {
+    pub(super) fn handle_report(&self, report: Report, peer: &mut Peer, kernel: &Kernel, now: Now) {
         match report {
-            // A path through weft's own network would carry its own frames, for ever.
-            Report::Heartbeat { to: Some(to), .. } if peer.mesh().links().is_on_overlay(to) => {}
-            Report::Heartbeat { conn, from, heartbeat, .. } => {
-                peer.handle(Input::Heartbeat(conn, from, heartbeat), now)
-            }
+            Report::Membership(mac) => kernel.read_groups_of(mac),
+            Report::Heartbeat { conn, from, heartbeat } => peer.handle(Input::Heartbeat(conn, from, heartbeat), now),
             Report::Segment { conn, header, payload } => peer.handle(Input::Segment(conn, header, payload), now),
             Report::Probed { conn, answer } => peer.handle(Input::Probed(conn, answer), now),
             Report::TooLong { conn, size } => {
@@ -282,6 +298,15 @@ impl Forwarder {
         traffic.chain(demand).collect()
     }
 
+    /// Tells the data plane and the kernel of this host's load. Call it with each report of [`Self::traffic`].
+    pub(super) fn apply_load(&mut self, peer: &Peer, kernel: &Kernel, now: Now) {
+        self.data.set_loaded(peer.mesh().router().is_loaded(now.instant));
+        let flooded = self.counters().total(|counters| &counters.frames_flooded);
+        if flooded - std::mem::replace(&mut self.flooded, flooded) >= MANY_FLOODED_FRAMES {
+            kernel.filter_floods();
+        }
+    }
+
     /// Marks the snapshot as out of date, after the peer's routes, MACs or addresses have changed.
     pub(super) fn invalidate(&mut self) {
         self.is_stale = true;
@@ -300,7 +325,8 @@ impl Forwarder {
 
         let mut sessions = HashMap::new();
         let mut neighbours = ByPeer::default();
-        for (&conn, outgoing) in &self.outgoing {
+        for (&conn, outgoing) in &mut self.outgoing {
+            outgoing.reads_congestion_signals = peer.mesh().links().reads_congestion_signals(outgoing.peer);
             let activity = self.activity.entry(conn).or_default();
             let Some(egress) = outgoing.egress(conn, activity, &self.streams).map(Arc::new) else {
                 continue;
@@ -341,6 +367,8 @@ impl Forwarder {
             tunnels: router.tunnels().clone(),
             flood,
             network_hops: peer.status().network_hops(),
+            group_hops: peer.mesh().group_hops(),
+            barred: peer.mesh().links().barred_addresses().to_vec(),
             neighbours,
             sessions,
             taps: self.taps.clone(),

@@ -9,9 +9,9 @@ use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
 use weft_peer::state::KnownHosts;
 use weft_peer::{Effect, Failure, HostWarning, Input, Peer, ReplyData, Ticket};
-use weft_router::{ConnId, Event as RouterEvent};
+use weft_router::{ConnId, Event as RouterEvent, Via};
 
-use super::streams::Streams;
+use super::streams::{DialOptions, Streams, barred_source};
 use super::{Forwarder, Handle};
 use crate::handover::Sockets;
 use crate::handover::gate::Gate;
@@ -105,12 +105,20 @@ impl Io {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are the data plane's")]
     fn execute_router_event(&mut self, event: RouterEvent, peer: &Peer) -> Option<Input> {
+        let links = peer.mesh().links();
         match event {
-            RouterEvent::Dial { conn, target } => {
+            RouterEvent::Dial { conn, target, has_full_segments } => {
                 let info = peer.mesh().info();
-                let overlay = peer.mesh().links().overlay_addresses();
-                self.streams.dial(conn, target.host, target.port.unwrap_or(info.port), &info.addresses, overlay);
+                let options = DialOptions {
+                    advertised: info.addresses.clone(),
+                    barred: links.barred_addresses().to_vec(),
+                    has_full_segments,
+                };
+                self.streams.dial(conn, target.host, target.port.unwrap_or(info.port), options);
             }
+            // A path that gets no heartbeats is never taken.
+            RouterEvent::SendHeartbeat { via: Via::Udp(to), .. }
+                if links.is_excluded(to.ip()) || barred_source(to, links.barred_addresses()).is_some() => {}
             RouterEvent::Transmit { conn, bytes } => {
                 return self.streams.send(conn, bytes).err().map(|full| self.close(conn, full.to_string()));
             }

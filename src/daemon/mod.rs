@@ -180,7 +180,7 @@ impl Daemon {
             self.handle_event(event, now);
         }
         for report in traffic {
-            self.io.forwarder.handle_report(report, &mut self.peer, now);
+            self.io.forwarder.handle_report(report, &mut self.peer, &self.io.kernel, now);
         }
         for report in reports {
             self.peer.handle(Input::Kernel(report), now);
@@ -259,8 +259,9 @@ impl Daemon {
     fn sample(&mut self, now: Now) {
         // A loop that hangs stops feeding the service manager's watchdog.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
+        self.io.forwarder.apply_load(&self.peer, &self.io.kernel, now);
         let mut inputs = self.io.forwarder.traffic();
-        for (conn, why) in self.io.streams.unusable(|ip| self.peer.mesh().links().is_on_overlay(ip)) {
+        for (conn, why) in self.io.streams.unusable(|ip| self.peer.mesh().links().barred_addresses().contains(&ip)) {
             inputs.push(self.io.close(conn, why));
         }
         inputs.extend(self.advertised.poll(&self.peer.config().mesh.advertised_names, now.instant));

@@ -18,6 +18,7 @@ pub(super) struct Outgoing {
     pub(super) limit: usize,
     pub(super) joins: bool,
     pub(super) reads_bundles: bool,
+    pub(super) reads_congestion_signals: bool,
     pub(super) open: Lanes,
     /// The data stream that frames take in place of UDP.
     pub(super) stream: Option<ConnId>,
@@ -58,6 +59,7 @@ impl Outgoing {
             limit: self.limit,
             joins: self.joins,
             reads_bundles: self.reads_bundles,
+            reads_congestion_signals: self.reads_congestion_signals,
             activity: activity.clone(),
             lanes: Vec::new(),
         })

@@ -61,6 +61,17 @@ impl Drop for Stream {
     }
 }
 
+/// The circumstances of one dial.
+#[derive(Debug, Default)]
+pub(crate) struct DialOptions {
+    /// The addresses at which others reach this host.
+    pub(crate) advertised: Vec<SocketAddr>,
+    /// The addresses of this host from which no connection may leave.
+    pub(crate) barred: Vec<IpAddr>,
+    /// True to lift [`CONTROL_MSS`], which the dialling side sets for both directions.
+    pub(crate) has_full_segments: bool,
+}
+
 /// The error for a neighbour that does not read what it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the peer is not reading: {MAX_QUEUED_BYTES} bytes are waiting to be sent")]
@@ -73,23 +84,14 @@ impl Streams {
         Self { inputs, own: OwnAddress { host, port }, open: BTreeMap::new(), dialling: BTreeMap::new() }
     }
 
-    /// Resolves `host` afresh and connects to it; the outcome arrives as [`Event::Dialed`]. Others reach this host at the
-    /// addresses that are `advertised`, and no connection may leave from its addresses on the `overlay`.
-    pub(crate) fn dial(
-        &mut self,
-        conn: ConnId,
-        host: String,
-        port: u16,
-        advertised: &[SocketAddr],
-        overlay: &[IpAddr],
-    ) {
+    /// Resolves `host` afresh and connects to it; the outcome arrives as [`Event::Dialed`].
+    pub(crate) fn dial(&mut self, conn: ConnId, host: String, port: u16, options: DialOptions) {
         self.dialling.retain(|_, task| !task.is_finished());
         let inputs = self.inputs.clone();
         let own = self.own;
-        let advertised = advertised.to_vec();
-        let overlay = overlay.to_vec();
+
         let task = tokio::spawn(async move {
-            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised, &overlay))
+            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &options))
                 .await
                 .unwrap_or(Err(Reason::DialTimeout { host, port, waited: DIAL_TIMEOUT }));
             let _ = inputs.send(Event::Dialed { conn, outcome }).await;
@@ -143,13 +145,13 @@ impl Streams {
     }
 
     /// Returns the streams that are unusable because of their local address, each with the reason: this host no longer
-    /// has the address, or it `is_on_overlay`, so that the stream leads through weft itself.
-    pub(crate) fn unusable(&self, is_on_overlay: impl Fn(IpAddr) -> bool) -> Vec<(ConnId, String)> {
+    /// has the address, or it `is_barred`.
+    pub(crate) fn unusable(&self, is_barred: impl Fn(IpAddr) -> bool) -> Vec<(ConnId, String)> {
         let mut known = BTreeMap::new();
         let mut unusable = Vec::new();
         for (conn, ip) in self.open.iter().filter_map(|(conn, stream)| Some((*conn, stream.local?))) {
-            if is_on_overlay(ip) {
-                unusable.push((conn, through_overlay(ip)));
+            if is_barred(ip) {
+                unusable.push((conn, from_barred(ip)));
             } else if !*known.entry(ip).or_insert_with(|| is_local_address(ip)) {
                 unusable.push((conn, format!("this host does not have the address {ip} any more")));
             }
@@ -173,9 +175,11 @@ impl Streams {
     }
 }
 
-/// Returns the reason for refusing a connection whose local address is on the overlay.
-fn through_overlay(local: IpAddr) -> String {
-    format!("the route to it leads into weft's own bridge, from {local}: remove that route, which `ip route` shows")
+/// Returns the reason for refusing a connection whose local address is barred.
+fn from_barred(local: IpAddr) -> String {
+    format!(
+        "the route to it leads into weft's own bridge or a link of --exclude-underlay, from {local}: remove that route, which `ip route` shows"
+    )
 }
 
 /// Returns whether this host has an address.
@@ -208,14 +212,9 @@ fn has_ipv6() -> bool {
     std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok()
 }
 
-/// Creates a TCP socket of this address's family with a small segment size, which accepted streams inherit.
+/// Creates a TCP socket of this address's family.
 fn socket_for(addr: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = match addr {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
-    socket2::SockRef::from(&socket).set_tcp_mss(CONTROL_MSS)?;
-    Ok(socket)
+    if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
 /// Binds the control port. `shares_port` is true if a predecessor's socket has the port at another address.
@@ -277,8 +276,7 @@ async fn connect(
     host: &str,
     port: u16,
     own: OwnAddress,
-    advertised: &[SocketAddr],
-    overlay: &[IpAddr],
+    options: &DialOptions,
 ) -> Result<(TcpStream, SocketAddr), Reason> {
     let mut addresses = look_up(host, port)
         .await
@@ -288,12 +286,12 @@ async fn connect(
     // A dead address must leave time for the others.
     let time_per_address = DIAL_TIMEOUT / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     for address in addresses {
-        let address = own.dial_address(host, address, advertised);
-        if let Some(local) = source_for(address).filter(|local| *local != address.ip() && overlay.contains(local)) {
-            why = Reason::ConnectFailed(address, through_overlay(local));
+        let address = own.dial_address(host, address, &options.advertised);
+        if let Some(local) = barred_source(address, &options.barred) {
+            why = Reason::ConnectFailed(address, from_barred(local));
             continue;
         }
-        match timeout(time_per_address, connect_one(address, own.host)).await {
+        match timeout(time_per_address, connect_one(address, own.host, options.has_full_segments)).await {
             Ok(Ok(stream)) => return Ok((stream, weft_linux::sockets::udp::canonical(address))),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 why = Reason::PortClosed(address, error.to_string())
@@ -305,15 +303,27 @@ async fn connect(
     Err(why)
 }
 
-/// Returns the source address that this host's routes choose for a destination. Nothing is sent.
-fn source_for(destination: SocketAddr) -> Option<IpAddr> {
+/// Returns the source address that this host's routes choose for a destination, if it is `barred`. Nothing is sent.
+pub(super) fn barred_source(destination: SocketAddr, barred: &[IpAddr]) -> Option<IpAddr> {
+    if barred.is_empty() {
+        return None;
+    }
     let socket = socket2::Socket::new(socket2::Domain::for_address(destination), socket2::Type::DGRAM, None).ok()?;
     socket.connect(&destination.into()).ok()?;
-    Some(socket.local_addr().ok()?.as_socket()?.ip().to_canonical())
+    let local = socket.local_addr().ok()?.as_socket()?.ip().to_canonical();
+    (local != destination.ip() && barred.contains(&local)).then_some(local)
 }
 
-async fn connect_one(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+/// Connects to one address, from `source` if that is of its family.
+pub(crate) async fn connect_one(
+    address: SocketAddr,
+    source: Option<IpAddr>,
+    has_full_segments: bool,
+) -> io::Result<TcpStream> {
     let socket = socket_for(address)?;
+    if !has_full_segments {
+        socket2::SockRef::from(&socket).set_tcp_mss(CONTROL_MSS)?;
+    }
     if let Some(source) = source.filter(|s| s.is_ipv4() == address.is_ipv4()) {
         socket.bind(SocketAddr::new(source, 0))?;
     }

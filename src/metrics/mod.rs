@@ -22,7 +22,7 @@ use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
 use weft_api::roster::{HostRole, Roster};
 use weft_api::service::ServiceStatus;
 use weft_api::trust::Trust;
-use weft_dataplane::{Counters, Traffic};
+use weft_dataplane::{Counters, PerWorker, Traffic};
 use weft_desired::Tracker;
 use weft_peer::DatapathChanges;
 use weft_wire::PeerName;
@@ -38,7 +38,7 @@ type Labels = Vec<(&'static str, String)>;
 
 /// Counters that are not part of the report.
 pub(crate) struct Counts<'a> {
-    pub(crate) data: &'a Counters,
+    pub(crate) data: &'a PerWorker<Counters>,
     /// The totals of each connection.
     pub(crate) traffic: Vec<(PeerName, Traffic)>,
     /// Connections that ended after they were established.
@@ -282,39 +282,48 @@ fn fastdp(page: &mut Page, report: &Report, changes: DatapathChanges) {
     );
 }
 
-fn data_path(page: &mut Page, counters: &Counters) {
+fn data_path(page: &mut Page, counters: &PerWorker<Counters>) {
     for (name, help, value) in [
-        ("frames_captured", "Frames taken from local containers", &counters.frames_captured),
-        ("frames_injected", "Frames given to local containers", &counters.frames_injected),
-        ("frames_relayed", "Frames passed on for other peers", &counters.frames_relayed),
+        ("frames_captured", "Frames taken from local containers", counters.total(|all| &all.frames_captured)),
+        ("frames_injected", "Frames given to local containers", counters.total(|all| &all.frames_injected)),
+        (
+            "frames_flooded",
+            "Broadcast and multicast frames, sent or received",
+            counters.total(|all| &all.frames_flooded),
+        ),
+        ("frames_relayed", "Frames passed on for other peers", counters.total(|all| &all.frames_relayed)),
         (
             "questions_answered",
             "ARP requests and neighbour solicitations answered for containers of other hosts",
-            &counters.arp_replies,
+            counters.total(|all| &all.arp_replies),
         ),
-        ("datagrams_sent", "Sealed datagrams sent", &counters.datagrams_sent),
-        ("datagrams_received", "Datagrams received, valid or not", &counters.datagrams_received),
-        ("frames_split", "Frames fragmented because they were too long for a path", &counters.frames_fragmented),
-        ("frames_joined", "Frames reassembled from fragments", &counters.frames_reassembled),
-        ("pieces_repaired", "Lost datagrams that were rebuilt from parity", &counters.pieces_repaired),
+        ("datagrams_sent", "Sealed datagrams sent", counters.total(|all| &all.datagrams_sent)),
+        ("datagrams_received", "Datagrams received, valid or not", counters.total(|all| &all.datagrams_received)),
+        (
+            "frames_split",
+            "Frames fragmented because they were too long for a path",
+            counters.total(|all| &all.frames_fragmented),
+        ),
+        ("frames_joined", "Frames reassembled from fragments", counters.total(|all| &all.frames_reassembled)),
+        ("pieces_repaired", "Lost datagrams that were rebuilt from parity", counters.total(|all| &all.pieces_repaired)),
         (
             "big_tcp_packets",
             "Packets that were delivered to containers in place of several TCP super-frames",
-            &counters.big_tcp_packets,
+            counters.total(|all| &all.big_tcp_packets),
         ),
         (
             "trains_refused",
             "Times datagrams meant for one system call had to be sent one by one",
-            &counters.gso_fallbacks,
+            counters.total(|all| &all.gso_fallbacks),
         ),
     ] {
-        page.counter(name, help, value.load(Ordering::Relaxed));
+        page.counter(name, help, value);
     }
     for (name, help, value) in [
-        ("captured", "Bytes of frames taken from local containers", &counters.bytes_captured),
-        ("injected", "Bytes of frames given to local containers", &counters.bytes_injected),
+        ("captured", "Bytes of frames taken from local containers", counters.total(|all| &all.bytes_captured)),
+        ("injected", "Bytes of frames given to local containers", counters.total(|all| &all.bytes_injected)),
     ] {
-        let bytes = ConstCounter::new(value.load(Ordering::Relaxed));
+        let bytes = ConstCounter::new(value);
         page.0.register_with_unit(name, help, Unit::Bytes, bytes);
     }
     page.counters(
@@ -322,6 +331,16 @@ fn data_path(page: &mut Page, counters: &Counters) {
         "Frames and datagrams dropped, by reason",
         "reason",
         counters.drops().map(|(reason, n)| (reason.label(), n)),
+    );
+    let by_worker = counters.workers().enumerate().flat_map(|(worker, own)| {
+        [("captured", &own.frames_captured), ("injected", &own.frames_injected)].map(|(direction, frames)| {
+            (vec![("worker", worker.to_string()), ("direction", direction.to_owned())], frames.load(Ordering::Relaxed))
+        })
+    });
+    page.labelled_counters(
+        "worker_frames",
+        "Frames of local containers, by the thread that moved them",
+        by_worker.filter(|(_, frames)| *frames > 0),
     );
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use weft_api::roster::InviteHosts;
 use weft_api::trust::Invite;
+use weft_desired::tables::engine_bridges::is_of_docker;
 use weft_settings::file::DEFAULT_CONFIG_PATH;
 use weft_settings::parse::duration;
 
@@ -18,8 +19,8 @@ use crate::service;
 const DEFAULT_INVITATION_LIFETIME: &str = "1h";
 
 /// The name prefixes of interfaces that lead to this host's containers and virtual machines, and not to other hosts.
-const INTERNAL_INTERFACE_PREFIXES: [&str; 10] =
-    ["lo", "docker", "br-", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad"];
+const INTERNAL_INTERFACE_PREFIXES: [&str; 9] =
+    ["lo", "docker", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad"];
 
 /// Print the line that adds a host to the network
 ///
@@ -121,7 +122,9 @@ async fn become_service(caller: &mut Caller) {
 fn own_addresses() -> Vec<String> {
     let mut addresses: Vec<IpAddr> = Vec::new();
     for interface in nix::ifaddrs::getifaddrs().into_iter().flatten() {
-        if INTERNAL_INTERFACE_PREFIXES.iter().any(|prefix| interface.interface_name.starts_with(prefix)) {
+        if is_of_docker(&interface.interface_name)
+            || INTERNAL_INTERFACE_PREFIXES.iter().any(|prefix| interface.interface_name.starts_with(prefix))
+        {
             continue;
         }
         let Some(address) = interface.address else {
@@ -131,6 +134,22 @@ fn own_addresses() -> Vec<String> {
         let v6 = address.as_sockaddr_in6().map(|socket| socket.ip()).filter(|ip| !ip.is_unicast_link_local());
         addresses.extend(v4.map(IpAddr::from).or(v6.map(IpAddr::from)));
     }
+    let temporary = temporary_addresses(&std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
+    addresses.retain(|address| !temporary.contains(address));
     addresses.sort_by_key(IpAddr::is_ipv6);
     addresses.iter().map(ToString::to_string).collect()
+}
+
+/// Returns the temporary addresses (RFC 8981) in the kernel's table of IPv6 addresses. They end within days.
+fn temporary_addresses(table: &str) -> Vec<IpAddr> {
+    const TEMPORARY: u8 = 1;
+    table
+        .lines()
+        .filter_map(|line| {
+            let mut fields = line.split_whitespace();
+            let address = u128::from_str_radix(fields.next()?, 16).ok()?;
+            let flags = u8::from_str_radix(fields.nth(3)?, 16).ok()?;
+            (flags & TEMPORARY != 0).then_some(IpAddr::V6(address.into()))
+        })
+        .collect()
 }

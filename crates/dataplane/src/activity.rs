@@ -9,6 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use weft_router::Usage;
 use weft_wire::lane::{Lane, Lanes};
 
+use super::PerWorker;
+
 /// Traffic on one connection since the last check.
 #[derive(Debug, Default)]
 pub struct Activity {
@@ -20,23 +22,20 @@ pub struct Activity {
     checked: Mutex<(Traffic, bool)>,
     /// The number of checks left until the path is treated as lossless again.
     lossy_checks_left: AtomicU8,
-    sent_bytes: CacheAligned<AtomicU64>,
-    arrivals: CacheAligned<Arrivals>,
-}
-
-/// Gives a value its own cache line, so that sending and receiving threads do not contend for one.
-#[derive(Debug, Default)]
-#[repr(align(64))]
-struct CacheAligned<T>(T);
-
-#[derive(Debug, Default)]
-struct Arrivals {
-    bytes: AtomicU64,
-    packets: AtomicU64,
-    /// The packets that the neighbour has sent, judging by their counters.
-    expected: AtomicU64,
+    /// The number of checks for which the neighbour gets all multicast groups.
+    all_groups_checks_left: AtomicU8,
+    counts: PerWorker<Counts>,
     /// The highest number of packets ever missing. Late packets fill gaps, but a metric counter must not decrease.
     lost: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    sent_bytes: AtomicU64,
+    received_bytes: AtomicU64,
+    received_packets: AtomicU64,
+    /// The packets that the neighbour has sent, judging by their counters.
+    expected: AtomicU64,
 }
 
 /// The traffic totals of one connection. A packet is one sealed unit, which travels in one datagram or several.
@@ -67,6 +66,8 @@ pub(super) enum SendMode {
 /// The number of checks without loss after which a path returns to the next cheaper [`SendMode`]: half a minute, at two
 /// checks a second.
 const LOSSY_CHECKS: u8 = 60;
+/// The number of checks in which gossip brings a new membership: about a second.
+const ALL_GROUPS_CHECKS: u8 = 2;
 /// A link is busy from this many bytes between two checks: 1 Mbit/s, which can fill the queue of a slow path.
 const BUSY_LINK_BYTES: u64 = 64 * 1024;
 /// A link is lossy if it loses more than one in this many packets. TCP loses fewer to the congestion that it causes.
@@ -87,29 +88,28 @@ impl Activity {
 
     /// Adds the length of sent datagrams to the total.
     pub(super) fn count_sent(&self, bytes: usize) {
-        self.sent_bytes.0.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.counts.own().sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Records an authentic packet whose counter exceeds the highest earlier counter by `ahead`.
     pub(super) fn record_received(&self, bytes: usize, ahead: u64) {
         set_flag(&self.received);
-        let arrivals = &self.arrivals.0;
-        arrivals.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        arrivals.packets.fetch_add(1, Ordering::Relaxed);
-        arrivals.expected.fetch_add(ahead, Ordering::Relaxed);
+        let counts = self.counts.own();
+        counts.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        counts.received_packets.fetch_add(1, Ordering::Relaxed);
+        counts.expected.fetch_add(ahead, Ordering::Relaxed);
     }
 
     /// Returns the connection's traffic totals.
     pub fn traffic(&self) -> Traffic {
-        let arrivals = &self.arrivals.0;
-        let expected = arrivals.expected.load(Ordering::Relaxed);
-        let received_packets = arrivals.packets.load(Ordering::Relaxed);
+        let expected = self.counts.total(|counts| &counts.expected);
+        let received_packets = self.counts.total(|counts| &counts.received_packets);
         let missing = expected.saturating_sub(received_packets);
         Traffic {
-            sent_bytes: self.sent_bytes.0.load(Ordering::Relaxed),
-            received_bytes: arrivals.bytes.load(Ordering::Relaxed),
+            sent_bytes: self.counts.total(|counts| &counts.sent_bytes),
+            received_bytes: self.counts.total(|counts| &counts.received_bytes),
             received_packets,
-            lost_packets: arrivals.lost.fetch_max(missing, Ordering::Relaxed).max(missing),
+            lost_packets: self.lost.fetch_max(missing, Ordering::Relaxed).max(missing),
         }
     }
 
@@ -120,6 +120,16 @@ impl Activity {
             SendMode::WithParity | SendMode::Segmented => 2 * LOSSY_CHECKS,
         };
         self.lossy_checks_left.store(checks, Ordering::Relaxed);
+    }
+
+    /// Records that an interface behind the neighbour may have joined a group. Gossip will soon tell which.
+    pub(super) fn record_membership(&self) {
+        self.all_groups_checks_left.store(ALL_GROUPS_CHECKS, Ordering::Relaxed);
+    }
+
+    /// Returns whether the neighbour may need a multicast group that gossip has not told of yet.
+    pub(super) fn may_need_any_group(&self) -> bool {
+        self.all_groups_checks_left.load(Ordering::Relaxed) > 0
     }
 
     /// Returns the sending mode that suits recent loss.
@@ -134,9 +144,9 @@ impl Activity {
     /// Returns the connection's usage since the last call, or `None` if no frames were sent and there is nothing else
     /// to report. Each call is one check.
     pub fn take(&self) -> Option<Usage> {
-        let _ = self
-            .lossy_checks_left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(1)));
+        for checks in [&self.lossy_checks_left, &self.all_groups_checks_left] {
+            let _ = checks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        }
 
         let received = self.received.swap(false, Ordering::Relaxed);
         let now = self.traffic();

@@ -3,7 +3,6 @@
 //!
 //! Invariant: frames for one lane of one neighbour leave in the order in which they were pushed.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use weft_linux::sockets::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES};
@@ -17,21 +16,22 @@ use weft_wire::message::{FRAGMENT_LEN, UNICAST_LEN, UnicastHeader};
 use weft_wire::packet::OVERHEAD;
 
 use super::activity::SendMode;
+use super::admission::Passage;
 use super::bundles::Bundles;
-use super::train::{Train, send};
-use super::{BUFFER_LEN, Egress, Shared, add};
+use super::train::{Trains, send};
+use super::{BUFFER_LEN, Shared, add};
 
 /// Frames waiting for the end of their burst.
 pub(super) struct Batch {
     bundles: Bundles,
-    train: Train,
+    trains: Trains,
     /// The buffer that holds a message while it is being fragmented.
     unfragmented: Box<[u8]>,
 }
 
 impl Batch {
     pub(super) fn new() -> Self {
-        Self { bundles: Bundles::new(), train: Train::new(), unfragmented: untouched_buffer(BUFFER_LEN) }
+        Self { bundles: Bundles::new(), trains: Trains::new(), unfragmented: untouched_buffer(BUFFER_LEN) }
     }
 
     /// Adds a message that consists of `header` and a frame of `len` bytes, which `write` fills in. A short message
@@ -39,7 +39,7 @@ impl Batch {
     pub(super) fn push(
         &mut self,
         shared: &Shared,
-        egress: &Arc<Egress>,
+        to: Passage<'_>,
         header: &[u8],
         len: usize,
         write: impl FnOnce(&mut [u8]),
@@ -51,27 +51,27 @@ impl Batch {
                 write(frame);
             }
         };
-        if message_len + OVERHEAD > egress.limit {
-            self.bundles.close(shared, &mut self.train, egress);
-            self.push_fragments(shared, egress, message_len, write_message);
+        if message_len + OVERHEAD > to.egress.limit {
+            self.bundles.close(shared, &mut self.trains, to.egress);
+            self.push_fragments(shared, to, message_len, write_message);
         } else {
-            self.bundles.push(shared, &mut self.train, egress, message_len, write_message);
+            self.bundles.push(shared, &mut self.trains, to, message_len, write_message);
         }
     }
 
-    fn push_fragments(&mut self, shared: &Shared, egress: &Arc<Egress>, len: usize, write: impl FnOnce(&mut [u8])) {
-        let max_fragment_len = egress.limit.saturating_sub(OVERHEAD + FRAGMENT_LEN);
+    fn push_fragments(&mut self, shared: &Shared, to: Passage<'_>, len: usize, write: impl FnOnce(&mut [u8])) {
+        let max_fragment_len = to.egress.limit.saturating_sub(OVERHEAD + FRAGMENT_LEN);
         let (Some(split), Some(message)) = (Split::new(len, max_fragment_len), self.unfragmented.get_mut(..len)) else {
-            shared.counters.drop(DropReason::MalformedFrame, 1);
+            shared.counters.own().drop(DropReason::MalformedFrame, 1);
             return;
         };
         write(message);
-        add(&shared.counters.frames_fragmented, 1);
+        add(&shared.counters.own().frames_fragmented, 1);
 
         let number = shared.splits.fetch_add(1, Ordering::Relaxed);
         for (header, range) in split.pieces(number) {
             let fragment = message.get(range).unwrap_or_default();
-            self.train.put(shared, egress, FRAGMENT_LEN + fragment.len(), |buffer| {
+            self.trains.of(to.egress).put(shared, to, FRAGMENT_LEN + fragment.len(), |buffer| {
                 if let Some((head, rest)) = buffer.split_at_mut_checked(FRAGMENT_LEN) {
                     head.copy_from_slice(&header.emit());
                     rest.copy_from_slice(fragment);
@@ -82,23 +82,24 @@ impl Batch {
 
     /// Sends all frames in the batch.
     pub(super) fn flush(&mut self, shared: &Shared) {
-        self.bundles.close_all(shared, &mut self.train);
-        self.train.flush(shared);
+        self.bundles.close_all(shared, &mut self.trains);
+        self.trains.flush(shared);
     }
 
     /// Segments a super-frame, and adds each resulting frame as a message of its own.
     pub(super) fn push_frames(
         &mut self,
         shared: &Shared,
-        egress: &Arc<Egress>,
+        to: Passage<'_>,
         mut header: UnicastHeader,
         mut segmenter: Segmenter<'_>,
     ) {
         header.unfinished = segmenter.leave_unfinished();
-        segmenter.fit(egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN));
+        segmenter.fit(to.egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN));
         let header = header.emit();
+        self.drop_first_if_due(shared, to, &mut segmenter);
         while let Some(len) = segmenter.next_len() {
-            self.push(shared, egress, &header, len, |buffer| segmenter.write_next(buffer));
+            self.push(shared, to, &header, len, |buffer| segmenter.write_next(buffer));
         }
     }
 
@@ -106,46 +107,57 @@ impl Batch {
     pub(super) fn push_tunnelled(
         &mut self,
         shared: &Shared,
-        egress: &Arc<Egress>,
+        to: Passage<'_>,
         sealer: &Sealer,
         mut header: UnicastHeader,
         mut segmenter: Segmenter<'_>,
     ) {
         header.unfinished = segmenter.leave_unfinished();
-        segmenter.fit(egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN + TUNNEL_OVERHEAD));
+        segmenter.fit(to.egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN + TUNNEL_OVERHEAD));
+        self.drop_first_if_due(shared, to, &mut segmenter);
         while let Some(len) = segmenter.next_len() {
-            self.push(shared, egress, &header.emit_tunnelled(), len + TUNNEL_OVERHEAD, |buffer| {
+            self.push(shared, to, &header.emit_tunnelled(), len + TUNNEL_OVERHEAD, |buffer| {
                 sealer.seal(&header, buffer, |frame| segmenter.write_next(frame));
             });
         }
     }
 
+    fn drop_first_if_due(&mut self, shared: &Shared, to: Passage<'_>, segmenter: &mut Segmenter<'_>) {
+        if !to.drops_first {
+            return;
+        }
+        if let Some(discarded) = segmenter.next_len().and_then(|len| self.unfragmented.get_mut(..len)) {
+            segmenter.write_next(discarded);
+            shared.counters.own().drop(DropReason::Congestion, 1);
+        }
+    }
+
     /// Seals the packet at the start of `buffer` and sends it in pieces, adding parity on a lossy path.
-    pub(super) fn push_packet(&mut self, shared: &Shared, egress: &Arc<Egress>, buffer: &mut [u8], cut: Cut) {
-        self.bundles.close(shared, &mut self.train, egress);
-        self.train.flush(shared);
+    pub(super) fn push_packet(&mut self, shared: &Shared, to: Passage<'_>, buffer: &mut [u8], cut: Cut) {
+        self.bundles.close(shared, &mut self.trains, to.egress);
+        self.trains.of(to.egress).flush(shared);
 
         let packet = buffer.get_mut(..cut.packet_len()).unwrap_or_default();
-        if let Err(reason) = egress.session.seal(packet) {
-            shared.counters.drop(reason, 1);
+        if let Err(reason) = to.egress.session.seal(packet) {
+            shared.counters.own().drop(reason, 1);
             return;
         }
         let Some(pieces) = cut.apply(buffer) else {
-            shared.counters.drop(DropReason::MalformedFrame, 1);
+            shared.counters.own().drop(DropReason::MalformedFrame, 1);
             return;
         };
 
         let size = pieces.size();
         let per_train = (MAX_TRAIN_BYTES / size).clamp(1, MAX_TRAIN);
         for train in pieces.datagrams().chunks(per_train * size) {
-            send(shared, egress, train, size);
+            send(shared, to, train, size);
         }
-        if egress.activity.send_mode() == SendMode::WithParity {
-            self.train.put_datagram(shared, egress, size, |datagram| {
+        if to.egress.activity.send_mode() == SendMode::WithParity {
+            self.trains.of(to.egress).put_datagram(shared, to, size, |datagram| {
                 pieces.write_parity(datagram);
                 Ok(())
             });
-            self.train.flush(shared);
+            self.trains.of(to.egress).flush(shared);
         }
     }
 }
@@ -154,6 +166,7 @@ impl Batch {
 pub(super) mod tests {
     use std::collections::VecDeque;
     use std::net::{Ipv4Addr, UdpSocket};
+    use std::sync::Arc;
     use std::time::{Duration, Instant};
 
     use rand_chacha::ChaCha20Rng;
@@ -169,12 +182,14 @@ pub(super) mod tests {
     use weft_router::frames::macs::table::Location;
     use weft_router::frames::session::{RecvSession, SendSession};
     use weft_wire::control::Suite;
+    use weft_wire::ecn::Ecn;
     use weft_wire::lane::Lane;
     use weft_wire::message::{Message, SUPER_FRAME_LEN};
     use weft_wire::packet::ReceiverIndex;
     use weft_wire::{MacAddr, Network, PeerName};
 
     use super::*;
+    use crate::Egress;
     use crate::{Activity, Forwarding, Report, Sighting, Transport};
 
     /// No host answers ARP for the neighbour's address, so the datagrams stay in the socket's buffer.
@@ -190,13 +205,13 @@ pub(super) mod tests {
             let start = Instant::now();
             for _ in 0..10 {
                 for _ in 0..20 {
-                    batch.push(&shared, &egress, &[1; 17], 1000, |buffer| buffer.fill(7));
+                    batch.push(&shared, Passage::new(&egress, Ecn::NotEct), &[1; 17], 1000, |buffer| buffer.fill(7));
                 }
                 batch.flush(&shared);
             }
             let took = start.elapsed();
             assert!(took < Duration::from_secs(1), "it took {took:?}");
-            let sent = shared.counters.datagrams_sent.load(Ordering::Relaxed);
+            let sent = shared.counters.own().datagrams_sent.load(Ordering::Relaxed);
             let mut drops = shared.counters.drops();
             let (_, dropped) = drops.find(|(reason, _)| *reason == DropReason::SendFailed).unwrap();
             assert_eq!((sent, dropped), (20, 180));
@@ -228,7 +243,9 @@ pub(super) mod tests {
                     random.fill_bytes(&mut frame);
                     // Use a new `Egress`, as if the snapshot had been replaced before each frame.
                     let egress = Arc::new(Egress::clone(&lane.egress));
-                    batch.push(&shared, &egress, &header.emit(), frame.len(), |buffer| buffer.copy_from_slice(&frame));
+                    batch.push(&shared, Passage::new(&egress, Ecn::NotEct), &header.emit(), frame.len(), |buffer| {
+                        buffer.copy_from_slice(&frame)
+                    });
                     lane.expected.push_back(frame);
                 }
                 batch.flush(&shared);
@@ -358,6 +375,7 @@ pub(super) mod tests {
             transport: Transport::Udp(Lane::MAIN, remote.parse().unwrap()),
             lanes: Vec::new(),
             limit: 1472,
+            reads_congestion_signals: true,
             joins: true,
             reads_bundles: true,
             activity: Arc::new(Activity::default()),

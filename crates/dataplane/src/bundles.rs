@@ -7,24 +7,33 @@
 
 use std::sync::Arc;
 
+use weft_wire::ecn::Ecn;
 use weft_wire::message::bundle::BundleWriter;
 use weft_wire::packet::OVERHEAD;
 
-use super::train::Train;
+use super::admission::Passage;
+use super::train::Trains;
 use super::{Egress, Shared};
 
 /// The longest message that is bundled. A longer one would seldom share its datagram with another.
 const MAX_BUNDLED_MESSAGE_LEN: u16 = 512;
 /// The longest datagram with a bundle, even on a path with a larger MTU, because all its frames are lost together.
 const MAX_BUNDLE_DATAGRAM_LEN: usize = 1472;
-/// The number of bundles that can be open at once: all lanes of two neighbours.
-const MAX_OPEN_BUNDLES: usize = 16;
+/// The number of bundles that can be open at once: all lanes of four neighbours.
+const MAX_OPEN_BUNDLES: usize = 32;
 
 /// The open bundles of one thread.
 pub(super) struct Bundles {
-    open: Vec<(Arc<Egress>, BundleWriter)>,
+    open: Vec<Bundle>,
     /// Empty writers, so that no frame allocates.
     spare: Vec<BundleWriter>,
+}
+
+struct Bundle {
+    to: Arc<Egress>,
+    /// The ECN field that all frames have. If they differ, the bundle cannot be marked.
+    ecn: Ecn,
+    writer: BundleWriter,
 }
 
 impl Bundles {
@@ -33,69 +42,77 @@ impl Bundles {
         Self { open: Vec::with_capacity(MAX_OPEN_BUNDLES), spare }
     }
 
-    /// Adds a message of `len` bytes to its lane's bundle if that saves a datagram, and otherwise to the train. `write`
+    /// Adds a message of `len` bytes to its lane's bundle if that saves a datagram, and otherwise to its train. `write`
     /// fills in the message, which must fit one datagram.
     pub(super) fn push(
         &mut self,
         shared: &Shared,
-        train: &mut Train,
-        egress: &Arc<Egress>,
+        trains: &mut Trains,
+        passage: Passage<'_>,
         len: usize,
         write: impl FnOnce(&mut [u8]),
     ) {
+        let Passage { egress, ecn, .. } = passage;
         let short_len = match u16::try_from(len) {
-            Ok(short_len) if egress.reads_bundles && short_len <= MAX_BUNDLED_MESSAGE_LEN => short_len,
+            Ok(short_len) if egress.reads_bundles && short_len <= MAX_BUNDLED_MESSAGE_LEN && ecn != Ecn::Ce => {
+                short_len
+            }
             _ => {
-                self.close(shared, train, egress);
-                train.put(shared, egress, len, write);
+                self.close(shared, trains, egress);
+                trains.of(egress).put(shared, passage, len, write);
                 return;
             }
         };
-
-        if let Some((to, writer)) = self.open.iter_mut().find(|(to, _)| to.is_same_lane(egress)) {
-            if writer.len_with(short_len) + OVERHEAD > to.limit.min(MAX_BUNDLE_DATAGRAM_LEN) {
-                seal(shared, train, to, writer);
+        if let Some(bundle) = self.open.iter_mut().find(|bundle| bundle.to.is_same_lane(egress)) {
+            if bundle.writer.len_with(short_len) + OVERHEAD > bundle.to.limit.min(MAX_BUNDLE_DATAGRAM_LEN) {
+                bundle.seal(shared, trains);
+                bundle.ecn = ecn;
+            } else if bundle.ecn != ecn {
+                bundle.ecn = Ecn::NotEct;
             }
-            writer.push(short_len, write);
+            bundle.writer.push(short_len, write);
             return;
         }
-
-        if train.can_end_with(egress, len) {
-            train.put(shared, egress, len, write);
+        let train = trains.of(egress);
+        if train.can_end_with(passage, len) {
+            train.put(shared, passage, len, write);
             return;
         }
-
         if self.spare.is_empty() {
-            self.close_all(shared, train);
+            self.close_all(shared, trains);
         }
         if let Some(mut writer) = self.spare.pop() {
             writer.push(short_len, write);
-            self.open.push((egress.clone(), writer));
+            self.open.push(Bundle { to: egress.clone(), ecn, writer });
         }
     }
 
-    /// Moves the bundle of this lane into the train, so that a frame which follows cannot overtake it.
-    pub(super) fn close(&mut self, shared: &Shared, train: &mut Train, egress: &Arc<Egress>) {
-        if let Some(position) = self.open.iter().position(|(to, _)| to.is_same_lane(egress)) {
-            let (to, mut writer) = self.open.remove(position);
-            seal(shared, train, &to, &mut writer);
-            self.spare.push(writer);
+    /// Moves the bundle of this lane into its train, so that a frame which follows cannot overtake it.
+    pub(super) fn close(&mut self, shared: &Shared, trains: &mut Trains, egress: &Egress) {
+        if let Some(position) = self.open.iter().position(|bundle| bundle.to.is_same_lane(egress)) {
+            let mut bundle = self.open.remove(position);
+            bundle.seal(shared, trains);
+            self.spare.push(bundle.writer);
         }
     }
 
-    /// Moves all bundles into the train, the oldest first.
-    pub(super) fn close_all(&mut self, shared: &Shared, train: &mut Train) {
-        for (to, mut writer) in self.open.drain(..) {
-            seal(shared, train, &to, &mut writer);
-            self.spare.push(writer);
+    /// Moves all bundles into their trains, the oldest first.
+    pub(super) fn close_all(&mut self, shared: &Shared, trains: &mut Trains) {
+        for mut bundle in self.open.drain(..) {
+            bundle.seal(shared, trains);
+            self.spare.push(bundle.writer);
         }
     }
 }
 
-/// Seals the writer's bundle, adds it to the train, and clears the writer.
-fn seal(shared: &Shared, train: &mut Train, egress: &Arc<Egress>, writer: &mut BundleWriter) {
-    if let Some(message) = writer.message() {
-        train.put(shared, egress, message.len(), |buffer| buffer.copy_from_slice(message));
+impl Bundle {
+    /// Seals the bundle, adds it to its train, and empties it.
+    fn seal(&mut self, shared: &Shared, trains: &mut Trains) {
+        if let Some(message) = self.writer.message() {
+            trains
+                .of(&self.to)
+                .put(shared, Passage::new(&self.to, self.ecn), message.len(), |buffer| buffer.copy_from_slice(message));
+        }
+        self.writer.clear();
     }
-    writer.clear();
 }

@@ -1,13 +1,9 @@
 //! Capture: reads frames from the TAPs in bursts, and hands them to a [`Sender`].
 
-use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::AsFd;
-use std::time::{Duration, Instant};
 
 use weft_linux::sockets::datagrams::frames_per_train;
-use weft_linux::sockets::tap::{Queue, Tap, is_gone};
-use weft_linux::sockets::wait::Wait;
+use weft_linux::sockets::tap::{Queue, Tap};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{Resegmenter, Segmenter, unpadded};
 use weft_wire::Network;
@@ -21,10 +17,6 @@ use super::{SHORT_FRAME_LEN, Shared};
 /// The most reads in one burst. The batch is then flushed, however busy the TAP is with other traffic.
 const MAX_READS_PER_BURST: u32 = 64;
 
-/// The delay before reattaching to a removed TAP, and between retries. By then a network that the host is leaving is
-/// out of the snapshot.
-pub(super) const REATTACH_DELAY: Duration = Duration::from_secs(1);
-
 /// One thread's state for reading frames from the TAPs and sending them to neighbours.
 pub(super) struct Capture<'a> {
     shared: &'a Shared,
@@ -36,47 +28,6 @@ pub(super) struct Capture<'a> {
     standing_queue: StandingQueue,
     /// True if a failure to reattach to a TAP has been logged, and no attempt has succeeded since.
     reattach_failure_logged: bool,
-}
-
-/// Captures frames from the TAPs of all non-default networks, until the data plane is halted.
-pub(super) fn run_other_networks(shared: &Shared) {
-    let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
-    let mut capture = Capture::new(shared);
-    // The networks whose TAPs cannot be read at present, each with whether its TAP was removed.
-    let mut failed: BTreeMap<Network, bool> = BTreeMap::new();
-
-    while !shared.phase.is_halted() {
-        let taps = forwarding.load().taps.clone();
-        let readable: Vec<(Network, &Tap)> = taps
-            .iter()
-            .filter(|(network, _)| !failed.contains_key(network))
-            .map(|(network, tap)| (*network, &**tap))
-            .collect();
-        let retry_at = if failed.is_empty() { None } else { Some(Instant::now() + REATTACH_DELAY) };
-
-        match capture.serve(&readable, retry_at, &mut forwarding) {
-            // A failed network may have a new TAP by now.
-            StopReason::Changed => failed.clear(),
-            StopReason::Failed(network, error) => {
-                tracing::debug!(%error, %network, "reading a TAP failed");
-                failed.insert(network, is_gone(&error));
-            }
-            // A network stays failed only if its TAP was removed and cannot be reattached.
-            StopReason::TimedOut => failed.retain(|network, was_removed| {
-                *was_removed && taps.get(network).is_some_and(|tap| !capture.attach_again((*network, tap)))
-            }),
-        }
-    }
-}
-
-/// The reason why [`Capture::serve`] returned.
-enum StopReason {
-    /// The set of TAPs changed, or the data plane is halted.
-    Changed,
-    /// This network's TAP cannot be read.
-    Failed(Network, io::Error),
-    /// The deadline passed.
-    TimedOut,
 }
 
 impl<'a> Capture<'a> {
@@ -110,45 +61,14 @@ impl<'a> Capture<'a> {
         }
     }
 
-    /// Captures frames from these TAPs until the set changes or the deadline passes.
-    fn serve(
-        &mut self,
-        networks: &[(Network, &Tap)],
-        until: Option<Instant>,
-        forwarding: &mut Snapshot<'_>,
-    ) -> StopReason {
-        let queues = networks.iter().map(|(_, tap)| tap.queue().as_fd());
-        let mut wait = Wait::new(queues).or_woken(&self.shared.networks_waker);
-        loop {
-            let woken = wait.wait(until);
-            for (is_ready, &(network, tap)) in wait.ready().zip(networks) {
-                if !is_ready {
-                    continue;
-                }
-                let result = self.burst((network, tap), tap.queue(), forwarding);
-                // A full burst leaves frames in the resegmenter. They must be sent before another network's TAP is
-                // read.
-                self.flush(forwarding.load(), (network, tap));
-                if let Err(error) = result {
-                    return StopReason::Failed(network, error);
-                }
-            }
-
-            if woken || self.shared.phase.is_halted() {
-                return StopReason::Changed;
-            }
-            if until.is_some_and(|until| until <= Instant::now()) {
-                return StopReason::TimedOut;
-            }
-        }
-    }
-
     /// Captures up to [`MAX_READS_PER_BURST`] frames that are waiting, and returns whether there may be more. In that
-    /// case the resegmenter may still hold frames, so the caller has to call again or flush.
+    /// case the resegmenter may still hold frames, so the caller has to call again or flush. If the queue `was_empty` a
+    /// moment ago, a short frame is taken to be alone, which saves the read that would confirm it.
     pub(super) fn burst(
         &mut self,
         from: (Network, &Tap),
         queue: &Queue,
+        was_empty: bool,
         forwarding: &mut Snapshot<'_>,
     ) -> io::Result<bool> {
         for index in 0..MAX_READS_PER_BURST {
@@ -162,6 +82,11 @@ impl<'a> Capture<'a> {
 
             let is_first = index == 0;
             if self.last_was_alone && is_first && len < SHORT_FRAME_LEN {
+                if was_empty {
+                    self.standing_queue.record_empty();
+                    self.flush(forwarding.load(), from);
+                    return Ok(false);
+                }
                 self.sender.flush();
             }
             self.last_was_alone = is_first;
@@ -178,13 +103,13 @@ impl<'a> Capture<'a> {
 
     /// Forwards a frame of which `len` bytes were read, header included.
     fn capture(&mut self, forwarding: &Forwarding, from: (Network, &Tap), len: usize) {
-        let Some((header, padded)) = self.buffer.frame(len, &self.shared.counters) else {
+        let Some((header, padded)) = self.buffer.frame(len, self.shared.counters.own()) else {
             return;
         };
         let frame = unpadded(padded);
         if self.standing_queue.should_drop(header, frame) {
             let frames = Segmenter::new(header, frame).map_or(1, |segments| segments.frames());
-            self.shared.counters.drop(DropReason::Congestion, frames);
+            self.shared.counters.own().drop(DropReason::Congestion, frames);
             return;
         }
         self.resegmenter.push(header, padded, |header, padded| self.sender.send(forwarding, from, header, padded));

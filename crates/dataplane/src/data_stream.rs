@@ -10,11 +10,15 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use socket2::SockRef;
+use weft_linux::sockets::backlog;
 use weft_linux::sockets::datagrams::MAX_TRAIN_BYTES;
 use weft_router::ConnId;
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader};
+
+use super::send_queue::SendQueue;
 
 /// The size of the largest datagram in a data stream: eight of them fill a train.
 pub const MAX_STREAM_DATAGRAM_LEN: usize = MAX_TRAIN_BYTES / 8;
@@ -23,6 +27,8 @@ const MAX_UNSENT_IN_KERNEL: u32 = 256 * 1024;
 /// The most unsent bytes that a data stream queues in user space: one train, and some heartbeats. Frames are dropped
 /// unless that queue is empty.
 const MAX_UNSENT: usize = MAX_TRAIN_BYTES + 4096;
+/// The most padding at the start of a stream: a jumbo frame.
+const MAX_PADDING: usize = 9000;
 /// The most bytes that are read at once: several of the longest records.
 const READ_BUFFER_LEN: usize = 4 * 65_536;
 
@@ -40,6 +46,9 @@ pub struct DataStream {
     /// The start of a record whose rest is yet to come.
     unread: Mutex<Vec<u8>>,
     is_closed: AtomicBool,
+    /// True once a full segment has been sent.
+    is_padded: AtomicBool,
+    pub(super) send_queue: Mutex<SendQueue>,
 }
 
 /// The bytes of a stream that are in no kernel buffer.
@@ -76,6 +85,8 @@ impl DataStream {
             unsent: Mutex::new(leftovers.unsent),
             unread: Mutex::new(leftovers.unread),
             is_closed: AtomicBool::new(false),
+            is_padded: AtomicBool::new(false),
+            send_queue: Mutex::new(SendQueue::new(Instant::now())),
         })
     }
 
@@ -99,6 +110,21 @@ impl DataStream {
         !lock(&self.unsent).is_empty()
     }
 
+    /// Returns the bytes that wait in the kernel.
+    pub(super) fn backlog(&self) -> usize {
+        backlog::of_stream(&self.socket)
+    }
+
+    /// Queues a full segment of empty records, once. A path that drops such segments then stalls the stream before it
+    /// has answered a heartbeat, and not when frames depend on it.
+    fn pad(&self) {
+        if !self.is_padded.swap(true, Ordering::Relaxed) {
+            let segment = SockRef::from(&self.socket).tcp_mss().unwrap_or(0) as usize;
+            let records = segment.min(MAX_PADDING).div_ceil(RECORD_HEADER_LEN);
+            lock(&self.unsent).extend(RecordHeader { size: 0, len: 0 }.emit().repeat(records));
+        }
+    }
+
     /// Writes consecutive datagrams of `size` bytes as one record. If earlier bytes are still queued, the record is
     /// dropped, unless it `is_urgent` and the queue has capacity.
     pub(super) fn send(&self, train: &[u8], size: usize, is_urgent: bool) -> WriteOutcome {
@@ -107,6 +133,7 @@ impl DataStream {
         };
         let header = RecordHeader { size, len }.emit();
 
+        self.pad();
         let mut unsent = self.lock_and_flush();
         let written = if unsent.is_empty() {
             let parts = [IoSlice::new(&header), IoSlice::new(train)];
@@ -158,7 +185,9 @@ impl DataStream {
         let mut records = Vec::new();
         while let Some(RecordHeader { size, len }) = RecordHeader::parse_complete(rest) {
             let (record, next) = rest.split_at_mut(RECORD_HEADER_LEN + usize::from(len));
-            records.push((size.into(), record.split_at_mut(RECORD_HEADER_LEN).1));
+            if len > 0 {
+                records.push((size.into(), record.split_at_mut(RECORD_HEADER_LEN).1));
+            }
             rest = next;
         }
         unread.clear();

@@ -6,12 +6,14 @@ use std::time::Instant;
 
 use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::lanes::Flow;
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::offload::{
-    Coalesced, Coalescer, PartialChecksum, Segmenter, checksum_position, super_frame_header,
+    Coalesced, Coalescer, PartialChecksum, Segmenter, checksum_position, ecn_of, set_ecn, super_frame_header,
 };
 use weft_router::frames::sources::Arrival;
 use weft_router::frames::switch::{self, Flooded, Received};
+use weft_wire::ecn::Ecn;
 use weft_wire::message::{FloodHeader, Message, UnicastHeader};
 use weft_wire::{Frame, Network, PeerName};
 
@@ -35,8 +37,8 @@ pub(super) struct Delivery<'a> {
     /// The number of consecutive socket reads after which the coalescer still held frames.
     reads_waited: u32,
     injector: Injector<'a>,
-    /// The buffer in which tunnelled frames are decrypted.
-    tunnel_buffer: Box<[u8]>,
+    /// The buffer in which a frame is decrypted after a tunnel, or marked.
+    scratch: Box<[u8]>,
 }
 
 impl<'a> Delivery<'a> {
@@ -48,7 +50,7 @@ impl<'a> Delivery<'a> {
             network: Network::DEFAULT,
             reads_waited: 0,
             injector: Injector::new(shared),
-            tunnel_buffer: untouched_buffer(BUFFER_LEN),
+            scratch: untouched_buffer(BUFFER_LEN),
         }
     }
 
@@ -67,13 +69,25 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// Relays or delivers the frame in a message from the neighbour `from`. Any other kind of message is an error.
+    /// Relays or delivers the frame in a message from the neighbour `from`, whose datagram had the ECN field `outer`. Any
+    /// other kind of message is an error.
     pub(super) fn message(
         &mut self,
         message: Message<'_>,
+        outer: Ecn,
         from: PeerName,
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
+        if !outer.is_mark() || matches!(message, Message::Tunnelled(..)) {
+            return self.dispatch(message, from, forwarding);
+        }
+        let mut buffer = std::mem::take(&mut self.scratch);
+        let result = mark(message, outer, &mut buffer).and_then(|message| self.dispatch(message, from, forwarding));
+        self.scratch = buffer;
+        result
+    }
+
+    fn dispatch(&mut self, message: Message<'_>, from: PeerName, forwarding: &Forwarding) -> Result<(), DropReason> {
         match message {
             Message::Unicast(header, frame) => {
                 forwarding.tunnels.check_untunnelled(&header, from)?;
@@ -103,13 +117,14 @@ impl<'a> Delivery<'a> {
     pub(super) fn message_or_hold<'m>(
         &mut self,
         message: Message<'m>,
+        outer: Ecn,
         from: PeerName,
         held: &mut HeldSuperFrames<'m>,
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
-        let Message::SuperFrame(header, size, frame) = message else {
+        let (Message::SuperFrame(header, size, frame), false) = (message, outer.is_mark()) else {
             self.release(held, forwarding);
-            return self.message(message, from, forwarding);
+            return self.message(message, outer, from, forwarding);
         };
         forwarding.tunnels.check_untunnelled(&header, from)?;
         if let Some(frame) = self.super_frame(header, size, frame, forwarding)? {
@@ -133,7 +148,7 @@ impl<'a> Delivery<'a> {
             }
             Received::Relay => {
                 let (egress, header) = next_hop(header, forwarding)?;
-                self.relay_frame(egress.for_frame(bytes), &header.emit(), bytes);
+                self.relay_frame(egress, Flow::of(bytes), &header.emit(), bytes);
                 Ok(())
             }
         }
@@ -144,14 +159,14 @@ impl<'a> Delivery<'a> {
             Received::Drop(reason) => Err(reason),
             Received::Relay => {
                 let (egress, header) = next_hop(header, forwarding)?;
-                self.relay_frame(egress, &header.emit_tunnelled(), sealed);
+                self.relay_frame(egress, Flow::default(), &header.emit_tunnelled(), sealed);
                 Ok(())
             }
             Received::Deliver => {
-                let mut buffer = std::mem::take(&mut self.tunnel_buffer);
+                let mut buffer = std::mem::take(&mut self.scratch);
                 let result = open_tunnelled(&header, sealed, &mut buffer, forwarding)
                     .and_then(|frame| self.unicast(header, frame, forwarding));
-                self.tunnel_buffer = buffer;
+                self.scratch = buffer;
                 result
             }
         }
@@ -178,8 +193,10 @@ impl<'a> Delivery<'a> {
             }
             Received::Relay => {
                 let (egress, header) = next_hop(header, forwarding)?;
-                add(&self.shared.counters.frames_relayed, segmenter.frames());
-                self.relay.push_frames(self.shared, egress.for_frame(bytes), header, segmenter);
+                add(&self.shared.counters.own().frames_relayed, segmenter.frames());
+                if let Some(to) = self.shared.admit(egress, Flow::of(bytes), bytes.len(), segmenter.frames()) {
+                    self.relay.push_frames(self.shared, to, header, segmenter);
+                }
                 Ok(None)
             }
         }
@@ -205,21 +222,29 @@ impl<'a> Delivery<'a> {
         match decision {
             Flooded::Drop(reason) => return Err(reason),
             Flooded::Deliver => {}
-            Flooded::DeliverAndPassOn => self.relay_flooded(header, bytes, from, forwarding),
+            Flooded::DeliverAndPassOn => self.relay_flooded(header, &frame, from, forwarding),
+        }
+        add(&self.shared.counters.own().frames_flooded, 1);
+        if let Some(neighbour) = forwarding.neighbours.get(&from).filter(|_| frame.changes_membership()) {
+            neighbour.activity.record_membership();
         }
         self.deliver(&frame, None, header.network, header.origin, forwarding)
     }
 
-    fn relay_flooded(&mut self, header: FloodHeader, frame: &[u8], from: PeerName, forwarding: &Forwarding) {
+    fn relay_flooded(&mut self, header: FloodHeader, frame: &Frame<'_>, from: PeerName, forwarding: &Forwarding) {
         let onward = FloodHeader { hops: header.hops.saturating_sub(1), ..header };
-        for egress in forwarding.flood_to(header.origin, header.network).filter(|egress| egress.peer != from) {
-            self.relay_frame(egress, &onward.emit(), frame);
+        for egress in forwarding
+            .flood_to(header.origin, header.network, frame.prunable_group())
+            .filter(|egress| egress.peer != from)
+        {
+            self.relay_frame(egress, Flow::of_flooded(frame.bytes()), &onward.emit(), frame.bytes());
         }
     }
 
-    fn relay_frame(&mut self, egress: &Arc<Egress>, header: &[u8], frame: &[u8]) {
-        add(&self.shared.counters.frames_relayed, 1);
-        self.relay.push(self.shared, egress, header, frame.len(), |buffer| buffer.copy_from_slice(frame));
+    fn relay_frame(&mut self, egress: &Arc<Egress>, flow: Flow, header: &[u8], frame: &[u8]) {
+        let Some(to) = self.shared.admit(egress, flow, frame.len(), 1) else { return };
+        add(&self.shared.counters.own().frames_relayed, 1);
+        self.relay.push(self.shared, to, header, frame.len(), |buffer| buffer.copy_from_slice(frame));
     }
 
     fn deliver(
@@ -271,6 +296,17 @@ impl<'a> Delivery<'a> {
     }
 }
 
+/// Copies a message's frame into `buffer`, and gives it the ECN mark of its datagram.
+fn mark<'b>(mut message: Message<'b>, outer: Ecn, buffer: &'b mut [u8]) -> Result<Message<'b>, DropReason> {
+    if let Message::Unicast(_, frame) | Message::SuperFrame(_, _, frame) | Message::Flood(_, frame) = &mut message {
+        let copy = buffer.get_mut(..frame.len()).ok_or(DropReason::MalformedFrame)?;
+        copy.copy_from_slice(frame);
+        set_ecn(copy, ecn_of(frame).after_tunnel(outer).ok_or(DropReason::Congestion)?);
+        *frame = copy;
+    }
+    Ok(message)
+}
+
 /// Copies a tunnelled frame into `buffer`, and decrypts it there.
 fn open_tunnelled<'b>(
     header: &UnicastHeader,
@@ -312,7 +348,7 @@ mod tests {
             frame[14 + 40 + 12..][..2].copy_from_slice(&[0x50, 0x10]);
             let mut delivery = Delivery::new(&shared);
             let message = Message::Unicast(header, &frame);
-            delivery.message(message, source, &forwarding).unwrap();
+            delivery.message(message, Ecn::NotEct, source, &forwarding).unwrap();
             for _ in 0..MAX_COALESCING_READS {
                 assert!(delivery.is_waiting());
                 delivery.end_receive(false, &forwarding);

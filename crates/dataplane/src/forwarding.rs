@@ -8,13 +8,14 @@ use arc_swap::{ArcSwap, Cache};
 use foldhash::fast::RandomState;
 use weft_linux::sockets::tap::Tap;
 use weft_router::ConnId;
-use weft_router::frames::lanes::lane_of;
 use weft_router::frames::macs::bindings::{BindingView, answer};
 use weft_router::frames::macs::owners::Owners;
 use weft_router::frames::macs::table::MacView;
 use weft_router::frames::session::SendSession;
 use weft_router::frames::switch::View;
 use weft_router::frames::tunnels::Tunnels;
+use weft_router::routing::groups::GroupHops;
+use weft_wire::lane::Lane;
 use weft_wire::resolution::ResolutionReply;
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
@@ -50,6 +51,8 @@ pub struct Egress {
     pub joins: bool,
     /// True if the neighbour accepts bundles of short frames.
     pub reads_bundles: bool,
+    /// True if the neighbour reads the ECN field of datagrams, and the load in heartbeats.
+    pub reads_congestion_signals: bool,
     /// The record of the connection's traffic, which shows whether it is in use and alive.
     pub activity: Arc<Activity>,
     /// The `Egress` of each additional lane that is open, indexed by lane number. Empty if the path has no lanes.
@@ -63,12 +66,12 @@ impl Egress {
         self.conn == other.conn && self.transport.lane() == other.transport.lane()
     }
 
-    /// Returns the `Egress` of the lane that the frame's flow hashes to, or `self` if that lane is not open.
-    pub(super) fn for_frame<'a>(self: &'a Arc<Self>, frame: &[u8]) -> &'a Arc<Self> {
+    /// Returns the `Egress` of a lane that a frame wants, or `self` if that lane is not open.
+    pub(super) fn on_lane(self: &Arc<Self>, lane: Lane) -> &Arc<Self> {
         if self.lanes.is_empty() {
             return self;
         }
-        let lane = lane_of(frame);
+
         self.activity.record_lane(lane);
         self.lanes.get(usize::from(lane.number())).and_then(Option::as_ref).unwrap_or(self)
     }
@@ -104,6 +107,10 @@ pub struct Forwarding {
     pub flood: ByPeer<Vec<Arc<Egress>>>,
     /// The neighbours that lead to the hosts of each network. All hosts have the default one, which is not listed.
     pub network_hops: BTreeMap<Network, BTreeSet<PeerName>>,
+    /// The neighbours that lead to the listeners of each multicast group.
+    pub group_hops: GroupHops,
+    /// The local addresses at which heartbeats are ignored, so that no path leads to them.
+    pub barred: Vec<IpAddr>,
     /// The neighbours with an established connection. Frames are accepted only from these.
     pub neighbours: ByPeer<Arc<Egress>>,
     /// Every connection with a send key; only requests on these are answered.
@@ -134,6 +141,8 @@ impl Forwarding {
             tunnels: Tunnels::default(),
             flood: ByPeer::default(),
             network_hops: BTreeMap::new(),
+            group_hops: GroupHops::default(),
+            barred: Vec::new(),
             neighbours: ByPeer::default(),
             sessions: HashMap::default(),
             taps: Arc::default(),
@@ -152,13 +161,23 @@ impl Forwarding {
         answer(frame, network, &self.bindings, &self.view(), |peer| self.peer_routes.contains_key(&peer))
     }
 
-    /// Returns the neighbours to which a frame is sent that `origin` has flooded in a network.
-    pub fn flood_to(&self, origin: PeerName, network: Network) -> impl Iterator<Item = &Arc<Egress>> {
+    /// Returns the neighbours to which a frame is sent that `origin` has flooded in a network, perhaps to a `group`.
+    pub fn flood_to(
+        &self,
+        origin: PeerName,
+        network: Network,
+        group: Option<MacAddr>,
+    ) -> impl Iterator<Item = &Arc<Egress>> {
         let hops = self.network_hops.get(&network);
         self.flood
             .get(&origin)
             .into_iter()
             .flatten()
             .filter(move |egress| hops.is_none_or(|hops| hops.contains(&egress.peer)))
+            .filter(move |egress| {
+                group.is_none_or(|group| {
+                    self.group_hops.needs(egress.peer, group) || egress.activity.may_need_any_group()
+                })
+            })
     }
 }

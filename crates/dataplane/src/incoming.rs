@@ -9,6 +9,7 @@ use weft_router::frames::fragment::Reassembly;
 use weft_router::frames::pieces;
 use weft_router::frames::session::RecvSession;
 use weft_wire::PeerName;
+use weft_wire::ecn::Ecn;
 use weft_wire::message::FragmentHeader;
 use weft_wire::packet::{ParityHeader, PieceHeader};
 
@@ -49,6 +50,8 @@ pub(super) struct Incoming {
     /// Reassembled packets that failed authentication.
     forged: usize,
     reports: LossReports,
+    /// The number of the last packet or message of which a part was marked as having met congestion.
+    marked: Option<u32>,
 }
 
 /// A datagram that is part of a packet.
@@ -82,7 +85,15 @@ pub(super) struct Losses {
 
 impl Incoming {
     pub(super) fn new(receiver: Receiver) -> Self {
-        Self { receiver, packets: None, messages: None, forged: 0, reports: LossReports::default() }
+        Self { receiver, packets: None, messages: None, forged: 0, reports: LossReports::default(), marked: None }
+    }
+
+    /// Records the ECN field of one part, and returns that of the whole: a mark on any part counts (RFC 3168 §5.3).
+    pub(super) fn ecn_of_whole(&mut self, part: FragmentHeader, ecn: Ecn) -> Ecn {
+        if ecn == Ecn::Ce {
+            self.marked = Some(part.number);
+        }
+        if self.marked == Some(part.number) { Ecn::Ce } else { ecn }
     }
 
     /// Opens a packet in place whose pieces all arrived in order in one train, which is the usual case. `first` is the

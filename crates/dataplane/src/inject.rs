@@ -42,7 +42,7 @@ impl<'a> Injector<'a> {
         };
         match sent {
             Ok(()) => self.count(frame),
-            Err(reason) => self.shared.counters.drop(reason, frame.frames),
+            Err(reason) => self.shared.counters.own().drop(reason, frame.frames),
         }
     }
 
@@ -111,15 +111,15 @@ impl<'a> Injector<'a> {
         }
         let written = packet.write_with(|slices| tap.send_vectored(slices));
         match written {
-            Ok(()) => add(&self.shared.counters.big_tcp_packets, 1),
+            Ok(()) => add(&self.shared.counters.own().big_tcp_packets, 1),
             Err(_) => self.pause_left = BIG_TCP_PAUSE_PACKETS,
         }
         written.is_ok()
     }
 
     fn count(&self, frame: Coalesced<'_>) {
-        add(&self.shared.counters.frames_injected, frame.frames);
-        add(&self.shared.counters.bytes_injected, frame.frame.len());
+        add(&self.shared.counters.own().frames_injected, frame.frames);
+        add(&self.shared.counters.own().bytes_injected, frame.frame.len());
     }
 }
 
@@ -218,7 +218,7 @@ pub(super) mod tests {
                 receive(&mut injector, frames);
                 assert_eq!(arrived(&far), expected);
             }
-            assert_eq!(shared.counters.frames_injected.load(Relaxed), 2 * 22);
+            assert_eq!(shared.counters.own().frames_injected.load(Relaxed), 2 * 22);
         });
     }
 

@@ -3,7 +3,6 @@
 //! ```text
 //!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      ┐ threads "weft-frames",
 //!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   ┘ which relay too
-//!  TAPs of other networks ─▶ capture, as in the first line         thread "weft-networks"
 //!  open and inject, as in the second line ◀─ TCP data streams      thread "weft-streams"
 //! ```
 //!
@@ -11,22 +10,23 @@
 //! replaces on every change. They report events (a new MAC, a heartbeat, a key due for rotation) through a bounded,
 //! non-blocking queue. So no frame allocates or waits for the control side, and a slow control side only loses reports.
 //!
-//! Each `worker` serves one queue of the default network's TAP and one socket; one more thread polls the TAPs of all
-//! other networks. The kernel spreads flows over the queues, and the lanes of neighbours over the sockets, so each flow
-//! stays in order.
+//! Each `worker` serves one queue of every network's TAP and one socket. The kernel steers frames and datagrams to
+//! them by lane, so both directions of a flow stay on one worker, and in order.
 //!
 //! Both directions batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that
 //! arrive together are written to the TAP together. No frame waits for others to arrive. On the wire a large TCP
 //! segment is sealed once, short frames of one burst are sealed together, and any other frame is sealed by itself.
 //!
-//! Every dropped frame and datagram is counted under its [`DropReason`].
+//! Every dropped frame and datagram is counted under its [`DropReason`](weft_router::frames::drop_reason::DropReason).
 
 #![forbid(unsafe_code)]
 
 mod activity;
+mod admission;
 mod batch;
 mod bundles;
 mod capture;
+mod counters;
 mod data_stream;
 mod deliver;
 mod forwarding;
@@ -38,6 +38,7 @@ mod polling;
 mod receive;
 mod receivers;
 mod send;
+mod send_queue;
 mod sources;
 mod standing_queue;
 #[cfg(test)]
@@ -50,17 +51,20 @@ mod worker;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use dashmap::DashSet;
 use tokio::sync::mpsc;
+use weft_linux::sockets::steering::steer_datagrams;
 use weft_linux::sockets::tap::Tap;
+use weft_linux::sockets::udp::report_ecn;
 use weft_linux::sockets::wait::Waker;
 use weft_router::ConnId;
-use weft_router::frames::drop_reason::DropReason;
+
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::session::SendSession;
@@ -70,10 +74,13 @@ use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
 use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, Traffic};
+use counters::{CacheAligned, add};
+pub use counters::{Counters, PerWorker};
 pub use data_stream::{DataStream, Leftovers, MAX_STREAM_DATAGRAM_LEN};
 pub use forwarding::{BigTcpDestinations, ByPeer, Egress, Forwarding, PeerRoute, Streams, Taps};
 pub use incoming::Receiver;
 use receivers::Receivers;
+use send_queue::SendQueue;
 use sources::Sources;
 use threads::{Phase, Threads};
 pub use transport::{Transport, UdpSockets};
@@ -92,14 +99,15 @@ const BUFFER_LEN: usize = 65_536 + 256;
 pub enum Report {
     /// A frame's source MAC is missing from the MAC table, or is listed at another location.
     Seen(Sighting),
+    /// The local interface with this MAC may have joined or left a multicast group.
+    Membership(MacAddr),
     /// An authenticated heartbeat arrived.
     Heartbeat {
         /// The id of the data stream that the heartbeat arrived on or, for UDP, of the connection.
         conn: ConnId,
         /// The sender's address.
         from: SocketAddr,
-        /// The local address at which the heartbeat arrived by UDP, if known.
-        to: Option<IpAddr>,
+
         /// The parsed heartbeat.
         heartbeat: Heartbeat,
     },
@@ -171,17 +179,21 @@ pub struct DataPlane {
 struct Shared {
     /// The socket of each lane.
     lanes: Vec<UdpSocket>,
+    /// The backlog of each lane's socket.
+    send_queues: Vec<CacheAligned<Mutex<SendQueue>>>,
+    /// True while this host moves enough frames to fill a queue.
+    is_loaded: AtomicBool,
     /// The TAP of the default network.
     tap: Arc<Tap>,
     phase: Arc<Phase>,
-    /// Wakes the thread that polls the other networks' TAPs when that set changes.
-    networks_waker: Waker,
+    /// Wake the workers, in order, when the TAPs change.
+    worker_wakers: Vec<Waker>,
     /// Wakes the thread that polls the data streams when that set changes, or one has bytes waiting.
     streams_waker: Waker,
     forwarding: ArcSwap<Forwarding>,
     receivers: Receivers,
     sources: Sources,
-    counters: Counters,
+    counters: PerWorker<Counters>,
     /// The sequence number for the frames that this host floods, shared by all networks.
     floods: FloodNumber,
     /// Flooded frames already received from any neighbour.
@@ -191,62 +203,6 @@ struct Shared {
     reports: mpsc::Sender<Report>,
     /// MACs reported but not yet handled, so that a burst from one MAC causes one report.
     pending_sightings: DashSet<Sighting>,
-}
-
-/// Frames and datagrams, counted since the start.
-#[derive(Default)]
-pub struct Counters {
-    /// Frames captured from local containers.
-    pub frames_captured: AtomicU64,
-    /// Frames delivered to local containers.
-    pub frames_injected: AtomicU64,
-    /// Frames that were passed on from one peer to another.
-    pub frames_relayed: AtomicU64,
-    /// ARP requests and neighbour solicitations that we answered.
-    pub arp_replies: AtomicU64,
-    /// Frames fragmented because they were too long for a path.
-    pub frames_fragmented: AtomicU64,
-    /// Frames reassembled from fragments.
-    pub frames_reassembled: AtomicU64,
-    /// Lost pieces that were rebuilt from parity.
-    pub pieces_repaired: AtomicU64,
-    /// Packets that were delivered in place of several super-frames.
-    pub big_tcp_packets: AtomicU64,
-    /// The total length of the captured frames, in bytes.
-    pub bytes_captured: AtomicU64,
-    /// The total length of the injected frames, in bytes.
-    pub bytes_injected: AtomicU64,
-    /// Datagrams sent to neighbours, by UDP or in a data stream.
-    pub datagrams_sent: AtomicU64,
-    /// Datagrams received by UDP or in a data stream, including those that fail authentication.
-    pub datagrams_received: AtomicU64,
-    /// Trains whose datagrams had to be sent one by one, instead of in one system call.
-    pub gso_fallbacks: AtomicU64,
-    drops: [AtomicU64; DropReason::ALL.len()],
-}
-
-impl Counters {
-    fn drop(&self, reason: DropReason, count: usize) {
-        if let Some(counter) = self.drops.get(reason.index()) {
-            add(counter, count);
-        }
-    }
-
-    /// Returns the sum of the bytes captured and injected.
-    fn bytes(&self) -> u64 {
-        let captured = self.bytes_captured.load(Ordering::Relaxed);
-        captured.wrapping_add(self.bytes_injected.load(Ordering::Relaxed))
-    }
-
-    /// Returns the drop count for each reason.
-    pub fn drops(&self) -> impl Iterator<Item = (DropReason, u64)> + '_ {
-        let counts = self.drops.iter().map(|counter| counter.load(Ordering::Relaxed));
-        DropReason::ALL.into_iter().zip(counts)
-    }
-}
-
-fn add(counter: &AtomicU64, amount: usize) {
-    counter.fetch_add(amount as u64, Ordering::Relaxed);
 }
 
 /// Returns the default number of workers: one per two processors, which leaves the rest to the containers, and at most
@@ -271,12 +227,15 @@ impl DataPlane {
         let mut threads = Threads::default();
         let shared = Arc::new(Shared::new(tap, sockets.lanes, forwarding, threads.phase(), report_sender)?);
 
-        for (queue, socket) in sockets.receiving.into_iter().enumerate() {
-            let shared = shared.clone();
-            threads.spawn("weft-frames", move || worker::run(&shared, &socket, queue))?;
+        if let Err(error) = steer_datagrams(&sockets.receiving) {
+            tracing::info!(%error, "datagrams are spread over the threads by their ports, and not by their lanes");
         }
-        let for_networks = shared.clone();
-        threads.spawn("weft-networks", move || capture::run_other_networks(&for_networks))?;
+        for (number, (socket, waker)) in sockets.receiving.into_iter().zip(&shared.worker_wakers).enumerate() {
+            report_ecn(&socket)?;
+            let ready = worker::ready_set(&socket, waker)?;
+            let shared = shared.clone();
+            threads.spawn("weft-frames", move || worker::run(&shared, &socket, ready, number))?;
+        }
         let for_streams = shared.clone();
         threads.spawn("weft-streams", move || receive::run_streams(&for_streams))?;
 
@@ -323,7 +282,7 @@ impl DataPlane {
         let streams = forwarding.streams.clone();
         let before = self.shared.forwarding.swap(Arc::new(forwarding));
         if !Arc::ptr_eq(&before.taps, &taps) {
-            self.shared.networks_waker.wake();
+            self.shared.wake_workers();
         }
         if !Arc::ptr_eq(&before.streams, &streams) {
             self.shared.streams_waker.wake();
@@ -350,6 +309,11 @@ impl DataPlane {
         self.shared.pending_sightings.remove(sighting);
     }
 
+    /// Sets whether replies to heartbeats say that this host moves enough frames to fill a queue.
+    pub fn set_loaded(&self, is_loaded: bool) {
+        self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
+    }
+
     /// Sends a heartbeat through a session.
     pub fn send_heartbeat(&self, session: &SendSession, to: &Transport, heartbeat: Heartbeat) {
         self.shared.send_short(session, to, &heartbeat.emit());
@@ -373,7 +337,7 @@ impl DataPlane {
     }
 
     /// Returns the traffic counters.
-    pub fn counters(&self) -> &Counters {
+    pub fn counters(&self) -> &PerWorker<Counters> {
         &self.shared.counters
     }
 }
@@ -387,15 +351,18 @@ impl Shared {
         reports: mpsc::Sender<Report>,
     ) -> io::Result<Self> {
         Ok(Self {
+            send_queues: lanes.iter().map(|_| CacheAligned(Mutex::new(SendQueue::new(Instant::now())))).collect(),
             lanes,
+            is_loaded: AtomicBool::new(false),
+            worker_wakers: tap.queues().iter().map(|_| Waker::new()).collect::<Result<_, _>>()?,
             streams_waker: Waker::new()?,
             tap,
             phase,
-            networks_waker: Waker::new()?,
+
             forwarding: ArcSwap::from_pointee(forwarding),
             receivers: Receivers::default(),
             sources: Sources::default(),
-            counters: Counters::default(),
+            counters: PerWorker::default(),
             floods: FloodNumber::starting_at(0),
             duplicates: Mutex::default(),
             splits: AtomicU32::new(0),
@@ -409,6 +376,10 @@ impl Shared {
         if network == Network::DEFAULT { Some(&self.tap) } else { forwarding.taps.get(&network).map(|tap| &**tap) }
     }
 
+    fn wake_workers(&self) {
+        self.worker_wakers.iter().for_each(Waker::wake);
+    }
+
     /// Reports to the control side, unless the queue is full.
     fn report(&self, report: Report) {
         let _ = self.reports.try_send(report);
@@ -420,10 +391,10 @@ impl Shared {
         self.reports.capacity() > self.reports.max_capacity() / 2
     }
 
-    /// Reports a segment if the queue has capacity. Otherwise the neighbour retransmits the segment.
-    fn report_segment(&self, segment: Report) {
+    /// Reports something that comes in bursts, and that is repeated or noticed later if the queue has no capacity.
+    fn report_if_room(&self, report: Report) {
         if self.has_capacity_for_bursts() {
-            self.report(segment);
+            self.report(report);
         }
     }
 

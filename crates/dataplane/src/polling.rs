@@ -40,7 +40,7 @@ pub(super) struct Polling {
     paused_until: Instant,
     is_bulk: bool,
     period_start: Instant,
-    /// The bytes that this host had forwarded when the period began.
+    /// The bytes that this worker had forwarded when the period began.
     bytes_before: u64,
 }
 
@@ -77,7 +77,7 @@ impl Polling {
         true
     }
 
-    /// Measures the traffic by the bytes that this host has `forwarded` so far. Returns `Some(true)` when bulk
+    /// Measures the traffic by the bytes that this worker has `forwarded` so far. Returns `Some(true)` when bulk
     /// traffic starts, and `Some(false)` when it stops.
     pub(super) fn record_traffic(&mut self, forwarded: impl FnOnce() -> u64, now: Instant) -> Option<bool> {
         let elapsed = now - self.period_start;

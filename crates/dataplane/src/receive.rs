@@ -8,6 +8,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use weft_linux::sockets::datagrams::{Inbox, ReceivedTrain, UdpPath};
@@ -16,6 +17,7 @@ use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::pieces;
 use weft_wire::PeerName;
+use weft_wire::ecn::Ecn;
 use weft_wire::lane::Lane;
 use weft_wire::message::{LOSS_MESSAGE, Message};
 use weft_wire::packet::Header;
@@ -39,8 +41,8 @@ struct Opener<'a> {
 /// The transport by which datagrams arrived.
 #[derive(Clone, Copy)]
 enum Arrival<'a> {
-    /// UDP, with the sender's address and, if known, the local address that it sent to.
-    Udp(SocketAddr, Option<IpAddr>),
+    /// UDP, with the sender's address, the local address that it sent to if that is known, and the ECN field.
+    Udp(SocketAddr, Option<IpAddr>, Ecn),
     Tcp(&'a Arc<DataStream>),
 }
 
@@ -56,8 +58,15 @@ impl Arrival<'_> {
     /// Returns the transport for a reply on the same path.
     fn reply_transport(self) -> Transport {
         match self {
-            Self::Udp(from, to) => Transport::UdpReply(UdpPath { to: from, from: to }),
+            Self::Udp(from, to, _) => Transport::UdpReply(UdpPath { to: from, from: to, ecn: Ecn::NotEct }),
             Self::Tcp(stream) => Transport::Tcp(stream.clone()),
+        }
+    }
+
+    fn ecn(self) -> Ecn {
+        match self {
+            Self::Udp(.., ecn) => ecn,
+            Self::Tcp(_) => Ecn::NotEct,
         }
     }
 }
@@ -102,8 +111,8 @@ impl<'a> Reception<'a> {
         let is_alone = !self.is_waiting() && is_single_short_datagram(self.inbox.trains());
         let receivers = self.receivers.load();
         let mut held = HeldSuperFrames::default();
-        for (ReceivedTrain { size, from, to, .. }, datagrams) in self.inbox.trains() {
-            let train = ArrivedTrain { arrival: Arrival::Udp(from, to), size, datagrams };
+        for (ReceivedTrain { size, from, to, ecn, .. }, datagrams) in self.inbox.trains() {
+            let train = ArrivedTrain { arrival: Arrival::Udp(from, to, ecn), size, datagrams };
             self.opener.handle_train(train, receivers.lookup(), &mut held, forwarding, now);
         }
 
@@ -200,7 +209,7 @@ impl<'a> Opener<'a> {
         let ArrivedTrain { arrival, size, datagrams } = train;
         // Peers never send empty datagrams.
         let size = size.max(1);
-        let counters = &self.shared.counters;
+        let counters = self.shared.counters.own();
         add(&counters.datagrams_received, datagrams.len().div_ceil(size));
 
         // A train that holds all pieces of one packet is opened in place.
@@ -212,7 +221,7 @@ impl<'a> Opener<'a> {
                 let message = parse(opened?)?;
                 let peer = incoming.receiver.peer;
                 check_established(forwarding, peer)?;
-                self.delivery.message_or_hold(message, peer, held, forwarding)
+                self.delivery.message_or_hold(message, arrival.ecn(), peer, held, forwarding)
             });
             if let Err(reason) = result {
                 counters.drop(reason, 1);
@@ -225,7 +234,8 @@ impl<'a> Opener<'a> {
             let forwarding = forwarding.load();
             let result = match Piece::parse(bytes) {
                 Some(piece) => receivers.get(piece.header().receiver).and_then(|incoming| {
-                    let result = self.handle_piece(incoming, piece, bytes, forwarding, now);
+                    let ecn = incoming.ecn_of_whole(piece.header().piece, arrival.ecn());
+                    let result = self.handle_piece(incoming, piece, bytes, ecn, forwarding, now);
                     handle_losses(self.shared, incoming, forwarding, now);
                     result
                 }),
@@ -261,23 +271,24 @@ impl<'a> Opener<'a> {
             message
             @ (Message::Unicast(..) | Message::Tunnelled(..) | Message::Flood(..) | Message::SuperFrame(..)) => {
                 check_established(forwarding, peer)?;
-                self.delivery.message(message, peer, forwarding)
+                self.delivery.message(message, arrival.ecn(), peer, forwarding)
             }
             Message::Bundle(bundle) => {
                 check_established(forwarding, peer)?;
                 for message in bundle.messages() {
-                    if let Err(reason) = self.delivery.message(message, peer, forwarding) {
-                        self.shared.counters.drop(reason, 1);
+                    if let Err(reason) = self.delivery.message(message, arrival.ecn(), peer, forwarding) {
+                        self.shared.counters.own().drop(reason, 1);
                     }
                 }
                 Ok(())
             }
             Message::Fragment(header, fragment) => {
                 check_established(forwarding, peer)?;
+                let ecn = incoming.ecn_of_whole(header, arrival.ecn());
                 let result = incoming.push_fragment(header, fragment, now).and_then(|whole| {
                     let Some(message) = whole else { return Ok(()) };
-                    add(&self.shared.counters.frames_reassembled, 1);
-                    self.delivery.message(parse(message)?, peer, forwarding)
+                    add(&self.shared.counters.own().frames_reassembled, 1);
+                    self.delivery.message(parse(message)?, ecn, peer, forwarding)
                 });
                 handle_losses(self.shared, incoming, forwarding, now);
                 result
@@ -288,21 +299,25 @@ impl<'a> Opener<'a> {
             }
             Message::Heartbeat(heartbeat) => {
                 let (path, from, to) = match arrival {
-                    Arrival::Udp(from, to) => (conn, from, to),
+                    // A path through weft's own network would carry its own frames, for ever.
+                    Arrival::Udp(_, Some(to), _) if forwarding.barred.contains(&to) => return Ok(()),
+                    Arrival::Udp(from, to, _) => (conn, from, to),
                     Arrival::Tcp(stream) if stream.conn == conn => (stream.id, stream.remote, None),
                     Arrival::Tcp(_) => return Err(DropReason::MalformedPacket),
                 };
                 if !heartbeat.trial {
                     self.shared.sources.record(from, to);
                 }
-                if let Some(answer) = heartbeat.answer() {
+                if let Some(mut answer) = heartbeat.answer() {
+                    answer.loaded = self.shared.is_loaded.load(Ordering::Relaxed)
+                        && forwarding.sessions.get(&conn).is_some_and(|egress| egress.reads_congestion_signals);
                     self.answer(conn, Some(arrival), &answer.emit(), forwarding);
                 }
-                self.shared.report(Report::Heartbeat { conn: path, from, to, heartbeat });
+                self.shared.report(Report::Heartbeat { conn: path, from, heartbeat });
                 Ok(())
             }
             Message::Segment(header, payload) => {
-                self.shared.report_segment(Report::Segment { conn, header, payload: payload.to_vec() });
+                self.shared.report_if_room(Report::Segment { conn, header, payload: payload.to_vec() });
                 Ok(())
             }
             Message::Probe(probe) => {
@@ -323,6 +338,7 @@ impl<'a> Opener<'a> {
         incoming: &mut Incoming,
         piece: Piece,
         bytes: &[u8],
+        ecn: Ecn,
         forwarding: &Forwarding,
         now: Instant,
     ) -> Result<(), DropReason> {
@@ -331,10 +347,10 @@ impl<'a> Opener<'a> {
             return Ok(());
         };
         if let Piece::Parity(_) = piece {
-            add(&self.shared.counters.pieces_repaired, 1);
+            add(&self.shared.counters.own().pieces_repaired, 1);
         }
         check_established(forwarding, peer)?;
-        self.delivery.message(parse(message)?, peer, forwarding)
+        self.delivery.message(parse(message)?, ecn, peer, forwarding)
     }
 
     /// Sends a reply on the path of `arrival` or, if that is `None`, on the path that frames take. Sends nothing if the
@@ -356,7 +372,7 @@ fn handle_losses(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwardi
     let Some(lost) = incoming.take_lost(now) else {
         return;
     };
-    shared.counters.drop(DropReason::FragmentLost, lost.count);
+    shared.counters.own().drop(DropReason::FragmentLost, lost.count);
     if !lost.report_loss {
         return;
     }

@@ -3,6 +3,7 @@
 use weft_linux::sockets::tap::{HEADER_LEN, Tap};
 use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
+use weft_router::frames::lanes::Flow;
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::offload::{HEADROOM, Segmenter, VnetHeader, payload_size, unpadded};
 use weft_router::frames::pieces::Cut;
@@ -10,15 +11,17 @@ use weft_router::frames::switch::{self, Captured};
 use weft_wire::message::{FloodHeader, HOP_LIMIT, UnicastHeader};
 use weft_wire::packet::{self, TAG_LEN};
 use weft_wire::resolution::ResolutionReply;
-use weft_wire::{Frame, Network};
+use weft_wire::{Frame, MacAddr, Network};
 
 use super::activity::SendMode;
 use super::batch::Batch;
 use super::forwarding::Forwarding;
-use super::{BUFFER_LEN, Egress, Shared, Sighting, add};
+use super::{BUFFER_LEN, Egress, Report, Shared, Sighting, add};
 
 /// Shorter super-frames are sent frame by frame, so that several share a system call.
 const MIN_WHOLE_SUPER_FRAME_LEN: usize = 16 * 1024;
+/// A packet of fewer pieces is sent frame by frame on a lossy path, since its parity would cost more than it repairs.
+const MIN_PIECES_FOR_PARITY: usize = 12;
 /// The virtio-net header of a frame that needs neither segmentation nor a checksum.
 const NO_OFFLOAD: [u8; HEADER_LEN] = [0; HEADER_LEN];
 
@@ -43,7 +46,7 @@ impl<'a> Sender<'a> {
         vnet: VnetHeader,
         padded: &mut [u8],
     ) {
-        let counters = &self.shared.counters;
+        let counters = self.shared.counters.own();
         let bytes = unpadded(padded);
         let (Ok(frame), Ok(segmenter)) = (Frame::new_checked(bytes), Segmenter::new(vnet, bytes)) else {
             counters.drop(DropReason::MalformedFrame, 1);
@@ -76,7 +79,14 @@ impl<'a> Sender<'a> {
                     match forwarding.tunnels.sealer(destination) {
                         Ok(None) => {}
                         Ok(Some(sealer)) => {
-                            self.batch.push_tunnelled(self.shared, &route.egress, &sealer, header, segmenter);
+                            if let Some(to) = self.shared.admit(
+                                &route.egress,
+                                Flow::of_tunnelled(bytes),
+                                bytes.len(),
+                                segmenter.frames(),
+                            ) {
+                                self.batch.push_tunnelled(self.shared, to, &sealer, header, segmenter);
+                            }
                             return;
                         }
                         Err(reason) => {
@@ -86,21 +96,29 @@ impl<'a> Sender<'a> {
                     }
                 }
 
-                let egress = route.egress.for_frame(bytes);
-                match cut_if_sent_whole(egress, vnet, bytes) {
+                let Some(to) = self.shared.admit(&route.egress, Flow::of(bytes), bytes.len(), segmenter.frames())
+                else {
+                    return;
+                };
+                match cut_if_sent_whole(to.egress, vnet, bytes).filter(|_| !to.drops_first) {
                     Some((cut, size)) => {
                         let head = header.emit_super_frame(size);
                         if let Some(headroom) = padded.get_mut(packet::HEADER_LEN..HEADROOM) {
                             headroom.copy_from_slice(&head);
-                            self.batch.push_packet(self.shared, egress, padded, cut);
+                            self.batch.push_packet(self.shared, to, padded, cut);
                         }
                     }
-                    None => self.batch.push_frames(self.shared, egress, header, segmenter),
+                    None => self.batch.push_frames(self.shared, to, header, segmenter),
                 }
             }
             Captured::Flood => match forwarding.answer(&frame, network) {
                 Some(answer) => self.answer(tap, &answer),
-                None => self.flood(forwarding, network, segmenter),
+                None => {
+                    if frame.changes_membership() {
+                        self.shared.report_if_room(Report::Membership(mac));
+                    }
+                    self.flood(forwarding, network, frame.prunable_group(), segmenter);
+                }
             },
         }
     }
@@ -112,24 +130,35 @@ impl<'a> Sender<'a> {
 
     /// Answers a container's ARP request or neighbour solicitation on the owner's behalf.
     fn answer(&self, tap: &Tap, answer: &ResolutionReply) {
-        let counters = &self.shared.counters;
+        let counters = self.shared.counters.own();
         match tap.send(&NO_OFFLOAD, answer.bytes()) {
             Ok(()) => add(&counters.arp_replies, 1),
             Err(_) => counters.drop(DropReason::TapFull, 1),
         }
     }
 
-    fn flood(&mut self, forwarding: &Forwarding, network: Network, mut segmenter: Segmenter<'_>) {
+    fn flood(
+        &mut self,
+        forwarding: &Forwarding,
+        network: Network,
+        group: Option<MacAddr>,
+        mut segmenter: Segmenter<'_>,
+    ) {
+        add(&self.shared.counters.own().frames_flooded, segmenter.frames());
         while let Some(len) = segmenter.next_len() {
             let Some(frame) = self.flooded.get_mut(..len) else {
-                self.shared.counters.drop(DropReason::MalformedFrame, 1);
+                self.shared.counters.own().drop(DropReason::MalformedFrame, 1);
                 return;
             };
             segmenter.write_next(frame);
             let number = self.shared.floods.next();
             let header = FloodHeader { hops: HOP_LIMIT, network, origin: forwarding.us, number }.emit();
-            for egress in forwarding.flood_to(forwarding.us, network) {
-                self.batch.push(self.shared, egress, &header, len, |buffer| buffer.copy_from_slice(frame));
+            let flow = Flow::of_flooded(frame);
+            for to in forwarding
+                .flood_to(forwarding.us, network, group)
+                .filter_map(|egress| self.shared.admit(egress, flow, len, 1))
+            {
+                self.batch.push(self.shared, to, &header, len, |buffer| buffer.copy_from_slice(frame));
             }
         }
     }
@@ -142,5 +171,8 @@ fn cut_if_sent_whole(egress: &Egress, header: VnetHeader, frame: &[u8]) -> Optio
         return None;
     }
     let cut = Cut::new(HEADROOM + frame.len() + TAG_LEN, egress.limit)?;
+    if egress.activity.send_mode() == SendMode::WithParity && cut.count() < MIN_PIECES_FOR_PARITY {
+        return None;
+    }
     Some((cut, payload_size(header, frame)?))
 }

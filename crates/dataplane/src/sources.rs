@@ -39,7 +39,7 @@ impl Sources {
     /// Returns the source and destination addresses for sending to `to`.
     pub(super) fn path_to(&self, to: SocketAddr) -> UdpPath {
         let from = self.0.load().get(&to).copied();
-        UdpPath { to, from }
+        UdpPath { from, ..to.into() }
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
-use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -93,7 +92,7 @@ fn two_flows_that_fill_the_queue_lose_one_super_frame() {
 }
 
 fn frames_captured(data: &DataPlane) -> u64 {
-    data.counters().frames_captured.load(Ordering::Relaxed)
+    data.counters().total(|counters| &counters.frames_captured)
 }
 
 /// Creates a bridge with the router's TAP and one to send from.

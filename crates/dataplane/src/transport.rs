@@ -6,6 +6,7 @@ use std::sync::Arc;
 use weft_linux::sockets::datagrams::{SendOutcome, UdpPath, send_train};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::session::SendSession;
+use weft_wire::ecn::Ecn;
 use weft_wire::lane::Lane;
 use weft_wire::message::HEARTBEAT_LEN;
 use weft_wire::packet::{HEADER_LEN, OVERHEAD, TAG_LEN};
@@ -46,10 +47,17 @@ pub struct UdpSockets {
 impl Shared {
     /// Sends consecutive datagrams of `size` bytes without blocking, and counts them. Datagrams that do not fit the
     /// send buffer are dropped.
-    pub(super) fn transmit(&self, transport: &Transport, train: &[u8], size: usize, is_urgent: bool) -> SendOutcome {
+    pub(super) fn transmit(
+        &self,
+        transport: &Transport,
+        train: &[u8],
+        size: usize,
+        ecn: Ecn,
+        is_urgent: bool,
+    ) -> SendOutcome {
         let count = train.len().div_ceil(size.max(1));
         let sent = match transport {
-            Transport::Udp(lane, to) => self.send_on(*lane, train, size, self.sources.path_to(*to)),
+            Transport::Udp(lane, to) => self.send_on(*lane, train, size, UdpPath { ecn, ..self.sources.path_to(*to) }),
             Transport::UdpReply(path) => self.send_on(Lane::MAIN, train, size, *path),
             Transport::Tcp(stream) => {
                 let written = stream.send(train, size, is_urgent);
@@ -60,9 +68,9 @@ impl Shared {
                 SendOutcome { datagrams, ..SendOutcome::default() }
             }
         };
-        add(&self.counters.datagrams_sent, sent.datagrams);
+        add(&self.counters.own().datagrams_sent, sent.datagrams);
         let failed = count.saturating_sub(sent.datagrams + sent.too_long);
-        self.counters.drop(DropReason::SendFailed, failed);
+        self.counters.own().drop(DropReason::SendFailed, failed);
         sent
     }
 
@@ -91,9 +99,9 @@ impl Shared {
         datagram: &mut [u8],
     ) -> SendOutcome {
         match session.seal(datagram) {
-            Ok(()) => self.transmit(transport, datagram, datagram.len(), true),
+            Ok(()) => self.transmit(transport, datagram, datagram.len(), Ecn::NotEct, true),
             Err(reason) => {
-                self.counters.drop(reason, 1);
+                self.counters.own().drop(reason, 1);
                 SendOutcome::default()
             }
         }

@@ -23,6 +23,8 @@ pub enum Report {
     InterfaceAddresses(InterfaceAddresses),
     /// The host's ends of containers' interfaces.
     Ports(Ports),
+    /// The multicast groups that have listeners on this host; `None` if it needs all.
+    Groups(Option<BTreeSet<MacAddr>>),
     /// Containers' interfaces to networks that are not weft's, by the containers' ports.
     OtherLinks(BTreeMap<String, Vec<OtherLink>>),
     /// The status of each gateway for which this host is a candidate, by name.
@@ -40,8 +42,12 @@ pub enum Report {
 pub struct InterfaceAddresses {
     /// The addresses at which other hosts may reach this one.
     pub underlay: Vec<IpAddr>,
-    /// The addresses on weft's own bridges.
-    pub overlay: Vec<IpAddr>,
+    /// The addresses from which no path may lead: those on weft's own bridges, and those that the operator excludes.
+    pub barred: Vec<IpAddr>,
+    /// The subnets that the operator excludes from the underlay, by themselves or by their interfaces.
+    pub excluded_subnets: Vec<Cidr>,
+    /// The subnets of tunnel interfaces, such as a VPN's.
+    pub tunnel_subnets: Vec<Cidr>,
     /// The subnets of Docker's bridges, and of those that nerdctl names alike.
     pub docker_subnets: Vec<Cidr>,
 }

@@ -3,6 +3,7 @@
 pub mod docker_queries;
 pub mod engine_bridges;
 pub mod expose;
+pub mod floods;
 pub mod forwarding_guard;
 pub mod gateway_bridge;
 pub mod host_ports;

@@ -223,6 +223,7 @@ impl Peer {
                 self.derived.docker_subnets.update(addresses.docker_subnets.clone());
                 self.mesh.set_network_interfaces(addresses, self.config.mesh.listens_at, at);
             }
+            Report::Groups(groups) => self.mesh.set_own_groups(groups, at),
             Report::OtherLinks(links) => self.containers.set_other_links(links),
             Report::Gateways(status) => self.gateways.set_status(status),
             Report::Learned(network, mac, port) => {
@@ -270,7 +271,7 @@ impl Peer {
                 config.trusted = new.trusted;
                 config.trusted_subnets = new.trusted_subnets.clone();
                 self.derive_fast_datapath(now);
-                self.mesh.router.set_trusted(new.trusted_subnets, at);
+                self.mesh.set_trusted(new.trusted_subnets, at);
             }
         }
     }
@@ -291,6 +292,7 @@ impl Peer {
         match event {
             Event::Router(event) => self.on_router(event, now),
             Event::Ipam(event) => self.on_ipam(*event, now),
+            Event::PathChanged(peer, what) => info!(%peer, "{what}"),
             Event::MacMoved(key) => self.place(key),
             Event::AddressMoved((network, mac), addr) => {
                 self.effects.push_back(Effect::Deliver(network, announcement(mac, addr)))
@@ -379,6 +381,7 @@ impl Peer {
             Entry::Password(..)
             | Entry::Certificate(_)
             | Entry::RelayKeys(_)
+            | Entry::Groups(_)
             | Entry::Peer(_)
             | Entry::Link(..)
             | Entry::Ring(..)
@@ -403,6 +406,7 @@ impl Peer {
             Entry::Peer(_)
             | Entry::Certificate(_)
             | Entry::RelayKeys(_)
+            | Entry::Groups(_)
             | Entry::Grant(_)
             | Entry::Link(..)
             | Entry::Ring(..)
@@ -448,13 +452,7 @@ impl Peer {
             RouterEvent::Refused { remote, reason, text, by_peer } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
             }
-            RouterEvent::Transport { peer, stream, .. } => {
-                match stream {
-                    Some(_) => info!(%peer, "frames take TCP"),
-                    None => info!(%peer, "frames no longer take TCP"),
-                }
-                self.effects.push_back(Effect::Router(event));
-            }
+
             RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
             RouterEvent::Application(application) => self.trust.handle_application(
                 &application,

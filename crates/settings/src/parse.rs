@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use weft_api::Cidr;
 use weft_api::types::LogLevel;
 use weft_api::values::listed;
 use weft_wire::control::Suite;
@@ -149,6 +150,15 @@ pub(crate) fn cipher(text: &str) -> Result<Suite, String> {
         let names = Suite::ALL.map(Suite::label).join(", ");
         format!("{text} is not a known cipher: choose from {names}")
     })
+}
+
+/// Checks that a text is a subnet, or can be the name of a network interface.
+pub(crate) fn link_or_subnet(text: &str) -> Result<String, String> {
+    let is_link = (1..16).contains(&text.len()) && !text.contains(['/', ':', ' ']) && text.parse::<IpAddr>().is_err();
+    if is_link || text.parse::<Cidr>().is_ok() {
+        return Ok(text.to_owned());
+    }
+    Err(format!("{text} is neither an interface, such as wg0, nor a subnet, such as 100.64.0.0/10"))
 }
 
 /// Reads the path of a socket, which may be written as in `DOCKER_HOST`.

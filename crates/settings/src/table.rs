@@ -140,6 +140,10 @@ const CONNECTIONS: &[Definition] = &[
         .variable("WEFT_FORCE_TCP")
         .help("Send all traffic to and from this host over TCP")
         .details("For lines that throttle UDP. Where UDP is blocked or lossy, TCP is chosen without this."),
+    Definition::value("exclude-underlay", "LINK|CIDR,...", Syntax::Plain)
+        .variable("WEFT_EXCLUDE_UNDERLAY")
+        .arity(Arity::List)
+        .help("Interfaces and subnets over which no other host is reached"),
     Definition::switch("no-discovery")
         .variable("WEFT_NO_DISCOVERY")
         .help("Connect only to the hosts given, not to those they know"),

@@ -14,6 +14,9 @@ impl Lane {
     pub const COUNT: u8 = 8;
     /// The lane that every neighbour has, and that heartbeats take.
     pub const MAIN: Self = Self(0);
+    /// The factor of Fibonacci hashing. The highest bits of its product with the sum of a flow's addresses and ports
+    /// are the flow's lane.
+    pub const HASH_FACTOR: u32 = 0x9e37_79b9;
 
     /// Returns the lane with this number, modulo [`Self::COUNT`].
     pub const fn new(number: u8) -> Self {

@@ -69,6 +69,7 @@ const BUNDLE: u8 = 10;
 pub const LOSS_MESSAGE: [u8; 1] = [LOSS];
 const FLAG_REPLY: u8 = 1;
 const FLAG_TRIAL: u8 = 2;
+const FLAG_LOADED: u8 = 4;
 const FLAG_DETACHED: u8 = 1;
 const FLAG_LAST: u8 = 2;
 /// The flag for an unfinished checksum, in the bit above the hop count of a unicast header.
@@ -138,6 +139,8 @@ pub struct Heartbeat {
     pub reply: bool,
     /// True if the requester only tries this path, while its frames take another. Release 0.2.0 cannot read the flag.
     pub trial: bool,
+    /// True if the replying host moves enough frames to fill a queue. Releases before 0.4.0 cannot read the flag.
+    pub loaded: bool,
     /// The requester's clock in microseconds; opaque to other peers.
     pub stamp: u64,
 }
@@ -251,7 +254,7 @@ impl Heartbeat {
     pub fn emit(self) -> [u8; HEARTBEAT_LEN] {
         let mut out = [0; HEARTBEAT_LEN];
         out[0] = HEARTBEAT;
-        out[1] = flag_if(self.reply, FLAG_REPLY) | flag_if(self.trial, FLAG_TRIAL);
+        out[1] = flag_if(self.reply, FLAG_REPLY) | flag_if(self.trial, FLAG_TRIAL) | flag_if(self.loaded, FLAG_LOADED);
         out[2..10].copy_from_slice(&self.stamp.to_be_bytes());
         out
     }
@@ -334,12 +337,17 @@ fn read_unicast_header(reader: &mut Reader<'_>) -> Result<UnicastHeader, Malform
 
 fn read_heartbeat(mut reader: Reader<'_>) -> Result<Message<'_>, Malformed> {
     let flags = reader.u8("heartbeat flags")?;
-    if flags & !(FLAG_REPLY | FLAG_TRIAL) != 0 {
+    if flags & !(FLAG_REPLY | FLAG_TRIAL | FLAG_LOADED) != 0 {
         return Err(Malformed::unknown("heartbeat flags", flags));
     }
     let stamp = reader.u64("heartbeat stamp")?;
     reader.finish("heartbeat")?;
-    Ok(Message::Heartbeat(Heartbeat { reply: flags & FLAG_REPLY != 0, trial: flags & FLAG_TRIAL != 0, stamp }))
+    Ok(Message::Heartbeat(Heartbeat {
+        reply: flags & FLAG_REPLY != 0,
+        trial: flags & FLAG_TRIAL != 0,
+        loaded: flags & FLAG_LOADED != 0,
+        stamp,
+    }))
 }
 
 fn read_segment(mut reader: Reader<'_>) -> Result<Message<'_>, Malformed> {
@@ -446,8 +454,8 @@ mod tests {
         }
 
         #[test]
-        fn heartbeat_is_read_back(reply: bool, trial: bool, stamp: u64) {
-            let heartbeat = Heartbeat { reply, trial, stamp };
+        fn heartbeat_is_read_back(reply: bool, trial: bool, loaded: bool, stamp: u64) {
+            let heartbeat = Heartbeat { reply, trial, loaded, stamp };
             let bytes = heartbeat.emit();
             prop_assert_eq!(Message::parse(&bytes), Ok(Message::Heartbeat(heartbeat)));
         }

@@ -2,27 +2,48 @@
 //!
 //! A host has several: those its operator advertises, and those that others have reached it at. Addresses in a subnet
 //! of this host come first, because no router is in between; then the advertised ones; then the rest. Those of an
-//! address family that this host lacks come last.
+//! address family that this host lacks come last. Among equals, trusted subnets come first and tunnels last.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_wire::Subnet;
 
+/// The subnets that decide between equally near addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Underlay {
+    pub(crate) trusted: Vec<Subnet>,
+    pub(crate) tunnels: Vec<Subnet>,
+}
+
+impl Underlay {
+    pub(crate) fn is_trusted(&self, ip: IpAddr) -> bool {
+        self.trusted.iter().any(|subnet| subnet.contains(ip.into()))
+    }
+
+    pub(crate) fn is_tunnel(&self, ip: IpAddr) -> bool {
+        self.tunnels.iter().any(|subnet| subnet.contains(ip.into()))
+    }
+}
+
 /// Returns a peer's addresses in the order to try them, without duplicates. `ours` are the subnets of this host.
+/// Equals keep their order, since a host lists its own address before one that floats.
 pub fn in_order(
     advertised: &[SocketAddr],
     seen: impl IntoIterator<Item = SocketAddr>,
     ours: &[Subnet],
+    underlay: &Underlay,
 ) -> Vec<SocketAddr> {
     let mut all: Vec<_> = advertised.iter().copied().chain(seen).collect();
-    all.sort_unstable_by_key(|address| {
+    let mut listed = BTreeSet::new();
+    all.retain(|address| listed.insert(*address));
+    all.sort_by_key(|address| {
         let ip = address.ip().to_canonical();
         let is_on_our_subnet = ours.iter().any(|subnet| subnet.contains(ip.into()));
         let is_other_family = !ours.is_empty() && !ours.iter().any(|subnet| subnet.is_ipv6() == ip.is_ipv6());
         let is_advertised = advertised.contains(address);
-        (!is_on_our_subnet, is_other_family, !is_advertised, *address)
+        (!is_on_our_subnet, is_other_family, !is_advertised, !underlay.is_trusted(ip), underlay.is_tunnel(ip))
     });
-    all.dedup();
     all
 }
 
@@ -34,9 +55,28 @@ pub fn subnet_of(ip: IpAddr, prefix: u8) -> Option<Subnet> {
     Subnet::around(ip, prefix)
 }
 
+/// Returns whether an address is not routed on the internet (RFC 1918, RFC 6598 and RFC 4193).
+pub fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),
+        IpAddr::V6(v6) => v6.is_unique_local(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tunnel_comes_after_the_lan_unless_only_it_is_trusted() {
+        let [vpn, own, floating]: [SocketAddr; 3] =
+            ["100.90.0.2:1", "192.168.0.9:1", "192.168.0.2:1"].map(|text| text.parse().unwrap());
+        let ours = [vpn, own].map(|address| subnet_of(address.ip(), 24).unwrap());
+        let mut underlay = Underlay { trusted: Vec::new(), tunnels: vec![ours[0]] };
+        assert_eq!(in_order(&[], [vpn, own, floating], &ours, &underlay), [own, floating, vpn]);
+        underlay.trusted.push(ours[0]);
+        assert_eq!(in_order(&[], [own, vpn], &ours, &underlay), [vpn, own]);
+    }
 
     #[test]
     fn addresses_on_our_subnets_come_first_then_advertised_ones_then_the_rest() {
@@ -45,7 +85,8 @@ mod tests {
         let seen =
             ["10.0.0.9:6783", "[2001:db8:1::9]:6783", "192.0.2.9:6783", "203.0.113.1:6783", "[2001:db8:2::9]:6783"]
                 .map(addr);
-        let order: Vec<_> = in_order(&advertised, seen, &ours).iter().map(ToString::to_string).collect();
+        let order: Vec<_> =
+            in_order(&advertised, seen, &ours, &Underlay::default()).iter().map(ToString::to_string).collect();
         assert_eq!(
             order,
             [
@@ -63,10 +104,10 @@ mod tests {
     fn addresses_of_a_family_that_this_host_lacks_come_last() {
         let seen = ["[2001:db8::1]:1", "192.0.2.1:1"].map(addr);
         let v6 = [subnet("2001:db8:9::1", 64)];
-        assert_eq!(in_order(&[], seen, &v6), seen);
+        assert_eq!(in_order(&[], seen, &v6, &Underlay::default()), seen);
         let v4 = [subnet("10.0.0.1", 8)];
-        assert_eq!(in_order(&[], seen, &v4), [seen[1], seen[0]]);
-        assert_eq!(in_order(&[], seen, &[]), [seen[1], seen[0]]);
+        assert_eq!(in_order(&[], seen, &v4, &Underlay::default()), [seen[1], seen[0]]);
+        assert_eq!(in_order(&[], seen, &[], &Underlay::default()), seen);
         assert_eq!(subnet_of("127.0.0.1".parse().unwrap(), 8), None);
         assert_eq!(subnet_of("10.0.0.1".parse().unwrap(), 33), None);
     }

@@ -53,7 +53,7 @@ weft_wire::labelled! {
         DatagramTooLong = "datagram_too_long",
         /// The kernel rejected a datagram: its buffer is full, or the underlay has no route.
         SendFailed = "send_failed",
-        /// Several TCP flows send faster than this host forwards; the drop makes one of them slow down.
+        /// Flows send faster than this host forwards or its line carries; the drop makes one of them slow down.
         Congestion = "congestion",
         /// The kernel did not take a frame: the TAP's queue is full, or its link is down.
         TapFull = "tap_full",

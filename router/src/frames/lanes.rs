@@ -2,17 +2,48 @@
 //!
 //! Each lane has a session of its own, so threads that serve different lanes share no counter, replay window or lock.
 //!
-//! Invariant: all frames of one flow belong on the same lane, so none overtakes another.
+//! Invariant: all frames of one flow belong on the same lane, in both directions.
 
 use ring::hmac;
+use weft_wire::Protocol;
 use weft_wire::control::SessionKey;
+use weft_wire::ecn::Ecn;
 use weft_wire::lane::Lane;
 
-use crate::frames::offload::flow_hash;
+use crate::frames::offload::{ecn_of, flow_hash};
 
-/// Returns the lane for a frame's flow.
-pub fn lane_of(frame: &[u8]) -> Lane {
-    flow_hash(frame).map_or(Lane::MAIN, Lane::new)
+/// What a sender needs to know of the flow that a frame belongs to. The default stands for a frame that is opaque.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Flow {
+    /// A number that tells the flow from most others.
+    pub hash: u8,
+    /// The lane that the flow belongs on.
+    pub lane: Lane,
+    /// True if the flow may change its lane, because TCP restores its order.
+    pub is_movable: bool,
+    /// The frame's ECN field.
+    pub ecn: Ecn,
+}
+
+impl Flow {
+    /// Returns the flow of a frame.
+    pub fn of(frame: &[u8]) -> Self {
+        let ecn = ecn_of(frame);
+        match flow_hash(frame) {
+            Some((hash, protocol)) => Self { hash, lane: Lane::new(hash), is_movable: protocol == Protocol::Tcp, ecn },
+            None => Self { ecn, ..Self::default() },
+        }
+    }
+
+    /// Returns the flow of a flooded frame. All of those take the main lane, since they are numbered in one sequence.
+    pub fn of_flooded(frame: &[u8]) -> Self {
+        Self { lane: Lane::MAIN, is_movable: false, ..Self::of(frame) }
+    }
+
+    /// Returns the flow of a frame that is sealed end to end, so that a relay could not pass on a mark.
+    pub fn of_tunnelled(frame: &[u8]) -> Self {
+        Self { hash: Self::of(frame).hash, ..Self::default() }
+    }
 }
 
 /// Returns the session keys in the order of their lanes: the key that a neighbour has chosen, and the keys derived from
@@ -49,6 +80,10 @@ mod tests {
         frame[26..34].copy_from_slice(&[10, 0, 0, 1, 10, 0, 0, 2]);
         frame[34..38].copy_from_slice(&[port.to_be_bytes(), [0, 80]].concat());
         frame
+    }
+
+    fn lane_of(frame: &[u8]) -> Lane {
+        Flow::of(frame).lane
     }
 
     #[test]

@@ -45,6 +45,11 @@ impl Cut {
         self.len
     }
 
+    /// Returns the number of datagrams.
+    pub fn count(self) -> usize {
+        self.split.pieces(0).count()
+    }
+
     /// Cuts the sealed packet at the start of `buffer`. `None` if there is none, or no room after it for
     /// [`MAX_GROWTH`].
     pub fn apply(self, buffer: &mut [u8]) -> Option<Pieces<'_>> {

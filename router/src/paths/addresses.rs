@@ -12,6 +12,7 @@ use super::path::{Path, Source, Transport};
 use super::stream::Stream;
 use super::{Paths, Via, close_stream};
 use crate::ConnId;
+use crate::dialling::address_preference::Underlay;
 use crate::probes::path_mtu::PathMtu;
 
 /// The addresses that gossip and targets name for a neighbour, the likeliest first.
@@ -25,10 +26,11 @@ pub(crate) struct Addresses {
 
 impl Paths {
     /// Sets the addresses that are named for the neighbour. The path in use stays, whatever they are.
-    pub(crate) fn set_addresses(&mut self, mut addresses: Addresses, now: Instant) {
+    pub(crate) fn set_addresses(&mut self, mut addresses: Addresses, underlay: Underlay, now: Instant) {
         keep_distinct(&mut addresses.listening, MAX_LISTENING_ADDRESSES);
         keep_distinct(&mut addresses.datagrams, MAX_OBSERVED_ADDRESSES);
         self.addresses = addresses;
+        self.underlay = underlay;
         self.apply_addresses(now);
         self.update(now);
     }

@@ -1,16 +1,18 @@
 //! Chooses the path that frames take, and ranks the other paths against it.
 //!
 //! * While the path in use works, frames leave it only for one that is measured, is not held down, and costs at least
-//!   [`PATH_SWITCH_MARGIN`] less. The preferred path need only cost no more. Verdicts do not change on a steady
-//!   path, so neither does the choice.
+//!   [`PATH_SWITCH_MARGIN`] less. A path with lesser [`Drawbacks`] need only cost no more. Verdicts do not change on a
+//!   steady path, so neither does the choice.
 //! * When the path in use fails, they take the cheapest that answers. That is how they fall back to TCP when UDP is
 //!   blocked: see `UDP_BLOCKED_AFTER_HEARTBEATS` in [`crate::probes::liveness`].
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::path::{Path, Source};
 use super::{Action, Paths};
+use crate::probes::path_mtu::PathMtu;
 use crate::probes::quality::Loss;
 
 /// The amount by which a path must cost less than the one in use, in milliseconds: more than a verdict on delay may be
@@ -68,6 +70,31 @@ pub struct PathMeasurements {
     pub cost: u16,
 }
 
+/// What counts against a path among equally near ones, the gravest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Drawbacks {
+    is_tcp: bool,
+    is_untrusted: bool,
+    is_tunnel: bool,
+    splits_packets: bool,
+    is_not_preferred: bool,
+}
+
+/// A move of a neighbour's frames to another path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PathChange {
+    to: SocketAddr,
+    is_tcp: bool,
+    why: &'static str,
+}
+
+impl fmt::Display for PathChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let transport = if self.is_tcp { "TCP" } else { "UDP" };
+        write!(f, "frames take {transport} to {}, because {}", self.to, self.why)
+    }
+}
+
 impl Paths {
     /// Returns the status of all paths, the one in use first.
     pub(crate) fn statuses(&self, now: Instant) -> Vec<PathStatus> {
@@ -85,9 +112,11 @@ impl Paths {
         let candidates = self.others.iter().enumerate().filter(|(_, path)| {
             if must_leave { self.can_take_over(path) } else { self.rank(path, now) == Rank::Better }
         });
-        let Some((best, _)) = candidates.min_by_key(|(_, path)| (path.cost(), !path.is_preferred())) else {
+        let Some((best, path)) = candidates.min_by_key(|(_, path)| (path.cost(), self.drawbacks(path))) else {
             return;
         };
+        let change = PathChange { to: path.address, is_tcp: path.is_tcp(), why: self.reason_to_take(path) };
+        self.actions.push_back(Action::Report(change));
 
         let has_failed = self.in_use.is_failing() && self.in_use.liveness.has_answered();
         let old_address = self.in_use.address.ip();
@@ -99,7 +128,7 @@ impl Paths {
 
     /// Returns whether a path of this cost would win against the one in use.
     pub(super) fn would_win(&self, path: &Path, cost: u16) -> bool {
-        let margin = if path.is_preferred() { 0 } else { PATH_SWITCH_MARGIN };
+        let margin = if self.drawbacks(path) < self.drawbacks(&self.in_use) { 0 } else { PATH_SWITCH_MARGIN };
         cost.saturating_add(margin) <= self.in_use.cost()
     }
 
@@ -125,6 +154,34 @@ impl Paths {
     fn must_leave_path_in_use(&self) -> bool {
         let never_worked = !self.in_use.liveness.has_answered() && self.in_use.is_doubtful();
         never_worked || self.in_use.is_failing() || self.is_forbidden(&self.in_use)
+    }
+
+    fn drawbacks(&self, path: &Path) -> Drawbacks {
+        Drawbacks {
+            is_tcp: path.is_tcp(),
+            is_untrusted: !self.underlay.is_trusted(path.address.ip()),
+            is_tunnel: self.underlay.is_tunnel(path.address.ip()),
+            splits_packets: path.mtu().is_some_and(PathMtu::splits_packets),
+            is_not_preferred: !path.is_preferred(),
+        }
+    }
+
+    /// Returns why frames leave the path in use for this one.
+    fn reason_to_take(&self, path: &Path) -> &'static str {
+        let old = self.drawbacks(&self.in_use);
+        let new = self.drawbacks(path);
+        let reasons = [
+            (self.awaits_allowed_path(), "--force-tcp rules out UDP"),
+            (self.must_leave_path_in_use(), "the former path does not answer"),
+            (self.in_use.is_black_hole(), "the former path drops long datagrams"),
+            (self.in_use.liveness.quality.loss() != Loss::Tolerable, "the former path loses packets"),
+            (old.is_tcp && !new.is_tcp, "UDP works again"),
+            (path.cost() < self.in_use.cost(), "its round trip is shorter"),
+            (old.is_untrusted && !new.is_untrusted, "its subnet is trusted"),
+            (old.is_tunnel && !new.is_tunnel, "the former path leads through a tunnel"),
+            (old.splits_packets && !new.splits_packets, "it carries whole packets"),
+        ];
+        reasons.into_iter().find(|(holds, _)| *holds).map_or("the connection was made at that address", |(_, why)| why)
     }
 
     fn can_take_over(&self, path: &Path) -> bool {

@@ -34,11 +34,12 @@ use weft_wire::control::PathOptions;
 use weft_wire::message::{Heartbeat, Probe};
 
 pub(crate) use addresses::Addresses;
-pub use choice::{PathMeasurements, PathStatus, Rank};
+pub use choice::{PathChange, PathMeasurements, PathStatus, Rank};
 pub(crate) use handover::{HandedLiveness, HandedPath};
 use path::{Path, Source, Transport};
 use stream::Stream;
 
+use crate::dialling::address_preference::Underlay;
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::{BASE_SIZE, PathMtu};
 use crate::probes::quality::Loss;
@@ -51,6 +52,7 @@ pub(crate) struct Paths {
     in_use: Path,
     others: Vec<Path>,
     addresses: Addresses,
+    underlay: Underlay,
     /// The MTU of the default network.
     mtu: u16,
     /// True if the control connection has reached the first address, which shows that the address is the neighbour's.
@@ -110,6 +112,8 @@ pub(crate) enum Action {
         is_first: bool,
     },
     CloseStream(ConnId),
+    /// Frames have moved to another path.
+    Report(PathChange),
     /// Frames have left this address because it no longer answers.
     AddressFailed(IpAddr),
 }
@@ -134,6 +138,7 @@ impl Paths {
             in_use: Path::new(start.udp, Source::First, Transport::Udp(PathMtu::new(start.mtu, 0, now)), now),
             others: vec![Path::new(start.tcp, Source::First, Transport::Tcp(Stream::closed(now)), now)],
             addresses: Addresses::default(),
+            underlay: Underlay::default(),
             mtu: start.mtu,
             is_direct: start.is_direct,
             has_streams: start.has_streams,
@@ -171,7 +176,7 @@ impl Paths {
         if heartbeat.reply {
             let is_ours = self.all_mut().any(|path| {
                 let retransmits = path.is_tcp();
-                path.liveness.handle_reply(heartbeat.stamp, retransmits, now)
+                path.liveness.handle_reply(heartbeat, retransmits, now)
             });
             if is_ours {
                 self.replied_at = now;
@@ -203,6 +208,9 @@ impl Paths {
     pub(crate) fn handle_traffic(&mut self, usage: Usage, now: Instant) {
         if let Some(mtu) = self.in_use.mtu_mut() {
             mtu.handle_traffic(!usage.is_unanswered, now);
+            if usage.is_busy {
+                mtu.try_jumbo(now);
+            }
         }
         let liveness = &mut self.in_use.liveness;
         if usage.is_unanswered {
@@ -211,9 +219,7 @@ impl Paths {
         if usage.is_lossy {
             liveness.quality.suspect_loss();
         }
-        if usage.is_busy {
-            liveness.quality.mark_busy(now);
-        }
+
         self.handle_demand(now);
     }
 
@@ -250,24 +256,23 @@ impl Paths {
         self.update(now);
     }
 
-    /// Records that the data stream `id` is being dialled. Returns false if no TCP path to that address lacks a stream.
-    pub(crate) fn handle_dialling(&mut self, to: SocketAddr, id: ConnId, now: Instant) -> bool {
-        let closed_stream = self
+    /// Records that the data stream `id` is being dialled, and returns whether it is to have full segments. Returns `None`
+    /// if no TCP path to that address lacks a stream.
+    pub(crate) fn handle_dialling(&mut self, to: SocketAddr, id: ConnId, now: Instant) -> Option<bool> {
+        let stream = self
             .all_mut()
             .filter(|path| path.address == to)
             .filter_map(Path::stream_mut)
-            .find(|stream| stream.id().is_none());
-        let is_dialled = closed_stream.is_some();
-        if let Some(stream) = closed_stream {
-            stream.dial(id, now);
-        }
+            .find(|stream| stream.id().is_none())?;
+        stream.dial(id, now);
+        let has_full_segments = stream.has_full_segments;
         self.update(now);
-        is_dialled
+        Some(has_full_segments)
     }
 
     /// Counts `len` bytes of the preamble received on a dialled data stream. Returns whether the preamble is complete.
-    pub(crate) fn handle_preamble(&mut self, id: ConnId, len: usize) -> bool {
-        self.path_of_stream(id).and_then(Path::stream_mut).is_some_and(|stream| stream.handle_preamble(len))
+    pub(crate) fn handle_preamble(&mut self, id: ConnId, len: usize, now: Instant) -> bool {
+        self.path_of_stream(id).and_then(Path::stream_mut).is_some_and(|stream| stream.handle_preamble(len, now))
     }
 
     /// Handles a data stream that has ended or could not be opened.
@@ -305,6 +310,7 @@ impl Paths {
                 (heartbeat_at(path, self.replied_at), "heartbeat"),
                 (mtu_probe_at, "path MTU"),
                 (path.plan.open_at, "data stream"),
+                (path.stream().and_then(|stream| stream.full_segment_deadline(path.liveness.replied_at())), "segments"),
             ]
         });
         timers.filter_map(|(at, why)| Some((at?, why))).min_by_key(|(at, _)| *at)
@@ -356,9 +362,9 @@ impl Paths {
         self.options.is_some_and(|options| options.is_metered)
     }
 
-    /// Returns whether an operator has ruled out the path in use, as until the first data stream of a forced TCP link is up.
+    /// Returns whether an operator has ruled out UDP, and no data stream is in use yet.
     pub(crate) fn awaits_allowed_path(&self) -> bool {
-        self.is_forbidden(&self.in_use)
+        self.is_forbidden(self.udp()) && self.selection().stream.is_none()
     }
 
     /// Returns whether any path has ever answered.
@@ -402,7 +408,9 @@ impl Paths {
         let preferred = self.others.iter().find(|path| path.is_preferred())?;
         let is_lost = preferred.liveness.has_answered() && !preferred.liveness.is_alive();
         let is_still_named = self.addresses.listening.iter().any(|named| named.ip() == preferred.address.ip());
-        (is_lost && is_still_named).then_some(preferred.address.ip())
+        // A NAT may have moved the neighbour to another port of the same address.
+        let is_left = preferred.address.ip() != self.in_use.address.ip();
+        (is_lost && is_still_named && is_left).then_some(preferred.address.ip())
     }
 
     /// Returns the neighbour's port, if TCP is in doubt at an address where UDP works.
@@ -443,7 +451,12 @@ impl Paths {
             let progress_at = stream.tried_at.max(path.liveness.replied_at());
             let is_silent =
                 !path.liveness.is_alive() && progress_at.is_some_and(|at| now >= at + DATA_STREAM_IDLE_TIMEOUT);
-            if is_silent || now >= stream.needed_at + unneeded_after {
+            if stream.full_segment_deadline(path.liveness.replied_at()).is_some_and(|at| now >= at) {
+                self.actions.extend(stream.close().map(Action::CloseStream));
+                stream.has_full_segments = false;
+                stream.tried_at = None;
+                path.liveness.reset();
+            } else if is_silent || now >= stream.needed_at + unneeded_after {
                 self.actions.extend(close_stream(path));
             }
         }
@@ -492,7 +505,7 @@ fn send_heartbeat(path: &mut Path, stamp: u64, trial: bool, now: Instant) -> Opt
         path.budget.spend(now);
     }
     path.liveness.probe(stamp, now);
-    Some(Action::SendHeartbeat(via, Heartbeat { reply: false, trial, stamp }))
+    Some(Action::SendHeartbeat(via, Heartbeat { reply: false, trial, loaded: false, stamp }))
 }
 
 fn probe_size(path: &mut Path, now: Instant) -> Option<Action> {

@@ -69,7 +69,7 @@ impl Path {
         self.stream().is_some()
     }
 
-    /// Returns whether this is the path that wins a tie: UDP to the address that the operator or discovery chose.
+    /// Returns whether this is the path that wins among equals: UDP to the address that the operator or discovery chose.
     pub(super) fn is_preferred(&self) -> bool {
         self.source == Source::First && !self.is_tcp()
     }

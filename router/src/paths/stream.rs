@@ -16,12 +16,16 @@ use crate::ConnId;
 #[derive(Debug)]
 pub(super) struct Stream {
     stage: Stage,
+    /// The time at which our dial succeeded, until the stream is closed.
+    opened_at: Option<Instant>,
     /// The last time at which the stream was requested, dialled or accepted.
     pub(super) tried_at: Option<Instant>,
     /// The pause between attempts to open the stream while frames flow.
     pub(super) retry: Backoff,
     /// The last time at which either end had a use for the stream.
     pub(super) needed_at: Instant,
+    /// True if the stream is dialled with segments as long as the path carries.
+    pub(super) has_full_segments: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,9 +44,11 @@ impl Stream {
     pub(super) fn closed(now: Instant) -> Self {
         Self {
             stage: Stage::Closed,
+            opened_at: None,
             tried_at: None,
             retry: Backoff::doubling(MIN_STREAM_RETRY_INTERVAL, MAX_STREAM_RETRY_INTERVAL),
             needed_at: now,
+            has_full_segments: true,
         }
     }
 
@@ -74,11 +80,12 @@ impl Stream {
     }
 
     /// Counts `len` received bytes of the other end's preamble. Returns whether they complete it.
-    pub(super) fn handle_preamble(&mut self, len: usize) -> bool {
+    pub(super) fn handle_preamble(&mut self, len: usize, now: Instant) -> bool {
         let Stage::Dialling(id, unread) = self.stage else {
             return false;
         };
         let is_complete = len >= unread;
+        self.opened_at = is_complete.then_some(now);
         self.stage = if is_complete { Stage::Opened(id) } else { Stage::Dialling(id, unread - len) };
         is_complete
     }
@@ -90,9 +97,17 @@ impl Stream {
         }
     }
 
+    /// Returns when full segments count as vanishing. Both ends begin a stream with one, so it then never answers.
+    pub(super) fn full_segment_deadline(&self, replied_at: Option<Instant>) -> Option<Instant> {
+        let opened_at = self.opened_at.filter(|at| self.has_full_segments && replied_at < Some(*at))?;
+        Some(opened_at + FULL_SEGMENT_TIMEOUT)
+    }
+
     /// Marks the stream as closed, and returns the connection number that it had.
     pub(super) fn close(&mut self) -> Option<ConnId> {
         let id = self.id();
+        self.opened_at = None;
+        self.has_full_segments = true;
         self.stage = Stage::Closed;
         id
     }
@@ -102,3 +117,5 @@ impl Stream {
 const MIN_STREAM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause between two attempts to open a data stream while frames flow.
 const MAX_STREAM_RETRY_INTERVAL: Duration = Duration::from_secs(20);
+/// The time in which a new stream must answer, or it is dialled again with short segments.
+const FULL_SEGMENT_TIMEOUT: Duration = Duration::from_secs(3);

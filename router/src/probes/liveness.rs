@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use weft_wire::Backoff;
+use weft_wire::message::Heartbeat;
 
 use crate::probes::path_mtu::Reachability;
 use crate::probes::quality::{Loss, Quality};
@@ -43,6 +44,13 @@ const UDP_BLOCKED_AFTER_HEARTBEATS: u32 = 8;
 /// The module comment derives the number.
 const PATH_LOST_AFTER_HEARTBEATS: u32 = 13;
 
+/// On a path whose queue overflows, so many unanswered heartbeats count as one. A line that is offered three times its
+/// rate then stays in use, and one that is cut is still lost before its connection ends.
+const MISSES_PER_MISS_IN_OVERFLOW: u32 = 6;
+
+/// The time for which a path's queue counts as overflowing after the last sign of that.
+const OVERFLOW_PERIOD: Duration = Duration::from_secs(20);
+
 /// The heartbeats on one path.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
@@ -59,6 +67,8 @@ pub(crate) struct Liveness {
     last_rtts: [Option<Duration>; 3],
     /// The stamps and send times of the last requests that are newer than any reply.
     pending: VecDeque<(u64, Instant)>,
+    /// The time until which weft's own frames count as overflowing a queue on the path.
+    overflows_until: Option<Instant>,
     pub(crate) quality: Quality,
 }
 
@@ -95,7 +105,8 @@ impl Liveness {
 
     /// Records that a heartbeat request with this stamp is sent. Marks the path as lost if too many are unanswered.
     pub(crate) fn probe(&mut self, stamp: u64, now: Instant) {
-        if self.state == State::Alive && self.unanswered >= PATH_LOST_AFTER_HEARTBEATS {
+        self.overflows_until.take_if(|until| *until <= now);
+        if self.state == State::Alive && self.misses() >= PATH_LOST_AFTER_HEARTBEATS {
             self.state = State::Lost(0);
             self.quality.interrupt();
         }
@@ -110,7 +121,8 @@ impl Liveness {
 
     /// Handles an authentic reply, and returns whether its request took this path. A path that `retransmits` loses no
     /// request, but delays it.
-    pub(crate) fn handle_reply(&mut self, stamp: u64, retransmits: bool, now: Instant) -> bool {
+    pub(crate) fn handle_reply(&mut self, reply: Heartbeat, retransmits: bool, now: Instant) -> bool {
+        let stamp = reply.stamp;
         let Some(&(_, sent_at)) = self.pending.iter().find(|(pending, _)| *pending == stamp) else {
             return false;
         };
@@ -127,7 +139,15 @@ impl Liveness {
         self.unanswered = 0;
 
         // Requests that were lost for lack of keys, or during an outage, say nothing about the loss of a working path.
-        self.quality.sample(sample, (follows_loss || is_late) && self.is_alive(), now);
+        let is_loss = (follows_loss || is_late) && self.is_alive();
+        if reply.loaded && self.quality.is_slow(sample) {
+            self.quality.sample_queued();
+            if is_loss {
+                self.overflows_until = Some(now + OVERFLOW_PERIOD);
+            }
+        } else {
+            self.quality.sample(sample, is_loss);
+        }
         self.state = match self.state {
             State::Lost(_) if follows_loss => State::Lost(1),
             State::Lost(replies) if replies + 1 < REPLIES_TO_RECOVER => State::Lost(replies + 1),
@@ -188,14 +208,14 @@ impl Liveness {
 
     /// Returns whether the path is lost or has missed enough replies that other paths should be probed.
     pub(crate) fn is_doubtful(&self) -> bool {
-        matches!(self.state, State::Lost(_)) || self.unanswered > PATH_DOUBTFUL_AFTER_HEARTBEATS
+        matches!(self.state, State::Lost(_)) || self.misses() > PATH_DOUBTFUL_AFTER_HEARTBEATS
     }
 
     /// Returns whether the path is lost or about to be, so that any working path is better. A lossy path fails only
     /// when it is lost, because it misses many replies in a row by chance.
     pub(crate) fn is_failing(&self) -> bool {
         let is_lossy = self.is_alive() && self.quality.loss() != Loss::Tolerable;
-        matches!(self.state, State::Lost(_)) || (self.unanswered >= UDP_BLOCKED_AFTER_HEARTBEATS && !is_lossy)
+        matches!(self.state, State::Lost(_)) || (self.misses() >= UDP_BLOCKED_AFTER_HEARTBEATS && !is_lossy)
     }
 
     /// Returns whether a heartbeat request was ever sent on the path.
@@ -224,7 +244,17 @@ impl Liveness {
 
     /// Returns the summary of the heartbeats that path MTU discovery and lane probes need.
     pub(crate) fn reachability(&self) -> Reachability {
-        Reachability { rtt: self.rtt, reliable: self.is_reliable() }
+        Reachability { rtt: self.rtt, reliable: self.is_reliable() && !self.overflows() }
+    }
+
+    /// Returns whether weft's own frames overflow a queue on the path.
+    pub(crate) fn overflows(&self) -> bool {
+        self.overflows_until.is_some()
+    }
+
+    /// Returns the number of unanswered requests that count against the path.
+    fn misses(&self) -> u32 {
+        if self.overflows() { self.unanswered / MISSES_PER_MISS_IN_OVERFLOW } else { self.unanswered }
     }
 
     fn was_probed_within(&self, period: Duration, now: Instant) -> bool {
@@ -289,7 +319,7 @@ mod tests {
         }
 
         fn reply(&mut self) {
-            assert!(self.liveness.handle_reply(self.stamp, false, self.now));
+            assert!(self.liveness.handle_reply(reply_to(self.stamp), false, self.now));
         }
 
         fn probe_until_lost(&mut self) -> Vec<u128> {
@@ -299,6 +329,10 @@ mod tests {
             }
             send_times
         }
+    }
+
+    fn reply_to(stamp: u64) -> Heartbeat {
+        Heartbeat { reply: true, trial: false, loaded: false, stamp }
     }
 
     #[test]
@@ -365,10 +399,10 @@ mod tests {
     fn unsolicited_and_duplicate_replies_are_ignored() {
         let mut path = ProbedPath::new();
         path.probe();
-        assert!(!path.liveness.handle_reply(99, false, path.now));
+        assert!(!path.liveness.handle_reply(reply_to(99), false, path.now));
         assert!(!path.liveness.is_alive());
         path.reply();
-        assert!(!path.liveness.handle_reply(path.stamp, false, path.now));
+        assert!(!path.liveness.handle_reply(reply_to(path.stamp), false, path.now));
     }
 
     #[test]
@@ -377,7 +411,7 @@ mod tests {
             let mut path = ProbedPath::alive();
             for sample in 0..200 {
                 path.probe();
-                path.liveness.handle_reply(path.stamp, true, path.now + ms(rtt_of(sample)));
+                path.liveness.handle_reply(reply_to(path.stamp), true, path.now + ms(rtt_of(sample)));
             }
             path.liveness.quality.loss()
         }

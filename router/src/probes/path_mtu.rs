@@ -51,6 +51,10 @@ pub(crate) struct PathMtu {
     raise_interval: Backoff,
     /// True if probes of the base size were lost, and no probe has passed since.
     is_black_hole: bool,
+    /// True if the last search has ended below the size that whole packets need.
+    splits_packets: bool,
+    /// The earliest time at which [`JUMBO_SIZE`] is probed.
+    jumbo_at: Instant,
 }
 
 /// A size being probed, the attempts left, and when the next is due.
@@ -86,6 +90,8 @@ impl PathMtu {
             raise_at: None,
             raise_interval: Backoff::doubling(MIN_MTU_RAISE_INTERVAL, MAX_MTU_RAISE_INTERVAL),
             is_black_hole: false,
+            splits_packets: false,
+            jumbo_at: now,
         };
         path.begin(now);
         path
@@ -116,9 +122,26 @@ impl PathMtu {
         self.is_black_hole
     }
 
-    /// Returns whether a probe has passed, or the search has ended without one.
+    /// Returns whether a search has ended, so that it is known if whole packets pass.
     pub(crate) fn is_known(&self) -> bool {
-        self.limit > BASE_SIZE || self.probing.is_none() || self.confirmed_at.is_some()
+        self.carries_whole_packets() || self.splits_packets || self.probing.is_none()
+    }
+
+    /// Returns whether the path is known to be too narrow for whole packets.
+    pub(crate) fn splits_packets(&self) -> bool {
+        self.splits_packets && !self.carries_whole_packets()
+    }
+
+    fn carries_whole_packets(&self) -> bool {
+        self.limit >= self.max_useful - VLAN_TAGS
+    }
+
+    /// Probes now and then whether the path has jumbo frames, because bulk traffic could be cut into longer pieces.
+    pub(crate) fn try_jumbo(&mut self, now: Instant) {
+        if self.probing.is_none() && (self.max_useful..JUMBO_SIZE).contains(&self.limit) && now >= self.jumbo_at {
+            self.jumbo_at = now + MAX_MTU_RAISE_INTERVAL;
+            self.probe(JUMBO_SIZE, MAX_PROBES, now);
+        }
     }
 
     /// Returns the largest packet that fits one datagram: the known path MTU, capped at the network's MTU.
@@ -149,7 +172,7 @@ impl PathMtu {
     pub(crate) fn handle_answer(&mut self, answer: Probe, now: Instant) {
         let last_offset = self.number.wrapping_sub(self.first_number);
         let is_ours = answer.number.wrapping_sub(self.first_number) <= last_offset && last_offset < u32::MAX / 2;
-        if !is_ours || answer.size < self.limit || answer.size > self.max_useful {
+        if !is_ours || answer.size < self.limit || (answer.size > self.max_useful && answer.size != JUMBO_SIZE) {
             return;
         }
         self.confirmed_at = Some(now);
@@ -240,13 +263,15 @@ impl PathMtu {
     fn search(&mut self, now: Instant) {
         self.probing = None;
         self.raise_at = None;
-        if self.limit == self.max_useful {
+        if self.limit >= self.max_useful {
+            self.splits_packets = false;
             self.raise_interval.reset();
         } else if self.too_long - self.limit > SEARCH_STEP {
             self.probe(self.limit.midpoint(self.too_long), MAX_PROBES, now);
         } else if self.limit == BASE_SIZE && self.confirmed_at.is_none() && !self.is_black_hole {
             self.probe(BASE_SIZE, MAX_CONFIRMATIONS, now);
         } else {
+            self.splits_packets = true;
             self.raise_at = Some(now + self.raise_interval.next_pause());
         }
     }
@@ -259,6 +284,8 @@ impl PathMtu {
 /// The datagram size that every path carries: IPv4 guarantees 576 bytes including headers (RFC 1122 §3.3.2), and IPv6
 /// more.
 pub(crate) const BASE_SIZE: u16 = 576 - 20 - 8;
+/// The datagram size on a path with jumbo frames: an eighth of the longest packet, which any MTU near 9,000 carries.
+const JUMBO_SIZE: u16 = 8160;
 /// The longest datagram over IPv4.
 const MAX_SIZE: u16 = u16::MAX - 20 - 8;
 /// The datagram overhead around the packet in an untagged frame.

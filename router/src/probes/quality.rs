@@ -3,7 +3,7 @@
 //! A verdict stands until many samples contradict it. It is *in question* from the first one that does, and the caller
 //! then takes samples quickly, so a change is confirmed within seconds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +26,6 @@ pub(crate) struct Quality {
     watched: u8,
     /// The number of samples since the path began to work.
     samples: u8,
-    #[serde(skip)]
-    busy_until: Option<Instant>,
 }
 
 /// The level of heartbeat loss on a path.
@@ -44,12 +42,25 @@ pub enum Loss {
 impl Quality {
     /// Records the round trip of a heartbeat, and whether any before it were lost. Losses in a row count as one, so that a
     /// short outage does not make a path lossy.
-    pub(crate) fn sample(&mut self, rtt: Duration, follows_loss: bool, now: Instant) {
-        self.watched = self.watched.saturating_sub(1);
-        self.samples = self.samples.saturating_add(1);
-        self.sample_delay(rtt, now);
+    pub(crate) fn sample(&mut self, rtt: Duration, follows_loss: bool) {
+        self.count_sample();
+        self.sample_delay(rtt);
         self.lossy.sample(follows_loss, Threshold::LOSSY);
         self.heavy.sample(follows_loss, Threshold::HEAVY);
+    }
+
+    /// Records a heartbeat that may have waited behind weft's own frames. It counts in favour of the standing verdicts,
+    /// because frames that left a queue of their own making would only take it along.
+    pub(crate) fn sample_queued(&mut self) {
+        self.count_sample();
+        self.outliers.clear();
+        self.lossy.sample(self.lossy.holds(), Threshold::LOSSY);
+        self.heavy.sample(self.heavy.holds(), Threshold::HEAVY);
+    }
+
+    /// Returns whether a round trip is longer than the verdict on delay allows.
+    pub(crate) fn is_slow(&self, rtt: Duration) -> bool {
+        self.is_measured && rtt > self.delay + DELAY_TOLERANCE
     }
 
     /// Marks the path as unproven, because it has stopped working or is no longer measured. The verdicts are kept.
@@ -61,12 +72,6 @@ impl Quality {
     /// have to confirm the loss.
     pub(crate) fn suspect_loss(&mut self) {
         self.watched = SAMPLES_AFTER_LOST_FRAMES;
-    }
-
-    /// Tolerates a longer delay for a while, because frames may be filling a queue on the path. A route that avoided
-    /// its own traffic would flap.
-    pub(crate) fn mark_busy(&mut self, now: Instant) {
-        self.busy_until = Some(now + BUSY_PERIOD);
     }
 
     /// Returns whether more samples may change a verdict.
@@ -95,11 +100,14 @@ impl Quality {
         }
     }
 
-    fn sample_delay(&mut self, rtt: Duration, now: Instant) {
+    fn count_sample(&mut self) {
+        self.watched = self.watched.saturating_sub(1);
+        self.samples = self.samples.saturating_add(1);
+    }
+
+    fn sample_delay(&mut self, rtt: Duration) {
         if self.is_measured {
-            let is_busy = self.busy_until.is_some_and(|until| now < until);
-            let queue_delay = if is_busy { MAX_OWN_QUEUE_DELAY } else { Duration::ZERO };
-            let is_above = rtt > self.delay + DELAY_TOLERANCE + queue_delay;
+            let is_above = self.is_slow(rtt);
             let is_below = rtt + DELAY_TOLERANCE < self.delay;
             self.outliers.retain(|outlier| if *outlier > self.delay { is_above } else { is_below });
             if is_above || is_below {
@@ -124,10 +132,6 @@ impl Quality {
 /// The most that a round-trip time may differ from the verdict without counting as an outlier. The errors of four links
 /// stay below the cost of a hop.
 pub(crate) const DELAY_TOLERANCE: Duration = Duration::from_millis(7);
-/// The extra round-trip time that is tolerated while the link's own frames may be filling a queue.
-const MAX_OWN_QUEUE_DELAY: Duration = Duration::from_millis(100);
-/// The time for which a path counts as busy after heavy traffic was reported.
-const BUSY_PERIOD: Duration = Duration::from_secs(2);
 /// The number of outliers in a row that move the verdict on delay to their median. Jitter around the verdict yields so
 /// many once in millions of samples.
 const OUTLIERS_TO_MOVE: usize = 32;
@@ -160,10 +164,9 @@ mod tests {
 
         /// Yields the verdicts after each reply, while the path loses `loss` round trips in a thousand.
         fn verdicts(&mut self, loss: u32, rtt: u32, jitter: u32) -> impl Iterator<Item = (Option<Duration>, Loss)> {
-            let now = crate::clock::start();
             std::iter::repeat_with(move || {
                 let rtt = MS * (rtt + self.rng.next_u32() % (jitter + 1));
-                self.quality.sample(rtt, self.rng.next_u32() % 1000 < loss, now);
+                self.quality.sample(rtt, self.rng.next_u32() % 1000 < loss);
                 (self.quality.delay(), self.quality.loss())
             })
         }
@@ -206,19 +209,17 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_follows_the_path_but_not_the_queue_of_its_own_frames() {
-        fn delay_after(quality: &mut Quality, rtt: u32, now: Instant) -> u128 {
+    fn the_delay_follows_the_path() {
+        fn delay_after(quality: &mut Quality, rtt: u32) -> u128 {
             for _ in 0..OUTLIERS_TO_MOVE {
-                quality.sample(MS * rtt, false, now);
+                quality.sample(MS * rtt, false);
             }
             assert!(!quality.is_in_question());
             quality.delay().unwrap().as_millis()
         }
 
         let mut quality = Quality::default();
-        let now = crate::clock::start();
-        assert_eq!([5, 80, 85, 40, 1].map(|rtt| delay_after(&mut quality, rtt, now)), [0, 80, 80, 40, 0]);
-        quality.mark_busy(now);
-        assert_eq!([90, 200].map(|rtt| delay_after(&mut quality, rtt, now)), [0, 200]);
+
+        assert_eq!([5, 80, 85, 40, 1].map(|rtt| delay_after(&mut quality, rtt)), [0, 80, 80, 40, 0]);
     }
 }

@@ -68,11 +68,11 @@ impl Router {
     }
 
     /// Handles bytes of the accepting side's preamble on a stream that we have dialled.
-    pub(super) fn handle_stream_preamble(&mut self, conn: ConnId, stream: ConnId, len: usize) {
+    pub(super) fn handle_stream_preamble(&mut self, conn: ConnId, stream: ConnId, len: usize, now: Instant) {
         let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
-        if up.paths.handle_preamble(stream, len) {
+        if up.paths.handle_preamble(stream, len, now) {
             // Without a ticket the stream stays silent, and is closed for that.
             if let Some(ticket) = up.tickets.theirs {
                 self.events.push_back(Event::InstallStream { conn, stream, opening: ticket.opening() });
@@ -122,9 +122,11 @@ impl Router {
 
     fn dial_stream(&mut self, conn: ConnId, to: SocketAddr, now: Instant) {
         let stream = self.conns.next();
-        if self.conns.links.up_mut(conn).is_some_and(|up| up.paths.handle_dialling(to, stream, now)) {
+        if let Some(has_full_segments) =
+            self.conns.links.up_mut(conn).and_then(|up| up.paths.handle_dialling(to, stream, now))
+        {
             self.conns.streams.insert(stream, conn);
-            self.events.push_back(Event::Dial { conn: stream, target: Target::from(to) });
+            self.events.push_back(Event::Dial { conn: stream, target: Target::from(to), has_full_segments });
         }
     }
 

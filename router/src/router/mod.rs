@@ -58,9 +58,9 @@ use std::time::{Duration, Instant};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use thiserror::Error;
-use weft_wire::PeerName;
 use weft_wire::control::{Control, MAX_CONTROL, Refusal, RefusalReason, Routed};
 use weft_wire::message::HOP_LIMIT;
+use weft_wire::{PeerName, Subnet};
 use zeroize::Zeroizing;
 
 use crate::control::{Channel, Credentials, Joining, Side, Step};
@@ -104,6 +104,10 @@ pub struct Router {
     selection: NeighbourSelection,
     /// The peers that take part in key exchanges. A handshake cannot tell, since a connection outlasts upgrades.
     key_exchangers: BTreeSet<PeerName>,
+    /// The subnets of this host's tunnel interfaces, such as a VPN's.
+    tunnel_subnets: Vec<Subnet>,
+    /// The time until which this host counts as moving enough frames to fill a queue.
+    loaded_until: Option<Instant>,
     handshakes: HandshakeLimits,
     failures: Failures,
     mesh: Mesh,
@@ -175,6 +179,8 @@ impl Router {
             discovery: Discovery::new(config.name),
             selection: NeighbourSelection::new(config.name, config.conn_limit),
             key_exchangers: BTreeSet::new(),
+            tunnel_subnets: Vec::new(),
+            loaded_until: None,
             handshakes: HandshakeLimits::default(),
             failures: Failures::default(),
             mesh: Mesh::new(config.name),
@@ -254,7 +260,7 @@ impl Router {
     /// Handles bytes that have arrived on a control connection.
     pub fn handle_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
         if let Some(&owner) = self.conns.streams.get(&conn) {
-            self.handle_stream_preamble(owner, conn, bytes.len());
+            self.handle_stream_preamble(owner, conn, bytes.len(), now);
             return;
         }
         let Some(link) = self.conns.links.get_mut(&conn).filter(|link| !link.is_detached()) else {

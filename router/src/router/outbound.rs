@@ -301,7 +301,7 @@ impl Router {
 
     fn dial(&mut self, conn: ConnId, origin: Origin, target: Target) {
         self.conns.dials.insert(conn, origin);
-        self.events.push_back(Event::Dial { conn, target });
+        self.events.push_back(Event::Dial { conn, target, has_full_segments: false });
     }
 
     /// Keeps these targets only; returns whether any was dropped.

@@ -5,17 +5,21 @@
 //! `datapaths.rs`.
 
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use weft_wire::PeerName;
 use weft_wire::control::{Control, PathOptions};
 use weft_wire::lane::{Lane, Lanes};
 use weft_wire::message::{Heartbeat, Probe};
+use weft_wire::{PeerName, Subnet};
 
 use super::Router;
+use crate::dialling::address_preference::Underlay;
 use crate::paths::{Action, Addresses, PathStatus, Paths, Via};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event};
+
+/// The time for which a host counts as loaded after heavy traffic, in which the queues that it has filled drain.
+const LOADED_PERIOD: Duration = Duration::from_secs(3);
 
 /// The data plane's observations of a connection's frames in the last half second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -38,6 +42,8 @@ impl Router {
             Some(&owner) => (owner, Via::Stream(conn)),
             None => (conn, Via::Udp(from)),
         };
+        // All links of a host may share its line, so a load on either host can explain a queue.
+        let heartbeat = Heartbeat { loaded: heartbeat.loaded || self.is_loaded(now), ..heartbeat };
         self.update_paths(conn, |paths| paths.handle_heartbeat(via, heartbeat, now), now);
         self.handle_sign_of_life(conn, heartbeat.reply, now);
         self.update_datapath(conn, now);
@@ -61,9 +67,27 @@ impl Router {
 
     /// Handles the data plane's report on the recent frames of a connection.
     pub fn handle_traffic(&mut self, conn: ConnId, usage: Usage, now: Instant) {
+        if usage.is_busy {
+            self.loaded_until = Some(now + LOADED_PERIOD);
+        }
         self.update_paths(conn, |paths| paths.handle_traffic(usage, now), now);
         self.update_lanes(conn, |lanes| lanes.handle_traffic(usage.lanes, now));
         self.finish(now);
+    }
+
+    /// Returns whether this host moves enough frames to fill a queue. Its replies to heartbeats say so.
+    pub fn is_loaded(&self, now: Instant) -> bool {
+        self.loaded_until.is_some_and(|until| now < until)
+    }
+
+    /// Sets the subnets of this host's tunnel interfaces. They apply to a peer when its addresses are next given.
+    pub fn set_tunnel_subnets(&mut self, subnets: Vec<Subnet>) {
+        self.tunnel_subnets = subnets;
+    }
+
+    /// Returns what decides between equally near addresses.
+    pub fn underlay(&self) -> Underlay {
+        Underlay { trusted: self.config.trusted.clone(), tunnels: self.tunnel_subnets.clone() }
     }
 
     /// Checks a neighbour's liveness now. Call it twice a second for one whose failure must be detected quickly.
@@ -123,7 +147,8 @@ impl Router {
         };
         let Addresses { listening, datagrams } = self.discovery.addresses_of(peer);
         let listening = self.targets.addresses_of(peer).chain(listening).collect();
-        self.update_paths(conn, |paths| paths.set_addresses(Addresses { listening, datagrams }, now), now);
+        let underlay = self.underlay();
+        self.update_paths(conn, |paths| paths.set_addresses(Addresses { listening, datagrams }, underlay, now), now);
     }
 
     /// Sends the heartbeats and probes that are due.
@@ -170,6 +195,11 @@ impl Router {
                 Action::SendProbe(to, probe) => self.events.push_back(Event::SendProbe { conn, to, probe }),
                 Action::OpenStream { to, is_first } => self.open_stream(conn, to, is_first, now),
                 Action::CloseStream(stream) => self.close_stream(stream),
+                Action::Report(change) => {
+                    if let Some((peer, _)) = self.conns.links.peer_and_up(conn) {
+                        self.events.push_back(Event::PathChanged { peer, change });
+                    }
+                }
                 Action::AddressFailed(ip) => {
                     if self.conns.links.get(&conn).is_some_and(|link| link.remote.ip() == ip) {
                         self.detach(conn, now);

@@ -2,6 +2,7 @@
 
 pub mod costs;
 pub(crate) mod graph;
+pub mod groups;
 pub(crate) mod mesh;
 pub mod routes;
 pub mod topology;

@@ -16,6 +16,7 @@ use weft_trust::{Certificate, Token};
 use weft_wire::Backoff;
 use weft_wire::control::{Refusal, RefusalReason};
 
+use crate::daemon::streams::connect_one;
 use crate::host::clock::now;
 use crate::host::random;
 
@@ -126,5 +127,12 @@ impl Applicant<'_> {
 async fn connect(address: &str) -> anyhow::Result<TcpStream> {
     let target: Target = address.parse()?;
     let addresses = look_up(&target.host, target.port.unwrap_or(DEFAULT_PORT)).await?;
-    Ok(TcpStream::connect(addresses.as_slice()).await?)
+    let mut outcome = Err(std::io::ErrorKind::AddrNotAvailable.into());
+    for address in addresses {
+        outcome = connect_one(address, None, false).await;
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    Ok(outcome?)
 }

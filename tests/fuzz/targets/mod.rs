@@ -172,7 +172,7 @@ fn message_corpus() -> Vec<Vec<u8>> {
             &[4; 40],
         ]
         .concat(),
-        Heartbeat { reply: true, trial: true, stamp: 5 }.emit().to_vec(),
+        Heartbeat { reply: true, trial: true, loaded: true, stamp: 5 }.emit().to_vec(),
         [&SegmentHeader { is_detached: true, is_last: false, received: 7, offset: 9 }.emit()[..], b"bytes"].concat(),
     ]
 }

@@ -1,6 +1,8 @@
 //! What happens to the frames of containers.
 
 pub(crate) mod fast_datapath;
+pub(crate) mod floods;
 mod link_layer;
 mod macs;
-mod traffic;
+pub(crate) mod traffic;
+mod workers;

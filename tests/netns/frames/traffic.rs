@@ -132,7 +132,7 @@ pub(crate) fn link_local(lab: &Lab, container: &str) -> String {
 
 /// Sends eight megabytes, times [`volume`], from the container `from` to a server in `container` and back; both ends
 /// compare every byte.
-fn assert_transfer(lab: &Lab, from: &str, container: &str, to: &str, listen_address: &str) {
+pub(crate) fn assert_transfer(lab: &Lab, from: &str, container: &str, to: &str, listen_address: &str) {
     let bytes = ((8 << 20) * volume()).to_string();
     let server = lab.helper(container, &["tcp-serve", listen_address]);
     let reports = lab.task(from, &["tcp-call", to, "7000", &bytes]);

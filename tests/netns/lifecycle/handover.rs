@@ -77,7 +77,7 @@ pub(crate) fn stop_without_failures(tasks: Vec<SteadyTask>) {
 
 /// Returns the number of processes on a host that run a data plane.
 fn router_count(lab: &Lab, host: &str) -> usize {
-    let found = lab.sh(host, "grep -ls weft-networks /proc/[0-9]*/task/*/comm || true");
+    let found = lab.sh(host, "grep -ls weft-streams /proc/[0-9]*/task/*/comm || true");
     found.lines().count()
 }
 

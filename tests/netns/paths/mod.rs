@@ -1,6 +1,7 @@
 //! How routers reach each other.
 
 mod best_path;
+mod lines;
 mod nat;
 mod path;
 mod relay;

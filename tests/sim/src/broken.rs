@@ -62,6 +62,8 @@ pub(crate) enum Broken {
     NoUndo,
     /// An endpoint's record ends only by a detach, not when its container is gone.
     NoEndings,
+    /// Routers do not know that their own frames fill a queue.
+    UnknownLoad,
     /// A timer takes the share of a permanent host.
     NoKeptShares,
     /// A permanent host needs a lease.
@@ -105,7 +107,7 @@ pub(crate) enum Broken {
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 48] = [
+    pub(crate) const ALL: [Self; 49] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -134,6 +136,7 @@ impl Broken {
         Self::NoRevocations,
         Self::NoUndo,
         Self::NoEndings,
+        Self::UnknownLoad,
         Self::NoKeptShares,
         Self::NoGuarantors,
         Self::NoReserves,
@@ -188,6 +191,7 @@ impl Broken {
             Self::NoRevocations => "revocations",
             Self::NoUndo => "undo",
             Self::NoEndings => "endings",
+            Self::UnknownLoad => "load",
             Self::NoKeptShares => "kept-shares",
             Self::NoGuarantors => "guarantors",
             Self::NoReserves => "reserves",
@@ -243,6 +247,7 @@ impl Broken {
             Self::NoRevocations => "a revoked host's certificate is not valid",
             Self::NoUndo => "an attach that fails or gets no interface is undone",
             Self::NoEndings => "a record ends when its owner no longer has it",
+            Self::UnknownLoad => "a path is not judged by a queue that its own frames fill",
             Self::NoKeptShares => "no timer takes the share of a permanent host",
             Self::NoGuarantors => "a permanent host needs no lease",
             Self::NoReserves => "a host asks for a share before its first container",
@@ -299,6 +304,7 @@ impl Broken {
             Self::NoRevocations => &["still talks to the revoked host", "admits a host that has ended"],
             Self::NoUndo => &["was cut short and has left"],
             Self::NoEndings => &["outlives its container"],
+            Self::UnknownLoad => &["a line is only full"],
             Self::NoKeptShares => &["may give out the same addresses"],
             Self::NoGuarantors => &["gets no address"],
             Self::NoReserves => &["gets no address"],
@@ -345,6 +351,7 @@ impl Broken {
             | Self::NoSeals
             | Self::NoRevocations => "rogue",
             Self::NoUndo | Self::NoEndings => "endpoints",
+            Self::UnknownLoad => "saturated",
             Self::NoReuse => "reuse",
             Self::NoRoster
             | Self::NoSuccessions

@@ -194,7 +194,8 @@ impl World {
         match message {
             Message::Heartbeat(heartbeat) => {
                 self.handle_input(n, Input::Heartbeat(stream.unwrap_or(conn), from, heartbeat));
-                if let Some(answer) = heartbeat.answer() {
+                if let Some(mut answer) = heartbeat.answer() {
+                    answer.loaded = self.peers[n].up().router().is_loaded(now);
                     self.send_short(n, conn, via(stream, from), &answer.emit());
                 }
                 Ok(())

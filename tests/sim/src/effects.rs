@@ -150,7 +150,7 @@ impl World {
 
     fn on_router(&mut self, n: usize, event: Event) {
         match event {
-            Event::Dial { conn, target } => self.dial(self.end(n, conn), &target),
+            Event::Dial { conn, target, .. } => self.dial(self.end(n, conn), &target),
             Event::Transmit { conn, bytes } => self.transmit(self.end(n, conn), bytes),
             Event::Close { conn } => {
                 self.up(n).streams.remove(&conn);

@@ -47,6 +47,7 @@ mod floods;
 mod handover;
 mod kernel;
 mod kubernetes;
+mod lines;
 #[cfg(test)]
 mod liveness;
 mod model;

@@ -216,7 +216,8 @@ impl World {
     }
 
     fn write(&mut self, end: PipeEnd, item: Item) {
-        let flaw = self.net.pipes.get(&end).map(|pipe| self.net.wires.flaw(pipe.wire)).unwrap_or_default();
+        let flaw =
+            self.net.pipes.get(&end).map(|pipe| self.net.wires.loaded_flaw(pipe.wire, self.now)).unwrap_or_default();
         let mut at = self.now + self.delay() + flaw.delay;
         if flaw.tcp_loss > 0 && self.chance(flaw.tcp_loss) {
             at += RETRANSMIT_DELAY + flaw.delay * 2;
@@ -347,7 +348,7 @@ impl World {
         }
 
         let impairments = self.net.impairments;
-        let flaw = self.net.wires.flaw(wire);
+        let flaw = self.net.wires.loaded_flaw(wire, self.now);
         if self.chance(impairments.loss + flaw.udp_loss) {
             self.count_fault("datagram lost");
             return;

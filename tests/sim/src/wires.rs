@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use crate::lines::{Direction, Line};
+
 pub(crate) const PORT: u16 = 6783;
 /// The port that a NAT gives the datagrams of the router behind it, whatever their destination.
 const MAPPED_PORT: u16 = 7783;
@@ -61,6 +63,8 @@ pub(crate) struct Wires {
     /// The hosts whose uplinks are behind a NAT. Those of one LAN share it, and it has no hairpin.
     pub(crate) behind_nat: BTreeSet<usize>,
     pub(crate) flaws: BTreeMap<Wire, Flaw>,
+    /// The hosts' uplinks that have a limited rate.
+    pub(crate) lines: BTreeMap<(usize, Direction), Line>,
     /// The number of times that each host has got new addresses.
     pub(crate) moves: BTreeMap<usize, u8>,
     /// The time at which a datagram last left through a NAT, by wire.
@@ -70,6 +74,19 @@ pub(crate) struct Wires {
 impl Wires {
     pub(crate) fn flaw(&self, wire: Wire) -> Flaw {
         self.flaws.get(&wire).copied().unwrap_or_default()
+    }
+
+    /// Returns a wire's flaw, with the delay and loss that the queues at its ends add.
+    pub(crate) fn loaded_flaw(&self, wire: Wire, now: Instant) -> Flaw {
+        let mut flaw = self.flaw(wire);
+        for end in [(wire.from, Direction::Up), (wire.to, Direction::Down)] {
+            if let Some(line) = self.lines.get(&end).filter(|_| wire.nic == Nic::Uplink) {
+                flaw.delay += line.delay(now);
+                flaw.udp_loss += line.loss(now);
+                flaw.tcp_loss += line.loss(now);
+            }
+        }
+        flaw
     }
 
     /// Returns whether the wire exists and is not dead.

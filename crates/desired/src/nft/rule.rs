@@ -245,6 +245,7 @@ pub enum Step {
     Match { field: Field, test: Test, is_negated: bool },
     Lookup { key: Vec<Field>, set: Name, is_negated: bool },
     Record { key: Vec<Field>, set: Name, refreshes: bool, counts: bool },
+    OverRate { key: Vec<Field>, set: Name, per_second: u32 },
     Assign(Field, Source),
     MarkBits { mask: u32, value: u32 },
     Vmap(Field, Map),
@@ -361,6 +362,12 @@ impl Rule {
     /// Matches if the concatenated fields are not an element of a named set: `field . field != @set`.
     pub fn not_in_set(self, key: impl Into<Vec<Field>>, set: impl Into<Name>) -> Self {
         self.step(Step::Lookup { key: key.into(), set: set.into(), is_negated: true })
+    }
+
+    /// Matches the packets beyond a rate, which each element of a dynamic set has to itself:
+    /// `update @set { key limit rate over N/second burst N packets }`.
+    pub fn over_rate(self, key: impl Into<Vec<Field>>, set: impl Into<Name>, per_second: u32) -> Self {
+        self.step(Step::OverRate { key: key.into(), set: set.into(), per_second })
     }
 
     /// Matches the packets of an IP version.

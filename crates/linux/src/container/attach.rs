@@ -41,7 +41,7 @@ use crate::net::links::{
 use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::sockets::datagrams::frames_per_train;
-use crate::switch::fdb::fdb_add_static;
+use crate::switch::fdb::fdb_pin;
 use crate::switch::overlap::{SINGLE_ADDRESS_PREFIX, overlapping};
 use crate::{Netlink, NetlinkError};
 
@@ -320,6 +320,7 @@ impl Attempt {
     }
 
     async fn configure_new(&self) -> Result<Attached, AttachError> {
+        quieten_ipv6(&self.spec.ifname);
         let host_ifname = &self.spec.host_ifname;
         self.namespaces.host.disable_ipv6_address_generation(host_ifname).await?;
         self.namespaces.host.set_up(host_ifname).await?;
@@ -358,7 +359,7 @@ impl Attempt {
         record::add(inside, mac, spec).await?;
 
         wait_until_forwarding(host, &host_ifname).await;
-        fdb_add_static(host, mac, &host_ifname).await?;
+        fdb_pin(host, mac, &host_ifname).await?;
         // The container is reachable without this, but neighbours with a stale entry need longer.
         if let Err(error) = inside.announce(ifname, mac).await {
             warn!(ifname, %error, "the container's addresses were not announced by ARP");
@@ -404,6 +405,15 @@ fn enable_ipv6(ifname: &str) -> Result<(), AttachError> {
         warn!(ifname, %error, "the container's IPv6 addresses are not announced");
     }
     Ok(())
+}
+
+/// Keeps a new interface from flooding all hosts: its link-local address is as unique as its MAC, and a router that
+/// appears later advertises itself. Call this in the container's namespace.
+fn quieten_ipv6(ifname: &str) {
+    for (setting, value) in [("accept_dad", "0"), ("router_solicitations", "1")] {
+        // The kernel may lack IPv6, or the settings may be read-only.
+        let _ = fs::write(format!("/proc/sys/net/ipv6/conf/{ifname}/{setting}"), value);
+    }
 }
 
 /// Returns the number of TCP segments at this MTU that fill one train to another host.

@@ -336,7 +336,8 @@ impl Macs {
             let mut port = None;
             if let Some(bridge) = self.switches.get(&network).map(|switch| &switch.bridge.name) {
                 port = match fdb::fdb_find(&self.netlink, bridge, mac).await {
-                    Ok(Some(EntryKind::Learned(port) | EntryKind::Static(port))) => Some(port),
+                    Ok(Some(EntryKind::Pinned(_))) if self.placements.contains_key(&(network.clone(), mac)) => None,
+                    Ok(Some(EntryKind::Learned(port) | EntryKind::Pinned(port))) => Some(port),
                     Err(error) if fdb::is_find_unsupported(&error) => {
                         if !learned.contains_key(bridge) {
                             let all = fdb::fdb_dump_learned(&self.netlink, bridge).await;

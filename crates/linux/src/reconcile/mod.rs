@@ -54,7 +54,7 @@ use crate::sockets::tap::{Tap, TapError};
 use crate::switch::bridge::BridgeError;
 use crate::system::executor;
 use crate::{Netlink, NetlinkError};
-use containers::Containers;
+use containers::{Containers, Notice};
 use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
 use filter::Filter;
@@ -77,8 +77,12 @@ pub struct KernelConfig {
     pub mac: MacAddr,
     /// The MTU of every network, in bytes.
     pub mtu: u32,
-    /// The number of queues of the default network's TAP.
+    /// The number of queues of each TAP.
     pub tap_queues: NonZeroUsize,
+    /// The interfaces that no path to another host may use.
+    pub excluded_links: Vec<String>,
+    /// The subnets that no path to another host may use.
+    pub excluded_subnets: Vec<Cidr>,
     /// The name of the VXLAN.
     pub vxlan: String,
     /// The UDP port of the VXLAN.
@@ -153,6 +157,7 @@ pub struct Kernel {
     reports: Reports,
     feeds: Vec<Feed>,
     queue: Arc<FdbQueue>,
+    notices: mpsc::Sender<Notice>,
     taps: watch::Receiver<Taps>,
     /// The channel by which [`Self::stop`] waits for the threads, each of which holds a receiver.
     running: watch::Sender<()>,
@@ -204,12 +209,14 @@ impl Kernel {
         let (publish_taps, taps) = watch::channel(taps);
         let (publish_switches, switches) = watch::channel(Versioned::<Switches>::default());
         let (publish_device, device) = watch::channel(Versioned::default());
+        let (notices, noticed) = mpsc::channel(REPORT_QUEUE_CAPACITY);
         let mut kernel = Self {
             config,
             netlink,
             reports,
             feeds: Vec::new(),
             queue: Arc::default(),
+            notices,
             taps,
             running: watch::Sender::new(()),
             translation_changed: TranslationChanged::default(),
@@ -224,7 +231,9 @@ impl Kernel {
             )
             .await?;
         let bridges = switches.clone();
-        kernel.start_part(Part::Containers, |all| &all.containers, |context| Containers::new(context, bridges)).await?;
+        kernel
+            .start_part(Part::Containers, |all| &all.containers, |context| Containers::new(context, bridges, noticed))
+            .await?;
         let translation_changed = kernel.translation_changed.clone();
         kernel
             .start_part(Part::Gateways, |all| &all.gateways, |context| Gateways::new(context, translation_changed))
@@ -346,6 +355,16 @@ impl Kernel {
     /// Looks up the ports on which the bridges have learned these MACs. Each result arrives as a [`Report::Learned`].
     pub fn find_ports(&self, macs: Vec<(NetworkKey, MacAddr)>) {
         self.queue.look_up(macs);
+    }
+
+    /// Reads the multicast groups of the local interface with this MAC now, and not only at its next routine check.
+    pub fn read_groups_of(&self, mac: MacAddr) {
+        let _ = self.notices.try_send(Notice::Membership(mac));
+    }
+
+    /// Filters the floods on this host's bridges for a while, because there are many.
+    pub fn filter_floods(&self) {
+        let _ = self.notices.try_send(Notice::Floods);
     }
 
     /// Sends a probe frame to a peer's bridge through the VXLAN. The frame is dropped if there is no VXLAN, or if too

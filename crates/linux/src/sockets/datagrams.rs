@@ -19,6 +19,7 @@ use std::os::fd::AsRawFd;
 use nix::errno::Errno;
 use nix::libc;
 use socket2::SockAddr;
+use weft_wire::ecn::Ecn;
 
 use crate::sockets::udp::{is_too_long, send_now};
 
@@ -60,11 +61,13 @@ pub struct UdpPath {
     pub to: SocketAddr,
     /// The local address to send from.
     pub from: Option<IpAddr>,
+    /// The ECN field of the datagrams.
+    pub ecn: Ecn,
 }
 
 impl From<SocketAddr> for UdpPath {
     fn from(to: SocketAddr) -> Self {
-        Self { to, from: None }
+        Self { to, from: None, ecn: Ecn::NotEct }
     }
 }
 
@@ -119,6 +122,11 @@ fn send_message(socket: &UdpSocket, bytes: &[u8], size: Option<u16>, path: UdpPa
 
     if let Some(size) = size {
         control.push(libc::SOL_UDP, libc::UDP_SEGMENT, size);
+    }
+    if path.ecn != Ecn::NotEct {
+        let (level, kind) =
+            if path.to.is_ipv4() { (libc::SOL_IP, libc::IP_TOS) } else { (libc::SOL_IPV6, libc::IPV6_TCLASS) };
+        control.push(level, kind, path.ecn as libc::c_int);
     }
     match (path.from, path.to.ip()) {
         (Some(IpAddr::V4(from)), IpAddr::V4(_)) => {
@@ -319,7 +327,7 @@ mod tests {
                     })
                     .unwrap();
                 assert_eq!(received.to, Some(server_ip));
-                let path = UdpPath { to: received.from, from: received.to };
+                let path = UdpPath { to: received.from, from: received.to, ecn: Ecn::NotEct };
                 assert_eq!(send_train(&any, &[7; 500], 100, path).datagrams, 5);
                 send_from(&any, &[7; 100], path).unwrap();
                 let mut inbox = Inbox::default();

@@ -5,8 +5,11 @@
 //! * [`packet`]: whole frames on one link.
 //! * [`wait`]: waits for several of these at once.
 
+pub mod backlog;
 pub mod datagrams;
 pub mod packet;
+pub mod ready;
+pub mod steering;
 pub mod tap;
 pub mod udp;
 pub mod wait;

@@ -28,6 +28,8 @@ use thiserror::Error;
 use tracing::info;
 
 use device::{KINDS, MULTI_QUEUE, SINGLE_QUEUE, TUN, open_first};
+
+use super::steering::steer_frames;
 pub use queue::Queue;
 
 /// The length of the offload header that precedes each frame (`struct virtio_net_hdr`).
@@ -108,6 +110,9 @@ impl Tap {
         }
         let detached = if queues.len() > 1 { queues.pop() } else { None };
         let first = &queues.first()?.file;
+        if detached.is_some() {
+            steer(first);
+        }
         Some(Self {
             name: device::name(first).ok()?,
             segments_udp: device::set_offloads(first).ok()?,
@@ -146,6 +151,7 @@ impl Tap {
         let tap = Self { name: name.to_owned(), queues, detached, segments_udp };
         if let Some(queue) = &tap.detached {
             device::detach(&queue.file)?;
+            steer(tap.queue());
         }
 
         if tap.queue().has_nowait() {
@@ -226,6 +232,13 @@ impl Tap {
 /// Returns whether reading a TAP failed because the device was deleted. The device does not come back by itself.
 pub fn is_gone(error: &io::Error) -> bool {
     error.raw_os_error() == Some(EBADFD)
+}
+
+/// Makes a device pick the queue for a frame by its lane.
+fn steer(queue: impl AsFd) {
+    if let Err(error) = steer_frames(queue) {
+        info!(%error, "the kernel refuses eBPF, so the two directions of a flow may take different threads");
+    }
 }
 
 /// Deletes a TUN or TAP device that no process is attached to. It attaches and clears the persistent flag, so that the

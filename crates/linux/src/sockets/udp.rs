@@ -80,6 +80,17 @@ pub fn set_receive_buffer(socket: &impl AsFd, bytes: usize) -> io::Result<()> {
     Ok(setsockopt(socket, sockopt::RcvBufForce, &bytes).or_else(|_| setsockopt(socket, sockopt::RcvBuf, &bytes))?)
 }
 
+/// Makes a socket report the ECN field of the datagrams that it receives.
+///
+/// # Errors
+/// The kernel refuses.
+pub fn report_ecn(socket: &UdpSocket) -> io::Result<()> {
+    if socket.local_addr()?.is_ipv6() {
+        set_option(socket.as_fd(), libc::SOL_IPV6, libc::IPV6_RECVTCLASS, 1)?;
+    }
+    set_option(socket.as_fd(), libc::SOL_IP, libc::IP_RECVTOS, 1)
+}
+
 /// Creates an unbound socket for this address, with all options set.
 fn create_socket(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM.cloexec(), None)?;
@@ -141,8 +152,7 @@ pub(crate) fn set_option(socket: BorrowedFd<'_>, level: i32, option: i32, value:
 /// receiving thread waiting. It holds the data in flight of four TCP streams, whose windows are limited to 3 MB by
 /// Linux's defaults; with half the size they lose packets.
 const UDP_RECEIVE_BUFFER_SIZE: usize = 8 << 20;
-/// The size of the socket's send buffer, which bounds the backlog at a busy link. Outgoing datagrams are queued nowhere
-/// else.
+/// The size of the socket's send buffer, which bounds a burst. The data plane keeps a lasting backlog far shorter.
 const UDP_SEND_BUFFER_SIZE: usize = 4 << 20;
 
 #[cfg(test)]

@@ -33,9 +33,16 @@ impl Waker {
         let _ = (&self.write_end).write(&[0]);
     }
 
-    fn clear(&self) {
+    /// Discards the pending wake-ups.
+    pub fn clear(&self) {
         let mut buffer = [0; 64];
         while (&self.read_end).read(&mut buffer).is_ok_and(|len| len > 0) {}
+    }
+}
+
+impl AsFd for Waker {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.read_end.as_fd()
     }
 }
 
@@ -92,20 +99,10 @@ impl<'a> Wait<'a> {
         }
     }
 
-    /// Finds out which descriptors are ready without waiting, and returns whether any is.
-    pub fn check(&mut self) -> bool {
-        poll(&mut self.polled, PollTimeout::ZERO).is_ok_and(|count| count > 0)
-    }
-
     /// Returns for each descriptor, in order, whether the last wait or check found it ready.
     pub fn ready(&self) -> impl Iterator<Item = bool> {
         let count = self.polled.len() - usize::from(self.waker.is_some());
         self.polled.iter().take(count).map(is_ready)
-    }
-
-    /// Returns whether the last wait or check found the descriptor at this position ready.
-    pub fn is_ready(&self, position: usize) -> bool {
-        self.polled.get(position).is_some_and(is_ready)
     }
 }
 

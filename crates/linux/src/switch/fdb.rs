@@ -29,18 +29,13 @@ pub async fn fdb_replace(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<
 }
 
 /// Adds a pinned (sticky) entry for `mac`, which stays at `port` even if frames from that MAC arrive at another port.
+/// It does not age: frames to a silent container would be flooded, and policies cannot tell who sent a flooded copy.
 ///
 /// # Errors
 /// If there is no such bridge port, or the kernel has no sticky entries (before Linux 4.20).
 pub async fn fdb_pin(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     let flags = NeighbourFlags::Controller | NeighbourFlags::Sticky;
     replace_entry(netlink, mac, port, flags, STATIC).await
-}
-
-/// Adds an entry like a learned one for a container's MAC, but without ageing. Otherwise frames to a silent container
-/// would be flooded, and policies cannot tell from a flooded copy whether this host sent it.
-pub async fn fdb_add_static(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
-    replace_entry(netlink, mac, port, NeighbourFlags::Controller, STATIC).await
 }
 
 async fn replace_entry(
@@ -84,8 +79,8 @@ pub enum EntryKind {
     Configured,
     /// The bridge has learned that the MAC is behind the port with this index.
     Learned(u32),
-    /// The MAC is behind the port with this index, and the entry does not age: see [`fdb_add_static`].
-    Static(u32),
+    /// The MAC is pinned to the port with this index: see [`fdb_pin`].
+    Pinned(u32),
 }
 
 /// Looks up one MAC on a bridge; `None` if unknown. The cost does not depend on the table's size.
@@ -104,10 +99,10 @@ pub async fn fdb_find(netlink: &Netlink, bridge: &str, mac: MacAddr) -> Result<O
     };
     let state = entry.header.state;
     let port = entry.header.ifindex;
-    let kind = if is_configured(&entry) || state == NeighbourState::Permanent {
+    let kind = if entry.header.flags.contains(NeighbourFlags::Sticky) {
+        EntryKind::Pinned(port)
+    } else if is_configured(&entry) || state == NeighbourState::Permanent {
         EntryKind::Configured
-    } else if state == STATIC {
-        EntryKind::Static(port)
     } else {
         EntryKind::Learned(port)
     };
@@ -245,13 +240,13 @@ mod tests {
                 fdb_pin(&netlink, FAR, "weft-tap").await.unwrap();
                 container.send(&[0; HEADER_LEN], &frame).unwrap();
                 assert_eq!(fdb_dump_extern(&netlink, "weft-tap").await.unwrap(), [FAR]);
-                assert_eq!(find(FAR).await, Some(EntryKind::Configured));
+                assert!(matches!(find(FAR).await, Some(EntryKind::Pinned(at)) if at != port));
             }
             fdb_del(&netlink, FAR, "weft-tap").await.unwrap();
             container.send(&[0; HEADER_LEN], &frame).unwrap();
             assert_eq!(find(FAR).await, Some(EntryKind::Learned(port)));
-            fdb_add_static(&netlink, FAR, "container").await.unwrap();
-            assert_eq!(find(FAR).await, Some(EntryKind::Static(port)));
+            fdb_pin(&netlink, FAR, "container").await.unwrap();
+            assert_eq!(find(FAR).await, Some(EntryKind::Pinned(port)));
         });
     }
 

@@ -48,6 +48,7 @@ impl Mesh {
         match entry {
             Entry::Peer(info) => {
                 self.links.set_info(peer, info);
+                self.changes.forwarding += 1;
                 self.events.push_back(Event::PeersChanged);
                 self.links.assign_nickname(peer, self.assigned_nickname(peer));
             }
@@ -67,6 +68,10 @@ impl Mesh {
                     let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
                     self.macs.handle_binding(peer, (network, mac), &binding, &context, &mut self.events, now);
                 }
+            }
+            Entry::Groups(groups) => {
+                self.groups.insert(peer, groups.0);
+                self.changes.forwarding += 1;
             }
             Entry::RelayKeys(keys) => self.on_relay_keys(peer, Some(keys)),
             Entry::Certificate(certificate) => {
@@ -110,6 +115,10 @@ impl Mesh {
                 let context = ClaimContext { router: &self.router, ipam: &self.ipam, us: self.settings.name };
                 self.macs.withdraw((network, mac), Location::Peer(peer), &context, &mut self.events, now);
             }
+            Entry::Groups(_) => {
+                self.groups.remove(&peer);
+                self.changes.forwarding += 1;
+            }
             Entry::RelayKeys(_) => self.on_relay_keys(peer, None),
             Entry::Certificate(_) => self.router.handle_certificate(peer, None),
             Entry::Network(_)
@@ -149,6 +158,7 @@ impl Mesh {
     /// Forgets the connections and containers that a peer published.
     fn forget(&mut self, peer: PeerName, now: Instant) {
         self.links.forget(peer);
+        self.groups.remove(&peer);
         self.router.handle_certificate(peer, None);
         self.on_relay_keys(peer, None);
         self.names.forget(peer);

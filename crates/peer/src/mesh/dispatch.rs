@@ -28,6 +28,10 @@ impl Mesh {
                 self.on_address_message(*from, body, now);
                 return;
             }
+            RouterEvent::PathChanged { peer, change } => {
+                self.events.push_back(Event::PathChanged(*peer, change.to_string()));
+                return;
+            }
             RouterEvent::LinksChanged => {
                 self.publish_links(now);
                 return;
@@ -37,6 +41,8 @@ impl Mesh {
                 return;
             }
             RouterEvent::RoutesChanged => {
+                let detours = self.links.update_detours(self.settings.name, &self.router);
+                self.events.extend(detours.into_iter().map(|(peer, what)| Event::PathChanged(peer, what)));
                 self.changes.forwarding += 1;
                 self.recheck_claims(None, now);
                 self.events.push_back(Event::PeersChanged);

@@ -34,6 +34,8 @@ pub(crate) enum Event {
     Forget(PeerName),
     /// The routes to peers have changed, or a peer has published new information about itself.
     PeersChanged,
+    /// The frames to a peer take another path or route. The text says which, and why.
+    PathChanged(PeerName, String),
     /// An error that the operator should know of.
     Error(MeshError),
 }

@@ -9,9 +9,10 @@ use std::time::Instant;
 
 use tracing::warn;
 use weft_api::Cidr;
+use weft_desired::InterfaceAddresses;
 use weft_gossip::{Link, PeerInfo};
 use weft_ipam::MAX_CONFLICTING;
-use weft_router::dialling::address_preference::{self, subnet_of};
+use weft_router::dialling::address_preference::{self, Underlay, is_private, subnet_of};
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
 use weft_router::{MAX_DISCOVERED, OwnLink, Router};
 use weft_wire::{Nickname, PeerName, Subnet};
@@ -20,6 +21,8 @@ use crate::host_message::is_at_least;
 
 /// The first release that takes part in key exchanges on a connection that is up.
 const FIRST_KEY_EXCHANGING_RELEASE: (u64, u64) = (0, 4);
+/// The first release that reads the signals of congestion.
+const FIRST_SIGNALLING_RELEASE: (u64, u64) = (0, 4);
 
 /// The peer information and connections that peers publish.
 #[derive(Debug, Default)]
@@ -42,8 +45,12 @@ pub struct Links {
     subnets: Vec<Subnet>,
     /// All addresses of this host.
     own_addresses: BTreeSet<IpAddr>,
-    /// This host's addresses on weft's own bridges.
-    overlay_addresses: Vec<IpAddr>,
+    /// This host's addresses, by the kind of their interface.
+    interfaces: InterfaceAddresses,
+    /// The router's preferences among subnets.
+    underlay: Underlay,
+    /// The neighbour that relays frames to each peer whose own link is established, as last logged.
+    detours: BTreeMap<PeerName, PeerName>,
     /// Limits that have already been logged as exceeded.
     warned: BTreeSet<&'static str>,
 }
@@ -145,18 +152,58 @@ impl Links {
         self.published.clear();
     }
 
-    /// Returns whether one of this host's addresses is on weft's own network, through which no path to a peer may lead.
-    pub fn is_on_overlay(&self, local: IpAddr) -> bool {
-        self.overlay_addresses.contains(&local.to_canonical())
+    /// Returns this host's addresses from which no path may lead: those on weft's own bridges, and the excluded ones.
+    pub fn barred_addresses(&self) -> &[IpAddr] {
+        &self.interfaces.barred
     }
 
-    /// Returns this host's addresses on weft's own network.
-    pub fn overlay_addresses(&self) -> &[IpAddr] {
-        &self.overlay_addresses
+    /// Returns whether the operator has excluded another host's address from the underlay.
+    pub fn is_excluded(&self, ip: IpAddr) -> bool {
+        self.interfaces.excluded_subnets.iter().any(|subnet| subnet.contains(ip))
     }
 
-    pub(super) fn set_overlay_addresses(&mut self, addresses: Vec<IpAddr>) {
-        self.overlay_addresses = addresses;
+    /// Returns whether a peer reads the signals of congestion: ECN on datagrams, and the load in heartbeats.
+    pub fn reads_congestion_signals(&self, peer: PeerName) -> bool {
+        self.info.get(&peer).is_some_and(|info| is_at_least(&info.version, FIRST_SIGNALLING_RELEASE))
+    }
+
+    pub(super) fn set_interfaces(&mut self, interfaces: InterfaceAddresses, router: &mut Router) {
+        router.set_tunnel_subnets(
+            interfaces.tunnel_subnets.iter().filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix())).collect(),
+        );
+        self.interfaces = interfaces;
+        self.rank_addresses_again(router);
+    }
+
+    /// Applies the router's current preferences among subnets to the addresses of all peers.
+    pub(super) fn rank_addresses_again(&mut self, router: &Router) {
+        self.underlay = router.underlay();
+        self.changed_addresses.extend(self.info.keys());
+    }
+
+    /// Returns the neighbours whose frames have begun or ended a detour around a working link, each with the reason.
+    pub(super) fn update_detours(&mut self, us: PeerName, router: &Router) -> Vec<(PeerName, String)> {
+        let before = std::mem::take(&mut self.detours);
+        let mut changes = Vec::new();
+        for (&peer, link) in self.published.iter().filter(|(_, link)| link.established) {
+            let Some(&via) = router.routes().unicast.get(&peer) else { continue };
+            if via == peer && !before.contains_key(&peer) {
+                continue;
+            }
+            let Some((_, back)) = self.of(peer).find(|(to, back)| *to == us && back.established) else { continue };
+            let cost = link.cost.max(back.cost).unwrap_or(0);
+            if via == peer {
+                changes.push((peer, format!("frames go directly again, because the link costs only {cost} ms")));
+            } else if cost > 0 {
+                self.detours.insert(peer, via);
+                if before.get(&peer) != Some(&via) {
+                    let via = self.info.get(&via).map_or_else(|| via.to_string(), |info| info.nickname.to_string());
+                    changes
+                        .push((peer, format!("frames take a detour through {via}, because the link costs {cost} ms")));
+                }
+            }
+        }
+        changes
     }
 
     /// Sets all addresses of this host, which decide which addresses of peers are worth trying, and in which order.
@@ -229,8 +276,9 @@ impl Links {
     fn update_addresses(&self, peer: PeerName, router: &mut Router, now: Instant) {
         let info = self.info.get(&peer);
         let addresses = self.addresses_to_dial(peer);
-        let far = self.interface_addresses(peer).filter(|address| !self.is_in_own_subnet(address.ip())).collect();
-        let datagrams = self.remote.datagrams(peer);
+        let far = self.interface_addresses(peer).filter(|address| self.is_worth_probing_afar(address.ip())).collect();
+        let mut datagrams = self.remote.datagrams(peer);
+        datagrams.retain(|address| !self.is_excluded(address.ip()));
         if info.is_none() && addresses.is_empty() && datagrams.is_empty() {
             router.handle_peer_gone(peer, now);
             return;
@@ -249,7 +297,14 @@ impl Links {
     pub(crate) fn addresses_to_dial(&self, peer: PeerName) -> Vec<SocketAddr> {
         let advertised = self.info.get(&peer).map_or(&[][..], |info| &info.addresses);
         let near = self.interface_addresses(peer).filter(|address| self.is_in_own_subnet(address.ip()));
-        address_preference::in_order(advertised, self.remote.dialled(peer).into_iter().chain(near), &self.subnets)
+        let mut addresses = address_preference::in_order(
+            advertised,
+            near.chain(self.remote.dialled(peer)),
+            &self.subnets,
+            &self.underlay,
+        );
+        addresses.retain(|address| !self.is_excluded(address.ip()));
+        addresses
     }
 
     /// Returns the addresses of a peer's network interfaces that this host could reach.
@@ -262,6 +317,13 @@ impl Links {
             let has_family = self.subnets.iter().any(|subnet| subnet.is_ipv6() == address.is_ipv6());
             has_family && !address.ip().is_loopback() && !self.own_addresses.contains(&address.ip())
         })
+    }
+
+    /// Returns whether an address outside this host's subnets may lead to a peer. A host with public addresses alone would
+    /// send probes for a private one to its provider, who may take them for a scan.
+    fn is_worth_probing_afar(&self, ip: IpAddr) -> bool {
+        let may_be_routed = !is_private(ip) || self.interfaces.underlay.iter().any(|own| is_private(*own));
+        may_be_routed && !self.is_in_own_subnet(ip) && !self.is_excluded(ip)
     }
 
     fn is_in_own_subnet(&self, ip: IpAddr) -> bool {

@@ -27,11 +27,12 @@ use std::time::Instant;
 use weft_api::Cidr;
 use weft_desired::InterfaceAddresses;
 use weft_dns::NameTable;
-use weft_gossip::{Entry, Gossip, HandedGossip, PeerInfo, StartError, Topic};
+use weft_gossip::{Entry, Gossip, Groups, HandedGossip, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
+use weft_router::routing::groups::GroupHops;
 use weft_router::{Psk, Router, Target};
 use weft_trust::Member;
-use weft_wire::PeerName;
+use weft_wire::{MacAddr, PeerName, Subnet};
 
 use crate::MeshConfig;
 use crate::scope::Scopes;
@@ -98,6 +99,8 @@ pub struct Mesh {
     names: Names,
     macs: Macs,
     links: Links,
+    /// The multicast groups of each peer that does not need all.
+    groups: BTreeMap<PeerName, BTreeSet<MacAddr>>,
     absent: absent::AbsentPeers,
     barriers: barrier::Barriers,
     targets: targets::TargetCount,
@@ -134,6 +137,7 @@ impl Mesh {
             names,
             macs,
             links: Links::default(),
+            groups: BTreeMap::new(),
             absent: absent::AbsentPeers::new(now),
             barriers: barrier::Barriers::default(),
             targets: targets::TargetCount::default(),
@@ -245,6 +249,25 @@ impl Mesh {
         self.links.set_own_addresses(addresses);
     }
 
+    /// Sets the subnets over which frames may go in clear. Addresses in them are preferred.
+    pub(crate) fn set_trusted(&mut self, subnets: Vec<Subnet>, now: Instant) {
+        self.router.set_trusted(subnets, now);
+        self.links.rank_addresses_again(&self.router);
+    }
+
+    /// Publishes the multicast groups that have listeners on this host; `None` asks for all.
+    pub(crate) fn set_own_groups(&mut self, groups: Option<BTreeSet<MacAddr>>, now: Instant) {
+        match groups.filter(|groups| groups.len() <= Groups::MAX) {
+            Some(groups) => self.publish(Entry::Groups(Groups(groups)), now),
+            None => self.withdraw(&Topic::Groups, now),
+        }
+    }
+
+    /// Returns the neighbours that need each multicast group.
+    pub fn group_hops(&self) -> GroupHops {
+        GroupHops::new(self.router.routes(), &self.groups)
+    }
+
     /// Publishes the addresses of this host's network interfaces, or only the one that the router `listens_at`.
     pub(crate) fn set_network_interfaces(
         &mut self,
@@ -252,7 +275,8 @@ impl Mesh {
         listens_at: Option<IpAddr>,
         now: Instant,
     ) {
-        self.links.set_overlay_addresses(cards.overlay);
+        self.links.set_interfaces(cards.clone(), &mut self.router);
+        self.changes.forwarding += 1;
         let usable = cards
             .underlay
             .into_iter()

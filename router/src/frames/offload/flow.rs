@@ -1,6 +1,8 @@
 //! Locates the headers of a frame, and decides whether the frame may be coalesced with others.
 
 use weft_wire::Protocol;
+use weft_wire::ecn::Ecn;
+use weft_wire::lane::Lane;
 
 use super::checksum::Sum;
 use super::{PartialChecksum, SegmentKind, Segments, VnetHeader};
@@ -10,6 +12,16 @@ use super::{PartialChecksum, SegmentKind, Segments, VnetHeader};
 pub(super) enum Version {
     V4,
     V6,
+}
+
+impl Version {
+    /// Returns the position of the ECN field in the header's second byte.
+    const fn ecn_shift(self) -> u8 {
+        match self {
+            Self::V4 => 0,
+            Self::V6 => 4,
+        }
+    }
 }
 
 /// The protocols of a frame and the offsets of its headers, counted from the frame's start.
@@ -65,25 +77,44 @@ pub fn checksum_position(frame: &[u8]) -> Option<PartialChecksum> {
     Some(PartialChecksum { start: u16::try_from(start).ok()?, offset })
 }
 
-/// Returns a hash that all frames of one TCP or UDP flow have in common, or `None` for other frames. UDP ports are left
-/// out, since the fragments of a long datagram lack them.
-pub(crate) fn flow_hash(frame: &[u8]) -> Option<u8> {
+/// Returns a hash that all frames of one TCP or UDP flow have in common in both directions, or `None` for other frames.
+/// UDP ports are left out, since the fragments of a long datagram lack them. The program that steers frames to the
+/// queues of a TAP computes the same.
+pub(crate) fn flow_hash(frame: &[u8]) -> Option<(u8, Protocol)> {
     let (network, version) = find_ip_header(frame)?;
     let packet = frame.get(network..)?;
-    let (protocol, addresses) = match version {
-        Version::V4 => (*packet.get(9)?, packet.get(12..V4_LEN)?),
-        Version::V6 => (*packet.get(6)?, packet.get(8..V6_LEN)?),
+    let (protocol, source, destination) = match version {
+        Version::V4 => (*packet.get(9)?, 12, 16),
+        Version::V6 => (*packet.get(6)?, 20, 36),
     };
-    let ports = match protocol {
-        TCP => checksum_position(frame).and_then(|place| read_u32(frame, place.start.into())),
-        UDP | IPV6_FRAGMENT => None,
+    let (protocol, ports) = match protocol {
+        TCP => {
+            (Protocol::Tcp, checksum_position(frame).and_then(|place| read_u32(frame, place.start.into())).unwrap_or(0))
+        }
+        UDP | IPV6_FRAGMENT => (Protocol::Udp, 0),
         _ => return None,
     };
-    let words = addresses.chunks(4).filter_map(|word| read_u32(word, 0)).chain(ports);
-    // Fibonacci hashing, whose highest bits depend on all others.
-    let hash = words.fold(0_u32, |hash, word| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9));
-    let [highest, ..] = hash.to_be_bytes();
-    Some(highest.reverse_bits())
+    let words = [read_u32(packet, source)?, read_u32(packet, destination)?, ports >> 16, ports & 0xffff];
+    let [highest, ..] = words.into_iter().fold(0, u32::wrapping_add).wrapping_mul(Lane::HASH_FACTOR).to_be_bytes();
+    Some((highest.rotate_left(Lane::COUNT.ilog2()), protocol))
+}
+
+/// Returns the ECN field of a frame's IP packet.
+pub fn ecn_of(frame: &[u8]) -> Ecn {
+    let class =
+        find_ip_header(frame).and_then(|(network, version)| Some(frame.get(network + 1)? >> version.ecn_shift()));
+    Ecn::of(class.unwrap_or(0))
+}
+
+/// Sets the ECN field of a frame's IP packet.
+pub fn set_ecn(frame: &mut [u8], ecn: Ecn) {
+    let Some((network, version)) = find_ip_header(frame) else { return };
+    if let Some(class) = frame.get_mut(network + 1) {
+        *class = (*class & !(3 << version.ecn_shift())) | ((ecn as u8) << version.ecn_shift());
+    }
+    if let (Version::V4, Some(len)) = (version, read_u16(frame, network + 2)) {
+        finish_ip_header(frame, network + usize::from(len), network, version);
+    }
 }
 
 /// Returns the layout of a frame that may be part of a super-frame, or `None` for any other. Such a frame is plain TCP

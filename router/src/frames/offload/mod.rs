@@ -32,8 +32,8 @@ mod testing;
 
 pub use big_tcp::BigPacket;
 pub use coalesce::{Coalesced, Coalescer};
-pub use flow::checksum_position;
 pub(crate) use flow::flow_hash;
+pub use flow::{checksum_position, ecn_of, set_ecn};
 pub use resegment::{HEADROOM, Resegmenter, TAILROOM, unpadded};
 pub use segment::{SegmentError, Segmenter};
 pub use super_frame::{payload_size, super_frame_header};

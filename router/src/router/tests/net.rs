@@ -372,7 +372,7 @@ impl Net {
 
     fn carry_out(&mut self, n: usize, event: Event) {
         match event {
-            Event::Dial { conn, target } => self.dial(n, conn, &target),
+            Event::Dial { conn, target, .. } => self.dial(n, conn, &target),
             Event::Transmit { conn, bytes } => {
                 self.trace.extend(&bytes);
                 if let Some((to, conn)) = self.pipes.get(&(n, conn)).copied().filter(|(to, _)| !self.is_cut(n, *to)) {
@@ -394,6 +394,7 @@ impl Net {
                 let before = self.nodes[n].receiving.insert(key.receiver, (conn, key));
                 assert!(before.is_none(), "a number is used twice");
             }
+            Event::PathChanged { .. } => {}
             Event::RetireReceive { receiver } => {
                 assert!(self.nodes[n].receiving.remove(&receiver).is_some());
             }

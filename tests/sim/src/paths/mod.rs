@@ -4,6 +4,7 @@
 //! After each change, every link must come to use a path within one cost step of its best, and every route must do the
 //! same, without a loop. Then nothing may change any more.
 
+pub(crate) mod saturated;
 #[cfg(test)]
 mod tests;
 mod truth;

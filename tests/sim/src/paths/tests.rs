@@ -280,3 +280,13 @@ fn an_idle_link_costs_under_forty_megabytes_a_day_and_a_metered_one_under_ten() 
         }
     }
 }
+
+#[test]
+fn among_equally_near_paths_the_one_that_carries_whole_packets_wins() {
+    let mut world = hosts(1, 2, |_| {});
+    world.net.wires.lans.extend([(0, 0), (1, 0)]);
+    set_both_ways(&mut world, UPLINK, Flaw { limit: Some(1200), ..Flaw::default() });
+    let mut traffic = Traffic::begin(world);
+    traffic.wait_until_best();
+    assert_eq!(traffic.world.paths_between(1, 0)[0].address, traffic.world.net.wires.address(0, Nic::Lan));
+}

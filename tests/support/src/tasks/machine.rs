@@ -17,7 +17,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_linux::Netlink;
 use weft_linux::sockets::tap::{HEADER_LEN, Tap};
-use weft_router::frames::lanes::lane_of;
+use weft_router::frames::lanes::Flow;
 use weft_router::frames::offload::{Segmenter, VnetHeader};
 
 use super::frames::{self, TestFrame};
@@ -166,7 +166,7 @@ impl Machine {
                 // Only frames of other flows, on other lanes, may still be on their way.
                 let mut later = expected.split_off(position);
                 later.pop_front();
-                expected.retain(|frame| lane_of(frame) != lane_of(&received));
+                expected.retain(|frame| Flow::of(frame).lane != Flow::of(&received).lane);
                 let overtaken = position - expected.len();
                 assert!(overtaken == 0 || lossy, "frames were lost or reordered");
                 lost += overtaken;

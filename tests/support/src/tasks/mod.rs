@@ -76,6 +76,9 @@ fn perform(task: &[&str]) {
         ["udp-requests", to, port] => udp_requests(to, port.parse().unwrap()),
         ["udp-hear", group, port] => udp_receive(group, port.parse().unwrap()),
         ["udp-say", to, port, text] => udp_send(to, port.parse().unwrap(), text),
+        ["udp-pour", to, count, pause, class] => {
+            udp_pour(to, count.parse().unwrap(), pause.parse().unwrap(), class.parse().unwrap())
+        }
         ["udp-noise", to, port, count] => udp_noise(to, port.parse().unwrap(), count),
         ["udp-replay", to, port, file] => udp_replay(to, port.parse().unwrap(), file),
         ["tcp-noise", to, port, count] => tcp_noise(to, port.parse().unwrap(), count),
@@ -428,6 +431,19 @@ fn udp_send(to: &str, port: u16, text: &str) {
     socket.set_broadcast(true).unwrap();
     report("ready");
     socket.send_to(text.as_bytes(), (to, port)).unwrap();
+}
+
+/// Sends datagrams of 1,000 bytes with this traffic class, and pauses for some microseconds after each.
+fn udp_pour(to: &str, count: u32, pause: u64, class: i32) {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+    socket.set_broadcast(true).unwrap();
+    nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Ipv4Tos, &class).unwrap();
+    let to: SocketAddr = to.parse().unwrap();
+    report("ready");
+    for _ in 0..count {
+        socket.send_to(&[b'x'; 1000], to).unwrap();
+        thread::sleep(Duration::from_micros(pause));
+    }
 }
 
 /// Sends datagrams of random length and content, slowly enough not to overflow a socket buffer.

@@ -15,7 +15,7 @@ use weft_api::Cidr;
 use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
 use weft_linux::container::sandboxes::{Sandbox, SandboxAlias};
 use weft_linux::sockets::packet::PacketSender;
-use weft_linux::switch::fdb::fdb_add_static;
+use weft_linux::switch::fdb::fdb_pin;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
 use weft_wire::resolution::announcement;
@@ -87,7 +87,7 @@ impl VethPair {
         links.set_master(&self.host, bridge).await?;
         links.set_up(&self.host).await?;
         expect_addresses(links, &self.guest, mac, mtu.into(), addresses).await?;
-        fdb_add_static(links, mac, &self.host).await
+        fdb_pin(links, mac, &self.host).await
     }
 
     /// Records the container's sandbox in the alias of the host's end. Returns whether the sandbox already has another

@@ -15,7 +15,7 @@ use crate::net::links::{mac_of, mtu_of, name_of};
 use crate::net::netlink::attribute;
 use crate::net::netns::{NetNs, with_netlink};
 use crate::switch::bridge::has_hairpin_mode;
-use crate::switch::fdb::fdb_add_static;
+use crate::switch::fdb::fdb_pin;
 use crate::{Netlink, NetlinkError};
 
 /// A container's interface that is to be restored.
@@ -81,7 +81,7 @@ pub(crate) async fn restore(
     repairs.extend(restorer.restore_addresses(&current_addresses).await?);
     repairs.extend(restorer.restore_routes().await?);
     if !repairs.is_empty() {
-        fdb_add_static(host, record.mac, &target.port).await?;
+        fdb_pin(host, record.mac, &target.port).await?;
         // If this fails, neighbours learn the MAC from the container's first frame.
         let _ = inside.announce(restorer.ifname, record.mac).await;
     }

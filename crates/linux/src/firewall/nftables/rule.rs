@@ -102,6 +102,20 @@ impl CompiledRule {
                     }
                 });
             }
+            Step::OverRate { key, set, per_second } => {
+                self.load(key);
+                self.expression("dynset", |out| {
+                    out.text(1, set).number(3, libc::NFT_DYNSET_OP_UPDATE as u32).number(4, REGISTER).nested(
+                        7,
+                        |out| {
+                            out.text(1, "limit").nested(2, |out| {
+                                out.bytes(1, &u64::from(*per_second).to_be_bytes()).bytes(2, &1_u64.to_be_bytes());
+                                out.number(3, *per_second).number(5, libc::NFT_LIMIT_F_INV as u32);
+                            });
+                        },
+                    );
+                });
+            }
             Step::Assign(field, source) => {
                 self.load_source(field.kind(), source)?;
                 if *field == Field::Priority {

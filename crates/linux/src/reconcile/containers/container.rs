@@ -12,6 +12,7 @@ use weft_desired::OtherLink;
 use weft_desired::gateway::replies;
 use weft_desired::service::ReturnRoute;
 
+use super::multicast::Membership;
 use super::services::{ServiceClient, ServiceTable};
 use super::setting::Setting;
 use crate::Netlink;
@@ -67,9 +68,10 @@ impl Port {
 }
 
 /// The checks to make on a visit to a container, beside the settings that are due.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Visit {
     pub(super) interface: bool,
+    /// True to read the container's other links and its multicast groups.
     pub(super) other_links: bool,
 }
 
@@ -79,6 +81,7 @@ pub(super) struct Container {
     pub(super) location: Option<Location>,
     /// The container's interfaces to other networks, as of the last check.
     pub(super) other_links: Vec<OtherLink>,
+    pub(super) membership: Membership,
     pub(super) routes: Setting<Routes>,
     pub(super) return_routes: Setting<BTreeSet<ReturnRoute>>,
     pub(super) services: Setting<Arc<ServiceTable>>,
@@ -115,6 +118,7 @@ impl Container {
         Self {
             location: None,
             other_links: Vec::new(),
+            membership: Membership::New,
             routes: Setting::new(port.index),
             return_routes: Setting::new(port.index),
             services: Setting::new(port.index),
@@ -236,6 +240,9 @@ impl Container {
             self.checked_at = Instant::now();
             self.checked_carrier_changes = self.port.carrier_changes;
         }
+        if visit.other_links && self.port.peer.is_some() {
+            self.membership = Membership::All;
+        }
         let Some(ns) = self.location.as_ref().and_then(Location::open) else {
             // The plugin process has the router's rights, so it cannot find the namespace either.
             self.record_redirection(config, || false);
@@ -276,6 +283,11 @@ impl Container {
         if visit.other_links {
             if let Ok(links) = other_links(&tour.host, &tour.home, &inside).await {
                 self.other_links = links;
+            }
+            if let Some((_, index)) = self.port.peer {
+                if let Ok(Some(link)) = inside.link_by_index(index).await {
+                    self.membership = Membership::of(&link);
+                }
             }
         }
         self.write_routes(&inside, batches).await;

@@ -9,6 +9,7 @@
 //! ```
 
 mod container;
+mod multicast;
 mod services;
 mod setting;
 
@@ -16,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::debug;
 use weft_desired::service::ReturnRoute;
 use weft_desired::{self as desired, OtherLink, Ports, ReconcileFault, Report, Subject, Tracker, Versioned};
-use weft_wire::Network;
+use weft_wire::{MacAddr, Network};
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
 use super::links::Switches;
@@ -35,6 +36,8 @@ use crate::net::links::name_of;
 use crate::net::netns::NamespaceVisitor;
 use crate::switch::fdb::{self, EntryKind};
 use container::{Container, NAMESPACE_NOT_FOUND, Port, Visit};
+pub(super) use multicast::Notice;
+use multicast::{Membership, Multicast};
 use services::{ServiceTable, ServiceTables};
 
 /// The part of the driver that maintains containers' interfaces, routes and tables of services.
@@ -47,6 +50,10 @@ pub(super) struct Containers {
     /// The tracked container interfaces, by the names of their ports.
     containers: BTreeMap<String, Container>,
     tables: ServiceTables,
+    multicast: Multicast,
+    notices: mpsc::Receiver<Notice>,
+    /// The MACs that have announced a change of their multicast groups since the last run.
+    announcers: BTreeSet<MacAddr>,
     next_round: Instant,
     reported_ports: Ports,
     reported_links: BTreeMap<String, Vec<OtherLink>>,
@@ -84,7 +91,8 @@ impl Reconcile for Containers {
 
         self.update_ports(spec).await;
         let namespaces = self.namespaces(spec);
-        let visits = self.plan(&namespaces);
+        let mut visits = self.plan(&namespaces);
+        self.plan_announcers(spec, &mut visits);
         self.locate(&visits).await;
         let mut is_unfinished = self.visit(&visits);
         if let Some(rules) = &spec.services {
@@ -103,6 +111,7 @@ impl Reconcile for Containers {
             }
         }
 
+        self.apply_groups().await;
         self.report(spec.version(), has_listed_all).await;
 
         let mut deadlines: Vec<Instant> = self.containers.values().filter_map(Container::next_attempt).collect();
@@ -116,7 +125,10 @@ impl Reconcile for Containers {
     }
 
     async fn disturbed(&mut self) {
-        self.cache.changed().await;
+        tokio::select! {
+            () = self.cache.changed() => {}
+            Some(notice) = self.notices.recv() => self.handle_notice(notice),
+        }
     }
 }
 
@@ -124,6 +136,7 @@ impl Containers {
     pub(super) fn new(
         Context { config, netlink, reports }: Context,
         switches: watch::Receiver<Versioned<Switches>>,
+        notices: mpsc::Receiver<Notice>,
     ) -> Self {
         Self {
             config,
@@ -133,6 +146,9 @@ impl Containers {
             cache: LinkCache::new(0, PORT_LIST_INTERVAL),
             containers: BTreeMap::new(),
             tables: ServiceTables::default(),
+            multicast: Multicast::new(),
+            notices,
+            announcers: BTreeSet::new(),
             next_round: Instant::now(),
             reported_ports: Ports::default(),
             reported_links: BTreeMap::new(),
@@ -159,6 +175,7 @@ impl Containers {
             // No attach is waiting for a container of an earlier run, so it is not visited first.
             if self.reported_ports.version == 0 {
                 container.entered_at = Some(Instant::now());
+                container.membership = Membership::All;
             }
             self.containers.insert(name.to_owned(), container);
         }
@@ -167,7 +184,7 @@ impl Containers {
         }
     }
 
-    /// Adds a static bridge entry for a container's MAC, as attaching does. A replugged port lacks one, and so does a
+    /// Pins the bridge's entry for a container's MAC, as attaching does. A replugged port lacks one, and so does a
     /// port of an earlier release.
     async fn ensure_fdb_entry(&self, name: &str, spec: &desired::Containers) {
         let bridge = self.containers.get(name).and_then(|container| container.port.bridge.as_ref());
@@ -175,7 +192,7 @@ impl Containers {
             return;
         };
         if let Ok(None | Some(EntryKind::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await {
-            if let Err(error) = fdb::fdb_add_static(&self.netlink, port.mac, name).await {
+            if let Err(error) = fdb::fdb_pin(&self.netlink, port.mac, name).await {
                 debug!(mac = %port.mac, %error, "frames for a silent container are flooded");
             }
         }
@@ -238,6 +255,19 @@ impl Containers {
             }
         }
         visits
+    }
+
+    /// Adds visits to the containers that have announced a change of their multicast groups.
+    fn plan_announcers(&mut self, spec: &desired::Containers, visits: &mut BTreeMap<String, Visit>) {
+        for _ in 0..self.notices.len() {
+            if let Ok(notice) = self.notices.try_recv() {
+                self.handle_notice(notice);
+            }
+        }
+        let announcers = std::mem::take(&mut self.announcers);
+        for (name, _) in spec.ports.iter().filter(|(_, port)| announcers.contains(&port.mac)) {
+            visits.entry(name.clone()).or_default().other_links = true;
+        }
     }
 
     /// Finds the namespaces of the containers to visit whose location is unknown or out of date.

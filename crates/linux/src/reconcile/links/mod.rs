@@ -188,7 +188,10 @@ impl Links {
         };
         let switch = Switch::new(&self.config, key, names);
         let inherited = self.taps.borrow().get(key).cloned();
-        match switch.bring_up(&self.netlink, NonZeroUsize::MIN, inherited).await {
+        // Replacing a predecessor's TAP for another number of queues would lose frames.
+        let queues =
+            inherited.as_ref().and_then(|tap| NonZeroUsize::new(tap.queues().len())).unwrap_or(self.config.tap_queues);
+        match switch.bring_up(&self.netlink, queues, inherited).await {
             Ok(tap) => {
                 self.taps.send_modify(|taps| drop(taps.insert(key.clone(), tap)));
                 self.switches.insert(key.clone(), switch);

@@ -39,6 +39,8 @@ impl Host {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let config = KernelConfig {
+            excluded_links: Vec::new(),
+            excluded_subnets: Vec::new(),
             has_docker_names: false,
             links: LinkNames { bridge: BRIDGE.to_owned(), tap: TAP.to_owned() },
             mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]),

@@ -9,6 +9,7 @@ use std::ptr;
 
 use nix::libc;
 use socket2::{SockAddr, SockAddrStorage};
+use weft_wire::ecn::Ecn;
 
 use super::ControlBuffer;
 use crate::sockets::udp::canonical;
@@ -33,6 +34,8 @@ pub struct ReceivedTrain {
     pub from: SocketAddr,
     /// The local address that the datagrams were sent to, if the kernel reported it.
     pub to: Option<IpAddr>,
+    /// The ECN field of the datagrams, if the socket reports it.
+    pub ecn: Ecn,
 }
 
 /// Receives datagrams from a socket and holds them until the next call.
@@ -110,7 +113,7 @@ impl Inbox {
             self.received.push(read_metadata(message, slot)?);
         }
         let is_coalesced = self.received.iter().any(|train| train.size < train.len);
-        if is_coalesced {
+        if is_coalesced || count == 1 {
             self.max_trains = MAX_COALESCED_TRAINS;
         } else if count == self.max_trains {
             self.max_trains = MAX_SINGLE_DATAGRAMS;
@@ -153,7 +156,7 @@ fn read_metadata(message: &libc::mmsghdr, slot: &Slot) -> io::Result<ReceivedTra
     };
     let from = sender_addr.as_socket().ok_or(io::ErrorKind::InvalidData)?;
     let len = message.msg_len as usize;
-    let mut received = ReceivedTrain { len, size: len, from: canonical(from), to: None };
+    let mut received = ReceivedTrain { len, size: len, from: canonical(from), to: None, ecn: Ecn::NotEct };
     read_control_messages(&message.msg_hdr, &mut received);
     Ok(received)
 }
@@ -174,6 +177,10 @@ fn read_control_messages(message: &libc::msghdr, received: &mut ReceivedTrain) {
                         Ok(0) | Err(_) => received.len,
                         Ok(size) => size,
                     };
+                }
+                (libc::SOL_IP, libc::IP_TOS) => received.ecn = Ecn::of(data.read()),
+                (libc::SOL_IPV6, libc::IPV6_TCLASS) => {
+                    received.ecn = Ecn::of(data.cast::<libc::c_int>().read_unaligned() as u8)
                 }
                 (libc::SOL_IP, libc::IP_PKTINFO) => {
                     let info = data.cast::<libc::in_pktinfo>().read_unaligned();

@@ -188,20 +188,20 @@ fn a_full_queue_blocks_the_sender_if_the_kernel_has_backpressure() {
     });
 }
 
-/// Builds a frame with a UDP datagram from `port` to port 53, or with the reply to it.
-fn datagram(port: u8, is_reply: bool) -> Vec<u8> {
-    let (from, to) = if is_reply { (2, 1) } else { (1, 2) };
-    let (source, destination) = if is_reply { (53, port) } else { (port, 53) };
+/// Builds a frame with a UDP datagram from a client to a name server, or with the reply to it.
+fn datagram(client: u8, is_reply: bool) -> Vec<u8> {
+    let (from, to) = if is_reply { (2, client) } else { (client, 2) };
+    let (source, destination) = if is_reply { (53, 99) } else { (99, 53) };
     let ethernet = [2, 0, 0, 0, 0, to, 2, 0, 0, 0, 0, from, 8, 0];
     let mut ip = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 10, 0, 0, from, 10, 0, 0, to];
     // A bridge that filters looks at the checksum.
-    ip[10..12].copy_from_slice(&[0x66, 0xcf]);
+    ip[10..12].copy_from_slice(&(0x66d0 - u16::from(client)).to_be_bytes());
     [&ethernet[..], &ip, &[0, source, 0, destination, 0, 8, 0, 0]].concat()
 }
 
-/// Sends a datagram from `port` through `sender`, and returns the index of the queue of `receiver` that gets it.
-fn queue_of_flow(sender: &Tap, receiver: &Tap, port: u8) -> usize {
-    sender.send(&[0; HEADER_LEN], &datagram(port, false)).unwrap();
+/// Sends a datagram from a client through `sender`, and returns the index of the queue of `receiver` that gets it.
+fn queue_of_flow(sender: &Tap, receiver: &Tap, client: u8) -> usize {
+    sender.send(&[0; HEADER_LEN], &datagram(client, false)).unwrap();
     let deadline = Instant::now() + Duration::from_secs(5);
     loop {
         let position = receiver.queues().iter().position(|queue| queue.recv_now(&mut [0; 128]).unwrap().is_some());
@@ -221,13 +221,13 @@ fn flows_are_spread_over_the_queues_and_stay_there_when_they_are_answered() {
         add_lan_bridge(&netlink).await;
         for _ in ["as attached first", "as attached again"] {
             connect_to_lan(&netlink, &["weft-tap", "other"]).await;
-            let before: Vec<_> = (100..200).map(|port| queue_of_flow(&other, &tap, port)).collect();
+            let before: Vec<_> = (100..200).map(|client| queue_of_flow(&other, &tap, client)).collect();
             assert!((0..3).all(|queue| before.contains(&queue)), "{before:?}");
-            for port in 100..200 {
-                tap.send(&[0; HEADER_LEN], &datagram(port, true)).unwrap();
+            for client in 100..200 {
+                tap.send(&[0; HEADER_LEN], &datagram(client, true)).unwrap();
                 other.queue().recv(&mut [0; 128]).unwrap();
             }
-            assert_eq!((100..200).map(|port| queue_of_flow(&other, &tap, port)).collect::<Vec<_>>(), before);
+            assert_eq!((100..200).map(|client| queue_of_flow(&other, &tap, client)).collect::<Vec<_>>(), before);
             netlink.del_link("weft-tap").await.unwrap();
             retry_while_busy(|| tap.attach_again());
         }
