@@ -46,6 +46,8 @@ struct CheckedLab(Lab);
 
 impl CheckedLab {
     fn check(&self, host: &str) -> Outcome {
+        // A path's MTU is probed only while frames take it.
+        let _ = self.0.ping("c1", "c2");
         self.0.exec(host, &["weft", "check"])
     }
 
@@ -54,8 +56,6 @@ impl CheckedLab {
     fn wait_for_report(&self, host: &str, expected: &[&str]) {
         for _ in 0..2 {
             eventually(&format!("the check reports {expected:?}"), DETECTION_TIMEOUT, || {
-                // A path's MTU is confirmed only while frames take it.
-                let _ = self.0.ping("c1", "c2");
                 let stdout = self.check(host).stdout;
                 ensure(expected.iter().all(|part| stdout.contains(part)), stdout)
             });

@@ -151,6 +151,7 @@ mod timed {
         // Once the path is repaired, the full MTU is discovered again.
         lab.ok("lan", &["nft", "delete", "table", "bridge", "narrow"]);
         eventually("long packets are tried again", Duration::from_secs(50), || {
+            lab.ping("c1", "c2")?;
             let found = HOSTS.map(|host| path_mtu(&lab, host));
             ensure(found == [Some(1376); 2], format!("{found:?}"))
         });
