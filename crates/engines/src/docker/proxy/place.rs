@@ -227,8 +227,12 @@ mod tests {
         let error = LockedSocket::take(&socket, &docker, false).unwrap_err();
         assert!(error.to_string().ends_with("already"), "{error}");
         drop(first);
-        assert!(!is_taken(&socket) && !socket.exists());
-        drop(LockedSocket::take(&socket, &docker, false).unwrap());
+        assert!(!socket.exists());
+        // A process that another test has forked shares the lock until it runs its program.
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while is_taken(&socket) || LockedSocket::take(&socket, &docker, false).is_err() {
+            assert!(Instant::now() < deadline, "the lock is not released");
+        }
     }
 
     #[tokio::test]
