@@ -67,6 +67,8 @@ pub(crate) struct Liveness {
     last_rtts: [Option<Duration>; 3],
     /// The stamps and send times of the last requests that are newer than any reply.
     pending: VecDeque<(u64, Instant)>,
+    /// True if the last reply has waited behind weft's own frames, whose queue may begin to overflow at any time.
+    is_queued: bool,
     /// The time until which weft's own frames count as overflowing a queue on the path.
     overflows_until: Option<Instant>,
     pub(crate) quality: Quality,
@@ -140,7 +142,8 @@ impl Liveness {
 
         // Requests that were lost for lack of keys, or during an outage, say nothing about the loss of a working path.
         let is_loss = (follows_loss || is_late) && self.is_alive();
-        if reply.loaded && self.quality.is_slow(sample) {
+        self.is_queued = reply.loaded && self.quality.is_slow(sample);
+        if self.is_queued {
             self.quality.sample_queued();
             if is_loss {
                 self.overflows_until = Some(now + OVERFLOW_PERIOD);
@@ -214,7 +217,7 @@ impl Liveness {
     /// Returns whether the path is lost or about to be, so that any working path is better. A lossy path fails only
     /// when it is lost, because it misses many replies in a row by chance.
     pub(crate) fn is_failing(&self) -> bool {
-        let is_lossy = self.is_alive() && self.quality.loss() != Loss::Tolerable;
+        let is_lossy = self.is_alive() && (self.is_queued || self.quality.loss() != Loss::Tolerable);
         matches!(self.state, State::Lost(_)) || (self.misses() >= UDP_BLOCKED_AFTER_HEARTBEATS && !is_lossy)
     }
 
