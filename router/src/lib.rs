@@ -62,7 +62,7 @@ pub use event::{Application, Event, FastDatapathEvent};
 pub use fast_datapath::{Datapath, DatapathStatus};
 pub use identity::{Identity, PasswordId, Psk, PskError, name_of_key};
 pub use paths::cost::path_cost;
-pub use paths::{PathChange, PathMeasurements, PathStatus, Rank, Via};
+pub use paths::{PathChange, PathMeasurements, PathStatus, Rank, Underlay, Via};
 pub use probes::quality::Loss;
 pub use reason::{Reason, RemedyContext};
 pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError, Usage};

@@ -89,7 +89,6 @@ impl Streams {
         self.dialling.retain(|_, task| !task.is_finished());
         let inputs = self.inputs.clone();
         let own = self.own;
-
         let task = tokio::spawn(async move {
             let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &options))
                 .await

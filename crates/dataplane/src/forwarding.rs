@@ -71,7 +71,6 @@ impl Egress {
         if self.lanes.is_empty() {
             return self;
         }
-
         self.activity.record_lane(lane);
         self.lanes.get(usize::from(lane.number())).and_then(Option::as_ref).unwrap_or(self)
     }

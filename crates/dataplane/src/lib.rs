@@ -64,7 +64,6 @@ use weft_linux::sockets::tap::Tap;
 use weft_linux::sockets::udp::report_ecn;
 use weft_linux::sockets::wait::Waker;
 use weft_router::ConnId;
-
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::session::SendSession;
@@ -107,7 +106,6 @@ pub enum Report {
         conn: ConnId,
         /// The sender's address.
         from: SocketAddr,
-
         /// The parsed heartbeat.
         heartbeat: Heartbeat,
     },
@@ -358,7 +356,6 @@ impl Shared {
             streams_waker: Waker::new()?,
             tap,
             phase,
-
             forwarding: ArcSwap::from_pointee(forwarding),
             receivers: Receivers::default(),
             sources: Sources::default(),

@@ -452,7 +452,6 @@ impl Peer {
             RouterEvent::Refused { remote, reason, text, by_peer } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
             }
-
             RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
             RouterEvent::Application(application) => self.trust.handle_application(
                 &application,

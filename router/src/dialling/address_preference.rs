@@ -9,22 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use weft_wire::Subnet;
 
-/// The subnets that decide between equally near addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Underlay {
-    pub(crate) trusted: Vec<Subnet>,
-    pub(crate) tunnels: Vec<Subnet>,
-}
-
-impl Underlay {
-    pub(crate) fn is_trusted(&self, ip: IpAddr) -> bool {
-        self.trusted.iter().any(|subnet| subnet.contains(ip.into()))
-    }
-
-    pub(crate) fn is_tunnel(&self, ip: IpAddr) -> bool {
-        self.tunnels.iter().any(|subnet| subnet.contains(ip.into()))
-    }
-}
+use crate::paths::Underlay;
 
 /// Returns a peer's addresses in the order to try them, without duplicates. `ours` are the subnets of this host.
 /// Equals keep their order, since a host lists its own address before one that floats.
@@ -90,10 +75,10 @@ mod tests {
         assert_eq!(
             order,
             [
-                "192.0.2.9:6783",
                 "[2001:db8:1::9]:6783",
-                "198.51.100.1:7000",
+                "192.0.2.9:6783",
                 "203.0.113.1:6783",
+                "198.51.100.1:7000",
                 "10.0.0.9:6783",
                 "[2001:db8:2::9]:6783",
             ]

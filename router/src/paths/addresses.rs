@@ -10,9 +10,9 @@ use weft_wire::message::Heartbeat;
 
 use super::path::{Path, Source, Transport};
 use super::stream::Stream;
+use super::underlay::Underlay;
 use super::{Paths, Via, close_stream};
 use crate::ConnId;
-use crate::dialling::address_preference::Underlay;
 use crate::probes::path_mtu::PathMtu;
 
 /// The addresses that gossip and targets name for a neighbour, the likeliest first.

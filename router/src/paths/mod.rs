@@ -24,6 +24,7 @@ mod pacing;
 mod path;
 mod plan;
 mod stream;
+mod underlay;
 
 use std::collections::VecDeque;
 use std::iter;
@@ -38,8 +39,8 @@ pub use choice::{PathChange, PathMeasurements, PathStatus, Rank};
 pub(crate) use handover::{HandedLiveness, HandedPath};
 use path::{Path, Source, Transport};
 use stream::Stream;
+pub use underlay::Underlay;
 
-use crate::dialling::address_preference::Underlay;
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::{BASE_SIZE, PathMtu};
 use crate::probes::quality::Loss;
@@ -219,7 +220,6 @@ impl Paths {
         if usage.is_lossy {
             liveness.quality.suspect_loss();
         }
-
         self.handle_demand(now);
     }
 

@@ -13,8 +13,7 @@ use weft_wire::message::{Heartbeat, Probe};
 use weft_wire::{PeerName, Subnet};
 
 use super::Router;
-use crate::dialling::address_preference::Underlay;
-use crate::paths::{Action, Addresses, PathStatus, Paths, Via};
+use crate::paths::{Action, Addresses, PathStatus, Paths, Underlay, Via};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event};
 
