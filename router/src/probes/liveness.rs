@@ -48,6 +48,9 @@ const PATH_LOST_AFTER_HEARTBEATS: u32 = 13;
 /// rate then stays in use, and one that is cut is still lost before its connection ends.
 const MISSES_PER_MISS_IN_OVERFLOW: u32 = 6;
 
+/// On a path whose queue has lost no heartbeat yet, so many count as one: its first losses may come in a row.
+const MISSES_PER_MISS_IN_QUEUE: u32 = 2;
+
 /// The time for which a path's queue counts as overflowing after the last sign of that.
 const OVERFLOW_PERIOD: Duration = Duration::from_secs(20);
 
@@ -217,7 +220,7 @@ impl Liveness {
     /// Returns whether the path is lost or about to be, so that any working path is better. A lossy path fails only
     /// when it is lost, because it misses many replies in a row by chance.
     pub(crate) fn is_failing(&self) -> bool {
-        let is_lossy = self.is_alive() && (self.is_queued || self.quality.loss() != Loss::Tolerable);
+        let is_lossy = self.is_alive() && self.quality.loss() != Loss::Tolerable;
         matches!(self.state, State::Lost(_)) || (self.misses() >= UDP_BLOCKED_AFTER_HEARTBEATS && !is_lossy)
     }
 
@@ -257,7 +260,13 @@ impl Liveness {
 
     /// Returns the number of unanswered requests that count against the path.
     fn misses(&self) -> u32 {
-        if self.overflows() { self.unanswered / MISSES_PER_MISS_IN_OVERFLOW } else { self.unanswered }
+        if self.overflows() {
+            self.unanswered / MISSES_PER_MISS_IN_OVERFLOW
+        } else if self.is_queued {
+            self.unanswered / MISSES_PER_MISS_IN_QUEUE
+        } else {
+            self.unanswered
+        }
     }
 
     fn was_probed_within(&self, period: Duration, now: Instant) -> bool {
