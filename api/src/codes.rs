@@ -115,6 +115,9 @@ pub struct Codes {
     pub connections: Vec<Option<Diagnosis>>,
     /// The diagnosis of each target's status; `None` where its `info` is empty.
     pub targets: Vec<Option<Diagnosis>>,
+    /// A checksum of the host's policies, services and gateways, in a survey from release 0.4.0 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub objects: Option<String>,
 }
 
 /// The machine-readable form of a warning, or of the reason for a connection's state.

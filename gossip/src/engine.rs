@@ -199,6 +199,11 @@ impl Gossip {
         Ok(())
     }
 
+    /// Returns the number of entries that this peer publishes.
+    pub fn own_entries(&self) -> usize {
+        self.store.get(self.us).map_or(0, |own| own.len())
+    }
+
     /// Writes a key of our own run, unless the key already has that value.
     pub(crate) fn write(&mut self, key: &str, value: &str, now: Instant) {
         let own = self.store.own(self.us);

@@ -41,7 +41,11 @@ impl Gossip {
             self.write(&key, &value, now);
         }
 
-        if member.is_enforced {
+        let are_all_checked = self
+            .member
+            .as_ref()
+            .is_some_and(|before| before.is_enforced && member.authority.extends(&before.authority));
+        if member.is_enforced && !are_all_checked {
             let mut non_members = Vec::new();
             for (run, state) in self.store.iter() {
                 let certificate = state.get(CERTIFICATE).flatten();

@@ -8,14 +8,14 @@
 //! are attached on host2.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use support::lab::Lab;
-use support::{ensure, eventually};
+use support::{Helper, ensure, eventually};
 use weft_linux::net::netns::{NetNs, run_in};
 
 use super::policies::{app_selector, apply};
@@ -24,6 +24,8 @@ use super::policies::{app_selector, apply};
 pub(super) const FULL: u16 = 500;
 /// The argument that makes this program run [`await_in_all`].
 pub(super) const AWAIT: &str = "await";
+/// The argument that makes this program run [`hold_in_all`].
+pub(super) const HOLD: &str = "hold";
 
 /// The time within which a drain must be in force in all containers.
 const MAX_DRAIN_SECONDS: f64 = 2.0;
@@ -31,6 +33,7 @@ const MAX_DRAIN_SECONDS: f64 = 2.0;
 const MAX_ATTACH_MILLIS: f64 = 50.0;
 
 const DRAINS: usize = 5;
+const IDLE_TIME: Duration = Duration::from_secs(20);
 const ATTACHES: u32 = 20;
 /// The time that each attach has to reach host1 before the next one starts.
 const ATTACH_INTERVAL: Duration = Duration::from_millis(750);
@@ -44,6 +47,11 @@ pub(super) fn measure(count: u16) -> (usize, Vec<String>) {
     let started = Instant::now();
     fill(&lab, count);
     let filled = started.elapsed().as_secs_f64();
+    let program = std::env::current_exe().unwrap();
+    lab.sh("host1", &format!("setsid -f {} {HOLD} {count} 2>&1 | grep -m1 held", program.display()));
+    let before = processor_time_once_idle(&lab);
+    sleep(IDLE_TIME);
+    let idle = (processor_time(&lab) - before) / IDLE_TIME.as_secs_f64() / 10.0;
     let attach = attach_cost(&lab);
     let mut drains = [(); DRAINS].map(|()| drain(&lab, count));
     drains.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -51,7 +59,7 @@ pub(super) fn measure(count: u16) -> (usize, Vec<String>) {
     let (slowest, _) = drains[DRAINS - 1];
     println!(
         "{count} containers, services and policies on a host, made in {filled:.0} s: a drain is in force after {median:.2} s \
-         (at most {slowest:.2} s) and costs it {cost:.0} ms of processor time, an attach elsewhere {attach:.0} ms"
+         (at most {slowest:.2} s) and costs it {cost:.0} ms of processor time, an attach elsewhere {attach:.0} ms; idle {idle:.1} %"
     );
 
     let bounds = [
@@ -74,6 +82,23 @@ fn fill(lab: &Lab, count: u16) {
     apply(lab, (1..=count).map(policy).chain([closed]).collect());
     for_each(lab, count, "weft service add s@ --port 80 --label app=a@");
     for_each(lab, count, "ip netns add n@; ip -n n@ link set lo up; weft attach --label app=a@ netns:n@");
+}
+
+/// Holds a connection in each of the host's containers until the lab ends, so that all have tracked flows.
+pub(super) fn hold_in_all(count: u16) -> ! {
+    let mut held = Vec::new();
+    for n in 1..=count {
+        let ns = NetNs::open(Path::new(&format!("/run/netns/n{n}"))).unwrap();
+        let connection = run_in(&ns, || {
+            let server = TcpListener::bind("127.0.0.1:0").unwrap();
+            (TcpStream::connect(server.local_addr().unwrap()).unwrap(), server)
+        });
+        held.push(connection.unwrap());
+    }
+    println!("held");
+    loop {
+        sleep(TIMEOUT);
+    }
 }
 
 /// Runs a script on host1 for each number, which replaces `@`. Batches keep each command within its timeout.

@@ -111,6 +111,7 @@ fn main() -> ExitCode {
             changes::await_in_all(state, address.parse().unwrap(), count.parse().unwrap());
             Some(Vec::new())
         }
+        [changes::HOLD, count] => changes::hold_in_all(count.parse().unwrap()),
         ["changes"] => Some(changes::measure(changes::FULL).1),
         ["changes", count] => number(count, 1..=changes::FULL).map(|n| changes::measure(n).1),
         [] => None,
@@ -151,7 +152,9 @@ fn measure_all(counts: &[u16]) -> Vec<String> {
         violations.extend(row.violations());
     }
     let mut checks = 0;
-    for (count, failures) in [names::measure(), policies::measure(), changes::measure(changes::FULL)] {
+    for (count, failures) in
+        [names::measure(), policies::measure(), changes::measure(changes::FULL / 10), changes::measure(changes::FULL)]
+    {
         checks += count;
         violations.extend(failures);
     }

@@ -198,6 +198,7 @@ fn findings(survey: &SurveyWithCodes) -> Vec<Finding> {
     findings.extend(mtu_mismatch(hosts));
     findings.extend(clock_skews(hosts));
     findings.extend(dns_mismatch(hosts));
+    findings.extend(object_mismatch(hosts));
     findings.extend(hosts.iter().flat_map(pending_allocations));
     findings.extend(warnings(hosts));
     findings
@@ -382,6 +383,19 @@ fn dns_mismatch(hosts: &[Host]) -> Option<Finding> {
         hosts: others,
         problem: "other names are known there than on the other hosts: compare `weft dns list`".to_owned(),
         code: None,
+    })
+}
+
+/// Reports the hosts whose policies, services or gateways differ from those of most hosts.
+fn object_mismatch(hosts: &[Host]) -> Option<Finding> {
+    let known = hosts.iter().filter_map(|host| Some((&host.nickname, host.codes.as_ref()?.objects.as_ref()?)));
+    let usual = most_common(known.clone().map(|(_, checksum)| checksum))?;
+    let others: Vec<String> = known.filter(|(_, checksum)| *checksum != usual).map(|(host, _)| host.clone()).collect();
+    let problem = "other policies, services or gateways are in force there than on the other hosts: compare `weft policy list`, and apply what is missing again";
+    (!others.is_empty()).then(|| Finding {
+        hosts: others,
+        problem: problem.to_owned(),
+        code: Some(Code::ObjectMissing),
     })
 }
 

@@ -15,7 +15,7 @@ use weft_api::service::Port;
 use crate::HostPort;
 use crate::gateway::Gateway;
 use crate::nft::Ip;
-use crate::policy::Container;
+use crate::policy::ContainerList;
 use crate::service::{PublishedService, Service, ServiceRules, balance};
 
 /// An entry of the kernel's connection tracking.
@@ -131,7 +131,7 @@ pub struct HostFlows {
     /// All gateways, each with whether this host is active for it.
     pub gateways: Vec<(Arc<Gateway>, bool)>,
     /// The containers that may use the gateways.
-    pub containers: Vec<Arc<Container>>,
+    pub containers: ContainerList,
     /// The host's addresses in the network, each with whether it masquerades that subnet.
     pub exposed: Vec<(Cidr, bool)>,
     /// The host's ports that lead to containers. `None` if the host never had any: then such translations belong to
@@ -304,6 +304,7 @@ mod tests {
 
     use super::*;
     use crate::nft::protocol::{TCP, UDP};
+    use crate::policy::Container;
     use crate::policy::Labels;
     use crate::service::Publishing;
 
@@ -361,12 +362,12 @@ mod tests {
             services: ServiceRules {
                 host: Some(Publishing { services: services.clone(), ingress, docker_subnets: Vec::new() }),
                 services,
-                reachable: containers.clone(),
+                reachable: containers.clone().into(),
                 ranges: vec!["10.32.0.0/12".parse().unwrap()],
                 ..ServiceRules::default()
             },
             gateways: vec![(Arc::new(Gateway::new(serde_json::from_value(gateway).unwrap()).unwrap()), is_active)],
-            containers,
+            containers: containers.into(),
             exposed: vec![("10.32.0.6/12".parse().unwrap(), true)],
             ..HostFlows::default()
         }
@@ -375,7 +376,7 @@ mod tests {
     #[test]
     fn in_the_local_mode_only_clients_of_the_network_and_of_docker_get_the_ingress_address() {
         let mut host = host(false);
-        Arc::make_mut(&mut host.services.reachable[0]).port = Some("weftpl0".into());
+        Arc::make_mut(&mut host.services.reachable.first_mut()[0]).port = Some("weftpl0".into());
         let publishing = host.services.host.as_mut().unwrap();
         let mut options = Options::default();
         options.publish_local = true;

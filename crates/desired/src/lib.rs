@@ -12,7 +12,7 @@
 //! Nothing here does I/O or reads a clock.
 #![forbid(unsafe_code)]
 
-mod changed;
+mod by_host;
 pub mod flows;
 pub mod gateway;
 pub mod nft;
@@ -25,6 +25,7 @@ pub mod tables;
 use std::ops::Deref;
 use std::sync::Arc;
 
+pub use by_host::ByHost;
 pub use flows::HostFlows;
 pub use gateway::GatewayRules;
 pub use parts::{ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement};

@@ -50,6 +50,12 @@ impl Filter {
 /// The reason why a local DNS record cannot be added.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum AddError {
+    /// The peer's names and the network's objects together fill what a peer may publish.
+    #[error("{name} is not added: this host publishes as many names, policies and services as it can; remove some")]
+    NoRoom {
+        /// The name that was to be added.
+        name: Name,
+    },
     /// The per-peer limit is reached, so other peers would reject the record too.
     #[error(
         "{name} is not added: this peer has {limit} names already, and no peer may have more; remove some with `weft dns remove`"

@@ -118,6 +118,14 @@ impl Peer {
 
     fn apply<T: Object>(&mut self, objects: &[T], now: Now) -> Outcome<()> {
         let edit = self.objects.apply(objects, now)?;
+        let room = self.mesh.room_for_objects();
+        if let Some(count) = self.objects.count_after(&edit).filter(|count| *count > room) {
+            return Err(Failure::bad(format!(
+                "the network would have {count} objects, and this host can publish only {room} beside its names"
+            ))
+            .hint("merge some policies, or remove names with `weft dns remove`"));
+        }
+
         for object in objects {
             self.objects.acknowledge(T::KIND, object.id());
         }
@@ -498,7 +506,7 @@ impl Peer {
 
     pub(crate) fn start_survey(&mut self, hosts: BTreeSet<PeerName>, topic: Option<Topic>, now: Now) -> Pending<()> {
         let ticket = self.outbox.ticket();
-        let own = self.describe(now);
+        let own = if topic.is_some() { self.status().identify() } else { self.describe(now) };
         self.surveys.start(ticket, own, hosts, topic, &mut self.mesh, now);
         ticket.with(())
     }

@@ -522,18 +522,21 @@ impl Peer {
             Ok(Topic::Containers) => {
                 SurveyDetails { containers: Some(status.containers_for_peers()), ..SurveyDetails::default() }
             }
+            Ok(Topic::Progress(backends)) => status.progress(Some(&backends)),
             // The question has no topic, or one that only a later release knows.
-            Err(_) => SurveyDetails {
-                followed: Some(status.drain_progress()),
-                taken_ports: status.taken_ports(),
-                ..SurveyDetails::default()
-            },
+            Err(_) => {
+                let details = status.progress(None);
+                let host = self.describe(now);
+                survey::answer(requester, host, details, &mut self.mesh, now);
+                return;
+            }
         };
         self.answer(requester, details, now);
     }
 
+    /// Answers a question that has a topic, and so needs no description of this host beyond its name.
     fn answer(&mut self, requester: SurveyRequester, details: SurveyDetails, now: Now) {
-        let host = self.describe(now);
+        let host = self.status().identify();
         survey::answer(requester, host, details, &mut self.mesh, now);
     }
 
@@ -542,7 +545,7 @@ impl Peer {
         let mut waits = std::mem::take(&mut self.waits);
         let replies = waits.poll_replies(&self.status(), now.instant);
         self.effects.extend(replies);
-        waits.start_surveys(|| self.start_survey(self.mesh.other_hosts(), None, now).ticket, now.instant);
+        waits.start_surveys(|hosts, topic| self.start_survey(hosts, Some(topic), now).ticket, now.instant);
         while let Some(reply) = self.surveys.poll_reply(now) {
             let reply = waits.handle_survey(reply, &self.status(), now.instant);
             self.effects.extend(reply);
@@ -613,7 +616,10 @@ impl Peer {
         };
 
         // Only a container's new address is worth waiting for until the disk has room.
-        let save = if is_holder(request.container.as_str()) || request.held.contains(&cidr.addr()) {
+        let save = if is_holder(request.container.as_str())
+            || request.held.contains(&cidr.addr())
+            || self.attaches.needs_writable_disk(ticket)
+        {
             Save::Reservation
         } else {
             Save::Address(request.container)

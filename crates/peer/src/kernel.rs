@@ -36,6 +36,11 @@ impl Kernel {
         self.applied.get(&part).is_some_and(|applied| applied.version >= version)
     }
 
+    /// Returns the last version of a part that is in force or has failed; 0 before the first.
+    pub(crate) fn applied_version(&self, part: Part) -> u64 {
+        self.applied.get(&part).map_or(0, |applied| applied.version)
+    }
+
     /// Returns whether the current version of a part is in force or has failed.
     pub(crate) fn is_current(&self, part: Part) -> bool {
         self.has_applied(part, self.desired.version(part))

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::{Cidr, ContainerId};
-use weft_desired::ServiceRules;
 use weft_desired::gateway::Gateway;
 use weft_desired::service::{Publishing, Service};
+use weft_desired::{ByHost, ServiceRules};
 use weft_gossip::{Entry, Kind, Topic};
 use weft_wire::{Network, PeerName};
 
@@ -67,16 +67,9 @@ impl Services {
             ..ServiceRules::default()
         };
         if !rules.services.is_empty() {
-            let registered = mesh.macs().bindings().view();
-            rules.other_networks = registered.networks().filter(|(_, network)| *network != Network::DEFAULT).collect();
-            rules.reachable.extend(containers.local().cloned());
-            for (peer, container) in containers.remote() {
-                match self.lost.get(&peer) {
-                    None => rules.reachable.push(container.clone()),
-                    Some(Some(_)) => rules.lost.push(container.clone()),
-                    Some(None) => {}
-                }
-            }
+            rules.other_networks = mesh.macs().bindings().on_other_networks().collect();
+            rules.reachable = containers.here_and_on(|host| !self.lost.contains_key(host));
+            rules.lost = ByHost::new(containers.lists_of(|host| self.lost.get(host).is_some_and(Option::is_some)));
         }
         rules
     }
@@ -317,7 +310,7 @@ impl Allocator for ServiceAllocator<'_> {
         self.reservations.obtain(holder, subnet, &mut self.mesh.ipam, self.outbox, self.now.instant)
     }
 
-    fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: bool) -> bool {
+    fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: impl FnOnce() -> bool) -> bool {
         if !self.checks_addresses {
             return true;
         }
@@ -328,7 +321,7 @@ impl Allocator for ServiceAllocator<'_> {
         if self.mesh.scopes().of(host).is_none() {
             return true;
         }
-        self.mesh.allocator_of(addr).is_some() && !is_of_other_service && !owners.is_reserved(addr)
+        self.mesh.allocator_of(addr).is_some() && !is_of_other_service() && !owners.is_reserved(addr)
     }
 }
 

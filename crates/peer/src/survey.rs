@@ -7,6 +7,7 @@
 //! in that time, however many requesters there are.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -40,11 +41,13 @@ pub(crate) struct Surveys {
 }
 
 /// The data that a survey question asks for in place of the host's connections and warnings.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Topic {
     Containers,
     Inspection(Inspect),
+    /// The progress of the host's kernel, and which of these backends are out of service.
+    Progress(Vec<IpAddr>),
 }
 
 /// The JSON body of a host's answer to a survey question.
@@ -177,19 +180,11 @@ fn send_question(host: PeerName, question: &[u8], mesh: &mut Mesh, now: Now) -> 
 /// Sends a peer this host's description and the `details` that it has asked for.
 pub(crate) fn answer(
     requester: SurveyRequester,
-    mut host: WithCodes<Host>,
+    host: WithCodes<Host>,
     details: SurveyDetails,
     mesh: &mut Mesh,
     now: Now,
 ) {
-    // Only a question without a topic gets the drain progress, and only such a question needs the lists.
-    if details.followed.is_none() {
-        host.connections.clear();
-        host.targets.clear();
-        host.pending.clear();
-        host.warnings.clear();
-        host.codes = None;
-    }
     let mut answer = header(ANSWER, requester.number);
     if serde_json::to_writer(&mut answer, &SurveyAnswer { host, details }).is_ok() {
         if let Err(error) = mesh.router.send(requester.peer, answer, now.instant) {

@@ -16,6 +16,7 @@ use weft_desired::gateway::Gateway;
 use weft_wire::PeerName;
 
 use crate::status::Status;
+use crate::survey::Topic;
 use crate::{DrainProgress, Effect, ReplyData, SurveyDetails, Ticket};
 
 /// The time to wait for a host to become active for a new gateway or floating address.
@@ -31,7 +32,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time that a host is given to publish a port. It is also the time for a drain on a host of release 0.2.0, which
 /// does not report its progress.
 const SERVICE_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two surveys of one wait.
+/// The first pause between two surveys of one wait.
 const SURVEY_PAUSE: Duration = Duration::from_millis(100);
 /// The time that a lone host may take to create its network with certificates, which needs a few writes.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(8);
@@ -72,6 +73,10 @@ struct Wait {
     remote_changes: u64,
     /// The survey that is under way.
     survey: Option<Ticket>,
+    /// The hosts that have yet to apply the change, each with the first versions of its tables that were seen to have it.
+    behind: BTreeMap<PeerName, Option<Vec<u64>>>,
+    /// The warnings of the hosts that have applied the change.
+    warnings: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -96,8 +101,15 @@ enum Phase {
 impl Waits {
     /// Starts a command's wait for a goal.
     pub(crate) fn start(&mut self, ticket: Ticket, goal: Goal, status: &Status<'_>, now: Instant) {
-        let mut wait =
-            Wait { phases: goal.phases(status).into(), started: now, due: now, remote_changes: 0, survey: None };
+        let mut wait = Wait {
+            phases: goal.phases(status).into(),
+            started: now,
+            due: now,
+            remote_changes: 0,
+            survey: None,
+            behind: BTreeMap::new(),
+            warnings: Vec::new(),
+        };
         wait.start_phase(status, now);
         self.0.insert(ticket, wait);
     }
@@ -124,10 +136,15 @@ impl Waits {
     }
 
     /// Calls `start_survey`, which returns the new survey's ticket, for each wait that needs a survey now.
-    pub(crate) fn start_surveys(&mut self, mut start_survey: impl FnMut() -> Ticket, now: Instant) {
+    pub(crate) fn start_surveys(
+        &mut self,
+        mut start_survey: impl FnMut(BTreeSet<PeerName>, Topic) -> Ticket,
+        now: Instant,
+    ) {
         for wait in self.0.values_mut().filter(|wait| wait.survey.is_none() && wait.due <= now) {
-            if matches!(wait.phases.front(), Some(Phase::Listeners(_) | Phase::Drain(_))) {
-                wait.survey = Some(start_survey());
+            if let Some(backends) = wait.surveyed_backends() {
+                wait.survey =
+                    Some(start_survey(wait.behind.keys().copied().collect(), Topic::Progress(backends.to_vec())));
             }
         }
     }
@@ -142,9 +159,9 @@ impl Waits {
             return Some(reply);
         };
         wait.survey = None;
-        wait.due = now + SURVEY_PAUSE;
-        let results = SurveyResults { survey, details, us: status.mesh.name(), own: status.drain_progress() };
-        let findings = results.findings(wait.phases.front()?, now.saturating_duration_since(wait.started))?;
+        let waited = now.saturating_duration_since(wait.started);
+        wait.due = now + SURVEY_PAUSE.max(waited / 8);
+        let findings = wait.handle_answers(survey, details, status, waited)?;
         self.0.remove(&ticket);
         Some(Effect::Reply(ticket, Ok(ReplyData::Findings(findings))))
     }
@@ -205,6 +222,10 @@ impl Wait {
         };
         self.started = now;
         self.due = now + duration;
+        if self.surveyed_backends().is_some() {
+            self.behind =
+                status.mesh.reachable().into_iter().chain([status.mesh.name()]).map(|host| (host, None)).collect();
+        }
         self.remote_changes = status.containers.changes().remote;
     }
 
@@ -225,64 +246,83 @@ impl Wait {
             Some(Phase::Labels | Phase::Listeners(_) | Phase::Drain(_)) | None => false,
         }
     }
-}
 
-/// The answers of all hosts to one survey, and this host's own drain progress.
-struct SurveyResults<'a> {
-    survey: &'a SurveyWithCodes,
-    details: &'a BTreeMap<PeerName, SurveyDetails>,
-    us: PeerName,
-    own: DrainProgress,
-}
-
-impl SurveyResults<'_> {
-    /// Returns the findings of a phase that has lasted for `waited`; `None` if the phase continues.
-    fn findings(&self, phase: &Phase, waited: Duration) -> Option<Vec<String>> {
-        match phase {
-            Phase::Listeners(service) => {
-                let others = self.details.values().filter_map(|details| details.followed.as_ref());
-                let are_current = others.chain([&self.own]).all(|host| host.is_current);
-                // The warnings of a host that takes longer appear in `weft check` later.
-                if !are_current && waited <= SERVICE_APPLY_TIMEOUT {
-                    return None;
-                }
-                let warnings = self.details.values().filter_map(|details| details.taken_ports.get(service));
-                Some(warnings.flatten().cloned().collect())
-            }
-            Phase::Drain(addresses) => {
-                let behind = self.hosts_behind(addresses, waited < SERVICE_APPLY_TIMEOUT);
-                if behind.is_empty() || waited > DRAIN_TIMEOUT { Some(behind) } else { None }
-            }
-            Phase::Delay(_)
-            | Phase::Gateway(_)
-            | Phase::FloatingAddress(_)
-            | Phase::Labels
-            | Phase::Certificates
-            | Phase::Revocation => None,
+    /// Returns the backends that hosts are asked about, if the current phase asks them.
+    fn surveyed_backends(&self) -> Option<&[IpAddr]> {
+        match self.phases.front() {
+            Some(Phase::Drain(backends)) => Some(backends),
+            Some(Phase::Listeners(_)) => Some(&[]),
+            _ => None,
         }
     }
 
-    /// Returns the nicknames of the reachable hosts whose kernels do not yet treat these addresses as this peer does.
-    fn hosts_behind(&self, addresses: &[IpAddr], include_old_releases: bool) -> Vec<String> {
-        let expected = out_of_service(&self.own, addresses);
-        let behind = self.survey.hosts.iter().filter(|host| match self.progress(host.name) {
-            Some(progress) => !progress.is_current || out_of_service(progress, addresses) != expected,
-            None => include_old_releases,
-        });
-        let silent = self.survey.silent.iter().filter(|host| host.why == Silence::NoAnswer);
-        behind.map(|host| host.nickname.clone()).chain(silent.map(|host| host.nickname.clone())).collect()
-    }
-
-    /// Returns a host's drain progress; `None` if its release does not report any.
-    fn progress(&self, host: PeerName) -> Option<&DrainProgress> {
-        if host == self.us {
-            return Some(&self.own);
+    /// Ticks off the hosts that have applied the change. Returns the findings, or `None` if the phase continues.
+    fn handle_answers(
+        &mut self,
+        survey: &SurveyWithCodes,
+        answers: &BTreeMap<PeerName, SurveyDetails>,
+        status: &Status<'_>,
+        waited: Duration,
+    ) -> Option<Vec<String>> {
+        let us = status.mesh.name();
+        let backends = self.surveyed_backends()?.to_vec();
+        let own = status.drain_progress(Some(&backends));
+        let expected = out_of_service(&own, &backends);
+        for absent in survey.silent.iter().filter(|host| host.why != Silence::NoAnswer && host.name != us) {
+            self.behind.remove(&absent.name);
         }
-        self.details.get(&host)?.followed.as_ref()
+        for (host, progress) in
+            answers.iter().map(|(host, answer)| (*host, answer.followed.as_ref())).chain([(us, Some(&own))])
+        {
+            let Some(needed) = self.behind.get_mut(&host) else { continue };
+            let is_done = match progress {
+                Some(progress) => out_of_service(progress, &backends) == expected && has_applied(progress, needed),
+                None => waited >= SERVICE_APPLY_TIMEOUT,
+            };
+            if is_done {
+                self.behind.remove(&host);
+            }
+        }
+
+        if let Some(Phase::Listeners(service)) = self.phases.front() {
+            let done = answers.iter().filter(|(host, _)| !self.behind.contains_key(host));
+            self.warnings.extend(done.filter_map(|(_, answer)| answer.taken_ports.get(service)).flatten().cloned());
+            // The warnings of a host that takes longer appear in `weft check` later.
+            return (self.behind.is_empty() || waited > SERVICE_APPLY_TIMEOUT).then(|| self.warnings.clone());
+        }
+        (self.behind.is_empty() || waited > DRAIN_TIMEOUT)
+            .then(|| status.mesh.display_names(self.behind.keys().copied()))
     }
+}
+
+/// Returns whether a host that knows of a change has applied it, whatever it has been given to do since.
+fn has_applied(host: &DrainProgress, needed: &mut Option<Vec<u64>>) -> bool {
+    let needed = needed.get_or_insert_with(|| host.desired.clone());
+    host.is_current
+        || (!host.applied.is_empty() && host.applied.iter().zip(needed).all(|(applied, needed)| applied >= needed))
 }
 
 /// Returns the `addresses` to which a host sends no new connections.
 fn out_of_service(host: &DrainProgress, addresses: &[IpAddr]) -> BTreeSet<IpAddr> {
     addresses.iter().copied().filter(|addr| host.out_of_service.contains(addr)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_is_never_idle_has_applied_the_change_that_was_asked_for() {
+        let mut needed = None;
+        let verdicts = [(5, 3), (6, 4), (7, 5)].map(|(desired, applied)| {
+            let progress = DrainProgress {
+                is_current: false,
+                out_of_service: BTreeSet::new(),
+                desired: vec![desired],
+                applied: vec![applied],
+            };
+            has_applied(&progress, &mut needed)
+        });
+        assert_eq!(verdicts, [false, false, true]);
+    }
 }

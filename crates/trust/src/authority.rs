@@ -108,6 +108,16 @@ impl Authority {
         self.check_chain(self.current(presented), verify)
     }
 
+    /// Returns whether this authority differs from `before` only by listing more hosts, so that it accepts all that one did.
+    pub fn extends(&self, before: &Self) -> bool {
+        let Self { network_keys, revoked, revoked_members, reissued, listed } = before;
+        self.network_keys == *network_keys
+            && self.revoked == *revoked
+            && self.revoked_members == *revoked_members
+            && self.reissued == *reissued
+            && listed.iter().all(|(name, subject)| self.listed.get(name) == Some(subject))
+    }
+
     /// Checks that a certificate is valid without the roster. Only then can its role and signer be believed.
     ///
     /// # Errors

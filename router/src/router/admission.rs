@@ -255,7 +255,12 @@ impl Router {
     /// Sets the certificate that this host presents and the authority that it checks peers against, and ends the
     /// connections that the authority does not allow.
     pub fn set_member(&mut self, member: Arc<Member>, now: Instant) {
+        let are_all_checked =
+            self.member().is_some_and(|before| before.is_enforced && member.authority.extends(&before.authority));
         self.trust.set_member(member, &mut self.rng, &mut self.events, now);
+        if are_all_checked {
+            return;
+        }
 
         let mut refused = Vec::new();
         for (&conn, link) in self.conns.links.iter() {

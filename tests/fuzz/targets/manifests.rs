@@ -23,20 +23,26 @@ pub(super) fn run(data: &[u8]) {
         port: Some("weftpl1".to_owned()),
     })];
     if let Some(policy) = parse::<Policy>(text) {
-        let rules =
-            PolicyRules { policies: vec![policy.into()], containers: containers.clone(), ..PolicyRules::default() };
+        let rules = PolicyRules {
+            policies: vec![policy.into()],
+            containers: containers.clone().into(),
+            ..PolicyRules::default()
+        };
         check(&policy::Builder::default().build(&rules).expect("a table"));
     }
     if let Some(service) = parse::<Service>(text) {
-        let rules =
-            ServiceRules { services: vec![service.into()], reachable: containers.clone(), ..ServiceRules::default() };
+        let rules = ServiceRules {
+            services: vec![service.into()],
+            reachable: containers.clone().into(),
+            ..ServiceRules::default()
+        };
         check(&service::Builder::default().build(&rules).expect("a table"));
     }
     if let Some(gateway) = parse::<Gateway>(text) {
         let rules = GatewayRules {
             bridge: "weft".to_owned(),
             gateways: vec![gateway.into()],
-            containers,
+            containers: containers.into(),
             ..GatewayRules::default()
         };
         check(&gateway::Builder::default().build(&rules).expect("a table"));

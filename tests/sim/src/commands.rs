@@ -32,6 +32,8 @@ pub(crate) enum Request {
     AddPassword(usize),
     RemovePassword(usize),
     Revoke(usize),
+    /// The wait for a drain.
+    Drain,
     /// A command whose reply does not matter to the model.
     Other,
 }
@@ -106,6 +108,7 @@ impl World {
             (request @ (Request::AddPassword(_) | Request::RemovePassword(_) | Request::Revoke(_)), _) => {
                 self.record_password(n, &request, CommandOutcome::Done)
             }
+            (Request::Drain, ReplyData::Findings(behind)) => assert!(behind.is_empty(), "a drain fails on {behind:?}"),
             (Request::Name(_) | Request::Other, _) => {}
             (request, answer) => panic!("{answer:?} is no answer to {request:?}"),
         }
@@ -125,7 +128,7 @@ impl World {
             Request::AddPassword(_) | Request::RemovePassword(_) | Request::Revoke(_) => {
                 self.record_password(n, request, outcome)
             }
-            Request::Name(_) | Request::Labels(..) | Request::Other => {}
+            Request::Name(_) | Request::Labels(..) | Request::Drain | Request::Other => {}
         }
     }
 
@@ -157,7 +160,7 @@ impl World {
             Request::AddPassword(number) | Request::Revoke(number) => model.keyring.is_on(disk, number, false),
             Request::RemovePassword(number) => model.keyring.is_on(disk, number, true),
             // The crashes of the story `endpoints` test the replies to its clients.
-            Request::Client(_) | Request::Other => true,
+            Request::Client(_) | Request::Drain | Request::Other => true,
         }
     }
 

@@ -214,7 +214,10 @@ fn a_drain_is_answered_once_all_hosts_have_applied_it() {
         world.run_ms(1);
     }
     for n in 0..3 {
-        assert!(world.up(n).status().drain_progress().out_of_service.contains(&addr), "n{n} has not applied the drain");
+        assert!(
+            world.up(n).status().drain_progress(None).out_of_service.contains(&addr),
+            "n{n} has not applied the drain"
+        );
     }
 }
 

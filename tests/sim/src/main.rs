@@ -59,6 +59,7 @@ mod peer;
 mod policies;
 #[cfg(test)]
 mod pools;
+mod production;
 mod program;
 mod reclaim;
 mod reuse;

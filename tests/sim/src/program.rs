@@ -35,6 +35,9 @@ struct Options {
 pub(crate) fn run() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let [first, counts @ ..] = args.as_slice() {
+        if first == "production" {
+            return exit_code(counts.iter().all(|hosts| hosts.parse().is_ok_and(crate::production::measure)));
+        }
         if first == "scale" {
             return measure_all(counts);
         }

@@ -187,7 +187,7 @@ impl Row {
 }
 
 /// Prints a line of progress, since a large cluster takes minutes.
-fn print_progress(peers: usize, what: &str, began: Instant) {
+pub(crate) fn print_progress(peers: usize, what: &str, began: Instant) {
     eprintln!("{peers} peers: {what} after {:.0} s", began.elapsed().as_secs_f64());
 }
 
@@ -206,7 +206,7 @@ fn add_peer(world: &mut World, peers: usize) {
     world.boot(n);
 }
 
-fn all_reach(world: &World, peers: usize) -> bool {
+pub(crate) fn all_reach(world: &World, peers: usize) -> bool {
     world.peers.iter().filter_map(|peer| peer.up.as_ref()).all(|up| up.router().routes().unicast.len() + 1 >= peers)
 }
 
@@ -278,14 +278,14 @@ fn measure_costs(world: &mut World, time: Duration, mut meanwhile: impl FnMut(&m
 }
 
 /// Returns the seconds of processor time that the main thread has used, which is this process's only one.
-fn processor_time() -> f64 {
+pub(crate) fn processor_time() -> f64 {
     let spent = std::fs::read_to_string("/proc/self/schedstat").unwrap();
     let nanoseconds: f64 = spent.split_whitespace().next().unwrap().parse().unwrap();
     nanoseconds / 1e9
 }
 
 /// Returns the resident memory of this process, in MB.
-fn memory() -> f64 {
+pub(crate) fn memory() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
     let kib: f64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();

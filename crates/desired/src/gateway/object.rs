@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use thiserror::Error;
 use weft_api::service::Publication;
@@ -10,7 +9,7 @@ use weft_api::{Cidr, gateway as api};
 use weft_wire::PeerName;
 
 use crate::nft::{Ip, Name, versioned};
-use crate::policy::Container;
+use crate::policy::ContainerList;
 
 /// A host's rank among the candidates for a gateway; the candidate with the lowest rank is the active host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,7 +109,7 @@ impl Gateway {
     }
 
     /// Returns the addresses from which these containers use the gateway.
-    pub fn users<'a>(&'a self, containers: &'a [Arc<Container>]) -> impl Iterator<Item = IpAddr> + 'a {
+    pub fn users<'a>(&'a self, containers: &'a ContainerList) -> impl Iterator<Item = IpAddr> + 'a {
         containers.iter().filter_map(|container| self.user(container.labels.as_ref()?, &container.addresses))
     }
 

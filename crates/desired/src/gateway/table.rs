@@ -23,7 +23,7 @@ use crate::gateway::{Gateway, marks};
 use crate::nft::Field::{Daddr, Iifname, L4proto, Oifname, Saddr};
 use crate::nft::protocol::{ICMP, ICMPV6};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, Table, TableId, Type};
-use crate::policy::Container;
+use crate::policy::ContainerList;
 
 /// The id of the nftables table of gateways.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_gateway");
@@ -45,7 +45,7 @@ pub struct GatewayRules {
     /// The gateways for which this host is a candidate and has an uplink.
     pub gateways: Vec<Arc<Gateway>>,
     /// The containers of all hosts.
-    pub containers: Vec<Arc<Container>>,
+    pub containers: ContainerList,
     /// The host's own backends of the ports that it publishes in the local mode.
     pub local_backends: BTreeSet<IpAddr>,
     /// True if the host is a candidate for any gateway. It may be forwarding then, so it keeps the table while its
@@ -141,6 +141,7 @@ mod tests {
     use super::*;
     use crate::gateway::object::tests::gateway;
     use crate::nft::{Change, diff};
+    use crate::policy::Container;
     use crate::policy::Labels;
 
     fn rules() -> GatewayRules {
@@ -177,7 +178,7 @@ mod tests {
     fn a_new_user_adds_one_set_element_for_each_gateway() {
         let mut rules = rules();
         let before = table(&rules);
-        rules.containers.push(Arc::new(Container {
+        rules.containers.first_mut().push(Arc::new(Container {
             labels: Some(Labels::new()),
             addresses: vec![[10, 32, 0, 1].into()],
             port: None,

@@ -139,7 +139,8 @@ impl Set {
     #[must_use]
     pub fn with_keys(mut self, keys: impl IntoIterator<Item = impl Into<Value>>) -> Self {
         let elements = keys.into_iter().map(|key| (vec![key.into()], None));
-        self.elements.extend(elements);
+        // Building a map at once is several times faster than inserting its keys.
+        self.elements.append(&mut elements.collect());
         self
     }
 

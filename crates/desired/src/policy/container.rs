@@ -1,11 +1,16 @@
 //! Containers as policies see them, and the peers and ports that a policy's rules name among them.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use weft_api::policy::PORTS_LABEL;
 
+use crate::ByHost;
 use crate::policy::manifest::{Action, Peer, Policy, PolicyProtocol};
 use crate::policy::selector::{Labels, Namespaces, Selector, namespace};
+
+/// The containers of several hosts.
+pub type ContainerList = ByHost<Arc<Container>>;
 
 /// One interface of a container, as policies see it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -27,7 +27,7 @@ mod table;
 mod verdicts;
 
 pub use admission::{Rejected, admit};
-pub use container::Container;
+pub use container::{Container, ContainerList};
 pub use field::{ManifestError, Step};
 pub use id::{NameError, PolicyId};
 pub use manifest::{Direction, KIND, Policy, PolicyProtocol};

@@ -36,12 +36,12 @@ use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_wire::MacAddr;
+use weft_wire::{MacAddr, Network};
 
 use self::isolation::Isolation;
-use crate::changed::changed;
+use crate::ByHost;
 use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId};
-use crate::policy::{Container, Direction, Namespaces, Policy};
+use crate::policy::{Container, ContainerList, Direction, Namespaces, Policy};
 
 /// The id of the nftables table that holds all policy rules.
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_policy");
@@ -54,7 +54,7 @@ pub struct PolicyRules {
     /// The labels of Kubernetes namespaces.
     pub namespaces: Arc<Namespaces>,
     /// The containers of all hosts.
-    pub containers: Vec<Arc<Container>>,
+    pub containers: ContainerList,
     /// This host's addresses and interfaces.
     pub host: Host,
     /// True once a new run has caught up with its peers. Until then the table of an earlier run stays as it is, and the
@@ -73,10 +73,8 @@ pub struct Host {
     pub ingress: BTreeSet<IpAddr>,
     /// The interfaces of the host's containers.
     pub interfaces: Vec<Interface>,
-    /// The addresses that are registered on any host.
-    pub known_addresses: BTreeSet<IpAddr>,
-    /// The MACs that are registered on any host.
-    pub known_macs: BTreeSet<MacAddr>,
+    /// The addresses that are registered on any host, each with its network and MAC.
+    pub registered: ByHost<(Network, IpAddr, MacAddr)>,
     /// The ports that are closed in both directions, because other hosts may still take their containers for the former
     /// holders of their addresses.
     pub quarantined: BTreeSet<String>,
@@ -109,7 +107,7 @@ pub struct Builder {
     isolation: Isolation,
     /// The sets in which the policies' chains look containers up, as filled from `containers` and `namespaces`.
     members: BTreeMap<Name, Arc<Set>>,
-    containers: Vec<Arc<Container>>,
+    containers: ContainerList,
     namespaces: Arc<Namespaces>,
 }
 
@@ -127,7 +125,7 @@ impl Builder {
             interfaces: None,
             isolation: Isolation::default(),
             members: BTreeMap::new(),
-            containers: Vec::new(),
+            containers: ByHost::default(),
             namespaces: Arc::default(),
         }
     }
@@ -140,8 +138,9 @@ impl Builder {
             return None;
         }
 
-        self.isolation.update(rules, &self.hasher);
-        self.update_members(rules);
+        let changed = rules.containers.changed_since(&self.containers);
+        self.isolation.update(rules, &changed, &self.hasher);
+        self.update_members(rules, &changed);
         let interfaces = &rules.host.interfaces;
         if self.interfaces.as_ref() != Some(interfaces) {
             self.base = base::table();
@@ -159,8 +158,7 @@ impl Builder {
     }
 
     /// Fills the sets that are new, and those that a changed container is or was in.
-    fn update_members(&mut self, rules: &PolicyRules) {
-        let changed = changed(&self.containers, &rules.containers);
+    fn update_members(&mut self, rules: &PolicyRules, changed: &[Arc<Container>]) {
         let namespaces = &rules.namespaces;
         let are_relabelled = self.namespaces != *namespaces;
         let mut old = mem::take(&mut self.members);

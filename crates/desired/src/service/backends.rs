@@ -1,6 +1,5 @@
 //! The current backends of a service.
 
-use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::Arc;
 use weft_api::service::{Balance, HEALTH_LABEL, HEALTHY, ONE_OFF};
 
 use crate::nft::Ip;
-use crate::policy::Container;
+use crate::policy::ContainerList;
 use crate::service::Service;
 
 /// A service, and the addresses that connections to it go to.
@@ -26,11 +25,11 @@ pub struct ServiceBackends {
 
 impl ServiceBackends {
     /// Selects a service's backends from these containers.
-    fn new<C: Borrow<Container>>(service: Arc<Service>, containers: &[C]) -> Self {
+    fn new(service: Arc<Service>, containers: &ContainerList) -> Self {
         let mut backends = BTreeSet::new();
         let mut local = BTreeSet::new();
         let mut ill = BTreeMap::new();
-        for container in containers.iter().map(C::borrow) {
+        for container in containers.iter() {
             let Some(labels) = &container.labels else {
                 continue;
             };
@@ -83,7 +82,7 @@ pub fn address_conflict_warning<'a>(service: &Service, all: impl Iterator<Item =
 
 /// Selects a service's backends among the containers of reachable hosts. If there are none, uses those of hosts that
 /// were just lost and may be back soon, for example after a router upgrade, so that connections wait for them.
-pub fn balance<C: Borrow<Container>>(service: &Arc<Service>, reached: &[C], lost: &[C]) -> ServiceBackends {
+pub fn balance(service: &Arc<Service>, reached: &ContainerList, lost: &ContainerList) -> ServiceBackends {
     let reached = ServiceBackends::new(service.clone(), reached);
     if !reached.backends.is_empty() {
         return reached;
@@ -97,6 +96,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::policy::Container;
     use crate::service::object::tests::service;
 
     #[test]
@@ -107,7 +107,7 @@ mod tests {
             let mut labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
             labels.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.to_owned())));
             let container = Container { labels: Some(labels), addresses: vec![addr], port: None };
-            let balanced = ServiceBackends::new(service.clone(), &[container]);
+            let balanced = ServiceBackends::new(service.clone(), &vec![Arc::new(container)].into());
             assert_eq!(balanced.backends == [addr], serves, "{health:?}");
             assert_eq!(balanced.unhealthy.contains_key(&addr), !serves, "{health:?}");
         }

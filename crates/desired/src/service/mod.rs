@@ -12,12 +12,14 @@
 
 mod backends;
 mod choice;
+mod destinations;
 mod object;
 mod rules;
 mod table;
 
 pub use backends::{ServiceBackends, address_conflict_warning, balance};
+pub use destinations::Destinations;
 pub use object::{Service, ServiceError, check};
 pub(crate) use rules::PublishedService;
 pub use rules::{Publishing, ReturnRoute, ServiceRules};
-pub use table::{Builder, TABLE, idle_table};
+pub use table::{Builder, TABLE, USE_MEMORY, idle_table, used_set};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weft_api::Cidr;
 use weft_wire::Network;
 
-use crate::policy::{Container, Labels};
+use crate::policy::{Container, ContainerList, Labels};
 use crate::service::Service;
 
 /// The services of one client, and the containers that may serve them.
@@ -17,9 +17,9 @@ pub struct ServiceRules {
     /// The services that this client can reach, in the order of their names.
     pub services: Vec<Arc<Service>>,
     /// The containers of reachable hosts.
-    pub reachable: Vec<Arc<Container>>,
+    pub reachable: ContainerList,
     /// The containers of hosts that were just lost, which are backends only if a service has no others.
-    pub lost: Vec<Arc<Container>>,
+    pub lost: ContainerList,
     /// The addresses that are not on the default network, each with its network.
     pub other_networks: BTreeMap<IpAddr, Network>,
     /// weft's address ranges.
@@ -135,7 +135,7 @@ impl ServiceRules {
             services.retain(|service| {
                 reached
                     .iter()
-                    .chain(&lost)
+                    .chain(lost.iter())
                     .filter_map(|container| container.labels.as_ref())
                     .any(|labels| service.selects(labels))
             });
@@ -153,20 +153,18 @@ impl ServiceRules {
 
     /// Returns the containers with only their addresses on these networks, and leaves out those that lose all
     /// addresses. A container that keeps all its addresses keeps its allocation.
-    fn containers_on(&self, containers: &[Arc<Container>], networks: &BTreeSet<Network>) -> Vec<Arc<Container>> {
-        let mut selected = Vec::new();
-        for container in containers {
+    fn containers_on(&self, containers: &ContainerList, networks: &BTreeSet<Network>) -> ContainerList {
+        if self.other_networks.is_empty() && networks.contains(&Network::DEFAULT) {
+            return containers.clone();
+        }
+        containers.filter_map(|container| {
             if container.addresses.iter().all(|addr| self.is_on(addr, networks)) {
-                selected.push(container.clone());
-                continue;
+                return Some(container.clone());
             }
             let addresses: Vec<IpAddr> =
                 container.addresses.iter().copied().filter(|addr| self.is_on(addr, networks)).collect();
-            if !addresses.is_empty() {
-                selected.push(Arc::new(Container { addresses, ..Container::clone(container) }));
-            }
-        }
-        selected
+            (!addresses.is_empty()).then(|| Arc::new(Container { addresses, ..Container::clone(container) }))
+        })
     }
 
     fn is_on(&self, addr: &IpAddr, networks: &BTreeSet<Network>) -> bool {

@@ -26,13 +26,13 @@ use std::time::Duration;
 use weft_api::Cidr;
 use weft_api::service::{Port, Protocol};
 
-use crate::changed::changed;
 use crate::gateway::TO_CONTAINERS;
 use crate::nft::{
     Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Table, TableId, Type, Verdict, versioned,
 };
-use crate::policy::Container;
+use crate::policy::ContainerList;
 use crate::service::backends::balance;
+use crate::service::destinations::{Destination, Destinations};
 use crate::service::{PublishedService, Publishing, Service, ServiceRules, choice};
 use crate::tables::stray_resets;
 
@@ -51,6 +51,16 @@ const DROP_BACKEND_REFUSALS_FOR: Duration = Duration::from_secs(10);
 /// The maximum number of backend ports that are remembered as accepting connections.
 const MAX_ACCEPTING_BACKENDS: u32 = 65_536;
 
+/// The time for which a container's table remembers that it has used a service. `nft` cannot load a much longer one.
+pub const USE_MEMORY: Duration = Duration::from_secs(20 * 24 * 3600);
+/// The most service addresses that a container's table remembers: far more than there can be services.
+const MAX_USED_ADDRESSES: u32 = 65_536;
+
+/// Returns the name of the set in which a container's table records the addresses of the services that it has used.
+pub fn used_set(ip: Ip) -> Name {
+    versioned("used", ip)
+}
+
 /// Builds the table without any service. Open connections are translated only as long as a table exists.
 pub fn idle_table() -> Table {
     Builder::default().assemble(&ServiceRules::default())
@@ -59,8 +69,8 @@ pub fn idle_table() -> Table {
 /// An incremental builder of the table of services, which recomputes only the services that a change affects.
 #[derive(Debug, Default)]
 pub struct Builder {
-    reached: Vec<Arc<Container>>,
-    lost: Vec<Arc<Container>>,
+    reached: ContainerList,
+    lost: ContainerList,
     /// The chains of each service, by the service's name.
     compiled: BTreeMap<String, CompiledService>,
     /// True if the last build had published services.
@@ -87,6 +97,17 @@ impl Builder {
         self.table.clone()
     }
 
+    /// Returns where the last table that was built sends new flows.
+    pub fn destinations(&self) -> Destinations {
+        // If two services share an address, the first by name has it.
+        let all = self
+            .compiled
+            .values()
+            .rev()
+            .flat_map(|compiled| compiled.chains.iter().map(|(addr, ..)| (*addr, compiled.destination.clone())));
+        Destinations(all.collect())
+    }
+
     /// Joins the chains of all services into a table. If two services share an address, the first by name has it.
     fn assemble(&self, rules: &ServiceRules) -> Table {
         let mut table = Table::new(TABLE);
@@ -105,6 +126,14 @@ impl Builder {
             }
             table.add_set(versioned("services", ip), map);
             table.add_set(versioned("addresses", ip), addresses);
+            if rules.host.is_none() {
+                table.add_set(used_set(ip), Set::dynamic([Type::Addr(ip)], USE_MEMORY, MAX_USED_ADDRESSES));
+                connect.push(
+                    Rule::new()
+                        .in_set([Field::Daddr(ip)], versioned("addresses", ip))
+                        .update(used_set(ip), [Field::Daddr(ip)]),
+                );
+            }
             // A NAT chain needs connection tracking, which the kernel enables only if a rule uses it.
             connect.push(Rule::new().ct_new().vmap(Field::Daddr(ip), Map::named(versioned("services", ip))));
             let of_service = Rule::new().in_set([Field::OriginalDaddr(ip)], versioned("addresses", ip));
@@ -131,8 +160,8 @@ impl Builder {
     /// Compiles the services that are new or changed, and those that select or selected a changed container. Returns
     /// whether any service was compiled or removed.
     fn update(&mut self, rules: &ServiceRules) -> bool {
-        let mut touched = changed(&self.reached, &rules.reachable);
-        touched.extend(changed(&self.lost, &rules.lost));
+        let mut touched = rules.reachable.changed_since(&self.reached);
+        touched.extend(rules.lost.changed_since(&self.lost));
         let mut old = mem::take(&mut self.compiled);
         let mut has_changed = false;
         for service in &rules.services {
@@ -162,6 +191,7 @@ struct CompiledService {
     service: Arc<Service>,
     /// Each address of the service, with the name and the rules of its chain.
     chains: Vec<(IpAddr, Name, Arc<Chain>)>,
+    destination: Arc<Destination>,
 }
 
 impl CompiledService {
@@ -173,7 +203,12 @@ impl CompiledService {
             let name = format!("to_{}_{}", spec.name, ip.name());
             (own.addr(), name.into(), Arc::new(chain(service, ip, &spec.ports, &balanced.for_clients(ip))))
         });
-        Self { service: service.clone(), chains: chains.collect() }
+        let backends = Ip::ALL.into_iter().flat_map(|ip| balanced.for_clients(ip)).collect();
+        Self {
+            service: service.clone(),
+            chains: chains.collect(),
+            destination: Arc::new(Destination { ports: spec.ports.clone(), backends }),
+        }
     }
 }
 

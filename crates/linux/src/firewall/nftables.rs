@@ -27,7 +27,7 @@ use weft_desired::nft::{Element, TableId};
 
 pub use error::Error;
 use socket::Socket;
-pub(crate) use watch::NFTABLES_GROUP;
+pub(crate) use watch::{Watch, Watched};
 pub use writer::{Batches, Synced, TableWriter, validate};
 
 /// Returns whether the kernel has nftables, and lets this process use it.

@@ -39,7 +39,7 @@ impl LinkCache {
         let is_complete = self.notices.read(|notification| self.stale.extend(link_of(notification)));
         let stale = std::mem::take(&mut self.stale);
         // Taking the time makes a dump due if this refresh fails.
-        let dumped_at = self.dumped_at.take().filter(|at| at.elapsed() < self.max_age);
+        let dumped_at = self.dumped_at.take().filter(|at| at.elapsed() < self.max_age * self.slowdown());
         if dumped_at.is_none() || !is_complete {
             let links = netlink.all_links().await?.into_iter();
             self.links = links.map(|link| (link.header.index, link)).collect();
@@ -54,6 +54,12 @@ impl LinkCache {
         }
         self.dumped_at = dumped_at;
         Ok(false)
+    }
+
+    /// Returns the factor by which routine work on all links is spaced out, so that its cost does not grow with them.
+    pub(crate) fn slowdown(&self) -> u32 {
+        const LINKS_PER_STEP: usize = 100;
+        1 + (self.links.len() / LINKS_PER_STEP) as u32
     }
 
     /// Returns the links as of the last refresh.

@@ -18,9 +18,14 @@ use crate::{Netlink, NetlinkError};
 /// containers would take each other's addresses. Default routes are ignored, as are routes through `bridge` or a bridge
 /// that is joined to it.
 pub async fn overlapping_routes(netlink: &Netlink, pool: Cidr, bridge: &str) -> Result<Vec<String>, NetlinkError> {
-    let joined = netlink.list_links(bridge_link::NEAR_PREFIX).await?;
-    let found =
-        overlapping(netlink, pool, |link| link == bridge || joined.contains(&bridge_link::veth_names(link)[0])).await?;
+    let mut found = overlapping(netlink, pool, |link| link == bridge).await?;
+    // Listing the links of a full host is costly, and most hosts have no such route.
+    if !found.is_empty() {
+        let joined = netlink.list_links(bridge_link::NEAR_PREFIX).await?;
+        found.retain(|route| {
+            !route.through.as_ref().is_some_and(|link| joined.contains(&bridge_link::veth_names(link)[0]))
+        });
+    }
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
@@ -55,7 +60,6 @@ pub(crate) async fn overlapping(
     is_ours: impl Fn(&str) -> bool,
 ) -> Result<Vec<ForeignRoute>, NetlinkError> {
     let is_ipv4 = subnet.addr().is_ipv4();
-    let links = netlink.all_links().await?;
 
     // A kernel without rules has no table but the main one.
     let rules = netlink.routing_rules(is_ipv4).await;
@@ -64,14 +68,17 @@ pub(crate) async fn overlapping(
     for route in netlink.all_routes(is_ipv4).await? {
         let to = destination_of(&route);
         let is_used = route.header.kind == RouteType::Unicast && tables.contains(&table_of(&route));
-        let through =
-            link_of(&route).and_then(|index| links.iter().find(|link| link.header.index == index)).map(name_of);
         let overlaps = to.contains(subnet.addr()) || subnet.contains(to.addr());
-        if is_used && to.prefix() >= SHORTEST_PREFIX && overlaps && !through.is_some_and(&is_ours) {
-            let route = ForeignRoute { subnet: to, through: through.map(str::to_owned), on_link: !has_gateway(&route) };
-            if !found.contains(&route) {
-                found.push(route);
-            }
+        if !is_used || to.prefix() < SHORTEST_PREFIX || !overlaps {
+            continue;
+        }
+        let through = match link_of(&route) {
+            Some(index) => netlink.link_by_index(index).await?.map(|link| name_of(&link).to_owned()),
+            None => None,
+        };
+        let route = ForeignRoute { subnet: to, through, on_link: !has_gateway(&route) };
+        if !route.through.as_deref().is_some_and(&is_ours) && !found.contains(&route) {
+            found.push(route);
         }
     }
     Ok(found)

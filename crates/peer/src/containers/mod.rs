@@ -8,6 +8,7 @@
 //! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
 
 pub(crate) mod declared;
+mod index;
 mod project_networks;
 pub(crate) mod projects;
 pub(crate) mod reuse;
@@ -33,6 +34,7 @@ use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_wire::PeerName;
 
 use self::declared::{ADDRESSES_LABEL, Allocator, DeclaredServices, RunningServices};
+use self::index::Index;
 use self::project_networks::ProjectNetworks;
 use self::projects::{ProjectMembership, Projects};
 use self::reuse::Turnover;
@@ -63,6 +65,7 @@ pub(crate) struct Containers {
     local: BTreeMap<String, Vec<Arc<Container>>>,
     /// The containers of other hosts as those publish them, by host and id.
     remote: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
+    index: Index,
     pub(crate) scoping: Scoping,
     /// The addresses that have changed hands since the quarantines were last updated.
     pub(crate) turnover: Turnover,
@@ -107,6 +110,7 @@ impl Containers {
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
             remote: Counted::default(),
+            index: Index::default(),
             scoping: Scoping::default(),
             turnover: Turnover::default(),
             restricted: Counted::default(),
@@ -164,11 +168,13 @@ impl Containers {
             None => self.remote.remove(&(peer, id)),
         };
         self.turnover.record(old.as_slice(), new.as_slice());
+        self.index.outdated.insert(peer);
     }
 
     /// Forgets the containers and service records of a departed peer.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.remote.retain(|(host, _), _| *host != peer);
+        self.index.outdated.insert(peer);
         self.declared.records.forget(peer);
         self.project_networks.forget(peer);
     }
@@ -188,6 +194,10 @@ impl Containers {
                 self.local.insert(id.clone(), built);
             }
         }
+        if !ids.is_empty() {
+            self.index.local = Arc::new(self.local().cloned().collect());
+        }
+        self.update_index();
         ids
     }
 
@@ -236,6 +246,11 @@ impl Containers {
                 }
             }
         }
+        let changed = restricted
+            .keys()
+            .chain(self.restricted.keys())
+            .filter(|key| restricted.get(key) != self.restricted.get(key));
+        self.index.outdated.extend(changed.map(|(host, _)| *host));
         self.restricted.update(restricted);
     }
 
@@ -248,7 +263,7 @@ impl Containers {
     ) -> RunningServices {
         let mut declared = std::mem::take(&mut self.declared);
         let before = declared.local().clone();
-        let all = self.local().map(|container| (us, container)).chain(self.remote());
+        let all = self.local().map(|container| (us, container)).chain(self.remote_declarers());
         let running = declared.find_running(us, all, is_added, allocator);
         self.declared = declared;
         self.declarations += u64::from(before != *self.declared.local());
@@ -374,11 +389,6 @@ impl Containers {
         let all = self.local().map(|container| (us, container)).chain(self.remote());
         let known = all.filter(|(_, container)| container.labels.is_some());
         known.flat_map(|(host, container)| container.addresses.iter().map(move |addr| (host, *addr))).collect()
-    }
-
-    /// Returns the containers of all hosts.
-    pub(crate) fn all(&self) -> Vec<Arc<Container>> {
-        self.local().chain(self.remote().map(|(_, container)| container)).cloned().collect()
     }
 
     /// Returns the local containers for which names resolve in their own way.

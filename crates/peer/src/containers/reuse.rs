@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use weft_desired::policy::{Container, Labels, Policy, label_keys};
+use weft_desired::policy::{Container, ContainerList, Labels, Policy, label_keys};
 use weft_desired::{Part, Subject};
 use weft_gossip::{Entry, Topic};
 use weft_wire::PeerName;
@@ -113,7 +113,7 @@ impl Quarantines {
         &mut self,
         turnover: Turnover,
         policies: &[Arc<Policy>],
-        containers: impl FnOnce() -> Vec<Arc<Container>>,
+        containers: impl FnOnce() -> ContainerList,
         mesh: &mut Mesh,
         now: Instant,
     ) {
@@ -130,7 +130,7 @@ impl Quarantines {
         }
 
         let (local, remote): (Vec<_>, Vec<_>) =
-            containers().into_iter().partition(|container| container.port.is_some());
+            containers().iter().cloned().partition(|container| container.port.is_some());
         for addr in turnover.arrived {
             // A fixed address can come from another host faster than the news that its holder has ended.
             if let Some(container) = holder_of(addr, &remote) {

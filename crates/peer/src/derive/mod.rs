@@ -222,6 +222,9 @@ impl Peer {
         if selectors != self.derived.selectors.changes() + self.derived.all_gateways.changes() {
             differences.push("the selectors".to_owned());
         }
+        if !self.containers.is_index_current() {
+            differences.push("the index of containers".to_owned());
+        }
         if hidden != self.containers.scoping.hidden.changes() {
             differences.push("the hidden names".to_owned());
         }
@@ -507,8 +510,7 @@ impl Peer {
         let has_services = !self.derived.selectors.services.is_empty();
         let mut lost_hosts = BTreeSet::new();
         if has_services {
-            let hosts = self.containers.remote().map(|(peer, _)| peer);
-            lost_hosts.extend(hosts.filter(|peer| !self.derived.reachable.contains(peer)));
+            lost_hosts.extend(self.containers.hosts().filter(|peer| !self.derived.reachable.contains(peer)));
         }
         self.services.set_lost(lost_hosts, now);
 

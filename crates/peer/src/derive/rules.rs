@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use weft_desired::policy::{Host, Interface};
 use weft_desired::service::Publishing;
 use weft_desired::{
-    ContainerPort, Containers as DesiredContainers, Desired, Exposed, GatewayRules, HostFilter, HostFlows, Links,
-    PolicyRules, ServiceRules,
+    ByHost, ContainerPort, Containers as DesiredContainers, Desired, Exposed, GatewayRules, HostFilter, HostFlows,
+    Links, PolicyRules, ServiceRules,
 };
 use weft_gossip::Kind;
 use weft_wire::Network;
@@ -117,15 +117,14 @@ impl Sources<'_> {
         }
 
         let mut served = BTreeSet::new();
-        for container in self.containers.all() {
+        for container in self.containers.all().iter() {
             if let Some(labels) = &container.labels {
                 served.extend(gateways.iter().filter_map(|gateway| gateway.user(labels, &container.addresses)));
                 served.extend(services.iter().flat_map(|service| service.backends(labels, &container.addresses)));
             }
         }
         served.retain(|addr| !self.config.is_in_default_subnet(*addr));
-        let registered = self.mesh.macs().bindings().view();
-        registered.networks().filter(|(addr, network)| *network != Network::DEFAULT && served.contains(addr)).collect()
+        self.mesh.macs().bindings().on_other_networks().filter(|(addr, _)| served.contains(addr)).collect()
     }
 
     fn host_flows(&self, services: ServiceRules) -> HostFlows {
@@ -137,7 +136,7 @@ impl Sources<'_> {
             local_ports: self.services.local_ports().clone(),
             ports: Option::clone(&self.derived.host_ports),
             gateways: gateways.iter().map(|gateway| (gateway.clone(), self.gateways.is_active(gateway))).collect(),
-            containers: if gateways.is_empty() { Vec::new() } else { self.containers.all() },
+            containers: if gateways.is_empty() { ByHost::default() } else { self.containers.all() },
             exposed: exposed
                 .map(|cidr| (cidr, masqueraded.iter().any(|masqueraded| masqueraded.cidr == cidr)))
                 .collect(),
@@ -158,7 +157,6 @@ impl Sources<'_> {
             is_up: interface.is_up(),
         });
         let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
-        let (known_addresses, known_macs) = self.derived.registered.iter().unzip();
         PolicyRules {
             policies,
             namespaces: self.cluster.namespaces(),
@@ -168,8 +166,7 @@ impl Sources<'_> {
                 mac: self.mesh.name().to_mac(),
                 ingress: ingress.into_iter().map(|(_, addr)| addr).collect(),
                 interfaces: interfaces.collect(),
-                known_addresses,
-                known_macs,
+                registered: ByHost::new(self.mesh.macs().bindings().by_location().cloned()),
                 quarantined: BTreeSet::clone(&self.derived.quarantines.ports),
             },
             is_complete,
@@ -182,7 +179,7 @@ impl Sources<'_> {
             bridge: self.config.bridge.clone(),
             other_bridges: self.derived.routed.values().cloned().collect(),
             containers: if gateways.iter().all(|gateway| gateway.spec().to.is_empty()) {
-                Vec::new()
+                ByHost::default()
             } else {
                 self.containers.all()
             },

@@ -48,7 +48,7 @@ struct PendingAttach {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// Checks that the disk is writable. An operator's labels would be in force before they are saved, so a full disk
-    /// must show first.
+    /// must show first. The write of a new address shows it too.
     ProbeDisk,
     /// Joins the network, and waits until its links are up.
     Join,
@@ -65,6 +65,11 @@ impl Attaches {
     /// Returns whether an attach waits for the reply with this ticket.
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
         self.0.contains_key(&ticket)
+    }
+
+    /// Returns whether the step with this ticket fails on a full disk, instead of waiting for room.
+    pub(crate) fn needs_writable_disk(&self, step: Ticket) -> bool {
+        self.0.get(&step).is_some_and(|attach| needs_writable_disk(&attach.request))
     }
 
     /// Returns the next time at which an attach stops waiting for its addresses.
@@ -122,7 +127,8 @@ impl EndpointCommands<'_> {
 
     fn plan(&self, container: &ContainerId, request: &Attach) -> VecDeque<Step> {
         let mut steps = VecDeque::new();
-        if request.labels.operator.is_some() && !request.is_made {
+        let gets_first_address = !request.addresses.is_empty() && self.held_addresses(container).is_empty();
+        if needs_writable_disk(request) && !gets_first_address {
             steps.push_back(Step::ProbeDisk);
         }
         let network = &request.network;
@@ -456,6 +462,10 @@ impl EndpointCommands<'_> {
         }
         is_waiting
     }
+}
+
+fn needs_writable_disk(request: &Attach) -> bool {
+    request.labels.operator.is_some() && !request.is_made
 }
 
 fn name_failure(name: &str, failure: Failure) -> Failure {

@@ -1,9 +1,9 @@
 //! Checks whether this host has backends for the clients of a service's floating address.
 
-use weft_desired::ServiceRules;
 use weft_desired::gateway::Gateway;
 use weft_desired::nft::Ip;
 use weft_desired::service::balance;
+use weft_desired::{ByHost, ServiceRules};
 
 use super::floating;
 
@@ -26,7 +26,7 @@ impl Backends {
         let Some(service) = published.find(|service| floating(service).as_ref() == Some(gateway)) else {
             return Self::Available;
         };
-        let balanced = balance(service, &rules.reachable, &[]);
+        let balanced = balance(service, &rules.reachable, &ByHost::default());
         let is_usable = |addr| Ip::of(addr) == gateway.ip();
         if service.options().publish_local && !balanced.local.into_iter().any(is_usable) {
             Self::NoneLocal

@@ -24,7 +24,7 @@ use weft_api::report::Reach;
 use weft_api::{Cidr, gateway as api};
 use weft_desired::gateway::{Gateway, Rank};
 use weft_desired::nft::Ip;
-use weft_desired::policy::{Container, Labels};
+use weft_desired::policy::{ContainerList, Labels};
 use weft_desired::service::Service;
 use weft_desired::{GatewayFault, GatewayInstance, GatewayStatus, Part, Subject};
 use weft_gossip::{Entry, GatewayEntry, Topic};
@@ -220,7 +220,7 @@ impl Gateways {
         &self,
         all: &[Arc<Gateway>],
         routed: &BTreeMap<IpAddr, String>,
-        containers: impl Fn() -> Vec<Arc<Container>>,
+        containers: impl Fn() -> ContainerList,
         now: Instant,
     ) -> Vec<GatewayInstance> {
         let mut instances = Vec::new();

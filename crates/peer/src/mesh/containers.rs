@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use weft_dns::{AddError, Filter, Name};
-use weft_gossip::Topic;
+use weft_gossip::{MAX_ENTRIES, Topic};
 use weft_router::frames::macs::local::{self, Port, TooManyMacs};
 use weft_router::frames::macs::owners::Rights;
 use weft_router::frames::macs::table::Location;
 
 use super::macs::ClaimContext;
-use super::{Key, Mesh, macs};
+use super::{Key, Mesh, RESERVED_ENTRIES, macs};
 
 impl Mesh {
     /// Gives a container of this host a name.
@@ -18,6 +18,9 @@ impl Mesh {
     /// # Errors
     /// There are too many names already.
     pub(crate) fn add_name(&mut self, name: Name, container: &str, addr: IpAddr, now: Instant) -> Result<(), AddError> {
+        if self.gossip.own_entries() >= MAX_ENTRIES - RESERVED_ENTRIES {
+            return Err(AddError::NoRoom { name });
+        }
         if let Some(entry) = self.names.add_own(name, container, addr)? {
             self.gossip_entry(&entry, now);
         }

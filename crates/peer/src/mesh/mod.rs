@@ -27,7 +27,7 @@ use std::time::Instant;
 use weft_api::Cidr;
 use weft_desired::InterfaceAddresses;
 use weft_dns::NameTable;
-use weft_gossip::{Entry, Gossip, Groups, HandedGossip, PeerInfo, StartError, Topic};
+use weft_gossip::{Entry, Gossip, Groups, HandedGossip, MAX_ENTRIES, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
 use weft_router::routing::groups::GroupHops;
 use weft_router::{Psk, Router, Target};
@@ -45,7 +45,9 @@ pub use runs::Duplicate;
 
 /// The most gossip events that [`Mesh::poll_event`] handles before it yields. They come in bursts, which must not
 /// starve other input.
-const MAX_GOSSIP_EVENTS_PER_TURN: usize = 64;
+const MAX_GOSSIP_EVENTS_PER_TURN: usize = 512;
+/// The entries of a host that neither names nor objects may take, so that its links and MACs have room.
+const RESERVED_ENTRIES: usize = 1000;
 
 /// A peer's startup settings.
 #[derive(Debug, Clone)]
@@ -352,6 +354,17 @@ impl Mesh {
             self.gossip_entry(&entry, now);
             self.published.insert(topic, entry);
         }
+    }
+
+    /// Returns whether this host publishes an entry on a topic.
+    pub(crate) fn publishes(&self, topic: &Topic) -> bool {
+        self.published.contains_key(topic)
+    }
+
+    /// Returns the most objects that this host could publish beside its own entries, as it must when it is alone.
+    pub(crate) fn room_for_objects(&self) -> usize {
+        let objects = self.published.keys().filter(|topic| matches!(topic, Topic::Shared(..))).count();
+        (MAX_ENTRIES - RESERVED_ENTRIES + objects).saturating_sub(self.gossip.own_entries())
     }
 
     /// Withdraws the entry that [`Self::publish`] made on a topic.

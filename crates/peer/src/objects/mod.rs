@@ -470,9 +470,17 @@ impl Objects {
         let Some(publishers) = self.publishers.get(&kind) else {
             return true;
         };
-        publishers.needs(mesh.name(), id, stored.digest, |peer| {
-            self.signing.as_ref().is_none_or(|signing| signing.can_stand_in(peer, mesh))
-        })
+        let lower = mesh.router.routes().control.range(..mesh.name()).map(|(peer, _)| *peer);
+        if !mesh.publishes(&Topic::Shared(kind, id.to_owned()))
+            && publishers.is_in_hand(id, stored.digest, lower, |peer| self.can_stand_in(peer, mesh))
+        {
+            return false;
+        }
+        publishers.needs(mesh.name(), id, stored.digest, |peer| self.can_stand_in(peer, mesh))
+    }
+
+    fn can_stand_in(&self, peer: PeerName, mesh: &Mesh) -> bool {
+        self.signing.as_ref().is_none_or(|signing| signing.can_stand_in(peer, mesh))
     }
 
     /// Withdraws the tombstones that have been evicted.
@@ -540,6 +548,28 @@ impl Objects {
     /// Returns the number of revisions that are not provisional.
     pub(crate) fn count_confirmed(&self) -> usize {
         self.stored().filter(|(.., stored)| stored.is_confirmed()).count()
+    }
+
+    /// Returns the number of objects that there will be after an edit, tombstones included, if it adds any.
+    pub(crate) fn count_after(&self, edit: &Edit) -> Option<usize> {
+        let new = Kind::ALL
+            .into_iter()
+            .flat_map(|kind| edit.revisions_of(kind).iter().filter(move |(id, _)| !self.set(kind).knows(id)))
+            .count();
+        (new > 0).then(|| self.stored().count() + new)
+    }
+
+    /// Returns a checksum of the names and times of all policies, services and gateways.
+    pub(crate) fn checksum_of_operators(&self) -> u64 {
+        let mut checksum = Checksum::new();
+        for (kind, id, revision) in
+            self.revisions().filter(|(kind, _, revision)| OPERATORS_KINDS.contains(kind) && revision.manifest.is_some())
+        {
+            checksum.text(kind.label());
+            checksum.text(id);
+            checksum.number(revision.since);
+        }
+        checksum.finish()
     }
 
     /// Adds all revisions to a checksum. A manifest's text is not the same on all hosts, but its JSON is.

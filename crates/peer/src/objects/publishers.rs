@@ -1,5 +1,6 @@
 //! Decides which peers publish a revision. Every peer stores all objects, but only a few publish them: a peer that sees
-//! [`PUBLISHERS_PER_OBJECT`] peers with lower names publish the same revision does not.
+//! [`PUBLISHERS_PER_OBJECT`] peers with lower names publish the same revision does not. It does not even begin to while
+//! that many are up and about to, or each host would send each new revision to every other.
 //!
 //! A new host has no roster, and so accepts gossip only from peers whose certificates are valid without one. Such a
 //! peer therefore leaves an object only to others like it.
@@ -54,6 +55,20 @@ impl Publishers {
             revisions.get(id).is_some_and(|published| published.digest == digest) && can_stand_in(**peer)
         });
         lower_publishers.take(PUBLISHERS_PER_OBJECT).count() < PUBLISHERS_PER_OBJECT
+    }
+
+    /// Returns whether another peer publishes the revision with this digest, and enough of the `lower` peers will join it.
+    pub(super) fn is_in_hand(
+        &self,
+        id: &str,
+        digest: u64,
+        lower: impl Iterator<Item = PeerName>,
+        can_stand_in: impl Fn(PeerName) -> bool,
+    ) -> bool {
+        let is_published = self.0.iter().any(|(peer, revisions)| {
+            revisions.get(id).is_some_and(|published| published.digest == digest) && can_stand_in(*peer)
+        });
+        is_published && lower.filter(|peer| can_stand_in(*peer)).nth(PUBLISHERS_PER_OBJECT - 1).is_some()
     }
 
     /// Returns the id of each object that a peer publishes, with that peer. Tombstones are left out.

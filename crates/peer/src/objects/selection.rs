@@ -1,9 +1,7 @@
 //! Chooses the addresses that a gateway or a service gets in the network, before it is applied.
 
-use std::sync::Arc;
-
 use weft_api::{Cidr, ContainerId, gateway, service};
-use weft_desired::policy::{Container, Labels};
+use weft_desired::policy::{ContainerList, Labels};
 use weft_gossip::Kind;
 
 use super::addresses::holder;
@@ -71,7 +69,7 @@ pub(crate) fn subnets_for(
     selector: &Labels,
     defaults: Vec<Cidr>,
     ranges: &[Cidr],
-    containers: &[Arc<Container>],
+    containers: &ContainerList,
 ) -> Vec<Cidr> {
     let backends = containers.iter().filter(|container| {
         container

@@ -97,6 +97,22 @@ impl Status<'_> {
         let warnings = truncate_for_survey(self.own_warnings(now));
         let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
         let host = Host {
+            names: format!("{:016x}", self.mesh.names().checksum()),
+            pending: pending.take(MAX_SURVEY_ITEMS).collect(),
+            targets: truncate_for_survey(targets),
+            connections: truncate_for_survey(connections),
+            warnings: warnings.iter().map(Warning::to_string).collect(),
+            ..Host::clone(&self.identify())
+        };
+        let mut codes =
+            codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses));
+        codes.objects = Some(format!("{:016x}", self.objects.checksum_of_operators()));
+        WithCodes::new(host, codes)
+    }
+
+    /// Builds the part of this host's description that says who it is.
+    pub(crate) fn identify(&self) -> WithCodes<Host> {
+        let host = Host {
             name: self.mesh.name(),
             nickname: self.mesh.info().nickname.to_string(),
             version: self.config.version.to_owned(),
@@ -104,16 +120,13 @@ impl Status<'_> {
             ahead_ms: 0,
             mtu: self.config.mesh.mtu,
             port: self.config.mesh.port,
-            names: format!("{:016x}", self.mesh.names().checksum()),
-            pending: pending.take(MAX_SURVEY_ITEMS).collect(),
-            targets: truncate_for_survey(targets),
-            connections: truncate_for_survey(connections),
-            warnings: warnings.iter().map(Warning::to_string).collect(),
+            names: String::new(),
+            pending: Vec::new(),
+            targets: Vec::new(),
+            connections: Vec::new(),
+            warnings: Vec::new(),
         };
-        WithCodes::new(
-            host,
-            codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses)),
-        )
+        WithCodes::new(host, Codes::default())
     }
 
     fn router_report(

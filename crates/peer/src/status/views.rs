@@ -9,16 +9,16 @@ use weft_api::gateway::Carrier;
 use weft_api::policy::Source;
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Container, Namespaces, Outside, Policy};
+use weft_desired::policy::{Container, ContainerList, Namespaces, Outside, Policy};
 use weft_desired::service::Service;
 use weft_desired::{Part, ServiceRules, Subject};
 
 use super::Status;
 use crate::gateways::floating;
-use crate::services;
 use crate::state::ServiceRecord;
 use crate::warning::{MAX_NAMED, Warning};
 use crate::{DrainProgress, time};
+use crate::{SurveyDetails, services};
 
 /// The maximum number of addresses in a [`DrainProgress`], so that a survey's answer fits one message.
 const MAX_OUT_OF_SERVICE: usize = 256;
@@ -29,7 +29,7 @@ pub struct PolicyView {
     /// The policies, sorted by name.
     pub policies: Vec<PolicyInForce>,
     /// The containers of all hosts.
-    pub containers: Vec<Arc<Container>>,
+    pub containers: ContainerList,
     /// The labels of Kubernetes namespaces.
     pub namespaces: Arc<Namespaces>,
     /// This host's addresses, which its own containers always reach.
@@ -57,7 +57,7 @@ pub struct GatewayView {
     /// The gateways, sorted by name.
     pub gateways: Vec<GatewayState>,
     /// The containers of all hosts.
-    pub containers: Vec<Arc<Container>>,
+    pub containers: ContainerList,
 }
 
 /// A gateway and its status.
@@ -279,16 +279,28 @@ impl Status<'_> {
         floating.is_some_and(|floating| self.gateways.active_host(&floating, self.mesh).is_some())
     }
 
-    /// Returns this host's progress in applying drains.
-    pub fn drain_progress(&self) -> DrainProgress {
-        let containers = self.kernel.desired.containers.services.iter().flat_map(|rules| &rules.reachable);
-        let unhealthy =
-            containers.filter(|container| is_unhealthy(container)).flat_map(|container| &container.addresses);
+    /// Returns this host's progress in applying the drains of these `backends`, or else of all.
+    pub fn drain_progress(&self, backends: Option<&[IpAddr]>) -> DrainProgress {
+        const PARTS: [Part; 3] = [Part::Containers, Part::Services, Part::Listeners];
+        let containers = self.kernel.desired.containers.services.iter().flat_map(|rules| rules.reachable.iter());
+        let asked = containers.filter(|container| {
+            backends.is_none_or(|backends| container.addresses.iter().any(|addr| backends.contains(addr)))
+        });
+        let unhealthy = asked.filter(|container| is_unhealthy(container)).flat_map(|container| &container.addresses);
         DrainProgress {
-            is_current: [Part::Containers, Part::Services, Part::Listeners]
-                .into_iter()
-                .all(|part| self.kernel.is_current(part)),
+            is_current: PARTS.into_iter().all(|part| self.kernel.is_current(part)),
             out_of_service: unhealthy.copied().take(MAX_OUT_OF_SERVICE).collect(),
+            desired: PARTS.map(|part| self.kernel.desired.version(part)).into(),
+            applied: PARTS.map(|part| self.kernel.applied_version(part)).into(),
+        }
+    }
+
+    /// Returns what a command that waits for this host needs to know.
+    pub(crate) fn progress(&self, backends: Option<&[IpAddr]>) -> SurveyDetails {
+        SurveyDetails {
+            followed: Some(self.drain_progress(backends)),
+            taken_ports: self.taken_ports(),
+            ..SurveyDetails::default()
         }
     }
 }

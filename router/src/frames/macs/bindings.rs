@@ -25,15 +25,20 @@ use crate::frames::macs::view::View;
 /// The holder of an IP address: a MAC and its location.
 pub type Holder = (Location, MacAddr);
 
+/// An address that has exactly one holder, with its network and MAC.
+pub type Registration = (Network, IpAddr, MacAddr);
+
 type Key = (Network, IpAddr);
 
 /// The bounded table of the IP addresses that are registered for each MAC.
 #[derive(Debug, Default)]
 pub struct Bindings {
-    addresses: BTreeMap<(Location, Network, MacAddr), BTreeSet<IpAddr>>,
+    addresses: BTreeMap<(Location, Network, MacAddr), Box<[IpAddr]>>,
     holders: BTreeMap<Key, BTreeSet<Holder>>,
     address_counts: BTreeMap<Location, usize>,
     sole_holders: Arc<SoleHolders>,
+    /// The same addresses by their holders' locations, each list in order.
+    by_location: BTreeMap<Location, Arc<Vec<Registration>>>,
 }
 
 /// The holder of each address that has exactly one.
@@ -58,7 +63,7 @@ impl Bindings {
         }
         let rejected = addresses.len() - accepted.len();
         if !accepted.is_empty() {
-            self.addresses.insert((location, network, mac), accepted);
+            self.addresses.insert((location, network, mac), accepted.into_iter().collect());
         }
         rejected
     }
@@ -94,6 +99,20 @@ impl Bindings {
         BindingView { sole_holders: self.sole_holders.clone() }
     }
 
+    /// Returns the addresses with exactly one holder: a sorted list for each location, which is shared until it changes.
+    pub fn by_location(&self) -> impl Iterator<Item = &Arc<Vec<Registration>>> {
+        self.by_location.values()
+    }
+
+    /// Returns the addresses with exactly one holder that are not on the default network, each with its network.
+    pub fn on_other_networks(&self) -> impl Iterator<Item = (IpAddr, Network)> {
+        // The default network sorts first.
+        let others = self
+            .by_location()
+            .flat_map(|list| list.iter().rev().take_while(|(network, ..)| *network != Network::DEFAULT));
+        others.map(|(network, addr, _)| (*addr, *network))
+    }
+
     fn len(&self) -> usize {
         self.holders.len()
     }
@@ -106,10 +125,22 @@ impl Bindings {
             return;
         }
         let view = Arc::make_mut(&mut self.sole_holders);
-        match sole_holder {
+        let former = match sole_holder {
             Some(holder) => view.insert(key, holder),
             None => view.remove(&key),
         };
+        let (network, addr) = key;
+        if let Some((location, mac)) = former {
+            let list = Arc::make_mut(self.by_location.entry(location).or_default());
+            list.retain(|other| *other != (network, addr, mac));
+            if list.is_empty() {
+                self.by_location.remove(&location);
+            }
+        }
+        if let Some((location, mac)) = sole_holder {
+            let list = Arc::make_mut(self.by_location.entry(location).or_default());
+            list.insert(list.partition_point(|other| *other < (network, addr, mac)), (network, addr, mac));
+        }
     }
 
     /// Asserts the invariants of the module.
@@ -131,6 +162,14 @@ impl Bindings {
         assert!(count.values().all(|n| *n <= MAX_ADDRESSES_PER_LOCATION));
         holders.retain(|_, holders| holders.len() == 1);
         assert_eq!(holders.len(), self.sole_holders.len());
+        let listed = self.by_location.iter().flat_map(|(location, list)| {
+            list.iter().map(|(network, addr, mac)| ((*network, *addr), (*location, *mac)))
+        });
+        assert_eq!(listed.collect::<SoleHolders>(), *self.sole_holders);
+        assert_eq!(
+            self.on_other_networks().count(),
+            holders.keys().filter(|(network, _)| *network != Network::DEFAULT).count()
+        );
         for (key, holder) in &*self.sole_holders {
             assert!(holders[key].contains(holder));
         }
@@ -147,11 +186,6 @@ impl BindingView {
     /// Returns the holder of an address, if it has exactly one.
     pub fn holder(&self, network: Network, addr: IpAddr) -> Option<Holder> {
         self.sole_holders.get(&(network, addr)).copied()
-    }
-
-    /// Returns every address with its holder's MAC, in no order.
-    pub fn iter(&self) -> impl Iterator<Item = (IpAddr, MacAddr)> {
-        self.sole_holders.iter().map(|((_, addr), (_, mac))| (*addr, *mac))
     }
 
     /// Returns every address with its network, in no order.

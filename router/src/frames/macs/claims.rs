@@ -100,9 +100,10 @@ impl Claims {
                 return None;
             }
             *self.mac_counts.entry(at).or_default() += 1;
-            self.macs.entry(key).or_default().push(Claim {
+            // Nearly every list here keeps one item, for which a growing vector would reserve four.
+            self.macs.entry(key).or_insert_with(|| Vec::with_capacity(1)).push(Claim {
                 at,
-                addresses: Vec::new(),
+                addresses: Vec::with_capacity(1),
                 granted: None,
                 refused: Vec::new(),
             });
@@ -184,7 +185,7 @@ impl Claims {
                 mac_count < MAX_MACS_PER_ADDRESS && count_of(&self.address_counts, at) < MAX_ADDRESSES_PER_LOCATION;
             if has_capacity && affected.insert(*addr) {
                 claim.addresses.push(*addr);
-                self.addresses.entry(*addr).or_default().push((at, key));
+                self.addresses.entry(*addr).or_insert_with(|| Vec::with_capacity(1)).push((at, key));
                 *self.address_counts.entry(at).or_default() += 1;
             }
         }

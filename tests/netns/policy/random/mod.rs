@@ -376,7 +376,7 @@ mod timed {
                 Container { labels: Some([].into()), addresses: addresses(0).into(), port: Some("weftpl0".to_owned()) };
             let rules = PolicyRules {
                 policies: vec![weft_desired::policy::Policy::new(manifest).unwrap().into()],
-                containers: vec![container.into()],
+                containers: vec![container.into()].into(),
                 ..PolicyRules::default()
             };
             let table = Builder::default().build(&rules).unwrap();

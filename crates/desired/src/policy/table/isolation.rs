@@ -12,7 +12,7 @@ use super::members::Query;
 use crate::PolicyRules;
 use crate::nft::{Chain, Name, Rule, Set, Table, Type, Verdict};
 use crate::policy::manifest::Tier;
-use crate::policy::{Container, Direction, Host, Namespaces, Policy};
+use crate::policy::{Container, ContainerList, Direction, Host, Namespaces, Policy};
 
 /// The unique key of a policy in the table: its id, followed by a number if an earlier policy has the same id. A policy
 /// from Kubernetes can share its id with one of weft's own.
@@ -45,13 +45,14 @@ struct LocalContainer {
 }
 
 impl Isolation {
-    pub(super) fn update(&mut self, rules: &PolicyRules, hasher: &RandomState) {
+    pub(super) fn update(&mut self, rules: &PolicyRules, touched: &[Arc<Container>], hasher: &RandomState) {
         let mut changed = self.update_policies(&rules.policies);
         if mem::replace(&mut self.namespaces, rules.namespaces.clone()) != rules.namespaces {
             let of_cluster = self.by_key.iter().filter(|(_, policy)| policy.id.is_of_cluster());
             changed.extend(of_cluster.map(|(key, _)| key.clone()));
         }
-        let containers_changed = self.update_containers(&rules.containers, &changed);
+        let is_concerned = !changed.is_empty() || touched.iter().any(|container| container.port.is_some());
+        let containers_changed = is_concerned && self.update_containers(&rules.containers, &changed);
         if containers_changed || !changed.is_empty() || self.quarantined != rules.host.quarantined {
             self.quarantined.clone_from(&rules.host.quarantined);
             self.compiled.retain(|(key, _), _| !changed.contains(key));
@@ -97,10 +98,10 @@ impl Isolation {
 
     /// Updates which policies select each local container: matches all policies against the containers that changed,
     /// and the `changed` policies against the others. Returns whether any container changed.
-    fn update_containers(&mut self, containers: &[Arc<Container>], changed: &BTreeSet<PolicyKey>) -> bool {
+    fn update_containers(&mut self, containers: &ContainerList, changed: &BTreeSet<PolicyKey>) -> bool {
         let mut old = mem::take(&mut self.local);
         let mut has_changed = false;
-        for container in containers {
+        for container in containers.iter() {
             let Some(port) = &container.port else {
                 continue;
             };

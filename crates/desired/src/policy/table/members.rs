@@ -1,11 +1,10 @@
 //! The sets in which policies' rules look containers up. Policies with the same query share a set.
 
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
 
 use crate::nft::{Ip, Key, Name, Set, Type, Value};
 use crate::policy::container::{PeerSelector, named_port};
-use crate::policy::{Container, Namespaces, PolicyProtocol};
+use crate::policy::{Container, ContainerList, Namespaces, PolicyProtocol};
 
 /// A query over all containers, whose result is the content of one nftables set.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -46,7 +45,7 @@ impl Query {
     }
 
     /// Builds the query's set from these containers.
-    pub(super) fn set(&self, containers: &[Arc<Container>], namespaces: &Namespaces) -> Set {
+    pub(super) fn set(&self, containers: &ContainerList, namespaces: &Namespaces) -> Set {
         let mut set = match self {
             Self::Peers(_, ip) => Set::new([Type::Addr(*ip)]),
             Self::PortByAddress(_, ip) => Set::new([Type::Addr(*ip), Type::Port]),

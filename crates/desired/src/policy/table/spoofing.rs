@@ -186,13 +186,14 @@ fn add_own_targets(table: &mut Table, interfaces: &[Interface], addresses: &BTre
 pub(super) fn add_registered(table: &mut Table, rules: &PolicyRules) {
     let host = &rules.host;
     let local_macs = host.interfaces.iter().map(|interface| interface.mac);
-    let macs = host.known_macs.iter().copied().chain(local_macs);
+    let macs: BTreeSet<_> = host.registered.iter().map(|(.., mac)| *mac).chain(local_macs).collect();
     table.add_set(REGISTERED_MAC, Set::new([Type::Mac]).with_keys(macs));
 
     // The MAC table lacks contested addresses, and those of hosts that do not publish their MACs.
     let published = rules.containers.iter().flat_map(|container| &container.addresses);
     let local = host.interfaces.iter().flat_map(|interface| &interface.addresses);
-    let all: BTreeSet<IpAddr> = published.chain(local).chain(&host.known_addresses).copied().collect();
+    let all: BTreeSet<IpAddr> =
+        published.chain(local).chain(host.registered.iter().map(|(_, addr, _)| addr)).copied().collect();
     for ip in Ip::ALL {
         let registered = all.iter().copied().filter(|addr| Ip::of(*addr) == ip);
         table.add_set(versioned(REGISTERED, ip), Set::new([Type::Addr(ip)]).with_keys(registered));

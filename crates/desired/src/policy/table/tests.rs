@@ -39,7 +39,7 @@ fn app(name: &str) -> Json {
 }
 
 fn inputs(policies: Vec<Arc<Policy>>, containers: Vec<Arc<Container>>) -> PolicyRules {
-    let mut rules = PolicyRules { policies, containers, ..PolicyRules::default() };
+    let mut rules = PolicyRules { policies, containers: containers.into(), ..PolicyRules::default() };
     let interfaces = rules.containers.iter().filter_map(|container| {
         let port = container.port.clone()?;
         let [high, low] = port.strip_prefix("weftpl")?.parse::<u16>().ok()?.to_be_bytes();

@@ -7,6 +7,7 @@ use weft_wire::Network;
 use super::*;
 use crate::nft::Source;
 use crate::nft::{Change, diff};
+use crate::policy::Container;
 use crate::policy::Labels;
 use crate::service::object::tests::service;
 
@@ -26,7 +27,7 @@ fn addr(text: &str) -> IpAddr {
 fn rules(services: &[serde_json::Value], reached: &[Arc<Container>]) -> ServiceRules {
     ServiceRules {
         services: services.iter().map(|more| Arc::new(service(more).unwrap())).collect(),
-        reachable: reached.to_vec(),
+        reachable: reached.to_vec().into(),
         ..ServiceRules::default()
     }
 }
@@ -95,10 +96,10 @@ fn a_drain_rewrites_one_chain_however_many_services_there_are() {
     let mut rules = rules(&services, &backends);
     let mut builder = Builder::default();
     let before = builder.build(&rules).unwrap();
-    rules.reachable.push(numbered_backend(1000, 999, "healthy"));
+    rules.reachable.first_mut().push(numbered_backend(1000, 999, "healthy"));
     assert!(Arc::ptr_eq(&builder.build(&rules).unwrap(), &before));
 
-    rules.reachable[14] = numbered_backend(14, 7, "no");
+    rules.reachable.first_mut()[14] = numbered_backend(14, 7, "no");
     let after = builder.build(&rules).unwrap();
     let changes = diff(&before, &after);
     assert!(

@@ -9,22 +9,25 @@ use std::net::UdpSocket;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use nix::libc;
 use nix::sys::socket::SockProtocol;
 use tokio::time::sleep;
 use tracing::debug;
-use weft_desired::nft::Ip;
+use weft_desired::nft::{Ip, TableId};
+use weft_desired::tables::floods;
+use weft_desired::{gateway, policy, service};
 
 use super::ip_forwarding::{self, ALL, EnabledBy, enabled_by};
 use super::xtables::{FAMILIES, Family};
-use crate::firewall::nftables::NFTABLES_GROUP;
+use crate::firewall::nftables::{Watch, Watched};
 use crate::net::notices::NotificationSocket;
 
 /// Detects changes that other programs make to the packet filter of this network namespace.
 #[derive(Debug)]
 pub(crate) struct FilterWatcher {
-    /// The notifications of nftables changes; silent if the kernel has no nftables.
-    nftables: NotificationSocket,
+    /// The notifications of nftables changes; `None` if the kernel has no nftables.
+    nftables: Option<Watch>,
     /// The polled state at the last snapshot.
     snapshot: Fingerprint,
     /// The kernel's notifications of added and deleted links, and of changes to their forwarding.
@@ -49,7 +52,7 @@ impl FilterWatcher {
     /// Subscribes to the kernel's notifications of nftables and forwarding changes.
     pub(crate) fn watch() -> Self {
         Self {
-            nftables: listen(SockProtocol::NetlinkNetFilter, NFTABLES_GROUP),
+            nftables: Watch::new(Watched::AllBut(&BUSY_TABLES)).ok(),
             snapshot: Fingerprint::default(),
             netconf: listen(SockProtocol::NetlinkRoute, NETCONF_GROUPS),
             routing_snapshot: None,
@@ -58,7 +61,9 @@ impl FilterWatcher {
 
     /// Takes a snapshot of the current state, against which later changes are detected.
     pub(crate) fn take_snapshot(&mut self, is_exposed: bool) {
-        self.nftables.drain();
+        if let Some(watch) = &mut self.nftables {
+            watch.take();
+        }
         self.snapshot = fingerprint();
         self.netconf.drain();
         self.routing_snapshot = if is_exposed { Some(Routing::read()) } else { None };
@@ -68,7 +73,7 @@ impl FilterWatcher {
     pub(crate) async fn next(&mut self) {
         loop {
             tokio::select! {
-                () = self.nftables.next() => return,
+                Some(()) = OptionFuture::from(self.nftables.as_mut().map(Watch::touched)) => return,
                 () = self.netconf.next(), if self.routing_snapshot.is_some() => {
                     self.netconf.drain();
                     if self.routing_snapshot != Some(Routing::read()) {
@@ -139,6 +144,8 @@ fn legacy_size(family: Family) -> Option<(u32, u32)> {
     (result == 0).then_some((info.entries, info.size))
 }
 
+/// weft's tables that change with the containers. Other parts keep them, and they say nothing about the host's filter.
+const BUSY_TABLES: [TableId; 4] = [policy::TABLE, service::TABLE, gateway::TABLE, floods::TABLE];
 /// The socket option that reads a [`TableInfo`]: `IPT_SO_GET_INFO` and `IP6T_SO_GET_INFO`.
 const GET_INFO: libc::c_int = 64;
 /// The bits of `RTNLGRP_IPV4_NETCONF` and `RTNLGRP_IPV6_NETCONF`, which are groups 24 and 25.

@@ -15,23 +15,30 @@ use super::message::{Message, family_number, nft};
 use super::socket::Socket;
 
 /// The bit of `NFNLGRP_NFTABLES`, which is group 7.
-pub(crate) const NFTABLES_GROUP: u32 = 1 << 6;
+const NFTABLES_GROUP: u32 = 1 << 6;
 
-/// A subscription to the changes of one table.
+/// The tables that a [`Watch`] is about.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Watched {
+    Only(TableId),
+    AllBut(&'static [TableId]),
+}
+
+/// A subscription to the changes of tables.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(crate) struct Watch {
     socket: Socket,
-    table: TableId,
+    tables: Watched,
     is_touched: bool,
 }
 
 impl Watch {
-    pub(super) fn new(table: TableId) -> Result<Self, Errno> {
-        Ok(Self { socket: Socket::subscribed(NFTABLES_GROUP)?, table, is_touched: false })
+    pub(crate) fn new(tables: Watched) -> Result<Self, Errno> {
+        Ok(Self { socket: Socket::subscribed(NFTABLES_GROUP)?, tables, is_touched: false })
     }
 
     /// Returns whether the table may have changed since the last call.
-    pub(super) fn take(&mut self) -> bool {
+    pub(crate) fn take(&mut self) -> bool {
         self.read_all();
         mem::take(&mut self.is_touched)
     }
@@ -45,7 +52,7 @@ impl Watch {
     }
 
     /// Waits until [`Self::take`] would return true.
-    pub(super) async fn touched(&mut self) {
+    pub(crate) async fn touched(&mut self) {
         // SAFETY: the socket is borrowed, and so open, for as long as it is registered.
         let Ok(registered) = (unsafe { AsyncFd::register(self.socket.as_fd().as_raw_fd()) }) else {
             return pending().await;
@@ -71,9 +78,15 @@ impl Watch {
             self.is_touched |= Message::all(datagram).any(|notification| {
                 notification.kind != nft(libc::NFT_MSG_NEWGEN)
                     && Some(notification.port) != own_port
-                    && notification.family() == family_number(self.table.family)
-                    && notification.attributes().text(TABLE) == self.table.name
+                    && match self.tables {
+                        Watched::Only(table) => is_about(notification, table),
+                        Watched::AllBut(tables) => !tables.iter().any(|table| is_about(notification, *table)),
+                    }
             });
         })
     }
+}
+
+fn is_about(notification: Message<'_>, table: TableId) -> bool {
+    notification.family() == family_number(table.family) && notification.attributes().text(TABLE) == table.name
 }

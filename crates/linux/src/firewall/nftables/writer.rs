@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use nix::errno::Errno;
 use tracing::debug;
-use weft_desired::nft::{Table, TableId, diff};
+use weft_desired::nft::{Element, Table, TableId, diff};
 
 use super::batch::{Batch, TABLE_F_OWNER};
 use super::error::{Cause, Error, lacks_nftables};
 use super::listing::{self, Listing};
 use super::socket::Socket;
-use super::watch::Watch;
+use super::watch::{Watch, Watched};
 
 /// The number of used sockets that [`Batches`] holds before it closes them; far below the usual limit of 1,024 open
 /// files.
@@ -56,7 +56,7 @@ impl TableWriter {
     /// Creates a writer that subscribes to the nftables changes in this thread's namespace, and reads the table again
     /// only after another program has touched it.
     pub fn watching(id: TableId) -> Self {
-        let watch = Watch::new(id).inspect_err(
+        let watch = Watch::new(Watched::Only(id)).inspect_err(
             |error| debug!(%error, "cannot subscribe to nftables notifications, so changes are detected late"),
         );
         Self { watch: watch.ok(), ..Self::new(id) }
@@ -279,6 +279,12 @@ impl Batches {
         };
         encoded.push(CachedBatch { before: before.cloned(), after: after.clone(), batch: batch.clone() });
         Ok(batch)
+    }
+
+    /// Lists a set in the namespace of the last table that was changed, with the socket that has changed it.
+    pub(crate) fn elements_just_written(&self, table: TableId, set: &str) -> Option<Vec<Element>> {
+        let sockets = self.sockets.lock().unwrap_or_else(PoisonError::into_inner);
+        listing::elements(sockets.last()?, table, set).ok()
     }
 
     fn close_later(&self, socket: Socket) {

@@ -194,8 +194,13 @@ impl Container {
         STARTUP_WINDOW.contains(&self.appeared_at.elapsed())
     }
 
+    /// Returns whether the container needs a round every second, because it is starting or its link is to be restored.
+    pub(super) fn is_in_flux(&self) -> bool {
+        self.appeared_at.elapsed() < STARTUP_WINDOW.end || !self.is_present()
+    }
+
     pub(super) fn has_due_settings(&self) -> bool {
-        self.has_due_routes() || self.services.due().is_some()
+        self.has_due_routes() || self.services.due().is_some() || !self.client.is_swept()
     }
 
     fn has_due_routes(&self) -> bool {
@@ -258,7 +263,9 @@ impl Container {
         }
 
         self.entered_at = Some(Instant::now());
-        self.tracking = Usage::read();
+        if visit.interface {
+            self.tracking = Usage::read();
+        }
         if let Some(services) = self.services.due().cloned() {
             let written = self.client.write(&services, batches);
             self.is_table_refused = written.is_err();

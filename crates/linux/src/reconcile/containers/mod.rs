@@ -116,7 +116,9 @@ impl Reconcile for Containers {
 
         let mut deadlines: Vec<Instant> = self.containers.values().filter_map(Container::next_attempt).collect();
         if !self.containers.is_empty() {
-            deadlines.push(self.next_round);
+            let is_in_flux = self.containers.values().any(Container::is_in_flux);
+            let rest = if is_in_flux { 0 } else { self.cache.slowdown() - 1 };
+            deadlines.push(self.next_round + CHECK_ROUND_INTERVAL * rest);
         }
         if is_unfinished {
             deadlines.push(Instant::now());
@@ -329,7 +331,11 @@ impl Containers {
             }
             // Close the sockets only now, because closing one right after a transaction takes milliseconds.
             drop(batches);
+            let deadline = Instant::now() + SWEEP_TIME_SLICE;
             for (_, container, _) in &mut due {
+                if deadline <= Instant::now() {
+                    return true;
+                }
                 container.sweep_flows(tour);
             }
             is_cut_short
@@ -430,6 +436,8 @@ const CHECK_ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which containers are visited before new ones get their turn. A change of services reaches hundreds in
 /// that time; reading or writing a whole table of hundreds of services takes some 20 ms in each.
 const VISIT_TIME_SLICE: Duration = Duration::from_secs(2);
+/// The time for which flows are swept before new containers get their turn. Each sweep takes some 10 ms.
+const SWEEP_TIME_SLICE: Duration = Duration::from_millis(200);
 /// The maximum number of interfaces that are checked in one run: a check takes a millisecond or two.
 const MAX_CHECKS_PER_RUN: usize = 8;
 /// The interval at which all links are listed.

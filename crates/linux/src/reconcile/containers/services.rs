@@ -1,12 +1,14 @@
 //! The table of services in containers, and their tracked flows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use tracing::debug;
 use weft_desired::flows::{ServiceFlows, Stage};
-use weft_desired::nft::Table;
-use weft_desired::service::{self, Builder};
+use weft_desired::nft::{Ip, Table};
+use weft_desired::service::{self, Builder, Destinations};
 use weft_desired::{ReconcileFault, ServiceRules};
 use weft_wire::Network;
 
@@ -17,6 +19,7 @@ use crate::reconcile::refused::RefusedObjects;
 /// A table of services, and the rules that it was built from.
 pub(super) struct ServiceTable {
     pub(super) table: Option<Arc<Table>>,
+    destinations: Destinations,
     rules: ServiceRules,
 }
 
@@ -53,7 +56,8 @@ impl ServiceTables {
                     let mut builder = outdated.map(|(builder, _)| builder).unwrap_or_default();
                     let rules = rules.for_networks(networks);
                     let table = builder.build(&rules);
-                    (builder, Arc::new(ServiceTable { table, rules }))
+                    let destinations = builder.destinations();
+                    (builder, Arc::new(ServiceTable { table, destinations, rules }))
                 }
             };
             self.built.insert(networks.clone(), built);
@@ -88,6 +92,10 @@ impl ServiceTables {
 pub(super) struct ServiceClient {
     writer: TableWriter,
     has_written: bool,
+    /// The table that was written last.
+    written: Option<Arc<ServiceTable>>,
+    /// The time of the last sweep, and the services to which it found flows. The table records those used since.
+    last_sweep: Option<(Instant, BTreeSet<IpAddr>)>,
     /// The table against which the container's flows have yet to be swept.
     unswept: Option<Arc<ServiceTable>>,
     /// True if the kernel cannot list the container's flows.
@@ -101,6 +109,8 @@ impl ServiceClient {
         Self {
             writer: TableWriter::new(service::TABLE),
             has_written: false,
+            written: None,
+            last_sweep: None,
             unswept: None,
             lacks_netlink: false,
             own_timeout: None,
@@ -118,19 +128,44 @@ impl ServiceClient {
         if table.is_none() && nftables::exists(service::TABLE) && has_connections(&services.rules) {
             table = Some(Arc::new(service::idle_table()));
         }
-        let is_changed = self.writer.sync_shared(table.as_ref(), batches)? != Synced::Unchanged;
-        // An earlier run may have ended between writing and sweeping.
-        if is_changed || self.lacks_netlink || table.is_some() && !self.has_written {
+        let synced = self.writer.sync_shared(table.as_ref(), batches)?;
+        let before = self.written.replace(services.clone());
+        let may_have_stale_flows = match synced {
+            // An earlier run may have ended between writing and sweeping.
+            Synced::Unchanged => table.is_some() && !self.has_written,
+            Synced::Updated if table.is_none() => true,
+            Synced::Updated => before
+                .and_then(|before| services.destinations.narrowed_since(&before.destinations))
+                .is_none_or(|narrowed| self.may_have_used(&narrowed, batches)),
+            Synced::Repaired => true,
+        };
+        if may_have_stale_flows || self.lacks_netlink || self.unswept.is_some() {
             self.unswept = Some(services.clone());
         }
 
         if table.is_some() {
+            if synced != Synced::Updated || self.own_timeout.is_none() {
+                self.own_timeout = conntrack::raise_half_closed_timeout().or(self.own_timeout);
+            }
             self.has_written = true;
-            self.own_timeout = conntrack::raise_half_closed_timeout().or(self.own_timeout);
         } else if let Some(own) = self.own_timeout.take() {
             conntrack::restore_half_closed_timeout(own);
         }
         Ok(table.is_some())
+    }
+
+    /// Returns whether the container may have flows to the services with these addresses. Listing its flows instead would
+    /// make the kernel walk those of the whole machine.
+    fn may_have_used(&self, services: &[IpAddr], batches: &Batches) -> bool {
+        let Some((_, found)) = self.last_sweep.as_ref().filter(|(at, _)| at.elapsed() < service::USE_MEMORY) else {
+            return true;
+        };
+        Ip::ALL.into_iter().filter(|ip| services.iter().any(|addr| Ip::of(*addr) == *ip)).any(|ip| {
+            let Some(used) = batches.elements_just_written(service::TABLE, &service::used_set(ip)) else { return true };
+            services
+                .iter()
+                .any(|addr| found.contains(addr) || used.iter().any(|element| element.key == [(*addr).into()]))
+        })
     }
 
     pub(super) fn is_swept(&self) -> bool {
@@ -144,9 +179,12 @@ impl ServiceClient {
         };
         // Built only if the container has any flows.
         let mut service_flows = None;
+        let mut found = BTreeSet::new();
         let swept = conntrack::sweep(|flow| {
+            found.extend(Some(flow.original_destination.ip()).filter(|addr| services.destinations.contains(*addr)));
             service_flows.get_or_insert_with(|| ServiceFlows::new(&services.rules)).is_stale(flow)
         });
+        self.last_sweep = swept.is_ok().then(|| (Instant::now(), found));
         self.lacks_netlink = swept == Err(SweepError::NoNetlink) && services.table.is_some();
         if let Err(SweepError::Refused(error)) = swept {
             debug!(%error, "a container's flows are compared with its services at the next visit");

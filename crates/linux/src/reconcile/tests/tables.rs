@@ -21,7 +21,7 @@ pub(super) fn services(port: u16, is_complete: bool) -> ServiceRules {
     };
     ServiceRules {
         services: vec![Arc::new(service.unwrap())],
-        reachable: vec![Arc::new(backend)],
+        reachable: vec![Arc::new(backend)].into(),
         is_complete,
         ..ServiceRules::default()
     }

@@ -54,7 +54,7 @@ pub(crate) trait Allocator {
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr>;
     /// Returns whether another host may publish this address for a service. All traffic to the address would go to that
     /// service.
-    fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: bool) -> bool;
+    fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: impl FnOnce() -> bool) -> bool;
 }
 
 /// A container that declares a service.
@@ -206,9 +206,14 @@ impl DeclaredServices {
         problem: &mut Option<String>,
     ) -> Option<ServiceRecord> {
         let mut definitions = Vec::new();
+        let mut seen = BTreeSet::new();
         for Declarer { labels, .. } in local.iter().chain(remote) {
+            let values = DEFINING_LABELS.map(|key| labels.get(key));
+            if !seen.insert(values) {
+                continue;
+            }
             match definition(name, labels) {
-                Ok(definition) => definitions.push((DEFINING_LABELS.map(|key| labels.get(key)), definition)),
+                Ok(definition) => definitions.push((values, definition)),
                 Err(why) => *problem = Some(why),
             }
         }
@@ -227,7 +232,11 @@ impl DeclaredServices {
             *problem = Some(format!("its containers differ in {BALANCE_LABEL}, and {} counts", chosen.options.balance));
         }
 
-        let published = remote.iter().filter_map(|declarer| self.published_by(declarer, name, others, allocator));
+        // All containers of one host publish the same addresses.
+        let mut seen = BTreeSet::new();
+        let distinct =
+            remote.iter().filter(|declarer| seen.insert((declarer.host, declarer.labels.get(ADDRESSES_LABEL))));
+        let published = distinct.filter_map(|declarer| self.published_by(declarer, name, others, allocator));
         let addresses = match published.chain(self.local.get(name).cloned()).min() {
             Some(agreed) => agreed,
             None => match self.own_addresses(name, local, allocator) {
@@ -276,8 +285,9 @@ impl DeclaredServices {
         let cidrs: Vec<Cidr> = parse_list(declarer.labels.get(ADDRESSES_LABEL)?).ok()?;
         for addr in cidrs.iter().map(|cidr| cidr.addr()) {
             let mut records = self.records.all().iter().chain(others);
-            let is_of_other_service =
-                records.any(|(other, record)| other != name && record.addresses.iter().any(|cidr| cidr.addr() == addr));
+            let is_of_other_service = || {
+                records.any(|(other, record)| other != name && record.addresses.iter().any(|cidr| cidr.addr() == addr))
+            };
             if !allocator.may_publish(declarer.host, addr, is_of_other_service) {
                 return None;
             }
@@ -359,7 +369,7 @@ mod tests {
             self.0.parse().ok()
         }
 
-        fn may_publish(&self, _: PeerName, _: IpAddr, _: bool) -> bool {
+        fn may_publish(&self, _: PeerName, _: IpAddr, _: impl FnOnce() -> bool) -> bool {
             true
         }
     }

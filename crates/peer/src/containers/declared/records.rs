@@ -153,8 +153,9 @@ impl Records {
 
         for (name, current) in &running {
             let record = records.entry(name.clone()).or_default();
-            let is_due =
-                record.is_removed || record.time.saturating_add(SERVICE_RECORD_RENEWAL_SECONDS) <= now.unix_seconds();
+            // All services are renewed at the same moment, so that they share a write.
+            let is_due = record.is_removed
+                || record.time / SERVICE_RECORD_RENEWAL_SECONDS < now.unix_seconds() / SERVICE_RECORD_RENEWAL_SECONDS;
             let time = if is_due { next_timestamp(record.time, now) } else { record.time };
             *record = ServiceRecord { time, hosts: &record.hosts | &current.hosts, ..current.clone() };
         }
