@@ -18,7 +18,7 @@ cp -a %{_sourcedir}/root/. %{buildroot}/
 %post
 systemctl daemon-reload || :
 # A running router goes on with the new program; containers notice nothing.
-if [ "$1" -gt 1 ] && systemctl --quiet is-active weft; then /usr/bin/weft restart || :; fi
+if [ "$1" -gt 1 ] && systemctl --quiet is-active weft; then /usr/bin/weft restart || echo "weft: the earlier release still runs: mend the above, and run 'weft restart'" >&2; fi
 
 %preun
 if [ "$1" = 0 ]; then

@@ -8,6 +8,7 @@ mod diagnosis;
 mod endpoints;
 pub(crate) mod frontend;
 mod gateways;
+mod manifests;
 mod policies;
 mod services;
 pub(crate) mod status_page;
@@ -82,6 +83,7 @@ fn control() -> Router<Handle> {
         .merge(policies::routes())
         .merge(gateways::routes())
         .merge(services::routes())
+        .merge(manifests::routes())
         .merge(trust::routes())
         .fallback(async || Refusal(Failure::missing("no such path or method")))
         .method_not_allowed_fallback(wrong_method)
@@ -156,14 +158,16 @@ async fn report(daemon: &Handle) -> Reply<WithCodes<Report>> {
 }
 
 async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
-    Ok(Json(Overview::new(
+    let overview = Overview::new(
         report(&daemon).await?,
         diagnosis::containers(State(daemon.clone())).await?.0.containers,
         ServiceStatuses { services: services::statuses(&daemon).await? },
         gateways::list(State(daemon.clone())).await?.0,
         policies::policies(State(daemon.clone())).await?.0,
         daemon.call(|daemon, now| daemon.peer.status().roster(now)).await?.hosts,
-    )))
+    );
+    let events = daemon.query(|peer| peer.events(0)).await?;
+    Ok(Json(overview.with_activity(diagnosis::traffic(&daemon).await?, events)))
 }
 
 async fn metrics(State(daemon): State<Handle>, headers: HeaderMap) -> Reply<Response> {
@@ -171,6 +175,7 @@ async fn metrics(State(daemon): State<Handle>, headers: HeaderMap) -> Reply<Resp
         services: services::statuses(&daemon).await?,
         gateways: gateways::list(State(daemon.clone())).await?.0.gateways,
         denied: policies::denied_totals(&daemon).await?,
+        traffic: diagnosis::traffic(&daemon).await?,
     };
     let text = daemon.call(move |daemon, now| daemon.metrics(&deployed, now)).await?;
     let format = Format::wanted(&headers);

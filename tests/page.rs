@@ -59,7 +59,7 @@ fn unreachable_owners_are_shown_with_the_advice_to_remove_a_host() {
     let mut report = report(3, true);
     report["ipam"]["status"] = json!("all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead");
     let page = browse(serve(report, ""), &[]);
-    assert!(page.contains("owned by unreachable peers<") && page.contains("weft host remove HOST</li>"), "{page}");
+    assert!(page.contains("owned by unreachable peers<") && page.contains("weft host remove host3</li>"), "{page}");
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn an_open_network_is_shown_with_the_advice_to_invite() {
     report["warnings"] = json!([weft_api::report::OPEN_WARNING]);
     report["codes"] = json!({ "warnings": [{ "code": "no_password" }] });
     let page = browse(serve(report, ""), &[]);
-    assert!(page.contains("<li>anybody who reaches this host can join."), "{page}");
+    assert!(page.contains(">Note: anybody who reaches this host can join."), "{page}");
 }
 
 #[test]
@@ -109,11 +109,14 @@ fn flows_are_shown_only_after_their_section_is_expanded() {
 }
 
 #[test]
-fn html_in_a_peers_nickname_is_escaped() {
+fn names_from_users_stay_text() {
     let mut report = report(2, false);
     report["router"]["peers"][1]["nickname"] = json!("<b>bold</b>");
+    report["problems"] = json!([{ "hosts": ["<b>bold"], "problem": "<b>bold", "since": 1 }]);
+    report["events"] = json!([{ "time": 1, "kind": "host", "subject": "<b>bold", "text": "<b>bold" }]);
+    report["traffic"] = json!([{ "name": "<b>bold", "addresses": [], "sent_bytes": 1500, "received_bytes": 0 }]);
     let page = browse(serve(report, ""), &[]);
-    assert!(page.contains("&lt;b&gt;bold") && !page.contains("><b>bold"), "{page}");
+    assert!(page.contains("&lt;b&gt;bold") && page.contains(">1.5 kB<") && !page.contains("><b>bold"), "{page}");
 }
 
 /// Builds the report of the first of `hosts` hosts, each with one container. If `is_broken`, the third of every hundred
@@ -137,14 +140,22 @@ fn report(hosts: usize, is_broken: bool) -> Value {
     report["gateways"] = json!([{
         "gateway": { "name": "office", "to": ["10.9.0.0/16"] }, "carrier": { "nickname": "host3" }, "containers": ["10.32.0.1"], "trouble": [],
     }]);
-    report["warnings"] = json!([]);
+    report["codes"] = json!({ "warnings": [] });
+    for list in ["warnings", "problems", "traffic", "events"] {
+        report[list] = json!([]);
+    }
     if is_broken {
         report["services"][0]["backends"] = json!([]);
         report["services"][0]["trouble"] = json!(["connections are refused: no container that runs has app=shop"]);
         report["gateways"][0]["carrier"] = Value::Null;
         report["gateways"][0]["trouble"] = json!(["no host carries it"]);
-        report["warnings"] = json!(["host3 is down or unreachable", "gateway office: no host carries it"]);
-        report["codes"] = json!({ "warnings": [{ "code": "host_down", "host": "host3" }, { "code": "gateway" }] });
+        let problems = [
+            ("host3", "unreachable: weft host remove host3"),
+            ("host1", "gateway office: no host carries it"),
+            ("host1", "service shop: connections are refused"),
+        ];
+        report["problems"] =
+            problems.map(|(host, text)| json!({ "hosts": [host], "problem": text, "since": 1 })).into();
     }
     report
 }

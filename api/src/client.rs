@@ -9,6 +9,7 @@ mod diagnosis;
 mod endpoints;
 mod error;
 mod gateway;
+mod manifest;
 mod policy;
 mod restart;
 mod service;

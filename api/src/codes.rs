@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
 use crate::Report;
+use crate::monitoring::{Load, Problem};
 use crate::report::{Connection, OPEN_WARNING, TargetStatus};
 use crate::survey::{Host, Silent, Survey};
 
@@ -23,12 +24,15 @@ pub struct WithCodes<T> {
     /// The codes of the value's texts; `None` from a router of release 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub codes: Option<Codes>,
+    /// The problems that the host sees, from release 0.4.0 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<Problem>>,
 }
 
 impl<T> WithCodes<T> {
     /// Adds codes to a report or host.
     pub fn new(value: T, codes: Codes) -> Self {
-        Self { value, codes: Some(codes) }
+        Self { value, codes: Some(codes), problems: None }
     }
 
     fn warning(&self, index: usize, text: &str) -> Diagnosis {
@@ -67,7 +71,7 @@ impl WithCodes<Host> {
 
 impl<T> From<T> for WithCodes<T> {
     fn from(value: T) -> Self {
-        Self { value, codes: None }
+        Self { value, codes: None, problems: None }
     }
 }
 
@@ -96,11 +100,14 @@ pub struct SurveyWithCodes {
     /// The advice on how to end each host of the roster that is down.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub remedies: BTreeMap<PeerName, String>,
+    /// The problems of the whole network, from release 0.4.0 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<Problem>>,
 }
 
 impl From<Survey> for SurveyWithCodes {
     fn from(Survey { hosts, silent }: Survey) -> Self {
-        Self { hosts: hosts.into_iter().map(WithCodes::from).collect(), silent, remedies: BTreeMap::new() }
+        Self { hosts: hosts.into_iter().map(WithCodes::from).collect(), silent, ..Self::default() }
     }
 }
 
@@ -118,6 +125,9 @@ pub struct Codes {
     /// A checksum of the host's policies, services and gateways, in a survey from release 0.4.0 on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<String>,
+    /// The host's traffic, in a survey from release 0.4.0 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load: Option<Load>,
 }
 
 /// The machine-readable form of a warning, or of the reason for a connection's state.
@@ -129,18 +139,31 @@ pub struct Diagnosis {
     /// The other host, for the codes that mention one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
+    /// A more exact code than `code`, whose list of values is released and cannot grow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subcode: Option<String>,
 }
 
 impl Diagnosis {
     /// Creates a diagnosis that concerns another host.
     pub fn about(code: Code, host: impl Into<String>) -> Self {
-        Self { code, host: Some(host.into()) }
+        Self { code, host: Some(host.into()), subcode: None }
+    }
+
+    /// Creates a diagnosis that is more exact than its `code`.
+    pub fn refining(code: Code, subcode: &str) -> Self {
+        Self { code, host: None, subcode: Some(subcode.to_owned()) }
+    }
+
+    /// Returns the most exact code as text.
+    pub fn label(&self) -> &str {
+        self.subcode.as_deref().unwrap_or(self.code.label())
     }
 }
 
 impl From<Code> for Diagnosis {
     fn from(code: Code) -> Self {
-        Self { code, host: None }
+        Self { code, host: None, subcode: None }
     }
 }
 

@@ -31,6 +31,8 @@ pub mod directory;
 pub mod endpoint;
 pub mod gateway;
 pub mod inspection;
+pub mod manifest;
+pub mod monitoring;
 pub mod paths;
 pub mod policy;
 pub mod project;

@@ -13,8 +13,8 @@ use weft_wire::NetworkKey;
 use crate::ContainerId;
 #[cfg(doc)]
 use crate::{
-    Report, directory::*, endpoint::*, gateway::*, inspection::*, policy::*, restart::*, service::*, survey::*,
-    trust::*, types::*,
+    Report, directory::*, endpoint::*, gateway::*, inspection::*, manifest::*, monitoring::*, policy::*, restart::*,
+    service::*, survey::*, trust::*, types::*,
 };
 
 /// The router's default socket; root only.
@@ -81,6 +81,15 @@ pub const CONSEQUENCES: &str = "/consequences";
 pub const REVOCATIONS: &str = "/revocations";
 /// `DELETE`, by name or nickname: 204.
 pub const REVOCATION: &str = "/revocations/{host}";
+/// `GET`: a list of documents.
+/// `PUT` with [`ApplyManifests`]: [`AppliedManifests`].
+pub const MANIFESTS: &str = "/manifests";
+/// `DELETE`: 204.
+pub const OUTSIDE_NAME: &str = "/outside-names/{name}";
+/// `GET`: a list of each [`Event`] whose number is greater than `after`.
+pub const EVENTS: &str = "/events/{after}";
+/// `GET`: a list of [`ContainerTraffic`].
+pub const TRAFFIC: &str = "/traffic";
 /// `GET`: [`Policies`].
 /// `PUT` with [`ApplyPolicies`]: [`AppliedPolicies`].
 pub const POLICIES: &str = "/policies";
@@ -197,6 +206,8 @@ filled! {
     invited_hosts(id: &str) = INVITED_HOSTS;
     revocation(host: &str) = REVOCATION;
     policy(name: &str) = POLICY;
+    outside_name(name: &str) = OUTSIDE_NAME;
+    events(after: u64) = EVENTS;
     gateway(name: &str) = GATEWAY;
     service(name: &str) = SERVICE;
     service_client(container: &ContainerId) = SERVICE_CLIENT;

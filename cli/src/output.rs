@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use serde::Serialize;
+use serde_json::{Value, json};
 use thiserror::Error;
 use weft_api::values::one_line;
 
@@ -15,6 +16,9 @@ pub struct Output {
     is_terminal: bool,
     stderr: Box<dyn Write>,
     error_label: String,
+    /// The JSON results that wait for the key `changed`, while a command runs that may change something.
+    held: Option<Vec<Value>>,
+    has_printed: bool,
 }
 
 /// A failure to write a command's result to standard output.
@@ -86,6 +90,8 @@ impl Output {
             // Not locked: other threads may log to standard error meanwhile.
             stdout: Box::new(io::stdout()),
             error_label: Paint::of(&io::stderr()).bad("error:"),
+            held: None,
+            has_printed: false,
             stderr: Box::new(io::stderr()),
         }
     }
@@ -120,8 +126,49 @@ impl Output {
     /// # Errors
     /// The write fails. A closed pipe is not an error.
     pub fn json(&mut self, value: &(impl Serialize + ?Sized)) -> Result<(), OutputError> {
+        if let Some(held) = &mut self.held {
+            held.push(serde_json::to_value(value).map_err(io::Error::from)?);
+            return Ok(());
+        }
         let json = serde_json::to_string_pretty(value).map_err(io::Error::from)?;
         self.text(&format!("{}\n", printable(&json)))
+    }
+
+    /// With `--json`, prints whether a command without any other result has changed something.
+    pub(crate) fn changed(&mut self, is_changed: bool) -> Result<(), OutputError> {
+        self.show(&json!({ "changed": is_changed }), |_, _| String::new())
+    }
+
+    /// Holds JSON results back until [`Self::release_result`].
+    pub(crate) fn hold_result(&mut self) {
+        self.held = Some(Vec::new());
+    }
+
+    /// Prints the results that were held, with the key `changed`. A list has that key in each item.
+    pub(crate) fn release_result(&mut self, is_changed: bool, has_succeeded: bool) -> Result<(), OutputError> {
+        let held = self.held.take().unwrap_or_default();
+        if held.is_empty() && has_succeeded && !self.has_printed {
+            return self.changed(is_changed);
+        }
+        for mut result in held {
+            let items = if let Value::Array(items) = &mut result {
+                items.as_mut_slice()
+            } else {
+                std::slice::from_mut(&mut result)
+            };
+            for fields in items.iter_mut().filter_map(Value::as_object_mut) {
+                fields.entry("changed").or_insert(is_changed.into());
+            }
+            self.json(&result)?;
+        }
+        Ok(())
+    }
+
+    /// With `--json`, prints an error as the result, unless there is another.
+    pub(crate) fn error_as_json(&mut self, error: &str, hint: Option<&str>) {
+        if self.json && !self.has_printed {
+            let _ = self.json(&json!({ "error": error, "hint": hint }));
+        }
     }
 
     /// Prints text verbatim, regardless of the output format.
@@ -129,6 +176,7 @@ impl Output {
     /// # Errors
     /// The write fails. A closed pipe is not an error.
     pub fn text(&mut self, text: &str) -> Result<(), OutputError> {
+        self.has_printed = true;
         let written = self.stdout.write_all(text.as_bytes());
         match written.and_then(|()| self.stdout.flush()) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
@@ -142,6 +190,7 @@ impl Output {
     /// The write fails. A closed pipe is an error too, since there is no reader for the next line.
     pub(crate) fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
         let line = if self.json { serde_json::to_string(value)? } else { value.to_string() };
+        self.has_printed = true;
         writeln!(self.stdout, "{}", one_line(&line))?;
         self.stdout.flush()
     }
@@ -159,6 +208,7 @@ impl Output {
 
     /// Prints an error to standard error, with an optional hint on the next line.
     pub fn error(&mut self, error: &str, hint: Option<&str>) {
+        self.error_as_json(error, hint);
         let error = one_line(error);
         let _ = writeln!(self.stderr, "weft: {} {error}", self.error_label);
         if let Some(hint) = hint {
@@ -257,6 +307,8 @@ pub(crate) mod testing {
                 stdout: Box::new(stdout.clone()),
                 stderr: Box::new(stderr.clone()),
                 error_label: "error:".to_owned(),
+                held: None,
+                has_printed: false,
             };
             (output, stdout, stderr)
         }

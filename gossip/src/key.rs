@@ -130,6 +130,8 @@ weft_wire::labelled! {
         Host = "host",
         /// One page of the roster's ephemeral hosts.
         Ephemeral = "ephemeral",
+        /// A DNS name for an address outside the network.
+        OutsideName = "outside-name",
     }
 }
 

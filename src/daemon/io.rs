@@ -19,6 +19,7 @@ use crate::host::inspection::inspect;
 use crate::kubernetes::Kubernetes;
 use crate::resolver::{AddressNetworks, ClientNetworks, Resolver};
 use crate::state::Writer;
+use crate::state::journal::JournalWriter;
 
 /// The sockets, threads and drivers on which the peer's effects are carried out.
 pub(crate) struct Io {
@@ -29,6 +30,7 @@ pub(crate) struct Io {
     pub(crate) resolver: Option<Resolver>,
     pub(crate) kubernetes: Option<Kubernetes>,
     pub(crate) known_hosts: watch::Sender<KnownHosts>,
+    pub(crate) journal: JournalWriter,
     pub(crate) waiting: Waiters,
     pub(crate) sockets: Sockets,
     pub(crate) gate: Gate,

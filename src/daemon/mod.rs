@@ -8,6 +8,7 @@ mod forwarding;
 mod handle;
 mod io;
 mod outgoing;
+pub(crate) mod review;
 pub(crate) mod settings;
 pub(crate) mod streams;
 mod succession;
@@ -260,6 +261,7 @@ impl Daemon {
         // A loop that hangs stops feeding the service manager's watchdog.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
         self.io.forwarder.apply_load(&self.peer, &self.io.kernel, now);
+        self.io.journal.write(self.peer.take_unsaved_journal());
         let mut inputs = self.io.forwarder.traffic();
         for (conn, why) in self.io.streams.unusable(|ip| self.peer.mesh().links().barred_addresses().contains(&ip)) {
             inputs.push(self.io.close(conn, why));
@@ -297,6 +299,8 @@ impl Daemon {
         }
         self.peer.announce_exit();
         self.execute();
+        self.io.journal.write(self.peer.take_unsaved_journal());
+        self.io.journal.finish().await;
         drop(self.sources);
         // The connections send what is queued meanwhile.
         tokio::join!(self.io.kernel.stop(), sleep(Duration::from_millis(50)));
@@ -319,8 +323,8 @@ impl Daemon {
     }
 
     /// Returns the status report of the peer and its host.
-    pub(crate) fn report(&self, now: Now) -> WithCodes<Report> {
-        let mut report = self.peer.status().report(now);
+    pub(crate) fn report(&mut self, now: Now) -> WithCodes<Report> {
+        let mut report = self.peer.report(now);
         let drops = self.io.forwarder.counters().drops().filter(|(_, count)| *count > 0);
         report.router.drops = drops.map(|(reason, count)| (reason.label().to_owned(), count)).collect();
         if let Some((dns, resolver)) = report.dns.as_mut().zip(self.io.resolver.as_ref()) {
@@ -330,7 +334,8 @@ impl Daemon {
     }
 
     /// Returns all metrics as OpenMetrics text.
-    pub(crate) fn metrics(&self, deployed: &Deployed, now: Now) -> String {
+    pub(crate) fn metrics(&mut self, deployed: &Deployed, now: Now) -> String {
+        let report = self.report(now);
         let mesh = self.peer.mesh();
         let counters = self.peer.status().counters();
         let counts = Counts {
@@ -349,6 +354,6 @@ impl Daemon {
             roster: self.peer.status().roster(now),
             queries: self.io.resolver.iter().flat_map(|resolver| resolver.counters()).collect(),
         };
-        metrics::render(&self.report(now), &counts, deployed)
+        metrics::render(&report, &counts, deployed)
     }
 }

@@ -5,3 +5,4 @@ pub(crate) mod inspection;
 pub(crate) mod machine_identity;
 pub(crate) mod random;
 pub(crate) mod socket;
+pub(crate) mod traffic;

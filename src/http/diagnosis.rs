@@ -9,14 +9,15 @@ use axum::{Json, Router};
 use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::ContainersWithNodes;
 use weft_api::inspection::{Inspect, Inspection};
+use weft_api::monitoring::ContainerTraffic;
 use weft_api::paths::HostPaths;
 use weft_api::routes;
 use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, SurveyDetails};
 use weft_wire::PeerName;
 
-use super::{Body, Reply};
+use super::{Body, Reply, Segment, query};
 use crate::daemon::Handle;
-use crate::host::inspection;
+use crate::host::{inspection, traffic};
 
 pub(super) fn routes() -> Router<Handle> {
     Router::new()
@@ -25,6 +26,8 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::SURVEY_CONTAINERS, get(survey_containers))
         .route(routes::INSPECT, post(inspect))
         .route(routes::PATHS, get(paths))
+        .route(routes::EVENTS, get(query(|peer, Segment(after)| Ok(peer.events(after)))))
+        .route(routes::TRAFFIC, get(async |State(daemon)| traffic(&daemon).await.map(Json)))
 }
 
 /// Waits until other hosts have reached a goal, and returns the peer's findings.
@@ -51,10 +54,12 @@ async fn run_survey(
 }
 
 async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
-    let (mut survey, _) = run_survey(&daemon, Peer::survey).await?;
-    let roster = daemon.call(|daemon, now| daemon.peer.status().roster(now)).await?;
-    survey.remedies = roster.hosts.into_iter().filter_map(|host| Some((host.name, host.remedy?))).collect();
-    Ok(Json(survey))
+    let (survey, _) = run_survey(&daemon, Peer::survey).await?;
+    Ok(Json(daemon.call(|daemon, now| daemon.peer.judge(survey, now)).await?))
+}
+
+pub(super) async fn traffic(daemon: &Handle) -> Reply<Vec<ContainerTraffic>> {
+    Ok(daemon.examine(|peer| peer.status().local_containers(), |containers| traffic::read(containers)).await?)
 }
 
 pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use weft_api::codes::WithCodes;
 use weft_api::directory::Container;
 use weft_api::gateway::Gateways;
+use weft_api::monitoring::{ContainerTraffic, Event};
 use weft_api::policy::{NAMESPACE_LABEL, Policies, Source};
 use weft_api::roster::{HostRole, ListedHost};
 use weft_api::service::ServiceStatuses;
@@ -48,6 +49,8 @@ const CACHE_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The most peers that the page draws with their connections: `MANY` there.
 const MAX_PEERS_WITH_LINKS: usize = 100;
+/// The most events that the page shows.
+const MAX_EVENTS: usize = 50;
 /// The path of the flows, which only clients on this host are given.
 pub(crate) const FLOWS: &str = "/status/flows";
 /// The path of the flows that policies have denied, which is restricted in the same way.
@@ -81,6 +84,9 @@ pub(crate) struct Overview {
     policy_list: Vec<PolicySummary>,
     /// The hosts that may connect; empty in a network without certificates.
     roster: Vec<RosterEntry>,
+    traffic: Vec<ContainerTraffic>,
+    /// The last events, the newest first.
+    events: Vec<Event>,
 }
 
 /// A host of the roster, without the invitation that it came by and without the places of the network key.
@@ -134,7 +140,26 @@ impl Overview {
             down_since: host.down_since,
             remedy: host.remedy,
         });
-        Self { report, containers, services, gateways, policy_list: policies.collect(), roster: roster.collect() }
+        Self {
+            report,
+            containers,
+            services,
+            gateways,
+            policy_list: policies.collect(),
+            roster: roster.collect(),
+            traffic: Vec::new(),
+            events: Vec::new(),
+        }
+    }
+
+    /// Adds the traffic of local containers, and the last of these events.
+    pub(crate) fn with_activity(self, traffic: Vec<ContainerTraffic>, events: Vec<Event>) -> Self {
+        let mut events: Vec<Event> = events.into_iter().rev().take(MAX_EVENTS).collect();
+        // The signers would tell where the network key is.
+        for event in &mut events {
+            event.by = None;
+        }
+        Self { traffic, events, ..self }
     }
 }
 

@@ -3,6 +3,7 @@
 //! Values are read at scrape time, from the report that `weft status` shows and from the data plane's counters. Nothing
 //! is counted twice, and the hot path does not depend on this file.
 
+mod activity;
 mod denials;
 mod format;
 mod weave;
@@ -17,7 +18,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
+use weft_api::codes::WithCodes;
 use weft_api::gateway::GatewayInfo;
+use weft_api::monitoring::ContainerTraffic;
 use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
 use weft_api::roster::{HostRole, Roster};
 use weft_api::service::ServiceStatus;
@@ -70,13 +73,16 @@ pub(crate) struct Deployed {
     pub(crate) services: Vec<ServiceStatus>,
     pub(crate) gateways: Vec<GatewayInfo>,
     pub(crate) denied: Totals,
+    pub(crate) traffic: Vec<ContainerTraffic>,
 }
 
 /// Renders all metrics as OpenMetrics text.
-pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) -> String {
+pub(crate) fn render(report: &WithCodes<Report>, counts: &Counts<'_>, deployed: &Deployed) -> String {
     let mut page = Page::new("weft");
     page.gauges("build_info", "The router's version", "version", [(&report.version, 1)]);
     objects(&mut page, report, deployed);
+    activity::problems(&mut page, report.problems.as_deref().unwrap_or_default());
+    activity::traffic(&mut page, &deployed.traffic);
     neighbours(&mut page, report, &counts.traffic);
     mesh(&mut page, report, counts.terminations);
     page.gauge(

@@ -41,7 +41,9 @@ use crate::config::adoption::Adopted;
 use crate::config::{Config, RunIdentity};
 use crate::daemon::settings::reload;
 use crate::daemon::streams::Streams;
-use crate::daemon::{Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiters, dns_address, inherited_taps};
+use crate::daemon::{
+    Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiters, dns_address, inherited_taps, review,
+};
 use crate::docker::sockets::DockerSockets;
 use crate::docker::{plugin, proxy};
 use crate::handover::gate::Gate;
@@ -56,6 +58,7 @@ use crate::process::crash;
 use crate::process::program::{is_service, stand_by, start_over};
 use crate::process::supervisor::FirstStart;
 use crate::resolver::{self, Resolver};
+use crate::state::journal::{self, JournalWriter};
 use crate::state::{Launched, TrustState, Writer};
 
 /// The capacity of the event loop's mailbox. A sender waits when it is full.
@@ -288,9 +291,13 @@ impl Starter<'_> {
     }
 
     /// Creates the peer and the resources that it acts on. Nothing is read from or sent to the network yet.
-    async fn assemble(&self, handover: Option<Handover>, sockets: &Sockets) -> anyhow::Result<Assembled> {
+    async fn assemble(&self, mut handover: Option<Handover>, sockets: &Sockets) -> anyhow::Result<Assembled> {
         let settings = self.launch.settings;
         let mut loaded = LoadedState::open(&settings.state_dir, sockets).await?;
+        let journal = handover
+            .as_mut()
+            .and_then(|handover| handover.journal.take())
+            .unwrap_or_else(|| journal::load(&settings.state_dir));
         let run = RunIdentity {
             own_name: loaded.identity.peer_name(),
             uid: PeerUid(random::number()?),
@@ -348,12 +355,15 @@ impl Starter<'_> {
             resolver,
             kubernetes,
             known_hosts: crate::state::known_hosts::spawn_writer(config.host.state_dir.clone()),
+            journal: JournalWriter::start(&config.host.state_dir)?,
             waiting: Waiters::default(),
             sockets: sockets.clone(),
             gate: Gate::default(),
         };
         let sources = Sources { mailbox, data_plane, kernel: started.reports };
-        let daemon = Daemon::new(peer, io, sources, settings.clone());
+        let mut daemon = Daemon::new(peer, io, sources, settings.clone());
+        daemon.peer.open_journal(journal, now());
+        tokio::spawn(review::run(handle.clone()));
         Ok(Assembled { config, daemon, handle, listeners })
     }
 }

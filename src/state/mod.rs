@@ -15,6 +15,7 @@ mod check;
 pub mod edit;
 mod editable_text;
 pub(crate) mod history;
+pub(crate) mod journal;
 pub(crate) mod known_hosts;
 mod launched;
 pub(crate) mod private_file;

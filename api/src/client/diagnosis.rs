@@ -6,6 +6,7 @@ use super::{Called, Client, default_if_unsupported};
 use crate::codes::{SurveyWithCodes, WithCodes};
 use crate::directory::{Containers, ContainersWithNodes};
 use crate::inspection::{Inspect, Inspection};
+use crate::monitoring::{ContainerTraffic, Event};
 use crate::{Report, routes};
 
 impl Client {
@@ -18,6 +19,16 @@ impl Client {
     /// does not answer.
     pub async fn survey_with_codes(&self) -> Called<SurveyWithCodes> {
         self.get(routes::SURVEY).await
+    }
+
+    /// Returns the events that follow the one with this number; 0 for all.
+    pub async fn events(&self, after: u64) -> Called<Vec<Event>> {
+        self.get(&routes::events(after)).await
+    }
+
+    /// Returns the traffic totals of this host's containers.
+    pub async fn traffic(&self) -> Called<Vec<ContainerTraffic>> {
+        self.get(routes::TRAFFIC).await
     }
 
     /// Returns the containers that this host knows of. The list is empty if the router is of release 0.2.0 or earlier.

@@ -3,13 +3,14 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::{ArgAction, Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use weft_api::CallError;
 use weft_api::project::Claim;
 use weft_api::types::Network;
+use weft_desired::manifest::{Manifest, OutsideName};
 use weft_engines::attach::names::{self, NameArgs};
 use weft_engines::docker::setup::domains_of_host;
 use weft_engines::{ParseTargetError, Target};
@@ -25,7 +26,7 @@ use crate::table::Table;
 #[command(after_help = "\
 Examples:
   weft dns add db --name postgres         another name for a container
-  weft dns add 192.0.2.7 --name printer   a name for something outside the network")]
+  weft dns add 192.0.2.7 --name printer   a name while this host is up; `weft apply` makes lasting ones")]
 pub struct DnsArgs {
     /// The subcommand. Without one, the command prints the names in the form that scripts read.
     #[command(subcommand)]
@@ -119,7 +120,7 @@ async fn list(caller: &mut Caller) -> CommandResult {
     struct Record {
         name: String,
         address: IpAddr,
-        /// The host that has published the name; `None` for a service.
+        /// The host that has published the name; `None` for a service or an outside name.
         host: Option<String>,
     }
     let report = caller.client.status().await?;
@@ -135,6 +136,11 @@ async fn list(caller: &mut Caller) -> CommandResult {
             host: Some(report.router.host_name(entry.origin)),
         })
         .collect();
+    let outside = outside_names(caller).await;
+    for OutsideName { name, addresses } in &outside {
+        records.retain(|record| record.name != *name);
+        records.extend(addresses.iter().map(|address| Record { name: name.clone(), address: *address, host: None }));
+    }
     for status in caller.client.service_statuses().await?.services {
         let service = status.info.service;
         // A service's name hides that of containers.
@@ -148,7 +154,8 @@ async fn list(caller: &mut Caller) -> CommandResult {
     records.sort_by(|a, b| (&a.name, a.address).cmp(&(&b.name, b.address)));
 
     let rows = records.iter().map(|record| {
-        let host = record.host.as_deref().unwrap_or("(service)");
+        let owner = if outside.iter().any(|outside| outside.name == record.name) { "(network)" } else { "(service)" };
+        let host = record.host.as_deref().unwrap_or(owner);
         vec![record.name.clone(), record.address.to_string(), host.to_owned()]
     });
     let table = Table::new(&["NAME", "ADDRESS", "HOST"], rows);
@@ -166,10 +173,28 @@ pub(super) async fn add(caller: &mut Caller, args: DnsNameArgs) -> CommandResult
 }
 
 pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> CommandResult {
-    if names::remove(&caller.client, &name_args(args)?).await? == 0 {
-        caller.output.note("there is no such name: nothing was removed");
+    let args = name_args(args)?;
+    if names::remove(&caller.client, &args).await? > 0 {
+        return Ok(());
+    }
+    match outside_names(caller).await.into_iter().find(|outside| args.name.as_ref() == Some(&outside.name)) {
+        Some(OutsideName { name, addresses }) => {
+            ensure!(
+                addresses.iter().all(|addr| args.addresses.contains(addr)),
+                "{name} belongs to the network: give all its addresses, or change it with `weft apply`"
+            );
+            caller.client.remove_outside_name(&name).await?;
+        }
+        None => caller.output.note("there is no such name: nothing was removed"),
     }
     Ok(())
+}
+
+/// Returns the names that belong to the network. A router of an earlier release has none.
+async fn outside_names(caller: &Caller) -> Vec<OutsideName> {
+    let documents = caller.client.manifests().await.unwrap_or_default();
+    let manifests = documents.iter().flat_map(|document| Manifest::admit([document]).unwrap_or_default());
+    manifests.filter_map(|manifest| if let Manifest::Name(name) = manifest { Some(name) } else { None }).collect()
 }
 
 pub(super) async fn docker_args(caller: &mut Caller) -> CommandResult {

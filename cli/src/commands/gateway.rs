@@ -3,13 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
 use weft_api::gateway::{Gateway, GatewayInfo};
 use weft_settings::parse::{Ifname, address};
 
-use crate::caller::{Caller, CommandResult};
+use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::missed::MissedHosts;
 use crate::labels::{label, labels};
 use crate::output::{count, joined};
@@ -106,10 +106,9 @@ pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> Command
         GatewayCommand::List => list(caller).await,
         GatewayCommand::Show { name } => {
             let all = caller.client.gateways().await?.gateways;
-            let found = all
-                .into_iter()
-                .find(|info| info.gateway.name == name)
-                .with_context(|| format!("there is no gateway {name}: `weft gateway list` lists the existing ones"))?;
+            let found = all.into_iter().find(|info| info.gateway.name == name).ok_or_else(|| {
+                NotFoundError(format!("there is no gateway {name}: `weft gateway list` lists the existing ones"))
+            })?;
             Ok(caller.output.json(&found)?)
         }
         GatewayCommand::Remove { names } => {

@@ -75,27 +75,26 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
 
     let client = Client::new(&global.socket);
     let mut output = Output::new(global.json);
-    match block_on(join(&client, &token, &settings.state_dir, |note| output.note(note)))?? {
-        Outcome::Joined => output.note("this host has joined the network"),
-        Outcome::AlreadyMember => output.note("this host is in that network already"),
-    }
+    let outcome = block_on(join(&client, &token, &settings.state_dir, |note| output.note(note)))??;
+    let is_new = matches!(outcome, Outcome::Joined);
+    output.note(if is_new { "this host has joined the network" } else { "this host is in that network already" });
     if !settings.foreground {
         service::note_manual_start(&mut output);
     }
     let is_running = block_on(client.network())?.is_ok();
     match configuration {
-        Some(configuration) if is_running && !configuration.has_changes => Ok(()),
+        Some(configuration) if is_running && !configuration.has_changes => Ok(output.changed(is_new)?),
         Some(configuration) => {
             start_service(&configuration, &mut output)
                 .context("this host has joined, but its service does not start")?;
             greeting::greet(global);
-            Ok(())
+            Ok(output.changed(true)?)
         }
         None if is_running && !settings.foreground && !settings.takeover => {
             if !service::given_values(&settings).is_empty() {
                 output.note("weft is running, and keeps its settings: give the new ones to `weft restart`");
             }
-            Ok(())
+            Ok(output.changed(is_new)?)
         }
         None => Err(exec_launch(global, &arguments, is_running && !settings.takeover))
             .context("this host has joined, but its router cannot be launched"),

@@ -1,17 +1,20 @@
 //! One module per command or small family of commands, with its arguments, examples, action and output.
 //!
 //! To add a command, write its module, name it in [`ClientCommand`] and in its `dispatch`, and give it a heading in
-//! `program::help`. The doc comments of arguments are the help text, so they are written for operators: a machine
+//! `program::help`. `change` says what it may change. The doc comments of arguments are the help text, so they are written for operators: a machine
 //! is a host, and the router is the process on it. `earlier` has the spellings that have left the help.
 #![allow(rustdoc::broken_intra_doc_links, reason = "the texts are help for people, who read [:PORT] as optional")]
 
 mod admin;
+mod apply;
 mod attach;
 mod capture;
+mod change;
 mod check;
 mod dns;
 pub(crate) mod earlier;
 mod env;
+mod events;
 mod gateway;
 mod host;
 mod host_paths;
@@ -42,6 +45,7 @@ mod stop;
 mod tests;
 mod topology;
 mod trace;
+mod traffic;
 mod uninstall;
 mod version;
 pub mod watch;
@@ -101,7 +105,10 @@ pub enum ClientCommand {
     Admin(admin::AdminCommand),
     Password(password::PasswordArgs),
     Settings(settings::SettingsArgs),
+    Apply(apply::ApplyArgs),
+    Export(apply::ExportArgs),
     Check(check::CheckArgs),
+    Events(events::EventsArgs),
     Trace(trace::TraceArgs),
     // `program` defines it, since it adds to these commands.
     #[command(skip)]
@@ -149,6 +156,9 @@ impl ClientCommand {
             Self::Admin(command) => admin::run(caller, command).await,
             Self::Password(args) => password::run(caller, args).await,
             Self::Settings(args) => settings::run(caller, args).await,
+            Self::Apply(args) => apply::run(caller, &args).await,
+            Self::Export(_) => apply::export(caller).await,
+            Self::Events(args) => events::run(caller, &args).await,
             Self::Check(args) => check::run(caller, &args).await,
             Self::Trace(args) => trace::run(caller, &args).await,
             Self::Debug(command) => command.dispatch(caller).await,
@@ -178,7 +188,7 @@ pub fn run(command: ClientCommand, global: &GlobalArgs) -> ExitCode {
     let mut caller =
         Caller { client: Client::new(&global.socket).escaping(!global.json), output: Output::new(global.json) };
     let done = match weft_linux::system::executor::new() {
-        Ok(runtime) => runtime.block_on(command.dispatch(&mut caller)),
+        Ok(runtime) => runtime.block_on(change::run(command, &mut caller)),
         Err(error) => Err(anyhow::Error::from(error).context("cannot start")),
     };
     ExitCode::from(caller.finish(done))

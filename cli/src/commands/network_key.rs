@@ -21,17 +21,21 @@ use crate::output::{joined, lines};
 
 /// The network key in the form that `weft admin export` prints.
 #[derive(Serialize)]
-struct Exported(NetworkKey);
+struct Exported {
+    #[serde(flatten)]
+    key: NetworkKey,
+    changed: bool,
+}
 
 impl fmt::Display for Exported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.key)
+        f.write_str(&self.key.key)
     }
 }
 
 /// Prints the key. It is removed from this host only once it is safely written.
 pub(super) async fn export(caller: &mut Caller, remove: bool) -> CommandResult {
-    let exported = Exported(caller.client.export_key().await?);
+    let exported = Exported { key: caller.client.export_key().await?, changed: remove };
     let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let is_file = stdout.metadata()?.is_file();
     if is_file && stdout.set_permissions(Permissions::from_mode(0o600)).is_err() {

@@ -58,6 +58,12 @@ enum PasswordCommand {
     },
 }
 
+impl PasswordArgs {
+    pub(super) fn is_change(&self) -> bool {
+        matches!(self.command, Some(PasswordCommand::Add { .. } | PasswordCommand::Remove { .. }))
+    }
+}
+
 fn generate(caller: &mut Caller) -> CommandResult {
     let password = generate_password()?;
     caller.show(&json!({ "password": password }), |_| lines([&password]))

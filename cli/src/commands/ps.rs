@@ -46,12 +46,18 @@ pub struct PsArgs {
     /// List the containers of all hosts
     #[arg(short, long)]
     all: bool,
+    /// List what the containers of this host send and receive, the busiest first
+    #[arg(long, conflicts_with_all = ["all", "targets"])]
+    traffic: bool,
     /// Show only these containers
     #[arg(value_name = "NAME")]
     targets: Vec<ListTarget>,
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> CommandResult {
+    if args.traffic {
+        return super::traffic::run(caller).await;
+    }
     if args.all { list_all_hosts(caller, &args.targets).await } else { list_this_host(caller, &args.targets).await }
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
         announce_domain(global, &router, Flags::new())?;
         restart_service(&router, &unit)?;
         greeting::greet(global);
-        return Ok(());
+        return Ok(Output::new(global.json).changed(true)?);
     }
     if !router.shares_our_root() {
         bail!(

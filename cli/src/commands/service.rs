@@ -8,6 +8,7 @@ use weft_api::Cidr;
 use weft_api::service::{
     Balance, DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
 };
+use weft_desired::service::{parse_address, parse_clients};
 use weft_engines::attach::health::set_health;
 
 use crate::caller::{Caller, CommandResult, NotFoundError};
@@ -71,7 +72,7 @@ pub struct AddServiceArgs {
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label, required = true)]
     pub labels: Vec<(String, String)>,
     /// Address of the service, or net:SUBNET; at most one per family [default: a free one]
-    #[arg(long = "address", value_name = "CIDR", value_parser = address)]
+    #[arg(long = "address", value_name = "CIDR", value_parser = parse_address)]
     pub addresses: Vec<Cidr>,
     /// Choice of backend: random, client (the same for one client) or local (the client's host first)
     #[arg(long, value_name = "HOW", default_value_t)]
@@ -83,7 +84,7 @@ pub struct AddServiceArgs {
     #[arg(long, value_name = "HOST", value_delimiter = ',', requires = "publish")]
     pub publish_host: Vec<String>,
     /// Address or subnet of the clients that the published ports admit; repeatable [default: all]
-    #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "publish", value_parser = clients)]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "publish", value_parser = parse_clients)]
     pub publish_from: Vec<Cidr>,
     /// Forward each host's published ports only to its own backends, which then see the client's address
     #[arg(long, requires = "publish")]
@@ -94,25 +95,6 @@ pub struct AddServiceArgs {
     /// Interface for the floating address [default: the one in its subnet]
     #[arg(long, value_name = "NAME", requires = "publish_address")]
     pub publish_interface: Option<String>,
-}
-
-fn address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Err> {
-    match text.strip_prefix("net:") {
-        Some(subnet) => subnet.parse().map(Cidr::subnet),
-        None => text.parse(),
-    }
-}
-
-/// Parses one client's address, or a subnet. Host bits are refused, since a slip in the prefix would admit strangers.
-fn clients(text: &str) -> Result<Cidr, String> {
-    if let Ok(addr) = text.parse::<IpAddr>() {
-        return Ok(Cidr::of(addr, if addr.is_ipv4() { 32 } else { 128 }));
-    }
-    let cidr: Cidr = text.parse().map_err(|_| "give an address or a subnet, such as 203.0.113.0/24")?;
-    if cidr != cidr.subnet() {
-        return Err(format!("write {} for one client, or {} for all of that subnet", cidr.addr(), cidr.subnet()));
-    }
-    Ok(cidr)
 }
 
 pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> CommandResult {
@@ -248,9 +230,9 @@ mod tests {
 
     #[test]
     fn a_bare_address_is_one_client_and_host_bits_are_refused() {
-        assert_eq!(clients("203.0.113.5"), clients("203.0.113.5/32"));
-        assert!(clients("2001:db8::/32").is_ok());
-        assert!(clients("203.0.113.5/2").unwrap_err().contains("192.0.0.0/2"));
+        assert_eq!(parse_clients("203.0.113.5"), parse_clients("203.0.113.5/32"));
+        assert!(parse_clients("2001:db8::/32").is_ok());
+        assert!(parse_clients("203.0.113.5/2").unwrap_err().contains("192.0.0.0/2"));
     }
 
     #[test]

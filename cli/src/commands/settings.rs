@@ -56,6 +56,12 @@ pub struct LogLevelArgs {
     level: LogLevel,
 }
 
+impl SettingsArgs {
+    pub(super) fn is_change(&self) -> bool {
+        !matches!(self.command, None | Some(SettingsCommand::List))
+    }
+}
+
 pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> CommandResult {
     match args.command.unwrap_or(SettingsCommand::List) {
         SettingsCommand::List => {

@@ -8,8 +8,11 @@ use clap::Command;
 const HEADINGS: [(&str, &[&str]); 4] = [
     ("Get started", &["launch", "invite", "join", "status", "restart", "stop", "uninstall"]),
     ("Containers", &["ps", "setup", "attach", "detach", "env"]),
-    ("Manage", &["host", "network", "dns", "service", "policy", "gateway", "admin", "settings", "reset"]),
-    ("Diagnose", &["check", "trace", "debug"]),
+    (
+        "Manage",
+        &["host", "network", "dns", "service", "policy", "gateway", "apply", "export", "admin", "settings", "reset"],
+    ),
+    ("Diagnose", &["check", "events", "trace", "debug"]),
 ];
 /// The other commands that are not hidden, which share one line.
 const MORE: [&str; 6] = ["password", "migrate", "probe", "lab", "completion", "version"];

@@ -95,7 +95,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
         return code;
     }
     if let Err(error) = env_file::apply(&words, Weft::command) {
-        Output::new(false).error(&with_causes(&error), None);
+        Output::new(wants_json()).error(&with_causes(&error), None);
         return exit::ERROR.into();
     }
 
@@ -135,15 +135,21 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
     ExitCode::from(if error.is::<AlreadyRunning>() { exit::ALREADY_RUNNING } else { exit::ERROR })
 }
 
+/// Returns whether `--json` is among arguments that cannot be parsed.
+fn wants_json() -> bool {
+    std::env::args_os().take_while(|word| word != "--").any(|word| word == "--json")
+}
+
 /// Prints the help or a mistake in the arguments, and exits.
 fn exit_with_usage(error: &clap::Error) -> ! {
     if !error.use_stderr() {
         error.exit();
     }
     if let Some(located) = EnvFileRecord::inherited().locate(&summary(error)) {
-        Output::new(false).error(&located, None);
+        Output::new(wants_json()).error(&located, None);
         std::process::exit(error.exit_code());
     }
+    Output::new(wants_json()).error_as_json(&summary(error), None);
     let _ = error.print();
     // Weave Net scripts expect a single exit code for all errors.
     std::process::exit(if is_called_as_weave() { exit::ERROR.into() } else { error.exit_code() })

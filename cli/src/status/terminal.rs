@@ -1,13 +1,16 @@
 //! The text of `weft status` on a terminal: problems first, then the hosts, then this host's counts.
 
 use weft_api::Report;
+use weft_api::codes::WithCodes;
+use weft_api::monitoring::Problem;
 use weft_api::report::OPEN_WARNING;
+use weft_peer::utc;
 
 use super::{OPEN_NETWORK, container_count};
 use crate::output::{Paint, count, joined, lines};
 
 /// Formats the status around `hosts`, a table with one line for each host.
-pub(crate) fn overview(report: &Report, hosts: &str, paint: Paint) -> String {
+pub(crate) fn overview(report: &WithCodes<Report>, hosts: &str, paint: Paint) -> String {
     let problems = problems(report);
     let verdict = if problems.is_empty() {
         paint.good("This host sees no problems.") + "\n"
@@ -15,23 +18,24 @@ pub(crate) fn overview(report: &Report, hosts: &str, paint: Paint) -> String {
         let heading = paint.bad(&format!("{}:", count(problems.len(), "problem")));
         format!("{heading}\n{}", lines(problems.iter().map(|problem| format!("  * {problem}"))))
     };
-    format!("{verdict}\n{hosts}\n{}", counts(report))
+    let is_open = report.warnings.iter().any(|warning| warning == OPEN_WARNING);
+    let note = if is_open { format!("Note: {OPEN_NETWORK}\n") } else { String::new() };
+    format!("{verdict}{note}\n{hosts}\n{}", counts(report))
 }
 
-fn problems(report: &Report) -> Vec<String> {
-    let mut problems: Vec<String> = report
-        .warnings
-        .iter()
-        .map(|warning| if warning == OPEN_WARNING { OPEN_NETWORK.to_owned() } else { warning.clone() })
-        .collect();
-    for pool in report.all_pools().filter(|pool| !pool.pending.is_empty()) {
-        problems.push(format!(
-            "requests for addresses of {} are waiting ({}): `weft network ranges` says why",
-            pool.range,
-            pool.pending.len()
-        ));
+/// Formats the time at which a problem began, to follow its hosts.
+pub(crate) fn since(problem: &Problem) -> String {
+    problem.since.map(|since| format!(", since {}", utc(since))).unwrap_or_default()
+}
+
+fn problems(report: &WithCodes<Report>) -> Vec<String> {
+    match &report.problems {
+        Some(all) => {
+            all.iter().map(|found| format!("{}{}: {}", found.hosts.join(", "), since(found), found.problem)).collect()
+        }
+        // The router is of an earlier release.
+        None => report.warnings.iter().filter(|warning| *warning != OPEN_WARNING).cloned().collect(),
     }
-    problems
 }
 
 fn counts(report: &Report) -> String {
@@ -59,18 +63,18 @@ mod tests {
 
     #[test]
     fn problems_come_before_the_hosts_and_the_counts() {
-        assert_snapshot("status-terminal.txt", &overview(&busy(), "THE HOSTS\n", Paint::Plain));
+        assert_snapshot("status-terminal.txt", &overview(&busy().into(), "THE HOSTS\n", Paint::Plain));
     }
 
     #[test]
     fn the_warning_of_an_open_network_advises_an_invitation() {
         let report = Report { warnings: vec![OPEN_WARNING.to_owned()], ..fresh() };
-        assert!(overview(&report, "", Paint::Plain).contains("`weft invite` closes the network"));
+        assert!(overview(&report.into(), "", Paint::Plain).contains("`weft invite` closes the network"));
     }
 
     #[test]
     fn a_healthy_host_says_so_in_its_first_line() {
         let report = Report { warnings: Vec::new(), ..fresh() };
-        assert!(overview(&report, "", Paint::Plain).starts_with("This host sees no problems.\n"));
+        assert!(overview(&report.into(), "", Paint::Plain).starts_with("This host sees no problems.\n"));
     }
 }

@@ -15,6 +15,7 @@
 mod by_host;
 pub mod flows;
 pub mod gateway;
+pub mod manifest;
 pub mod nft;
 mod parts;
 pub mod policy;

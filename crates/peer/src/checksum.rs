@@ -4,30 +4,28 @@
 //! `Hash`, which promise neither their algorithm nor their encoding. Both are pinned here as they were on 64-bit,
 //! little-endian machines.
 
+use std::hash::Hasher;
+
+use siphasher::sip::SipHasher13;
+
 /// The state of SipHash-1-3 over all that was added so far.
 #[derive(Debug)]
-pub(crate) struct Checksum {
-    state: [u64; 4],
-    /// The bytes that do not yet fill a word, in little-endian order.
-    tail: u64,
-    length: u64,
-}
+pub(crate) struct Checksum(SipHasher13);
 
 impl Checksum {
     pub(crate) fn new() -> Self {
-        let state = [*b"somepseu", *b"dorandom", *b"lygenera", *b"tedbytes"].map(u64::from_be_bytes);
-        Self { state, tail: 0, length: 0 }
+        Self(SipHasher13::new())
     }
 
     /// Adds a number, or the length of a list.
     pub(crate) fn number(&mut self, number: u64) {
-        self.bytes(&number.to_le_bytes());
+        self.0.write(&number.to_le_bytes());
     }
 
     /// Adds a string, terminated by a byte that never occurs in UTF-8.
     pub(crate) fn text(&mut self, text: &str) {
-        self.bytes(text.as_bytes());
-        self.bytes(&[0xff]);
+        self.0.write(text.as_bytes());
+        self.0.write(&[0xff]);
     }
 
     /// Adds an optional string: a flag for its presence, then the string.
@@ -38,43 +36,8 @@ impl Checksum {
         }
     }
 
-    pub(crate) fn finish(mut self) -> u64 {
-        self.compress(self.tail | (self.length << 56));
-        self.state[2] ^= 0xff;
-        for _ in 0..3 {
-            self.round();
-        }
-        self.state.into_iter().fold(0, |all, word| all ^ word)
-    }
-
-    fn bytes(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.tail |= u64::from(*byte) << (8 * (self.length % 8));
-            self.length += 1;
-            if self.length % 8 == 0 {
-                let word = std::mem::take(&mut self.tail);
-                self.compress(word);
-            }
-        }
-    }
-
-    fn compress(&mut self, word: u64) {
-        self.state[3] ^= word;
-        self.round();
-        self.state[0] ^= word;
-    }
-
-    fn round(&mut self) {
-        let [mut v0, mut v1, mut v2, mut v3] = self.state;
-        v0 = v0.wrapping_add(v1);
-        v1 = v1.rotate_left(13) ^ v0;
-        v2 = v2.wrapping_add(v3);
-        v3 = v3.rotate_left(16) ^ v2;
-        v0 = v0.rotate_left(32).wrapping_add(v3);
-        v3 = v3.rotate_left(21) ^ v0;
-        v2 = v2.wrapping_add(v1);
-        v1 = v1.rotate_left(17) ^ v2;
-        self.state = [v0, v1, v2.rotate_left(32), v3];
+    pub(crate) fn finish(self) -> u64 {
+        self.0.finish()
     }
 }
 

@@ -18,22 +18,22 @@ use weft_wire::PeerName;
 
 use crate::admission::Admission;
 use crate::io::Outcome;
+use crate::objects::Edit;
 use crate::objects::selection::{self, AddressSource, ChosenAddress};
-use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::scope::Scope;
 use crate::survey::{Topic, announce_removal};
 use crate::trust::ConversionContext;
 use crate::{
-    Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData, Ticket,
-    convert, gateways, passwords, trust,
+    Batch, Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData,
+    Ticket, convert, passwords, trust,
 };
 
 /// Commands for objects. A change spreads to the other hosts once it is on this host's disk.
 impl Peer {
     /// Applies policies, all or none. The reply waits until they are in force here.
     pub fn apply_policies(&mut self, policies: &[Policy], now: Now) -> Outcome<()> {
-        self.apply(policies, now)
+        self.apply(&Batch { policies: policies.to_vec(), ..Batch::default() }, now)
     }
 
     /// Prepares a dry run: validates the policies as an apply would, and asks all hosts for the labels that they select
@@ -102,38 +102,12 @@ impl Peer {
 
     /// Applies a gateway, whose address in the network has been allocated.
     pub fn apply_gateway(&mut self, gateway: Gateway, now: Now) -> Outcome<()> {
-        gateways::ensure_free_address(&gateway, &self.objects, &self.mesh)?;
-        self.apply(&[gateway], now)
+        self.apply(&Batch { gateways: vec![gateway], ..Batch::default() }, now)
     }
 
     /// Applies a service, whose addresses have been allocated.
     pub fn apply_service(&mut self, service: Service, now: Now) -> Outcome<()> {
-        service::ensure_own_address(&service, &self.derived.selectors.services)?;
-        service::ensure_own_ports(&service, &self.objects, self.config.mesh.port)?;
-        if let Some(floating) = gateways::floating(&service) {
-            gateways::ensure_free_address(&floating, &self.objects, &self.mesh)?;
-        }
-        self.apply(&[service], now)
-    }
-
-    fn apply<T: Object>(&mut self, objects: &[T], now: Now) -> Outcome<()> {
-        let edit = self.objects.apply(objects, now)?;
-        let room = self.mesh.room_for_objects();
-        if let Some(count) = self.objects.count_after(&edit).filter(|count| *count > room) {
-            return Err(Failure::bad(format!(
-                "the network would have {count} objects, and this host can publish only {room} beside its names"
-            ))
-            .hint("merge some policies, or remove names with `weft dns remove`"));
-        }
-
-        for object in objects {
-            self.objects.acknowledge(T::KIND, object.id());
-        }
-        if !edit.is_empty() {
-            return Ok(self.stage(vec![edit], now).with(()));
-        }
-        let enforce = if T::KIND == Kind::Policy { Enforce::SharedPolicies } else { Enforce::No };
-        Ok(self.reply(Save::No, enforce).with(()))
+        self.apply(&Batch { services: vec![service], ..Batch::default() }, now)
     }
 
     /// Removes an object.
@@ -184,7 +158,7 @@ impl Peer {
 
     /// Stages edits for the next write, and returns the ticket of the reply. The reply comes once they are in force, or
     /// at once if they change nothing.
-    fn stage(&mut self, edits: Vec<Edit>, now: Now) -> Ticket {
+    pub(crate) fn stage(&mut self, edits: Vec<Edit>, now: Now) -> Ticket {
         let ticket = self.outbox.ticket();
         if !self.objects.stage(Some(ticket), edits, now) {
             self.outbox.hold(ticket, ReplyData::Done, Save::No, Enforce::No);

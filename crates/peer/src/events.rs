@@ -31,6 +31,9 @@ use crate::{
     Rule, Setting, SurveyDetails, SurveyRequester, Ticket, Upkeep, convert, time,
 };
 
+/// The most problems that a host dates in its answer to a survey, which must fit one message.
+const MAX_DATED_PROBLEMS: usize = 64;
+
 impl Peer {
     /// Handles an incoming connection to the control port. Returns its id, or `None` if it is to be closed at once.
     pub fn accept(&mut self, remote: SocketAddr, now: Now) -> Option<ConnId> {
@@ -69,6 +72,7 @@ impl Peer {
             Input::Cluster(view) => self.cluster.set_view(*view, &mut self.mesh, &self.config, at),
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
+            Input::Load(load) => self.upkeep.load = load,
             Input::Inspected(requester, inspection) => {
                 self.answer(requester, SurveyDetails { inspection, ..SurveyDetails::default() }, now)
             }
@@ -292,7 +296,10 @@ impl Peer {
         match event {
             Event::Router(event) => self.on_router(event, now),
             Event::Ipam(event) => self.on_ipam(*event, now),
-            Event::PathChanged(peer, what) => info!(%peer, "{what}"),
+            Event::PathChanged(peer, what) => {
+                info!(%peer, "{what}");
+                self.journal.record("path", self.mesh.nickname(peer), &what, now);
+            }
             Event::MacMoved(key) => self.place(key),
             Event::AddressMoved((network, mac), addr) => {
                 self.effects.push_back(Effect::Deliver(network, announcement(mac, addr)))
@@ -332,7 +339,7 @@ impl Peer {
             Event::Error(error) => {
                 self.upkeep.mesh_errors += 1;
                 match (&error, error.source()) {
-                    (MeshError::MacTableFull, _) => self.warnings.add(Warning::MacTableFull),
+                    (MeshError::MacTableFull, _) => self.warnings.note_refused_mac(now.instant),
                     (_, Some(cause)) => warn!("{error}: {cause}"),
                     (_, None) => warn!("{error}"),
                 }
@@ -430,14 +437,14 @@ impl Peer {
             RouterEvent::Established { peer } => info!(%peer, "established: frames flow"),
             RouterEvent::Interrupted { peer } => warn!(%peer, "interrupted: frames no longer flow directly"),
             RouterEvent::Remote { peer, addr, .. } => {
-                info!(%peer, %addr, "datagrams go to another address");
+                debug!(%peer, %addr, "datagrams go to another address");
                 self.effects.push_back(Effect::Router(event));
             }
             RouterEvent::Disconnected { peer, why, reason } => {
                 if reason.is_some_and(is_routine) {
                     debug!(%peer, why, "disconnected");
                 } else {
-                    warn!(%peer, why, "disconnected");
+                    warn!(%peer, nickname = self.mesh.nickname(peer), why, "disconnected");
                     self.upkeep.terminations += 1;
                 }
                 // Allocator messages that still wait for this connection would arrive too late.
@@ -558,7 +565,8 @@ impl Peer {
         if let Some(cached) = self.surveys.cached_description(now) {
             return cached;
         }
-        let host = self.status().describe(now);
+        let mut host = self.status().describe(now);
+        host.problems = Some(self.problems(now).into_iter().take(MAX_DATED_PROBLEMS).collect());
         self.surveys.cache_description(host, now)
     }
 

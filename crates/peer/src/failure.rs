@@ -58,7 +58,7 @@ impl Failure {
 
     /// Prefixes the message with the step of a longer command that has failed.
     #[must_use]
-    pub(crate) fn during(mut self, step: impl std::fmt::Display) -> Self {
+    pub fn during(mut self, step: impl std::fmt::Display) -> Self {
         self.error = format!("{step}: {}", self.error);
         self
     }

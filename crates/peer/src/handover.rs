@@ -22,10 +22,10 @@ use weft_ipam::HandedLease;
 use weft_router::{ConnId, HandedRouter};
 use weft_wire::PeerName;
 
-use crate::StartError;
 use crate::containers::reuse::HandedQuarantines;
 use crate::containers::scoping::HandedTenures;
 use crate::gateways::HandedGateway;
+use crate::{SavedJournal, StartError};
 
 /// The state of a peer that is neither saved nor derived, for its successor. It holds keys; see [`weft_wire::handover`]
 /// for its format.
@@ -49,6 +49,9 @@ pub struct Handover {
     pub(crate) standings: BTreeSet<PeerName>,
     /// True if the predecessor had finished catching up with the other peers after its own start.
     pub(crate) is_up_to_date: bool,
+    /// The journal, whose last events may not be on the disk yet; `None` from release 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal: Option<SavedJournal>,
 }
 
 impl Handover {

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::Container;
 use weft_api::inspection::{Inspect, Inspection};
+use weft_api::monitoring::Load;
 use weft_api::{Cidr, ContainerId};
 use weft_desired::policy::Labels;
 use weft_desired::{Placement, Report};
@@ -68,6 +69,8 @@ pub enum Input {
     Setting(Setting, Box<MeshConfig>),
     /// The host's name, which may change after the start, as by cloud-init or DHCP at the first boot.
     HostName(Nickname),
+    /// The traffic of the last seconds.
+    Load(Load),
     /// The addresses that [`MeshConfig::advertised_names`] stand for now.
     AdvertisedNames(Vec<SocketAddr>),
     /// Randomness that no copy of this machine's memory has.

@@ -16,6 +16,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod apply;
 mod checksum;
 mod commands;
 mod config;
@@ -33,15 +34,17 @@ mod gateways;
 mod handover;
 mod host_message;
 mod io;
+mod journal;
 mod kernel;
 mod kubernetes;
 mod mesh;
-
 mod networks;
 mod objects;
 mod outbox;
 mod passwords;
+mod problems;
 mod remembered_warnings;
+mod review;
 mod scope;
 mod services;
 mod staging;
@@ -58,12 +61,14 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 use weft_api::Cidr;
+use weft_api::monitoring::Load;
 use weft_desired::Desired;
 use weft_dns::{Name, NameTable};
 use weft_ipam::{Pools, PoolsConfig};
 use weft_router::{Identity, Psk, Router, TargetState};
 use weft_wire::{PeerName, PeerUid};
 
+pub use self::apply::Batch;
 pub use self::config::{AdvertisedName, Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
 pub use self::endpoints::{EndpointCommands, check_labels};
@@ -73,17 +78,19 @@ pub use self::io::{
     AddressMessage, AttachPoint, AttachResult, DrainProgress, Effect, Input, Pending, ReplyData, Setting,
     SurveyDetails, SurveyRequester, Ticket,
 };
+pub use self::journal::SavedJournal;
 pub use self::kubernetes::{ClusterPolicy, ClusterView, RunningPods};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
 pub use self::passwords::PasswordOrigin;
+pub use self::problems::{find_problems, id_of_silence};
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
 };
-pub use self::time::{Now, run_number};
+pub use self::time::{Now, rfc3339, run_number, utc};
 pub use self::trust::EPHEMERAL_TIMEOUT;
 pub use self::trust::joining::{Joined, Joining, Verdict};
 pub use self::waits::Goal;
@@ -97,6 +104,7 @@ use self::endpoints::{AddressRequest, Attaches};
 use self::exposure::Exposure;
 use self::fleet::{Fleet, Shares};
 use self::gateways::Gateways;
+use self::journal::Journal;
 use self::kernel::Kernel;
 use self::kubernetes::Cluster;
 use self::networks::Networks;
@@ -176,6 +184,7 @@ pub struct Peer {
     /// The network's settings, once a target has reported settings that differ from this run's.
     adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
+    journal: Journal,
     waits: Waits,
     /// The commands that wait for the allocator, with the address that each is about.
     allocations: BTreeMap<Ticket, Option<AddressRequest>>,
@@ -208,6 +217,10 @@ struct Upkeep {
     terminations: u64,
     /// The number of errors that the mesh has reported.
     mesh_errors: u64,
+    /// The traffic that the host has last reported.
+    load: Load,
+    /// The times at which the problems of the last survey began, by their ids.
+    surveyed_onsets: BTreeMap<String, u64>,
     is_stopping: bool,
     /// True if the host is being reset, so that it will not be back.
     is_leaving: bool,
@@ -269,6 +282,7 @@ impl Peer {
             registrar: Registrar::default(),
             adopted: None,
             surveys: Surveys::default(),
+            journal: Journal::default(),
             waits: Waits::default(),
             allocations: BTreeMap::new(),
             attaches: Attaches::default(),
@@ -285,6 +299,8 @@ impl Peer {
                 host_name: None,
                 terminations: 0,
                 mesh_errors: 0,
+                load: Load::default(),
+                surveyed_onsets: BTreeMap::new(),
                 is_stopping: false,
                 is_leaving: false,
             },
@@ -500,6 +516,7 @@ impl Peer {
             expected_ports: self.containers.endpoints.expected_ports(),
             standings: self.passwords.rejoining.neighbours.clone(),
             is_up_to_date: self.derived.is_up_to_date(),
+            journal: Some(self.journal.saved().clone()),
         })
     }
 

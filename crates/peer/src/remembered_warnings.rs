@@ -1,6 +1,7 @@
 //! The warnings that a peer remembers, because an event has raised them or they are costly to find.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use tracing::warn;
 use weft_api::ContainerId;
@@ -10,6 +11,8 @@ use crate::{Failure, Mesh};
 
 /// The maximum number of lasting warnings, and of refused names, that are remembered. It bounds their memory.
 const MAX_REMEMBERED_WARNINGS: usize = 1000;
+/// The time for which a MAC that found no room is a problem.
+const REFUSED_MAC_MEMORY: Duration = Duration::from_secs(60);
 
 /// The warnings that cannot be derived from the present state at little cost.
 #[derive(Debug, Default)]
@@ -19,6 +22,8 @@ pub(crate) struct RememberedWarnings {
     pub(crate) duplicate_macs: BTreeSet<Warning>,
     /// Container names whose refusal has been logged.
     refused_names: BTreeSet<String>,
+    /// The last time at which the MAC table had no room.
+    mac_refused_at: Option<Instant>,
 }
 
 impl RememberedWarnings {
@@ -33,6 +38,24 @@ impl RememberedWarnings {
     /// Removes a warning from the status.
     pub(crate) fn remove(&mut self, warning: &Warning) {
         self.lasting.retain(|other| other != warning);
+    }
+
+    /// Records that the MAC table had no room for a MAC.
+    pub(crate) fn note_refused_mac(&mut self, now: Instant) {
+        if self.mac_refused_at.replace(now).is_none_or(|before| before + REFUSED_MAC_MEMORY <= now) {
+            warn!("the MAC table is full");
+        }
+    }
+
+    /// Names the host with the most MACs, if one has lately found no room.
+    pub(crate) fn full_mac_table(&self, mesh: &Mesh, now: Instant) -> Option<Warning> {
+        self.mac_refused_at.filter(|at| now < *at + REFUSED_MAC_MEMORY)?;
+        let mut counts = BTreeMap::<_, usize>::new();
+        for entry in mesh.macs().table().iter() {
+            *counts.entry(entry.location.peer().unwrap_or(mesh.name())).or_default() += 1;
+        }
+        let (host, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        Some(Warning::MacTableFull { host: mesh.nickname(host).to_owned(), count })
     }
 
     /// Logs that a container's name is refused, unless that was logged lately.

@@ -4,7 +4,7 @@
 //! random bits. Of two hosts with the same disk, the one that started first wins, so a slow clock must not make a copy
 //! look older: no run starts before those recorded in its state.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// One moment, by each of the host's clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,18 +79,15 @@ const MIN_UNIX_TIME: u64 = 1_760_000_000;
 const MAX_CLOCK_SKEW: u64 = 100 * 365 * 86_400;
 
 /// Formats a Unix time as `2026-12-30 14:05 UTC`.
-pub(crate) fn utc(seconds: u64) -> String {
-    // The calendar repeats after 400 years. Years are counted from March, so that a leap day is the last of its year.
-    let days = seconds / 86_400 + 719_468;
-    let era = days / 146_097;
-    let day_of_era = days % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let months = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * months + 2) / 5 + 1;
-    let month = (months + 2) % 12 + 1;
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", seconds / 3600 % 24, seconds / 60 % 60)
+pub fn utc(seconds: u64) -> String {
+    let full = rfc3339(seconds).replace('T', " ");
+    format!("{} UTC", full.rsplit_once(':').map_or("", |(minutes, _)| minutes))
+}
+
+/// Formats a Unix time as `2026-12-30T14:05:09Z`. A time beyond the year 9999 becomes that year's last second.
+pub fn rfc3339(seconds: u64) -> String {
+    const END_OF_9999: u64 = 253_402_300_799;
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(END_OF_9999))).to_string()
 }
 
 #[cfg(test)]

@@ -115,8 +115,14 @@ pub(crate) enum Warning {
         hosts.join(" and ")
     )]
     DuplicateMac { hosts: Vec<String>, mac: MacAddr },
-    #[error("the MAC table is full: frames to further MACs are flooded")]
-    MacTableFull,
+    #[error(
+        "the MAC table is full for {host}, whose containers use {count} MACs, so frames to further ones are flooded: stop the container whose port has most of them in `bridge fdb` there"
+    )]
+    MacTableFull { host: String, count: usize },
+    #[error(
+        "{used} of the {size} addresses of {subnet} are in use, and no container starts there without a free one: detach some, or add a range with --ipalloc-range"
+    )]
+    RangeFull { subnet: String, used: usize, size: u128 },
 
     // Admission
     #[error("{}", OPEN_WARNING)]
@@ -131,7 +137,7 @@ pub(crate) enum Warning {
     )]
     MissedRevocation { dropped: Vec<String> },
     #[error(
-        "this host's certificate is not valid, because {why}: `weft invite` on an admin host prints how to get another"
+        "this host's certificate is not valid, because {why}: `weft invite` on an admin host prints how to get another, and `weft host revoke --undo` there takes a revocation back"
     )]
     InvalidCertificate { why: String },
     #[error(
@@ -304,7 +310,7 @@ impl Warning {
             Self::Alone => Code::Alone,
             Self::NotConnected { host, .. } => return Diagnosis::about(Code::NotConnected, host),
             Self::Predecessor { .. } => Code::HostDown,
-            Self::RangeStranded { .. } => Code::Limit,
+            Self::RangeStranded { .. } => return Diagnosis::refining(Code::Limit, "range_stranded"),
             Self::DomainDiffers { .. } => Code::Resolver,
             Self::HostDown { host, .. } => return Diagnosis::about(Code::HostDown, host),
             Self::MoreHostsDown { .. } => Code::MoreHostsDown,
@@ -320,7 +326,8 @@ impl Warning {
             Self::AddressConflict { .. } => Code::AddressConflict,
             Self::HostInExposedSubnet { .. } => Code::HostInExposedSubnet,
             Self::DuplicateMac { .. } => Code::DuplicateMac,
-            Self::MacTableFull => Code::MacTableFull,
+            Self::MacTableFull { .. } => Code::MacTableFull,
+            Self::RangeFull { .. } => return Diagnosis::refining(Code::Limit, "range_full"),
             Self::NoPassword => Code::NoPassword,
             Self::PasswordReplaced { .. } => Code::PasswordReplaced,
             Self::MissedRevocation { .. } => Code::MissedRevocation,
@@ -355,7 +362,7 @@ impl Warning {
             Self::PolicyNotUnderstood { .. } => Code::PolicyNotUnderstood,
             Self::PolicyBypass { .. } => Code::PolicyBypass,
             Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
-            Self::ProjectNetwork { .. } => Code::RangeDiffers,
+            Self::ProjectNetwork { .. } => return Diagnosis::refining(Code::RangeDiffers, "project_differs"),
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,
             Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,
             Self::KubernetesSilent { .. } => Code::KubernetesSilent,

@@ -23,6 +23,7 @@ pub(crate) enum Need {
     Root,
     BridgeFilter,
     Prometheus,
+    Ansible,
     LastRelease,
     OlderReleases,
 }
@@ -39,7 +40,8 @@ const TOOLS: &[(&str, &str)] = &[
 ];
 
 impl Need {
-    const ALL: [Self; 5] = [Self::Root, Self::BridgeFilter, Self::Prometheus, Self::LastRelease, Self::OlderReleases];
+    const ALL: [Self; 6] =
+        [Self::Root, Self::BridgeFilter, Self::Prometheus, Self::Ansible, Self::LastRelease, Self::OlderReleases];
 
     /// Returns the words by which a test names the need.
     pub(crate) fn name(self) -> &'static str {
@@ -47,6 +49,7 @@ impl Need {
             Self::Root => "root",
             Self::BridgeFilter => "br_netfilter",
             Self::Prometheus => "Prometheus",
+            Self::Ansible => "Ansible",
             Self::LastRelease => "the last release",
             Self::OlderReleases => "older releases",
         }
@@ -74,6 +77,7 @@ impl Need {
                 Err("`modprobe br_netfilter` loads it, and makes this machine's firewall filter its bridges".to_owned())
             }
             Self::Prometheus => Ok(vec![("WEFT_TEST_PROMETHEUS", prometheus::programs()?.into())]),
+            Self::Ansible => require_packages(&[("ansible-playbook", "ansible-core")]).map(|()| Vec::new()),
             Self::LastRelease => Ok(vec![(released::VARIABLE, released::up_to_the_last()?.into())]),
             Self::OlderReleases => released::check_older().map(|()| Vec::new()),
         }

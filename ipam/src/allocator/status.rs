@@ -498,6 +498,11 @@ impl fmt::Display for WaitReason {
                 write!(f, "waiting for the pool to be divided, which was asked of {}", join_names(from))
             }
             Self::Settling => f.write_str("waiting for addresses to settle after two rings met"),
+            Self::Space { subnet, from, unreachable, ring_full: false, no_lease: false }
+                if from.is_empty() && unreachable.is_empty() =>
+            {
+                write!(f, "waiting for {subnet} space: all its addresses are in use")
+            }
             Self::Space { subnet, from, unreachable, ring_full, no_lease } => {
                 write!(f, "waiting for {subnet} space from {}", join_names(from))?;
                 if !unreachable.is_empty() {

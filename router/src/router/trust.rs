@@ -122,7 +122,9 @@ impl Trust {
         let text = match distrust {
             None => format!("{host} has no certificate of this network: on {host}, run {invite}"),
             Some(TrustError::Revoked) => {
-                format!("{host} was revoked: to bring it back, run `weft reset` there, and then {invite}")
+                format!(
+                    "{host} was revoked: to bring it back, run `weft host revoke --undo` on an admin host; or run `weft reset` there, and then {invite}"
+                )
             }
             Some(TrustError::Unlisted) => {
                 format!("{host} is an ephemeral host that the roster does not list: run its `weft join` line again")

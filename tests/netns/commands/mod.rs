@@ -1,6 +1,7 @@
 //! The command line: its settings, its advice, and what earlier releases and Weave Net offered.
 
 mod advice;
+mod automation;
 mod objects;
 mod released_commands;
 mod settings;

@@ -3,4 +3,6 @@
 mod alerts;
 mod breakages;
 mod diagnosis;
+mod history;
 mod trace;
+mod verdict;

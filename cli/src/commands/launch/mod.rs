@@ -186,7 +186,7 @@ fn print_started(global: &GlobalArgs, settings: &Settings, is_certified: bool, r
         ));
     }
     let name = report.router.name.to_string();
-    let line = if global.json { serde_json::json!({ "name": name }).to_string() } else { name };
+    let line = if global.json { serde_json::json!({ "name": name, "changed": true }).to_string() } else { name };
     let mut output = Output::new(global.json);
     // Scripts keep the id. A person is told the host's name by the greeting.
     if output.is_terminal() && !global.json && !weft_settings::weave::is_called_as_weave() {

@@ -29,7 +29,7 @@ struct Lines {
 
 impl Document {
     /// Returns `FILE:LINE` of a field, or of the nearest enclosing value if the field is missing.
-    pub(super) fn location(&self, path: &[Step]) -> String {
+    pub(crate) fn location(&self, path: &[Step]) -> String {
         let mut lines = &self.lines;
         for step in path {
             match lines.parts.iter().find(|(part, _)| part == step) {
@@ -75,11 +75,18 @@ impl Lines {
     }
 }
 
+/// Returns the name of a file for messages.
+pub(crate) fn name(file: &Path) -> String {
+    if file == Path::new("-") { "<stdin>".to_owned() } else { file.display().to_string() }
+}
+
 /// Reads the documents in a file; `-` is standard input.
-pub(super) fn read(file: &Path) -> anyhow::Result<Vec<Document>> {
-    let (name, input): (_, io::Result<Box<dyn Read>>) = match file.to_str() {
-        Some("-") => ("<stdin>".to_owned(), Ok(Box::new(io::stdin()))),
-        _ => (file.display().to_string(), std::fs::File::open(file).map(|file| Box::new(file) as Box<dyn Read>)),
+pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<Document>> {
+    let name = name(file);
+    let input: io::Result<Box<dyn Read>> = if file == Path::new("-") {
+        Ok(Box::new(io::stdin()))
+    } else {
+        std::fs::File::open(file).map(|file| Box::new(file) as Box<dyn Read>)
     };
     let mut bytes = Vec::new();
     let length = input
@@ -115,7 +122,7 @@ pub(crate) fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Document>> {
         }
         source.offset += piece.matches('\n').count();
     }
-    ensure!(!all.is_empty(), "there is no policy in {file}");
+
     Ok(all)
 }
 
@@ -258,7 +265,6 @@ mod tests {
     #[test]
     fn a_malformed_file_is_reported_with_its_name_and_line() {
         for (text, message) in [
-            ("", "there is no policy in p.yaml"),
             ("a: 1\nb: ]", "p.yaml:2: not valid YAML"),
             ("a: 1\n1: 2", "p.yaml:2: a key is not a string"),
             ("a: 1\r\nb: 2\r\na: 3", "p.yaml:3: not valid YAML: duplicated key"),

@@ -31,16 +31,23 @@ pub(super) fn policies(documents: &[Document]) -> anyhow::Result<(Vec<Policy>, V
         notes.push(format!("{location}: an object of kind {kind} was skipped: weft applies {KIND} only"));
     }
     for (policy, manifest) in policies.iter().zip(manifests) {
-        for direction in policy.ignored_rules() {
-            let id = &policy.id;
-            let field = direction.label();
-            let location = manifest.location(&["spec", field].map(|key| Step::Key(key.to_owned())));
-            notes.push(format!(
-                "{location}: `{field}` has no effect, so {id} does not restrict {field}: add {direction:?} to policyTypes"
-            ));
-        }
+        notes.extend(ignored_rules(policy, manifest));
     }
     Ok((policies, notes))
+}
+
+/// Returns a note for each part of a policy that has no effect.
+pub(crate) fn ignored_rules(policy: &Policy, manifest: &Document) -> Vec<String> {
+    let mut notes = Vec::new();
+    for direction in policy.ignored_rules() {
+        let id = &policy.id;
+        let field = direction.label();
+        let location = manifest.location(&["spec", field].map(|key| Step::Key(key.to_owned())));
+        notes.push(format!(
+            "{location}: `{field}` has no effect, so {id} does not restrict {field}: add {direction:?} to policyTypes"
+        ));
+    }
+    notes
 }
 
 fn kind(object: &Value) -> Option<&str> {
@@ -55,7 +62,8 @@ fn is_unrelated(object: &Value) -> bool {
     is_other_kind && !is_like_policy
 }
 
-fn refusal(manifests: &[&Document], rejected: &Rejected) -> anyhow::Error {
+/// Returns the error for a rejected document, with its file and line.
+pub(crate) fn refusal(manifests: &[&Document], rejected: &Rejected) -> anyhow::Error {
     let error = &rejected.error;
     let location = |index: usize| manifests.get(index).map(|manifest| manifest.location(&error.path));
     let here = location(rejected.index).unwrap_or_default();

@@ -2,13 +2,13 @@
 
 mod budget;
 pub(crate) mod documents;
-mod manifests;
+pub(super) mod manifests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use weft_api::bypass::{Bypass, Bypasses};
@@ -17,7 +17,7 @@ use weft_api::policy::{
 };
 use weft_desired::policy::{Direction, Policy, PolicyId};
 
-use crate::caller::{Caller, CommandResult};
+use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::missed::MissedHosts;
 use crate::lookup::{Names, Resolved, host_instead_of_container_message};
 use crate::output::{joined, lines};
@@ -120,10 +120,9 @@ pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> CommandR
         PolicyCommand::Show { name } => {
             let all = caller.client.escaping(false).policies().await?.policies;
             let id = name.parse::<PolicyId>().map(|id| id.to_string()).ok();
-            let found = all
-                .into_iter()
-                .find(|policy| Some(&policy.name) == id.as_ref())
-                .with_context(|| format!("there is no policy {name}: `weft policy list` lists the existing ones"))?;
+            let found = all.into_iter().find(|policy| Some(&policy.name) == id.as_ref()).ok_or_else(|| {
+                NotFoundError(format!("there is no policy {name}: `weft policy list` lists the existing ones"))
+            })?;
             Ok(caller.output.json(&found.manifest)?)
         }
         PolicyCommand::Remove { names } => {
@@ -156,14 +155,18 @@ pub(super) async fn list(caller: &mut Caller) -> CommandResult {
 async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> CommandResult {
     let mut all = Vec::new();
     for file in args.files.iter().chain(&args.filename) {
-        all.extend(documents::read(file)?);
+        let found = documents::read(file)?;
+        ensure!(!found.is_empty(), "there is no policy in {}", documents::name(file));
+        all.extend(found);
     }
     let (policies, notes) = manifests::policies(&all)?;
     caller.print_notes(&notes);
 
     let request = ApplyPolicies { manifests: policies.iter().map(Policy::to_json).collect(), dry_run: args.dry_run };
     let applied = caller.client.apply_policies(&request).await?;
-    for policy in applied.policies.iter().filter(|policy| policy.containers.is_empty()) {
+    // On a terminal, the table says the same.
+    let is_terminal = caller.output.is_terminal();
+    for policy in applied.policies.iter().filter(|policy| policy.containers.is_empty() && !is_terminal) {
         caller.output.note(&format!("{} selects no container at present", policy.name));
     }
 

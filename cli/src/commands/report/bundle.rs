@@ -75,7 +75,7 @@ async fn build_bundle(client: &Client) -> String {
     };
     add("weft", env!("CARGO_PKG_VERSION"));
     let survey = client.survey_with_codes().await;
-    let check = survey.as_ref().map(|survey| CheckResult::new(survey.clone()).text(Paint::Plain));
+    let check = survey.as_ref().map(|survey| CheckResult::new(survey.clone()).text(Paint::Plain, true));
     add("weft check", &text_or_error(check));
     add("weft debug report", &text_or_error(client.status_with_codes().await.map(json)));
     add("what each host says", &text_or_error(survey.map(json)));

@@ -344,10 +344,11 @@ const STATE_FILE: &str = "state.json";
 /// The file that a router keeps locked while it runs.
 const LOCK_FILE: &str = "lock";
 /// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, how it
-/// was launched, and its history.
-const STATE_FILES: [&str; 7] = [
+/// was launched, its history and its events.
+const STATE_FILES: [&str; 8] = [
     STATE_FILE,
     LOCK_FILE,
+    "events.json",
     "kubernetes.json",
     "neighbours.json",
     bridge_link::LIST_FILE,

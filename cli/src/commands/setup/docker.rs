@@ -208,14 +208,14 @@ async fn resolver(router: &Client) -> anyhow::Result<Resolver> {
     }
 }
 
-/// Runs `weft setup docker-plugin`; returns a note for the user.
-pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) -> anyhow::Result<String> {
+/// Runs `weft setup docker-plugin`; returns whether it has changed anything, and a note for the user.
+pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) -> anyhow::Result<(bool, String)> {
     let name = &args.name;
     let done = if args.undo { managed::undo(name).await? } else { managed::install(name, router).await? };
     let driver = docker_client::with_tag(name);
     let next_step =
         format!("on a manager, `docker network create -d {driver} --ipam-driver {driver} --attachable NETWORK`");
-    Ok(match done {
+    let note = match done {
         PluginOutcome::Created => {
             format!("Docker runs the plugin {name}; when it does on all nodes: {next_step}")
         }
@@ -225,7 +225,8 @@ pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) ->
         }
         PluginOutcome::Removed => format!("Docker no longer has the plugin {name}"),
         PluginOutcome::Absent => format!("Docker has no plugin {name}"),
-    })
+    };
+    Ok((!matches!(done, PluginOutcome::Unchanged | PluginOutcome::Absent), note))
 }
 
 /// Reloads a running dockerd, and waits until it knows the runtime.

@@ -196,9 +196,9 @@ async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) 
     if !args.undo {
         caller.output.note("setting up the plugin; Docker may take some seconds to copy the program");
     }
-    let note = docker::setup_plugin(args, caller.client.socket()).await?;
+    let (is_changed, note) = docker::setup_plugin(args, caller.client.socket()).await?;
     caller.output.note(&note);
-    Ok(())
+    Ok(caller.output.changed(is_changed)?)
 }
 
 /// Runs `setup-cni`, which also installs Weave Net's CNI plugins if the program was called as `weave`.

@@ -38,7 +38,7 @@ pub fn admit<'a>(manifests: impl IntoIterator<Item = &'a Value>) -> Result<Vec<P
 }
 
 /// Reads a manifest, and checks that its name and its length allow it to be published.
-fn publishable(manifest: &Value) -> Result<Policy, ManifestError> {
+pub(crate) fn publishable(manifest: &Value) -> Result<Policy, ManifestError> {
     let policy = Policy::new(manifest.clone())?;
     if policy.id.is_dry_run() {
         let cause = "the policy name dry-run is reserved for --dry-run: choose another name";

@@ -4,6 +4,7 @@
 //! name no field.
 
 use std::fmt::{self, Display};
+use std::str::FromStr;
 
 use serde_json::Value;
 use thiserror::Error;
@@ -145,6 +146,17 @@ impl<'a> Field<'a> {
             }
             Value::Null | Value::Array(_) | Value::Object(_) => Err(self.expected("a string")),
         }
+    }
+
+    /// Reads a string or a number as it would be typed on the command line.
+    pub(crate) fn parsed<T, E: Display>(&self, parse: impl Fn(&str) -> Result<T, E>) -> ReadResult<T> {
+        let text = if self.value.is_u64() { &self.value.to_string() } else { self.text()? };
+        parse(text).map_err(|error| self.error(error))
+    }
+
+    /// Reads each item of a list as it would be typed on the command line.
+    pub(crate) fn parsed_list<T: FromStr<Err: Display>>(&self) -> ReadResult<Vec<T>> {
+        self.list(|item| item.parsed(str::parse))
     }
 
     /// Reads the field as one of the `known` keywords, ignoring case, and returns the keyword's meaning.

@@ -18,7 +18,7 @@
 mod admission;
 mod container;
 pub mod denied;
-mod field;
+pub(crate) mod field;
 mod id;
 mod manifest;
 mod published_labels;
@@ -26,6 +26,7 @@ mod selector;
 mod table;
 mod verdicts;
 
+pub(crate) use admission::publishable;
 pub use admission::{Rejected, admit};
 pub use container::{Container, ContainerList};
 pub use field::{ManifestError, Step};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use thiserror::Error;
+use weft_api::Cidr;
 use weft_api::service as api;
 
 /// A service that all peers agree on.
@@ -80,6 +81,12 @@ impl Service {
         &self.options
     }
 
+    /// Returns the whole definition from which the service was made.
+    pub fn definition(&self) -> api::WithOptions<api::Definition> {
+        let service = api::Definition { service: self.spec.clone(), publish: self.publication.clone() };
+        api::WithOptions { options: self.options.clone(), service }
+    }
+
     /// Returns whether the service's published ports admit a client with this address.
     pub fn admits(&self, client: IpAddr) -> bool {
         let subnets = &self.options.publish_from;
@@ -154,6 +161,26 @@ pub fn check(definition: &api::Definition) -> Result<(), ServiceError> {
     Ok(())
 }
 
+/// Parses a service's address, or `net:SUBNET` for any address in that subnet.
+pub fn parse_address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Err> {
+    match text.strip_prefix("net:") {
+        Some(subnet) => subnet.parse().map(Cidr::subnet),
+        None => text.parse(),
+    }
+}
+
+/// Parses one client's address, or a subnet. Host bits are refused, since a slip in the prefix would admit strangers.
+pub fn parse_clients(text: &str) -> Result<Cidr, String> {
+    if let Ok(addr) = text.parse::<IpAddr>() {
+        return Ok(Cidr::of(addr, if addr.is_ipv4() { 32 } else { 128 }));
+    }
+    let cidr: Cidr = text.parse().map_err(|_| "give an address or a subnet, such as 203.0.113.0/24")?;
+    if cidr != cidr.subnet() {
+        return Err(format!("write {} for one client, or {} for all of that subnet", cidr.addr(), cidr.subnet()));
+    }
+    Ok(cidr)
+}
+
 fn check_ports(ports: &[api::Port]) -> Result<(), ServiceError> {
     if ports.is_empty() {
         return Err(ServiceError::NoPort);
@@ -174,7 +201,7 @@ fn service_port<'a>(published: &api::Port, spec: &'a api::Service) -> Option<&'a
 
 /// Returns whether a service's name is valid. It must be one DNS label (RFC 1123 §2.1), and is also used in chain
 /// names.
-fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     (1..=MAX_NAME).contains(&name.len())
         && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-')
         && !name.starts_with('-')

@@ -32,10 +32,10 @@ use crate::containers::Selectors;
 use crate::containers::reuse::{Confirmations, Quarantines};
 use crate::counted::{Counted, Step};
 use crate::exposure::Exposure;
-use crate::gateways::Roles;
+use crate::gateways::{Roles, floating};
 use crate::kernel::Kernel;
 use crate::mesh::{Key, Mesh};
-use crate::objects::service;
+use crate::objects::{outside_name, service};
 use crate::services::{self, ServiceAllocator};
 use crate::state::Sections;
 use crate::trust::{ConversionContext, Registrar};
@@ -95,6 +95,9 @@ struct Steps {
     services: Step,
     selectors: Step,
     fleet: Step,
+    journal_objects: Step,
+    journal_hosts: Step,
+    journal_gateways: Step,
     published_labels: Step,
     service_names: Step,
     gateways: Step,
@@ -199,6 +202,7 @@ impl Peer {
             self.update_fleet(now);
         }
         self.update_saved_state();
+        self.update_journal(now);
         self.announce_changes();
     }
 
@@ -368,6 +372,7 @@ impl Peer {
     fn update_service_names(&mut self) {
         let containers = self.containers.changes();
         let inputs = [
+            self.objects.changes(),
             self.derived.selectors.changes(),
             self.mesh.changes().names,
             self.containers.scoping.hidden.changes(),
@@ -382,7 +387,9 @@ impl Peer {
             let names = service::names(&self.derived.selectors.services, &dns.domain, |service: &str, name: &Name| {
                 self.containers.namesakes(service, name, &self.mesh)
             });
-            self.derived.service_names.update(Arc::new(names));
+            self.derived
+                .service_names
+                .update(Arc::new(outside_name::names(&self.objects, &dns.domain).chain(names).collect()));
         }
     }
 
@@ -589,6 +596,25 @@ impl Peer {
         if clients != self.derived.clients {
             self.derived.clients = clients.clone();
             self.effects.push_back(Effect::Clients(clients));
+        }
+    }
+
+    /// Records the changes of objects, hosts and gateways as events.
+    fn update_journal(&mut self, now: Now) {
+        let steps = &mut self.derived.steps;
+        if steps.journal_objects.begin(&[self.objects.changes()]) {
+            self.journal.observe_objects(&self.objects, &self.trust, &self.mesh, now);
+        }
+        if steps.journal_hosts.begin(&[self.upkeep.peer_changes, self.upkeep.maintenances]) {
+            self.journal.observe_hosts(&self.mesh, now);
+        }
+        if steps.journal_gateways.begin(&[self.upkeep.refreshes]) {
+            let Selectors { gateways, services, .. } = &*self.derived.selectors;
+            let floating = services.iter().filter_map(|service| floating(service)).map(Arc::new);
+            let active = gateways.iter().cloned().chain(floating).filter_map(|gateway| {
+                Some((gateway.spec().name.replace(':', " "), self.gateways.active_host(&gateway, &self.mesh)?.nickname))
+            });
+            self.journal.observe_gateways(active.collect(), now);
         }
     }
 

@@ -36,7 +36,6 @@ use self::candidacy::{Candidacy, OwnCandidate, Rival};
 pub(crate) use self::handover::HandedGateway;
 use crate::kernel::Kernel;
 use crate::mesh::Mesh;
-use crate::objects::Objects;
 use crate::{Failure, Now};
 
 /// The time for which a gateway's addresses are announced to LAN neighbours after another host had them, since an
@@ -457,17 +456,21 @@ pub(crate) fn floating(service: &Service) -> Option<Gateway> {
 
 /// Refuses an outer address at which some host is connected, or that a service's floating address would share with
 /// another service or a gateway.
-pub(crate) fn ensure_free_address(gateway: &Gateway, objects: &Objects, mesh: &Mesh) -> Result<(), Failure> {
+pub(crate) fn ensure_free_address(
+    gateway: &Gateway,
+    services: &[Arc<Service>],
+    gateways: &[Arc<Gateway>],
+    mesh: &Mesh,
+) -> Result<(), Failure> {
     const HINT: &str = "choose a free address of the hosts' LAN";
     let Some(address) = gateway.spec().address else {
         return Ok(());
     };
 
-    let mut others: Vec<Arc<Gateway>> =
-        objects.all::<Service>().filter_map(|service| floating(&service)).map(Arc::new).collect();
+    let mut others: Vec<Arc<Gateway>> = services.iter().filter_map(|service| floating(service)).map(Arc::new).collect();
     // Only a floating address, which has no inner half, is compared with gateways: those may share an address.
     if gateway.inner().is_none() {
-        others.extend(objects.all::<Gateway>());
+        others.extend_from_slice(gateways);
     }
     for other in others {
         if other.spec().name != gateway.spec().name && other.spec().address == Some(address) {

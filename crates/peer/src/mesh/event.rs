@@ -8,8 +8,6 @@ use weft_wire::{Malformed, PeerName};
 
 use weft_router::frames::macs::local::Key;
 
-use crate::warning::Warning;
-
 /// An event from [`super::Mesh::poll_event`]. Events must be handled in order.
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -53,7 +51,7 @@ pub(crate) enum MeshError {
     #[error("not published")]
     Publish(#[from] PublishError),
     /// The MAC table is full.
-    #[error("{}", Warning::MacTableFull)]
+    #[error("the MAC table is full")]
     MacTableFull,
 }
 

@@ -84,7 +84,9 @@ impl Reservations {
         ipam: &mut Pools,
         now: Instant,
     ) {
-        for (id, cidr) in self.of_objects.difference(&of_objects) {
+        // An address that has passed to another object stays held until `reconcile` can claim it for that one.
+        let in_use: BTreeSet<_> = of_objects.iter().map(|(_, cidr)| cidr.addr()).collect();
+        for (id, cidr) in self.of_objects.iter().filter(|(_, cidr)| !in_use.contains(&cidr.addr())) {
             // The call fails for the many addresses that other peers hold.
             let _ = ipam.free(id, cidr.addr().into(), now);
         }

@@ -11,6 +11,7 @@
 
 pub(crate) mod addresses;
 mod gateway;
+pub(crate) mod outside_name;
 mod policy;
 mod publishers;
 pub(crate) mod selection;
@@ -27,6 +28,7 @@ use std::time::Instant;
 use tracing::{debug, info, warn};
 use weft_api::{Cidr, ContainerId};
 use weft_desired::gateway::Gateway;
+use weft_desired::manifest::OutsideName;
 use weft_desired::policy::Policy;
 use weft_desired::service::Service;
 use weft_gossip::{Entry, Kind, Revision, Topic};
@@ -46,7 +48,7 @@ use crate::{Failure, Now, Ticket};
 /// The most objects that are named in warnings of one kind, so that the status stays short.
 const MAX_OBJECT_WARNINGS: usize = 8;
 /// The kinds of objects that operators write.
-const OPERATORS_KINDS: [Kind; 3] = [Kind::Policy, Kind::Gateway, Kind::Service];
+const OPERATORS_KINDS: [Kind; 4] = [Kind::Policy, Kind::Gateway, Kind::Service, Kind::OutsideName];
 
 /// A kind of object that all peers agree on.
 pub trait Object: Any + Send + Sync + Sized {
@@ -121,6 +123,7 @@ impl Objects {
                 Set::of::<trust::Invitation>(),
                 Set::of::<trust::HostRecord>(),
                 Set::of::<trust::EphemeralPage>(),
+                Set::of::<OutsideName>(),
             ],
             publishers: BTreeMap::new(),
             trust: state.sections.trust.clone(),
@@ -234,7 +237,7 @@ impl Objects {
             let id = object.id();
             let revised = set
                 .revise(&id, Some(object.encode()), unix_seconds)
-                .map_err(|error| Failure::bad(format!("{id}: {error}")))?;
+                .map_err(|error| Failure::bad(format!("{} {id}: {error}", T::KIND)))?;
             // Another command may have staged the same object. Its write may yet fail, so this edit repeats the revision.
             let revision = revised.or_else(|| {
                 let staged = set.get(&id)?;
@@ -256,12 +259,21 @@ impl Objects {
                 Kind::Policy | Kind::Gateway | Kind::Service => format!("weft {kind} list"),
                 Kind::Decree | Kind::Revocation | Kind::Invitation => "weft admin show".to_owned(),
                 Kind::Host | Kind::Ephemeral => "weft host list".to_owned(),
+                Kind::OutsideName => "weft dns list".to_owned(),
             };
             return Err(
                 Failure::missing(format!("there is no {kind} {id}")).hint(format!("`{list}` lists the existing ones"))
             );
         };
         self.sign(Edit::Revisions(kind, vec![removal]))
+    }
+
+    /// Returns the signed edit that removes the objects of a kind that are not among these.
+    pub(crate) fn prune<T: Object>(&self, kept: &[T], now: Now) -> Result<Edit, Failure> {
+        let kept: BTreeSet<String> = kept.iter().map(T::id).collect();
+        let set = self.with_staged(T::KIND);
+        let others = set.iter().filter(|(id, _)| !kept.contains(*id));
+        self.sign(Edit::Revisions(T::KIND, others.filter_map(|(id, _)| set.removal(id, now.unix_seconds())).collect()))
     }
 
     /// Returns a copy of a kind's set as it will be once all staged commands are in force.
@@ -277,9 +289,11 @@ impl Objects {
         self.staged.edits().flatten().flat_map(move |edit| edit.revisions_of(kind))
     }
 
-    /// Clears the warning that a change of an object was overruled. An operator does so by applying the object again.
-    pub(crate) fn acknowledge(&mut self, kind: Kind, id: String) {
-        self.overruled.remove(&(kind, id));
+    /// Clears the warnings that changes of objects were overruled. An operator does so by applying the objects again.
+    pub(crate) fn acknowledge<T: Object>(&mut self, objects: &[T]) {
+        for object in objects {
+            self.overruled.remove(&(T::KIND, object.id()));
+        }
     }
 
     /// Puts edits into the next write. They come into force together, and only if that succeeds. Returns whether they
@@ -408,13 +422,14 @@ impl Objects {
 
         let own_change = self.own_changes.get(kind.label()).and_then(|changes| changes.get(&id));
         let was_own = own_change.is_some() && set.get(&id).map(Stored::saved).as_ref() == own_change;
+        let is_removal = revision.manifest.is_none();
         let merged = set.merge(&id, revision);
         let key = (kind, id.clone());
         match merged {
             Merged::Ignored => {}
             Merged::Undecodable => warn!(%peer, "{}", undecodable(kind, &id)),
             Merged::Replaced => {
-                info!(%peer, %kind, id, "changed");
+                info!(via = %peer, %kind, id, "{}", if is_removal { "removed" } else { "changed" });
                 self.overruled.remove(&key);
             }
             Merged::Overruled if is_roster_kind(kind) => {}
@@ -550,12 +565,14 @@ impl Objects {
         self.stored().filter(|(.., stored)| stored.is_confirmed()).count()
     }
 
-    /// Returns the number of objects that there will be after an edit, tombstones included, if it adds any.
-    pub(crate) fn count_after(&self, edit: &Edit) -> Option<usize> {
-        let new = Kind::ALL
-            .into_iter()
-            .flat_map(|kind| edit.revisions_of(kind).iter().filter(move |(id, _)| !self.set(kind).knows(id)))
-            .count();
+    /// Returns the number of objects that there will be after these edits, tombstones included, if they add any.
+    pub(crate) fn count_after(&self, edits: &[Edit]) -> Option<usize> {
+        let mut new = 0;
+        for edit in edits {
+            if let Edit::Revisions(kind, revisions) = edit {
+                new += revisions.iter().filter(|(id, _)| !self.set(*kind).knows(id)).count();
+            }
+        }
         (new > 0).then(|| self.stored().count() + new)
     }
 
@@ -574,7 +591,8 @@ impl Objects {
 
     /// Adds all revisions to a checksum. A manifest's text is not the same on all hosts, but its JSON is.
     pub(crate) fn add_to(&self, checksum: &mut Checksum) {
-        for (kind, id, stored) in self.stored() {
+        // Release 0.3.0 compares this checksum too, and has no outside names.
+        for (kind, id, stored) in self.stored().filter(|(kind, ..)| *kind != Kind::OutsideName) {
             let saved = stored.saved();
             checksum.text(kind.label());
             checksum.text(id);

@@ -14,6 +14,15 @@ pub struct ChosenAddress {
     pub(crate) source: AddressSource,
 }
 
+impl ChosenAddress {
+    /// Returns the address, or its subnet if it is yet to be allocated.
+    pub fn cidr(&self) -> Cidr {
+        match self.source {
+            AddressSource::Keep(cidr) | AddressSource::Claim(cidr) | AddressSource::Allocate(cidr) => cidr,
+        }
+    }
+}
+
 /// The way in which an object gets its address.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AddressSource {

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_api::service::{Definition, WithOptions};
+use weft_api::service::WithOptions;
 use weft_desired::service::Service;
-use weft_dns::{Domain, FixedName, FixedNames, Name};
+use weft_dns::{Domain, FixedName, Name};
 use weft_gossip::Kind;
 
-use super::{Object, Objects};
+use super::Object;
 use crate::Failure;
 
 impl Object for Service {
@@ -21,10 +21,8 @@ impl Object for Service {
     }
 
     fn encode(&self) -> String {
-        let definition = Definition { service: self.spec().clone(), publish: self.publication().cloned() };
-        let whole = WithOptions { options: self.options().clone(), service: definition };
         // Every field can be represented in JSON.
-        serde_json::to_string(&whole).unwrap_or_default()
+        serde_json::to_string(&self.definition()).unwrap_or_default()
     }
 
     fn decode(manifest: &str) -> Option<Self> {
@@ -37,15 +35,20 @@ impl Object for Service {
     }
 }
 
-/// Refuses a service that would take the address of another.
-pub(crate) fn ensure_own_address(service: &Service, all: &[Arc<Service>]) -> Result<(), Failure> {
-    let before = all.iter().find(|other| other.spec().name == service.spec().name);
+/// Refuses a service that would take the address of another. `before` is the service that it replaces.
+pub(crate) fn ensure_own_address(
+    service: &Service,
+    before: Option<&Service>,
+    all: &[Arc<Service>],
+) -> Result<(), Failure> {
     for other in all.iter().filter(|other| other.spec().name != service.spec().name) {
         // After two networks were merged, two services may have the same address. Both keep it.
         if before.is_some_and(|before| before.shared_address(other).is_some()) {
             continue;
         }
-        if let Some(addr) = service.shared_address(other) {
+        let Some(addr) = service.shared_address(other) else { continue };
+        // A subnet stands for an address that is yet to be allocated.
+        if service.spec().addresses.iter().all(|own| own.subnet().addr() != addr || own.size() <= 2) {
             let error = format!("{addr} is the address of the service {}", other.spec().name);
             return Err(Failure::taken(error).hint("leave out --address, and the service gets a free one"));
         }
@@ -54,14 +57,14 @@ pub(crate) fn ensure_own_address(service: &Service, all: &[Arc<Service>]) -> Res
 }
 
 /// Refuses a service that would publish the router's port, or a port that another service publishes on the same hosts.
-pub(crate) fn ensure_own_ports(service: &Service, objects: &Objects, router_port: u16) -> Result<(), Failure> {
+pub(crate) fn ensure_own_ports(service: &Service, all: &[Arc<Service>], router_port: u16) -> Result<(), Failure> {
     let Some(own) = service.publication() else {
         return Ok(());
     };
     if own.address.is_none() && own.ports.iter().any(|port| port.port == router_port) {
         return Err(Failure::taken(format!("{router_port} is the routers' port")).hint("publish another port"));
     }
-    for other in objects.all::<Service>().filter(|other| other.spec().name != service.spec().name) {
+    for other in all.iter().filter(|other| other.spec().name != service.spec().name) {
         let Some(theirs) = other.publication() else {
             continue;
         };
@@ -91,7 +94,7 @@ pub(crate) fn names(
     all: &[Arc<Service>],
     domain: &Domain,
     namesakes: impl Fn(&str, &Name) -> Vec<IpAddr>,
-) -> FixedNames {
+) -> Vec<(Name, FixedName)> {
     all.iter()
         .filter_map(|service| {
             let spec = service.spec();

@@ -147,6 +147,7 @@ fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
                 Kind::Invitation => rewritten::<trust::Invitation>,
                 Kind::Host => rewritten::<trust::HostRecord>,
                 Kind::Ephemeral => rewritten::<trust::EphemeralPage>,
+                Kind::OutsideName => rewritten::<OutsideName>,
             };
             match &revision.manifest {
                 // A signed manifest has its fields in alphabetical order.

@@ -213,7 +213,8 @@ impl Reply {
         };
 
         let versions = &condition.versions;
-        let kernel_error = if versions.iter().all(|(part, version)| kernel.has_applied(*part, *version)) {
+        let is_applied = versions.iter().all(|(part, version)| kernel.has_applied(*part, *version));
+        let kernel_error = if is_applied {
             let subject = self.enforce.subject();
             versions.iter().find_map(|(part, _)| kernel.error(*part, &subject)).map(str::to_owned)
         } else if waited >= REPLY_KERNEL_TIMEOUT {
@@ -224,6 +225,9 @@ impl Reply {
         };
 
         match kernel_error {
+            Some(why) if !is_applied && self.enforce == Enforce::SharedPolicies => Some(Err(Failure::unavailable(
+                format!("the change is stored and passed on, but not yet in force: {why}"),
+            ))),
             Some(why) if self.enforce != Enforce::Removal => Some(Err(self.enforce.failure(&why))),
             Some(_) | None => Some(disk_result),
         }

@@ -87,6 +87,9 @@ pub struct Sections {
     /// The services of the network, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, SharedState>,
+    /// The network's names for outside addresses.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outside_names: BTreeMap<String, SharedState>,
     /// Labels that operators gave our own containers, by their ids.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub operator_labels: BTreeMap<String, BTreeMap<String, String>>,
@@ -140,6 +143,7 @@ impl Sections {
             Kind::Invitation => &self.invitations,
             Kind::Host => &self.hosts,
             Kind::Ephemeral => &self.ephemeral_hosts,
+            Kind::OutsideName => &self.outside_names,
         }
     }
 
@@ -154,6 +158,7 @@ impl Sections {
             Kind::Invitation => &mut self.invitations,
             Kind::Host => &mut self.hosts,
             Kind::Ephemeral => &mut self.ephemeral_hosts,
+            Kind::OutsideName => &mut self.outside_names,
         }
     }
 

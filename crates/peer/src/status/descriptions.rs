@@ -6,10 +6,10 @@ use std::net::IpAddr;
 
 use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::gateway::GatewayInfo;
-use weft_api::policy::{DeniedBy, PolicyInfo};
+use weft_api::policy::{DeniedBy, PolicyInfo, Source};
 use weft_api::service::{ServiceInfo, ServiceStatus, WithOptions};
-use weft_desired::policy::{Container, Denied, Packet, PolicyId, Verdict, compile};
-use weft_desired::service::{Service, address_conflict_warning, balance};
+use weft_desired::policy::{Container, ContainerList, Denied, Direction, Packet, Policy, PolicyId, Verdict, compile};
+use weft_desired::service::{ServiceBackends, address_conflict_warning, balance};
 
 use super::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
 
@@ -39,6 +39,28 @@ impl PolicyView {
         let mut all = Bypasses::default();
         all.containers.extend(found);
         all
+    }
+
+    /// Returns the containers that no policy restricts in a direction any more once these are `applied`, each by its
+    /// first address.
+    pub fn opened(&self, applied: &[Policy], prunes: bool, direction: Direction) -> Vec<IpAddr> {
+        let replaced: BTreeSet<_> = applied.iter().map(|policy| &policy.id).collect();
+        let (ended, kept): (Vec<_>, Vec<_>) = self
+            .policies
+            .iter()
+            .partition(|entry| entry.source == Source::Weft && (prunes || replaced.contains(&entry.policy.id)));
+        let opened = self.containers.iter().filter(|container| {
+            let mut after = kept.iter().map(|entry| &*entry.policy).chain(applied);
+            ended.iter().any(|entry| self.isolates(&entry.policy, container, direction))
+                && !after.any(|policy| self.isolates(policy, container, direction))
+        });
+        opened.filter_map(|container| container.addresses.first().copied()).collect()
+    }
+
+    fn isolates(&self, policy: &Policy, container: &Container, direction: Direction) -> bool {
+        policy.isolates()
+            && policy.restricts(direction)
+            && container.labels.as_ref().is_some_and(|labels| policy.selects(labels, &self.namespaces))
     }
 
     /// Returns, for each of these packets, the policies that deny the connection that it opens, on whichever hosts its
@@ -139,12 +161,8 @@ impl ServiceView {
 
         let mut errors = Vec::new();
         // The errors of a service that is down already explain why it has no backends.
-        if balanced.backends.is_empty() && !state.is_down {
-            if balanced.unhealthy.is_empty() {
-                errors.push(self.no_backend_error(service));
-            } else {
-                errors.push("connections are refused: none of its containers is healthy".to_owned());
-            }
+        if !state.is_down {
+            errors.extend(no_backend_error(&balanced, &self.rules.reachable));
         }
         for (addr, health) in balanced.unhealthy.iter().take(MAX_LISTED_UNHEALTHY) {
             errors.push(format!("{addr} gets no new connections: its weft.health is {health}"));
@@ -170,24 +188,25 @@ impl ServiceView {
             carrier: state.active_host.clone(),
         }
     }
+}
 
-    /// Explains why a service has no backends, healthy or not.
-    fn no_backend_error(&self, service: &Service) -> String {
-        let pairs: Vec<String> = service.spec().labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let labels = pairs.join(" ");
-        match self.first_selected(service) {
-            Some(addr) => format!(
-                "connections are refused: {addr} has {labels}, but is in another subnet; add the service with --address net:SUBNET"
-            ),
-            None => format!("connections are refused: no container that runs has {labels}"),
-        }
+/// Explains why a service has no backend among these containers; `None` if it has one.
+pub(super) fn no_backend_error(balanced: &ServiceBackends, containers: &ContainerList) -> Option<String> {
+    if !balanced.backends.is_empty() {
+        return None;
     }
-
-    /// Returns the address of a container that has a service's labels, in any subnet.
-    fn first_selected(&self, service: &Service) -> Option<IpAddr> {
-        let containers = self.rules.reachable.iter();
-        let selected =
-            containers.filter(|container| container.labels.as_ref().is_some_and(|labels| service.selects(labels)));
-        selected.flat_map(|container| &container.addresses).next().copied()
+    if !balanced.unhealthy.is_empty() {
+        return Some("connections are refused: none of its containers is healthy".to_owned());
     }
+    let service = &balanced.service;
+    let pairs: Vec<String> = service.spec().labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let labels = pairs.join(" ");
+    let selected =
+        containers.iter().filter(|container| container.labels.as_ref().is_some_and(|labels| service.selects(labels)));
+    Some(match selected.flat_map(|container| &container.addresses).next() {
+        Some(addr) => format!(
+            "connections are refused: {addr} has {labels}, but is in another subnet; add the service with --address net:SUBNET"
+        ),
+        None => format!("connections are refused: no container that runs has {labels}"),
+    })
 }

@@ -101,7 +101,7 @@ impl Status<'_> {
     }
 
     /// Returns one entry for each interface of a local container.
-    fn local_containers(&self) -> Vec<Container> {
+    pub fn local_containers(&self) -> Vec<Container> {
         let suffix = self.name_suffix();
         let mut containers = Vec::new();
         for interface in self.containers.endpoints.interfaces() {

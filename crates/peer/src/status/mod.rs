@@ -8,6 +8,7 @@ mod paths;
 mod published_ports;
 mod report;
 mod scopes;
+mod shortages;
 mod views;
 mod warnings;
 
@@ -139,7 +140,7 @@ impl<'a> Status<'a> {
         is_ephemeral && !self.trust.reaches_admin(self.mesh)
     }
 
-    fn trust_report(&self) -> TrustReport<'a> {
+    pub(crate) fn trust_report(&self) -> TrustReport<'a> {
         TrustReport { trust: self.trust, known: self.upkeep.fleet.known(), objects: self.objects, mesh: self.mesh }
     }
 

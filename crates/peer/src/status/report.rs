@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use weft_api::codes::{Codes, Diagnosis, WithCodes};
-use weft_api::survey::Host;
+use weft_api::codes::{Codes, Diagnosis, SurveyWithCodes, WithCodes};
+use weft_api::survey::{Host, Silence, Silent};
 use weft_api::{ContainerId, Report, report as out};
 use weft_router::frames::macs::table::ClaimKind;
 
@@ -90,6 +90,33 @@ impl Status<'_> {
 
     /// Builds this host's description for a survey.
     pub(crate) fn describe(&self, now: Now) -> WithCodes<Host> {
+        let mut host = self.describe_faults(now);
+        host.names = format!("{:016x}", self.mesh.names().checksum());
+        host.codes.get_or_insert_default().objects = Some(format!("{:016x}", self.objects.checksum_of_operators()));
+        host
+    }
+
+    /// Returns the survey that this host can fill in by itself: the others are as gossip describes them.
+    pub(crate) fn survey_without_asking(&self, now: Now) -> SurveyWithCodes {
+        let mut survey = SurveyWithCodes::default();
+        survey.hosts.push(self.describe_faults(now));
+        let mut nicknames = self.mesh.nicknames();
+        let reachable = self.mesh.reachable();
+        for name in self.mesh.other_hosts() {
+            let nickname = nicknames.remove(&name).unwrap_or_default();
+            if !reachable.contains(&name) {
+                survey.silent.push(Silent { name, nickname, why: Silence::Unreachable });
+            } else if let Some(info) = self.mesh.links().info().get(&name) {
+                survey
+                    .hosts
+                    .push(Host { name, nickname, mtu: info.mtu, port: info.port, ..self.identify().value }.into());
+            }
+        }
+        survey
+    }
+
+    /// Builds this host's description without the checksums.
+    fn describe_faults(&self, now: Now) -> WithCodes<Host> {
         let nicknames = self.mesh.nicknames();
         let connections = self.connections(now);
         let (targets, target_diagnoses) = self.targets(&connections);
@@ -97,16 +124,15 @@ impl Status<'_> {
         let warnings = truncate_for_survey(self.own_warnings(now));
         let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
         let host = Host {
-            names: format!("{:016x}", self.mesh.names().checksum()),
             pending: pending.take(MAX_SURVEY_ITEMS).collect(),
             targets: truncate_for_survey(targets),
             connections: truncate_for_survey(connections),
             warnings: warnings.iter().map(Warning::to_string).collect(),
-            ..Host::clone(&self.identify())
+            ..self.identify().value
         };
         let mut codes =
             codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses));
-        codes.objects = Some(format!("{:016x}", self.objects.checksum_of_operators()));
+        codes.load = Some(self.upkeep.load);
         WithCodes::new(host, codes)
     }
 

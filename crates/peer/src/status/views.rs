@@ -228,7 +228,7 @@ impl Status<'_> {
 
     /// Returns the record of a declared service that is down; `None` until a new run has caught up with the other
     /// hosts.
-    fn down_record(&self, service: &Service) -> Option<&ServiceRecord> {
+    pub(super) fn down_record(&self, service: &Service) -> Option<&ServiceRecord> {
         let name = &service.spec().name;
         if !self.derived.is_up_to_date() || self.objects.get::<Service>(name).is_some() {
             return None;

@@ -217,6 +217,8 @@ impl Status<'_> {
         warnings.extend(self.cluster.warnings(mesh, self.config, now));
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());
+        warnings.extend(self.full_subnets());
+        warnings.extend(self.warnings.full_mac_table(mesh, now.instant));
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
 
         if !self.config.mesh.password {
@@ -258,8 +260,15 @@ impl Status<'_> {
         warnings.extend(self.service_client_warnings());
         warnings.extend_from_slice(&self.containers.declared.warnings);
         warnings.extend(self.shared_service_names());
+        let mut missing = self.missing_backends();
         for service in services {
-            let why = self.service_errors(service).join("; ");
+            let mut errors = self.service_errors(service);
+            errors.extend(
+                missing
+                    .remove(service.spec().name.as_str())
+                    .map(|why| format!("{why}; start or undrain a backend, or remove the service")),
+            );
+            let why = errors.join("; ");
             if !why.is_empty() {
                 warnings.push(Warning::Service { name: service.spec().name.clone(), why });
             }

@@ -284,7 +284,7 @@ fn is_removed_with_old_key(kind: Kind, id: &str, forgotten: &BTreeSet<String>, u
         Kind::Host => forgotten.contains(id),
         Kind::Revocation => forgotten.contains(id) || id == us.to_string(),
         Kind::Decree => id == Decree::revocation_id(us),
-        Kind::Policy | Kind::Gateway | Kind::Service | Kind::Invitation | Kind::Ephemeral => false,
+        Kind::Policy | Kind::Gateway | Kind::Service | Kind::Invitation | Kind::Ephemeral | Kind::OutsideName => false,
     }
 }
 

@@ -31,7 +31,7 @@ use weft_api::trust as api;
 use weft_gossip::{Entry, Kind, TrustEntry};
 use weft_router::frames::macs::owners::Rights;
 use weft_router::{ConnId, Identity, Psk};
-use weft_trust::{Admin, Authority, Certificate, Member, Role, SigningKey, Subject};
+use weft_trust::{Admin, Authority, Certificate, Member, Role, Signer, SigningKey, Subject};
 use weft_wire::PeerName;
 
 pub(crate) use self::conversion::{ConversionContext, is_alone_and_open};
@@ -384,6 +384,22 @@ impl Trust {
 
     fn describe_host(&self, host: PeerName, mesh: &Mesh) -> api::Host {
         api::Host { name: host, nickname: self.roster.display_name(host, mesh) }
+    }
+
+    /// Names the admin that has made a signature. A network key does not tell on which host it was used.
+    pub(crate) fn describe_signer(&self, signer: &Signer, mesh: &Mesh) -> String {
+        match signer {
+            Signer::Host(certificate) => self.roster.display_name(certificate.subject.name, mesh),
+            Signer::NetworkKey(key) => {
+                let holders = self.roster.records.values().filter(|record| record.network_key == Some(*key));
+                let holders: Vec<&str> = holders.map(|record| record.nickname.as_str()).collect();
+                if holders.is_empty() {
+                    "the network key".to_owned()
+                } else {
+                    format!("the network key of {}", holders.join(" and "))
+                }
+            }
+        }
     }
 
     /// Returns the secret of a trusted network key, if this host has one unlocked or saved.

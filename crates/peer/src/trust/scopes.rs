@@ -93,16 +93,8 @@ impl Trust {
         now: Now,
     ) -> Result<Vec<Edit>, Failure> {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
-        let host = self.find_admitted(text, mesh)?;
+        let host = self.find_for_scope(text, scope.is_some(), mesh)?;
         let authority = self.authority()?;
-        if authority.is_revoked(host) {
-            return Err(Failure::taken(format!("{text} is revoked")).hint("`weft host revoke --undo` takes it back"));
-        }
-        if scope.is_some() && (authority.is_admin(host) || host == mesh.name()) {
-            return Err(Failure::taken(format!("{text} is an admin, and so could end its own scope"))
-                .hint(format!("make it a member first: `weft admin remove {text}`")));
-        }
-
         let listed = self.roster.records.get(&host).cloned();
         let mut record = listed
             .or_else(|| self.unlisted_hosts(mesh).into_iter().find(|record| record.subject.name == host))
@@ -137,6 +129,29 @@ impl Trust {
             objects.apply(&[record], now)
         };
         Ok(vec![objects.amend(&others)?, change?])
+    }
+
+    /// Finds a host that may get a scope, or else lose one.
+    pub(crate) fn find_for_scope(&self, text: &str, gets_scope: bool, mesh: &Mesh) -> Result<PeerName, Failure> {
+        let host = self.find_admitted(text, mesh)?;
+        let authority = self.authority()?;
+        if authority.is_revoked(host) {
+            return Err(Failure::taken(format!("{text} is revoked")).hint("`weft host revoke --undo` takes it back"));
+        }
+        if gets_scope && (authority.is_admin(host) || host == mesh.name()) {
+            return Err(Failure::taken(format!("{text} is an admin, and so could end its own scope"))
+                .hint(format!("make it a member first: `weft admin remove {text}`")));
+        }
+
+        Ok(host)
+    }
+
+    /// Returns a host's nickname in the roster, or its id if it has none of its own.
+    pub(crate) fn unique_name(&self, host: PeerName) -> String {
+        let nickname = self.roster.records.get(&host).map_or("", |record| &record.nickname);
+        let is_own = !nickname.is_empty()
+            && self.authority().is_ok_and(|authority| self.roster.is_free(nickname, host, authority));
+        if is_own { nickname.to_owned() } else { host.to_string() }
     }
 
     /// Returns unscoped records for the hosts that the roster lacks. While scopes are in use, such a host may have a

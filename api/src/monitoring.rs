@@ -1,0 +1,68 @@
+//! What is wrong with a network, what has happened in it, and who uses its lines.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// One cause of trouble, as `weft check`, `weft status`, the status page and the metrics show it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Problem {
+    /// The affected hosts.
+    pub hosts: Vec<String>,
+    /// A description of the problem, with its remedy.
+    pub problem: String,
+    /// The kind of problem; see [`Diagnosis::label`](crate::codes::Diagnosis::label).
+    pub code: String,
+    /// A text that is the same on all hosts for as long as the problem lasts.
+    pub id: String,
+    /// The time at which the problem was first seen, in Unix seconds; `None` from a router before release 0.4.0.
+    pub since: Option<u64>,
+}
+
+/// An item of the response to `GET /events/{after}`: something that a host has seen happen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Event {
+    /// A number that is greater than that of all earlier events on this host.
+    pub number: u64,
+    /// The time, in Unix seconds.
+    pub time: u64,
+    /// `host`, `path`, `gateway`, `object` or `problem`.
+    pub kind: String,
+    /// The host or object that the event is about.
+    pub subject: String,
+    /// What has happened to the subject.
+    pub text: String,
+    /// The admin that has signed the change of an object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+}
+
+/// An item of the response to `GET /traffic`: the totals of one interface of a local container since it was attached.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ContainerTraffic {
+    /// The container's name.
+    pub name: String,
+    /// The interface's addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The bytes that the container has sent.
+    pub sent_bytes: u64,
+    /// The packets that the container has sent.
+    pub sent_packets: u64,
+    /// The bytes that the container has received.
+    pub received_bytes: u64,
+    /// The packets that the container has received.
+    pub received_packets: u64,
+}
+
+/// The traffic that a router has carried in the last seconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Load {
+    /// The rate of both directions together, in Mbit/s.
+    pub mbits: u64,
+    /// The share of broadcast and multicast among the frames, in percent.
+    pub flooded_percent: u64,
+}
