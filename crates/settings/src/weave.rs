@@ -31,7 +31,7 @@ pub fn uses_weave_names(bridge: &str) -> bool {
 
 /// Returns whether one of Weave Net's switches was turned off, as in `--proxy=false`.
 pub fn is_off(switch: Option<&str>) -> bool {
-    switch.is_some_and(|text| ["false", "f", "no", "off", "0"].contains(&text.to_lowercase().as_str()))
+    switch.is_some_and(|text| crate::spelling::switch(text.as_ref(), false) == Some(false))
 }
 
 /// Returns a container's id as the caller knows it: scripts for Weave Net get its names for the special holders.
