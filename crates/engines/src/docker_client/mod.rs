@@ -555,7 +555,10 @@ impl Docker {
                 running: state.running,
                 pid: u32::try_from(state.pid).ok().filter(|pid| *pid > 0),
                 has_run_before: !state.finished_at.is_empty() && !state.finished_at.starts_with(ZERO_TIMESTAMP_PREFIX),
-                restart: found.host_config.restart_policy.name,
+                restart: match found.host_config.restart_policy {
+                    policy if policy.retries > 0 => format!("{}:{}", policy.name, policy.retries),
+                    policy => policy.name,
+                },
                 network_mode: found.host_config.network_mode,
                 variables: found.config.env,
                 program: found.program,
@@ -570,10 +573,14 @@ impl Docker {
     /// # Errors
     /// The daemon does not answer, or there is no such container.
     pub async fn set_restart(&self, name: &str, restart: &str) -> Result<(), DockerError> {
+        let (restart, retries) = restart.split_once(':').unwrap_or((restart, ""));
         // Docker 20.10 gives a container without a policy an empty one.
         let is_known = restart.is_empty() || RESTARTING_POLICIES.contains(&restart);
         let policy = if is_known { restart } else { "no" };
-        let change = json!({ "RestartPolicy": { "Name": policy } });
+        let mut change = json!({ "RestartPolicy": { "Name": policy } });
+        if let Ok(retries) = retries.parse::<u32>() {
+            change["RestartPolicy"]["MaximumRetryCount"] = retries.into();
+        }
         let path = format!("/containers/{}/update", escape(name));
         Ok(self.post(&path).json(&change).run().await?)
     }

@@ -92,6 +92,7 @@ objects! {
     }
 
     struct RestartPolicy {
+        retries: u32 = "MaximumRetryCount",
         name: String = "Name",
     }
 
