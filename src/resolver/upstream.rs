@@ -8,7 +8,6 @@
 
 pub(crate) mod exchange;
 mod flights;
-mod resolv_conf;
 mod silence;
 
 use std::fs::File;
@@ -22,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_dns::{Transport, truncate_for_udp};
+use weft_linux::net::resolv_conf;
 
 use self::exchange::{ReplyRank, exchange};
 use self::flights::PendingReplies;

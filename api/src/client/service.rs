@@ -10,7 +10,7 @@ use crate::service::{
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// Returns all services with their backends.
+    /// Returns all services with their backends. [`Self::services_with_options`] is the current call.
     pub async fn services(&self) -> Called<Services> {
         self.get(routes::SERVICES).await
     }
@@ -20,7 +20,7 @@ impl Client {
         self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
     }
 
-    /// Returns all services with their backends and published ports.
+    /// Returns all services with their backends and published ports. [`Self::services_with_options`] is the current call.
     pub async fn service_statuses(&self) -> Called<ServiceStatuses> {
         self.get(routes::SERVICES).await
     }

@@ -9,7 +9,7 @@ use weft_api::service::{
     Balance, DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
 };
 use weft_desired::service::{parse_address, parse_clients};
-use weft_engines::attach::health::set_health;
+use weft_engines::attach::health_override::set_health;
 
 use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::missed::MissedHosts;

@@ -130,7 +130,7 @@ impl Trust {
                 format!("{host} is an ephemeral host that the roster does not list: run its `weft join` line again")
             }
             Some(why) => {
-                format!("the certificate of {host} does not count, for {why}; to get another, run there {invite}")
+                format!("the certificate of {host} is not valid, because {why}; to get another, run there {invite}")
             }
         };
         // Release 0.2.0 could not read the other reason.

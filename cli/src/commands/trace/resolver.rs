@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use weft_linux::container::inside::ContainerRoot;
+use weft_linux::net::resolv_conf::{options, search_domains, servers};
 
 use super::sender::Sender;
 
@@ -56,25 +57,15 @@ impl Resolver {
     }
 
     fn new(hosts: String, resolv_conf: &str) -> Self {
-        let mut servers = Vec::new();
-        let mut search = Vec::new();
-        let mut ndots = 1;
-        for mut words in resolv_conf.lines().map(str::split_ascii_whitespace) {
-            match words.next() {
-                Some("nameserver") => servers.extend(words.next().and_then(|word| word.parse::<IpAddr>().ok())),
-                Some("search" | "domain") => search = words.map(str::to_owned).collect(),
-                Some("options") => {
-                    let mut given = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
-                    ndots = given.next_back().unwrap_or(ndots);
-                }
-                _ => {}
-            }
+        Self {
+            hosts,
+            servers: servers(resolv_conf.as_bytes()).iter().take(MAX_SERVERS).map(|server| server.ip()).collect(),
+            search: search_domains(resolv_conf).into_iter().map(str::to_owned).collect(),
+            ndots: options(resolv_conf)
+                .filter_map(|option| option.strip_prefix("ndots:")?.parse().ok())
+                .last()
+                .unwrap_or(1),
         }
-        servers.truncate(MAX_SERVERS);
-        if servers.is_empty() {
-            servers.push(Ipv4Addr::LOCALHOST.into());
-        }
-        Self { hosts, servers, search, ndots }
     }
 
     /// Resolves a name by the container's `/etc/hosts`, and then by its name servers.

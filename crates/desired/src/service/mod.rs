@@ -13,14 +13,14 @@
 mod backends;
 mod choice;
 mod destinations;
+mod inputs;
 mod object;
-mod rules;
 mod table;
 
 pub use backends::{ServiceBackends, address_conflict_warning, balance};
 pub use destinations::Destinations;
+pub(crate) use inputs::PublishedService;
+pub use inputs::{Publishing, ReturnRoute, ServiceRules};
 pub(crate) use object::is_name;
 pub use object::{Service, ServiceError, check, parse_address, parse_clients};
-pub(crate) use rules::PublishedService;
-pub use rules::{Publishing, ReturnRoute, ServiceRules};
 pub use table::{Builder, TABLE, USE_MEMORY, idle_table, used_set};

@@ -16,7 +16,7 @@ pub mod detach;
 mod error;
 pub mod expose;
 pub mod find;
-pub mod health;
+pub mod health_override;
 mod ifname;
 pub mod list;
 pub mod names;
@@ -234,7 +234,7 @@ async fn label_plugin_container(
         Some(health) if is_health_only(labels) => health,
         Some(_) | None => return Err(AttachError::LabelledByDocker(target.clone())),
     };
-    let updated = health::set_health(client, &target.to_string(), Some(health)).await?;
+    let updated = health_override::set_health(client, &target.to_string(), Some(health)).await?;
 
     let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap_or_default();
     let addresses =

@@ -9,8 +9,9 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use serde_json::Value;
 use weft_api::values::decoded;
+use weft_linux::net::resolv_conf::name_servers;
 
-use crate::docker::runtime::resolv_conf::{EMBEDDED_RESOLVER, name_servers};
+use crate::docker::runtime::resolv_conf::EMBEDDED_RESOLVER;
 use crate::docker::setup::{DAEMON_JSON, settings};
 use crate::docker_client::Docker;
 

@@ -13,4 +13,5 @@ pub(crate) mod links;
 pub(crate) mod netlink;
 pub mod netns;
 pub(crate) mod notices;
+pub mod resolv_conf;
 pub(crate) mod routing_rules;

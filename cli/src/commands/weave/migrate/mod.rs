@@ -275,7 +275,7 @@ async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: Weav
     let moved = take_over::run(caller, &docker, record, snapshot).await.map_err(with_advice)?;
     ensure!(
         moved.faults.is_empty(),
-        "weft runs, but not all has arrived: {}. Mend that, and run this command again",
+        "weft runs, but it has not taken everything over: {}. Mend that, and run this command again",
         moved.faults.join("; ")
     );
     end_step(&caller.client).await?;

@@ -12,12 +12,13 @@ use hyper::{Request, Response, StatusCode};
 use serde_json::{Map, Value, json};
 use weft_api::ContainerId;
 use weft_api::types::Network;
+use weft_linux::net::resolv_conf::search_domains;
 
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full, is_runc};
 use crate::docker::driver::is_our_driver;
 use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, opts_out, wanted_cidr};
-use crate::docker::runtime::resolv_conf::{self, search_domains};
+use crate::docker::runtime::resolv_conf;
 use crate::docker_client::model;
 use crate::take_object;
 

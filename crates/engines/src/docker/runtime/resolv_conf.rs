@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use weft_api::values::decoded;
+use weft_linux::net::resolv_conf::{name_servers, options, search_domains};
 use weft_linux::system::files;
 
 /// Reads a `resolv.conf` in any encoding. Returns an empty text if the file cannot be read.
@@ -31,31 +32,11 @@ pub(super) fn with_resolver(text: &str, resolver: Ipv4Addr, domain: &str, has_cu
         new_text.push_str(&format!("search {}\n", search.join(" ")));
     }
     new_text.push_str(&format!("nameserver {resolver}\n"));
-    for line in text.lines().filter(|line| value(line, "options").is_some()) {
+    for line in text.lines().filter(|line| options(line).next().is_some()) {
         new_text.push_str(line);
         new_text.push('\n');
     }
     (new_text != text).then_some(new_text)
-}
-
-/// Returns the name servers listed in a `resolv.conf`.
-pub(crate) fn name_servers(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().filter_map(|line| value(line, "nameserver"))
-}
-
-/// Returns the search domains of a `resolv.conf`. The last `search` or `domain` line wins (resolv.conf(5)).
-pub(crate) fn search_domains(text: &str) -> Vec<&str> {
-    text.lines()
-        .filter_map(|line| value(line, "search").or_else(|| value(line, "domain")))
-        .next_back()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect()
-}
-
-fn value<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {
-    let rest = line.trim_start().strip_prefix(keyword)?;
-    rest.starts_with([' ', '\t']).then(|| rest.trim())
 }
 
 /// The address of Docker's embedded resolver, which containers on user-defined networks query.

@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use weft_linux::net::resolv_conf::{name_servers, search_domains};
 use weft_linux::system::files::{self, remove_if_present};
 
-use crate::docker::runtime::resolv_conf::{self, name_servers, search_domains};
+use crate::docker::runtime::resolv_conf;
 use crate::{io_error_context, read_json, with_name_suffix};
 
 /// weft's resolver, with the fallback servers and search domains that containers get along with it.

@@ -4,21 +4,15 @@
 //! names no server, or is missing, means the server on this host.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::str::SplitAsciiWhitespace;
 
 /// Returns the servers that a `resolv.conf` lists, in its order and each once.
-pub(super) fn servers(text: &[u8]) -> Vec<SocketAddr> {
+pub fn servers(text: &[u8]) -> Vec<SocketAddr> {
     let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     let mut servers = Vec::new();
-    for line in text.split(|byte| *byte == b'\n') {
-        let line = String::from_utf8_lossy(line);
-        let mut words = line.split_ascii_whitespace();
-        if words.next() != Some("nameserver") {
-            continue;
-        }
-        if let Some(server) = words.next().and_then(server) {
-            if !servers.contains(&server) && servers.len() < MAX_SERVERS {
-                servers.push(server);
-            }
+    for server in name_servers(&String::from_utf8_lossy(text)).filter_map(server) {
+        if !servers.contains(&server) && servers.len() < MAX_SERVERS {
+            servers.push(server);
         }
     }
     if servers.is_empty() {
@@ -28,10 +22,30 @@ pub(super) fn servers(text: &[u8]) -> Vec<SocketAddr> {
 }
 
 /// Returns whether the servers are to be queried over TCP only (`options use-vc`), because UDP does not get through.
-pub(super) fn is_tcp_only(text: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(text);
-    let mut options = text.lines().filter_map(|line| line.strip_prefix("options"));
-    options.any(|options| options.split_ascii_whitespace().any(|word| word == "use-vc"))
+pub fn is_tcp_only(text: &[u8]) -> bool {
+    options(&String::from_utf8_lossy(text)).any(|option| option == "use-vc")
+}
+
+/// Returns the name servers as they are written.
+pub fn name_servers(text: &str) -> impl Iterator<Item = &str> {
+    entries(text, &["nameserver"]).filter_map(|mut words| words.next())
+}
+
+/// Returns the search domains. The last `search` or `domain` line wins (resolv.conf(5)).
+pub fn search_domains(text: &str) -> Vec<&str> {
+    entries(text, &["search", "domain"]).last().into_iter().flatten().collect()
+}
+
+/// Returns the words of all `options` lines.
+pub fn options(text: &str) -> impl Iterator<Item = &str> {
+    entries(text, &["options"]).flatten()
+}
+
+/// Returns the further words of each line that begins with one of these keywords.
+fn entries<'a>(text: &'a str, keywords: &[&str]) -> impl Iterator<Item = SplitAsciiWhitespace<'a>> {
+    text.lines()
+        .map(str::split_ascii_whitespace)
+        .filter_map(|mut words| keywords.contains(&words.next()?).then_some(words))
 }
 
 /// Parses the address of a `nameserver` line. It may also have a port (`10.0.0.1:5353`, `[::1]:5353`), which C
