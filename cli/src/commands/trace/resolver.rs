@@ -2,7 +2,7 @@
 //! network namespace.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_linux::container::inside::ContainerRoot;
@@ -218,7 +218,7 @@ mod tests {
         let resolver = Resolver::new("10.0.0.1 a DB # c\n#10.0.0.2 db".to_owned(), "");
         assert_eq!(resolver.in_hosts("db"), [IpAddr::from([10, 0, 0, 1])]);
         assert!(resolver.in_hosts("c").is_empty());
-        assert_eq!(resolver.servers, [Ipv4Addr::LOCALHOST]);
+        assert_eq!(resolver.servers, [IpAddr::from([127, 0, 0, 1])]);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use weft_linux::switch::ownership;
 use super::record::{Journal, Record};
 use super::router::reset_args;
 use super::snapshot::WeftSnapshot;
-use super::take_over::plug_into;
+use super::take_over::{plug_into, WEAVE_PORT_PREFIX};
 use super::weave_net::{Report, WeaveNet};
 use super::{BRIDGE, OLD_BRIDGE, SECOND_BRIDGE, settings};
 use crate::caller::Caller;
@@ -135,7 +135,7 @@ async fn remove_weft(client: &Client, output: &mut Output, docker: &Docker, link
         rename_ports(docker, links).await?;
         if has_old_bridge {
             let mut ports = links.list_ports(BRIDGE).await?;
-            ports.retain(|port| port.starts_with("vethw"));
+            ports.retain(|port| port.starts_with(WEAVE_PORT_PREFIX));
             plug_into(links, OLD_BRIDGE, &ports).await?;
         }
     }

@@ -37,7 +37,7 @@ use crate::with_causes;
 /// Name prefixes of the ports that stay on the old bridge: its router's, and those of joined bridges.
 const ROUTER_PORTS: [&str; 2] = ["vethwe-", "vethweb"];
 /// The name prefix of all ports that Weave Net has created.
-const WEAVE_PORT_PREFIX: &str = "vethw";
+pub(super) const WEAVE_PORT_PREFIX: &str = "vethw";
 /// Seconds that Weave Net's router gets to stop gracefully.
 const WEAVE_STOP_TIMEOUT_SECS: i32 = 1;
 /// The time that weft may take to connect to another host.
