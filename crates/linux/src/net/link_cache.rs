@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use nix::libc::{RTM_DELLINK, RTM_NEWLINK, RTMGRP_LINK};
+use nix::libc::{AF_BRIDGE, RTM_DELLINK, RTM_NEWLINK, RTMGRP_LINK};
 use nix::sys::socket::SockProtocol;
 use rtnetlink::packet_route::link::LinkMessage;
 use tokio::time::Instant;
@@ -81,6 +81,27 @@ impl LinkCache {
     pub(crate) async fn changed(&self) {
         self.notices.next().await;
     }
+
+    /// Waits like [`Self::changed`], but not for what a bridge says of its ports, as it does when a port's timer ends.
+    pub(crate) async fn link_changed(&mut self) {
+        let mut has_changed = false;
+        while !has_changed {
+            self.notices.next().await;
+            let is_complete = self.notices.read(|notification| {
+                self.stale.extend(link_of(notification));
+                has_changed |= !is_from_bridge(notification);
+            });
+            if !is_complete {
+                self.invalidate_all();
+                return;
+            }
+        }
+    }
+}
+
+/// Returns whether a notification has the family of bridges (`ifi_family`, after `nlmsghdr`).
+fn is_from_bridge(notification: &[u8]) -> bool {
+    notification.get(16).is_some_and(|family| i32::from(*family) == AF_BRIDGE)
 }
 
 /// Returns the index of the link that a notification is about (`ifi_index`, after `nlmsghdr`); `None` if it is not

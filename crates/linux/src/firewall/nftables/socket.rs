@@ -116,8 +116,12 @@ impl Socket {
     /// Enlarges the send buffer for a transaction of this many bytes, and returns how many bytes fit. Only the host's
     /// root may exceed `net.core.wmem_max`.
     pub(super) fn reserve(&self, bytes: usize) -> usize {
+        let capacity = self.capacity();
+        if capacity >= bytes {
+            return capacity;
+        }
         let wanted = bytes + TRANSACTION_OVERHEAD;
-        if self.capacity() < bytes && setsockopt(&self.0, sockopt::SndBufForce, &wanted).is_err() {
+        if setsockopt(&self.0, sockopt::SndBufForce, &wanted).is_err() {
             // A failure shows in the returned capacity.
             let _ = setsockopt(&self.0, sockopt::SndBuf, &wanted);
         }

@@ -54,7 +54,7 @@ pub(super) struct Containers {
     notices: mpsc::Receiver<Notice>,
     /// The MACs that have announced a change of their multicast groups since the last run.
     announcers: BTreeSet<MacAddr>,
-    next_round: Instant,
+    last_round: Instant,
     reported_ports: Ports,
     reported_links: BTreeMap<String, Vec<OtherLink>>,
     /// The usage of the fullest container's connection tracking table that was reported last, in percent.
@@ -116,9 +116,7 @@ impl Reconcile for Containers {
 
         let mut deadlines: Vec<Instant> = self.containers.values().filter_map(Container::next_attempt).collect();
         if !self.containers.is_empty() {
-            let is_in_flux = self.containers.values().any(Container::is_in_flux);
-            let rest = if is_in_flux { 0 } else { self.cache.slowdown() - 1 };
-            deadlines.push(self.next_round + CHECK_ROUND_INTERVAL * rest);
+            deadlines.push(self.next_round());
         }
         if is_unfinished {
             deadlines.push(Instant::now());
@@ -128,7 +126,7 @@ impl Reconcile for Containers {
 
     async fn disturbed(&mut self) {
         tokio::select! {
-            () = self.cache.changed() => {}
+            () = self.cache.link_changed() => {}
             Some(notice) = self.notices.recv() => self.handle_notice(notice),
         }
     }
@@ -151,7 +149,7 @@ impl Containers {
             multicast: Multicast::new(),
             notices,
             announcers: BTreeSet::new(),
-            next_round: Instant::now(),
+            last_round: Instant::now(),
             reported_ports: Ports::default(),
             reported_links: BTreeMap::new(),
             reported_tracking: 0,
@@ -226,11 +224,17 @@ impl Containers {
         all
     }
 
+    /// Returns the time of the next round of routine checks.
+    fn next_round(&self) -> Instant {
+        let is_in_flux = self.containers.values().any(Container::is_in_flux);
+        self.last_round + CHECK_ROUND_INTERVAL * if is_in_flux { 1 } else { self.cache.slowdown() }
+    }
+
     /// Passes the desired settings to the containers, and returns the visits that are due, by port name.
     fn plan(&mut self, namespaces: &BTreeMap<&str, Namespace>) -> BTreeMap<String, Visit> {
-        let is_round = self.next_round <= Instant::now();
+        let is_round = self.next_round() <= Instant::now();
         if is_round {
-            self.next_round = Instant::now() + CHECK_ROUND_INTERVAL;
+            self.last_round = Instant::now();
         }
 
         let mut checks: Vec<_> = self
