@@ -313,6 +313,10 @@ impl Gossip {
 
     /// Returns the next pending event, if any.
     pub fn poll_event(&mut self) -> Option<Event> {
+        if self.events.is_empty() {
+            // A host that joins queues an event for each entry of the whole network.
+            self.events.shrink_to_fit();
+        }
         self.events.pop_front()
     }
 

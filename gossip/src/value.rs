@@ -580,7 +580,7 @@ fn parse_list<T: FromStr>(
     name: &'static str,
     max_items: usize,
 ) -> Result<Vec<T>, ParseEntryError> {
-    let mut items = Vec::new();
+    let mut items = Vec::with_capacity(1);
     for item in required(fields, name)?.split(',').filter(|item| !item.is_empty()) {
         if items.len() == max_items {
             return Err(ParseEntryError::Field(name));

@@ -229,7 +229,7 @@ fn scale(sizes: &str) -> Result<(), String> {
     let sizes: Vec<&str> = sizes.split(',').collect();
     let real: Vec<&str> =
         sizes.iter().copied().filter(|size| size.parse::<u16>().is_ok_and(|n| n <= MAX_REAL_ROUTERS)).collect();
-    Step::new("as in production", build_sim()?).args(["production", "50", "500"]).run()?;
+    optimised_sim(&["production", "50", "500"])?;
     let simulated = Step::new("simulated", build_sim()?).args(["scale"]);
     let mut outcomes = vec![simulated.args(&sizes).count_checks()];
     if !real.is_empty() {

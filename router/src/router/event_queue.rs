@@ -7,6 +7,9 @@ use std::collections::VecDeque;
 
 use crate::Event;
 
+/// The events that an empty queue keeps room for, after a burst has made it grow.
+const MAX_IDLE_CAPACITY: usize = 32;
+
 /// Events that the caller has not been given yet.
 #[derive(Debug, Default)]
 pub(super) struct EventQueue {
@@ -32,7 +35,12 @@ impl EventQueue {
     }
 
     pub(super) fn pop_front(&mut self) -> Option<Event> {
-        self.urgent.pop_front().or_else(|| self.others.pop_front())
+        let event = self.urgent.pop_front().or_else(|| self.others.pop_front());
+        if event.is_none() {
+            self.urgent.shrink_to(MAX_IDLE_CAPACITY);
+            self.others.shrink_to(MAX_IDLE_CAPACITY);
+        }
+        event
     }
 }
 

@@ -34,7 +34,8 @@ type Key = (Network, IpAddr);
 #[derive(Debug, Default)]
 pub struct Bindings {
     addresses: BTreeMap<(Location, Network, MacAddr), Box<[IpAddr]>>,
-    holders: BTreeMap<Key, BTreeSet<Holder>>,
+    /// The holders of each address, in order. Nearly all have one, for which a set would take five times the memory.
+    holders: BTreeMap<Key, Vec<Holder>>,
     address_counts: BTreeMap<Location, usize>,
     sole_holders: Arc<SoleHolders>,
     /// The same addresses by their holders' locations, each list in order.
@@ -58,7 +59,8 @@ impl Bindings {
             }
             *self.address_counts.entry(location).or_default() += 1;
             let key = (network, *addr);
-            self.holders.entry(key).or_default().insert((location, mac));
+            let holders = self.holders.entry(key).or_insert_with(|| Vec::with_capacity(1));
+            holders.insert(holders.partition_point(|other| *other < (location, mac)), (location, mac));
             self.refresh(key);
         }
         let rejected = addresses.len() - accepted.len();
@@ -74,7 +76,7 @@ impl Bindings {
         for addr in addresses.into_iter().flatten() {
             let key = (network, addr);
             if let Some(holders) = self.holders.get_mut(&key) {
-                holders.remove(&(location, mac));
+                holders.retain(|other| *other != (location, mac));
                 if holders.is_empty() {
                     self.holders.remove(&key);
                 }
@@ -119,8 +121,7 @@ impl Bindings {
 
     /// Updates the view of an address from the table.
     fn refresh(&mut self, key: Key) {
-        let sole_holder =
-            self.holders.get(&key).filter(|holders| holders.len() == 1).and_then(BTreeSet::first).copied();
+        let sole_holder = self.holders.get(&key).filter(|holders| holders.len() == 1).map(|holders| holders[0]);
         if self.sole_holders.get(&key).copied() == sole_holder {
             return;
         }
@@ -147,13 +148,13 @@ impl Bindings {
     #[cfg(test)]
     fn check(&self) {
         assert!(self.len() <= MAX_ADDRESSES);
-        let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut holders = BTreeMap::<_, Vec<_>>::new();
         let mut count = BTreeMap::new();
         for ((location, network, mac), addresses) in &self.addresses {
             assert!(!addresses.is_empty());
             for addr in addresses {
                 let holder = (*location, *mac);
-                assert!(holders.entry((*network, *addr)).or_default().insert(holder));
+                holders.entry((*network, *addr)).or_default().push(holder);
                 *count.entry(*location).or_default() += 1;
             }
         }

@@ -115,7 +115,7 @@ type SharedEntries = HashMap<Key, SharedEntry, RandomState>;
 pub struct MacTable {
     last_seen: BTreeMap<Key, Instant>,
     entries: Arc<SharedEntries>,
-    claims: BTreeMap<Key, BTreeMap<Location, ClaimKind>>,
+    claims: BTreeMap<(Key, Location), ClaimKind>,
     claim_counts: BTreeMap<Location, usize>,
     /// The number of entries at each location that are not claimed for it.
     unclaimed_counts: BTreeMap<Location, usize>,
@@ -181,7 +181,7 @@ impl MacTable {
         // The counts depend on whether an entry's location is claimed, so the entry is removed while the claim changes.
         let last_seen = self.last_seen.get(&key).copied().unwrap_or(now);
         self.remove_entry(key);
-        self.claims.entry(key).or_default().insert(location, kind);
+        self.claims.insert((key, location), kind);
         if old_claim.is_none() {
             *self.claim_counts.entry(location).or_default() += 1;
         }
@@ -222,7 +222,7 @@ impl MacTable {
     pub fn remove_peer(&mut self, peer: PeerName) -> Vec<LocationChange> {
         let gone = Location::Peer(peer);
         let claimed: Vec<Key> =
-            self.claims.iter().filter(|(_, claims)| claims.contains_key(&gone)).map(|(key, _)| *key).collect();
+            self.claims.keys().filter(|(_, location)| *location == gone).map(|(key, _)| *key).collect();
 
         let mut placed = BTreeMap::new();
         for (network, mac) in claimed {
@@ -261,9 +261,9 @@ impl MacTable {
     /// Returns the MACs that are registered in several locations, with those locations. Of the containers that share a
     /// MAC, only the last to register it or send from it gets frames from other hosts.
     pub fn contested(&self) -> impl Iterator<Item = (Network, MacAddr, Vec<Location>)> {
-        self.claims.keys().filter_map(|key| {
+        self.claims.keys().filter_map(|(key, location)| {
             let locations: Vec<Location> = self.registered_at(*key).collect();
-            (locations.len() > 1).then_some((key.0, key.1, locations))
+            (locations.len() > 1 && locations[0] == *location).then_some((key.0, key.1, locations))
         })
     }
 
@@ -291,12 +291,16 @@ impl MacTable {
     }
 
     fn claim_of(&self, key: Key, location: Location) -> Option<ClaimKind> {
-        self.claims.get(&key)?.get(&location).copied()
+        self.claims.get(&(key, location)).copied()
+    }
+
+    fn claims_on(&self, key: Key) -> impl Iterator<Item = (Location, ClaimKind)> {
+        let claims = self.claims.range((key, Location::Local)..).take_while(move |((other, _), _)| *other == key);
+        claims.map(|((_, location), kind)| (*location, *kind))
     }
 
     fn registered_at(&self, key: Key) -> impl Iterator<Item = Location> {
-        let claims = self.claims.get(&key).into_iter().flatten();
-        claims.filter(|(_, kind)| **kind == ClaimKind::Registered).map(|(location, _)| *location)
+        self.claims_on(key).filter(|(_, kind)| *kind == ClaimKind::Registered).map(|(location, _)| location)
     }
 
     /// Returns the location that a MAC should have. `hint` wins unless the MAC is registered only elsewhere; without a
@@ -309,7 +313,7 @@ impl MacTable {
                 Some(_) | None => Some(first),
             };
         }
-        hint.or_else(|| self.claims.get(&key)?.keys().next().copied())
+        hint.or_else(|| self.claims_on(key).next().map(|(location, _)| location))
     }
 
     fn keys_where(&self, wanted: impl Fn(Key, &SharedEntry, Instant) -> bool) -> Vec<Key> {
@@ -350,16 +354,9 @@ impl MacTable {
     }
 
     fn unclaim(&mut self, key: Key, location: Location) {
-        let Some(claims) = self.claims.get_mut(&key) else {
-            return;
-        };
-        if claims.remove(&location).is_none() {
-            return;
+        if self.claims.remove(&(key, location)).is_some() {
+            decrement(&mut self.claim_counts, location);
         }
-        if claims.is_empty() {
-            self.claims.remove(&key);
-        }
-        decrement(&mut self.claim_counts, location);
     }
 
     /// Asserts the invariants of the module.
@@ -380,11 +377,9 @@ impl MacTable {
         assert_eq!(count, self.unclaimed_counts);
         assert!(count.values().all(|n| *n <= MAX_MACS_PER_LOCATION));
         let mut claimed = BTreeMap::new();
-        for (key, claims) in &self.claims {
-            assert!(self.entries.contains_key(key) && !claims.is_empty());
-            for location in claims.keys() {
-                *claimed.entry(*location).or_default() += 1;
-            }
+        for (key, location) in self.claims.keys() {
+            assert!(self.entries.contains_key(key));
+            *claimed.entry(*location).or_default() += 1;
         }
         assert_eq!(claimed, self.claim_counts);
         assert!(claimed.values().all(|n| *n <= MAX_CLAIMS_PER_LOCATION));
