@@ -26,7 +26,7 @@ use crate::table::Table;
 #[command(after_help = "\
 Examples:
   weft dns add db --name postgres         another name for a container
-  weft dns add 192.0.2.7 --name printer   a name while this host is up; `weft apply` makes lasting ones")]
+  weft dns add 192.0.2.7 --name printer   only while this host is up; see also `weft apply`")]
 pub struct DnsArgs {
     /// The subcommand. Without one, the command prints the names in the form that scripts read.
     #[command(subcommand)]

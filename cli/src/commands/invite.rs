@@ -81,11 +81,10 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult 
     };
 
     // The invitation exists, and its token must be printed whatever happens from here on.
-if client.roster().await.is_ok_and(|roster| roster.is_clock_behind) {
+    if client.roster().await.is_ok_and(|roster| roster.is_clock_behind) {
         caller.output.note("this host's clock is behind, so the invitation may expire early: set the clock");
     }
     if is_scoped {
-        
         if let Err(error) = super::admin::note_unenforced_scopes(caller).await {
             caller.output.note(&format!("cannot tell whether all hosts enforce scopes: {error}"));
         }

@@ -81,11 +81,13 @@ impl Peer {
     /// Returns the events that follow the one with this number, the oldest first.
     pub fn events(&self, after: u64) -> Vec<Event> {
         let mut events = self.journal.events(after);
-// A host is admitted before anybody knows its nickname.
-for event in &mut events {
-if let Ok(host) = event.subject.parse() { event.subject = self.trust.unique_name(host); }
-}
-events
+        // A host is admitted before anybody knows its nickname.
+        for event in &mut events {
+            if let Ok(host) = event.subject.parse() {
+                event.subject = self.trust.unique_name(host);
+            }
+        }
+        events
     }
 
     /// Finds a survey's problems, with what the roster says of the hosts that are down.

@@ -14,7 +14,10 @@ fn a_key_rotation_breaks_no_connection_and_reaches_a_host_that_was_down() {
     launch_and_invite(&lab, 4);
     lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
     lab.sh("host1", "umask 022; weft admin export >/run/old.key; [ $(stat -c %a /run/old.key) = 600 ]");
-    lab.sh("host1", "weft service add before --port 80 --label app=web");
+    lab.sh(
+        "host1",
+        "weft attach --name c1 --label app=web netns:c1; weft service add before --port 80 --label app=web",
+    );
     lab.crash("host4");
     wait_for_output(&lab, "host2", "weft host list | grep ^host4", "down");
     wait_for_output(&lab, "host3", "weft host list | grep ^host4", "down");
@@ -54,7 +57,7 @@ fn a_stolen_network_key_is_replaced_and_a_host_that_missed_the_change_is_reporte
     wait_until_healthy(&lab, "host3");
     // The thief still invites, but only into a network of its own.
     lab.sh("host4", &format!("{} host2", invite(&lab, "host1", "")));
-    wait_for_output(&lab, "host4", "weft debug connections", "does not count");
+    wait_for_output(&lab, "host4", "weft debug connections", "is not valid");
     assert_eq!(stream.end(), sink.wait());
 }
 

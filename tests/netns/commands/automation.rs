@@ -61,13 +61,14 @@ fn a_mistake_changes_nothing_and_pruning_names_what_it_opens() {
     for (text, error) in [
         (whole.replace("80:8080", "80;8080"), "network.yaml:5: spec.ports[0]"),
         (whole.replace("kind: Name", "kind: Nmae"), "network.yaml:20: kind"),
-        (whole.replace("name: host2", "name: host9"), "network.yaml:14: scope host9"),
         (format!("{whole}---\n{twin}"), "network.yaml:1: service web: the service twin publishes 8000"),
         ("# nothing\n".to_owned(), "has no documents"),
     ] {
         let refusal = apply(&lab, text, &["--prune"]).failure(1);
         assert!(refusal.contains(error), "{refusal}");
     }
+    let refusal = apply(&lab, whole.replace("name: host2", "name: host9"), &[]).failure(4);
+    assert!(refusal.contains("network.yaml:14: scope host9"), "{refusal}");
     assert_eq!(lab.sh("host1", "weft export"), empty);
 
     apply(&lab, &whole, &[]).success();

@@ -58,7 +58,11 @@ fn check_reports_blocked_udp_a_narrow_path_a_wrong_target_and_a_dead_host() {
     stop_dropping(&lab);
 
     drop_on_lan(&lab, "meta length > 1000");
-    eventually("the narrow path is found", DETECTION_TIMEOUT, || expect_output(check(), 1, "--mtu "));
+    eventually("the narrow path is found", DETECTION_TIMEOUT, || {
+        // A path's MTU is confirmed only while frames take it.
+        lab.ping("c1", "c7")?;
+        expect_output(check(), 1, "--mtu ")
+    });
     stop_dropping(&lab);
 
     lab.ok("host1", &["weft", "connect", "198.18.99.99"]);

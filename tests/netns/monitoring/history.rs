@@ -16,7 +16,7 @@ fn wait_for_events(lab: &Lab, expected: &[&str]) {
 fn events_name_hosts_and_signers_and_outlast_a_restart() {
     let lab = Lab::up("events", 3, 1, &[]);
     lab.make_admin("host2");
-lab.sh("host1", "weft events | grep 'host2: was admitted'");
+    lab.sh("host1", "weft events | grep 'host2: was admitted'");
     lab.sh("host3", "touch /run/followed; weft events --follow >/run/followed 2>&1 &");
     lab.sh(
         "host2",

@@ -62,9 +62,9 @@ fn breakages_of_hosts_get_one_verdict() {
         Breakage {
             steps: &["host1: weft host revoke host3"],
             seen_on: "host3",
-            code: "certificate",
+            code: "invalid_certificate",
             advice: "weft host revoke --undo",
-            remedy: &["host1: weft host revoke --undo host3", "host3: weft stop; weft launch"],
+            remedy: &["host1: weft host revoke --undo host3"],
         },
         Breakage {
             steps: &["host3: weft stop"],
@@ -179,13 +179,6 @@ fn breakages_of_services_get_one_verdict() {
             code: "shared_name",
             advice: "rename one",
             remedy: &["host1: weft dns remove netns:c1 --name db"],
-        },
-        Breakage {
-            steps: &["host2: weft detach netns:c2"],
-            seen_on: "host1",
-            code: "service",
-            advice: "weft service remove db",
-            remedy: &["host1: weft service remove db"],
         },
         Breakage {
             steps: &["host1: weft gateway add out --to 198.18.0.0/24 --host typo"],

@@ -20,7 +20,7 @@ use weft_linux::switch::ownership;
 use super::record::{Journal, Record};
 use super::router::reset_args;
 use super::snapshot::WeftSnapshot;
-use super::take_over::{plug_into, WEAVE_PORT_PREFIX};
+use super::take_over::{WEAVE_PORT_PREFIX, plug_into};
 use super::weave_net::{Report, WeaveNet};
 use super::{BRIDGE, OLD_BRIDGE, SECOND_BRIDGE, settings};
 use crate::caller::Caller;
