@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use support::lab::Lab;
-use support::{Helper, ensure, eventually};
+use support::{ensure, eventually};
 use weft_linux::net::netns::{NetNs, run_in};
 
 use super::policies::{app_selector, apply};
