@@ -9,6 +9,37 @@ use std::process::Output;
 use crate::step::cargo;
 use crate::{install_packages, is_installed};
 
+/// The command line of `cargo xtask bench`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Count instructions with valgrind instead of measuring time
+    #[arg(long)]
+    instructions: bool,
+    /// Compare weft with kernel VXLAN, wireguard-go, nebula and the program in WEFT_RELEASED, and write tables and a
+    /// chart (root, 5 rounds); cases and contenders are chosen by comma-separated parts of their names
+    #[arg(long, exclusive = true, num_args = 0..=3, value_names = ["ROUNDS", "CASES", "CONTENDERS"])]
+    overlays: Option<Vec<String>>,
+    /// Measure the throughput between one host and four others, by the number of its threads (root)
+    #[arg(long, exclusive = true)]
+    threads: bool,
+    /// Run only the benches with this word in their name
+    word: Option<String>,
+}
+
+/// Runs the selected benchmark.
+pub(crate) fn run(options: &Options) -> Result<(), String> {
+    let word = options.word.as_deref().unwrap_or_default();
+    if let Some(args) = &options.overlays {
+        crate::overlays::measure(args)
+    } else if options.threads {
+        crate::threads::measure()
+    } else if options.instructions {
+        count(word)
+    } else {
+        time(word)
+    }
+}
+
 /// All bench programs, as pairs of package and bench name.
 const BENCHES: &[(&str, &str)] = &[("weft-wire", "parse"), ("weft-router", "data_path")];
 /// The number of rounds in the first of the two counted runs.
@@ -17,7 +48,7 @@ const BASE_ROUNDS: u64 = 100;
 const EXTRA_ROUNDS: u64 = 2000;
 
 /// Times the benches with `filter` in their names.
-pub(crate) fn time(filter: &str) -> Result<(), String> {
+fn time(filter: &str) -> Result<(), String> {
     for (package, bench) in BENCHES {
         let args = format!("bench --locked --package {package} --bench {bench} -- {filter}");
         cargo("bench", &args).run()?;
@@ -26,7 +57,7 @@ pub(crate) fn time(filter: &str) -> Result<(), String> {
 }
 
 /// Counts the instructions of one round of each bench with `filter` in its name.
-pub(crate) fn count(filter: &str) -> Result<(), String> {
+fn count(filter: &str) -> Result<(), String> {
     install_packages(&[("valgrind", "valgrind")])?;
     if !is_installed("valgrind") {
         return Err("there is no valgrind (Debian's valgrind): install it".into());

@@ -12,12 +12,21 @@ const SHORT_LIST: &str = "tests/docker/short.txt";
 /// The number of scenarios that run side by side. Each has up to three Docker daemons.
 const JOBS: usize = 2;
 
-/// Runs the scenarios of `tests/docker/main.rs` that the arguments select.
-pub(crate) fn test(args: &[&str]) -> Result<(), String> {
-    let (release, selection) = match args {
-        ["--docker", release, selection @ ..] => (Some(release), selection),
-        selection => (None, selection),
-    };
+/// The command line of `cargo xtask docker`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Use Docker 20, 26 or 28 instead of this machine's
+    #[arg(long, value_name = "RELEASE")]
+    docker: Option<String>,
+    /// Take each engine and each way to attach once
+    #[arg(long, conflicts_with = "words")]
+    short: bool,
+    /// Run only the scenarios with one of these words in their name
+    words: Vec<String>,
+}
+
+/// Runs the selected scenarios of `tests/docker/main.rs`.
+pub(crate) fn test(options: &Options) -> Result<(), String> {
     prepare_for_docker()?;
     let mut variables = vec![
         ("WEFT_TEST_PODMAN", engines::podman()?.into()),
@@ -26,15 +35,15 @@ pub(crate) fn test(args: &[&str]) -> Result<(), String> {
         // Docker 28 comes with containerd 2.
         ("WEFT_TEST_CONTAINERD", docker_release("28")?.into()),
     ];
-    if let Some(release) = release {
+    if let Some(release) = &options.docker {
         variables.push(("WEFT_TEST_DOCKER", docker_release(release)?.into()));
     }
-    let all = test_list::build_program("docker")?.tests()?;
-    let tests = match selection {
-        [] => all,
-        ["--short"] => test_list::split_by_list(all, SHORT_LIST)?.0,
-        words => all.into_iter().filter(|test| test.matches(words)).collect(),
-    };
+    let mut tests = test_list::build_program("docker")?.tests()?;
+    if options.short {
+        (tests, _) = test_list::split_by_list(tests, SHORT_LIST)?;
+    } else if !options.words.is_empty() {
+        tests.retain(|test| test.matches(&options.words));
+    }
     runner::run(tests, JOBS, variables)
 }
 

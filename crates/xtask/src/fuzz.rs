@@ -13,7 +13,7 @@ use crate::step::{Step, cargo};
 use crate::{failed_at, project_root};
 
 /// Runs every target for this many seconds.
-pub(crate) fn fuzz(seconds: &str) -> Result<(), String> {
+pub(crate) fn fuzz(seconds: u32) -> Result<(), String> {
     let folder = project_root().join("tests/fuzz");
     // With an explicit `--target`, build scripts are compiled without the coverage flags.
     let host = Platform::host()?.target();

@@ -9,44 +9,33 @@ use crate::release::{Platform, Program, image};
 use crate::step::cargo;
 use crate::{built, chart, conda, debian, engines, failed_at, install_packages, test_list};
 
-/// Builds the release's image, and runs the steps of `tests/kubernetes` on a cluster that has it.
-pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
-    let mut proxy = "iptables";
-    let mut is_debug = false;
-    let mut name = "";
-    loop {
-        args = match args {
-            [] => break,
-            ["--proxy", mode @ ("iptables" | "nftables"), rest @ ..] => {
-                proxy = mode;
-                rest
-            }
-            ["--debug", rest @ ..] => {
-                is_debug = true;
-                rest
-            }
-            [only] if !only.starts_with('-') => {
-                name = only;
-                &[]
-            }
-            _ => {
-                return Err(format!("`{}` is not understood: `cargo xtask` lists the options", args.join(" ")));
-            }
-        };
-    }
+/// The command line of `cargo xtask kubernetes`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// The mode of kube-proxy
+    #[arg(long, default_value = "iptables", value_parser = ["iptables", "nftables"])]
+    proxy: String,
+    /// Use the unoptimised program
+    #[arg(long)]
+    debug: bool,
+    /// Run only the steps with one of these comma-separated words in their name
+    words: Option<String>,
+}
 
+/// Builds the release's image, and runs the steps of `tests/kubernetes` on a cluster that has it.
+pub(crate) fn test(options: &Options) -> Result<(), String> {
     prepare_for_docker()?;
     let folder = prepare_folder()?;
     let platform = Platform::host()?;
     let test = "test --workspace --locked --test kubernetes";
     cargo("build", test).args(["--no-run"]).run()?;
-    let program = if is_debug { Program { platform, file: built("debug/weft")? } } else { platform.program()? };
+    let program = if options.debug { Program { platform, file: built("debug/weft")? } } else { platform.program()? };
     image::write_router(&program, &folder.join("weft.tar"))?;
     image::write_socat(&folder.join("socat.tar"))?;
 
     cargo("kubernetes", test)
-        .args(["--", name])
-        .env("PROXY", proxy)
+        .args(["--", options.words.as_deref().unwrap_or_default()])
+        .env("PROXY", &options.proxy)
         .env("WEFT_TEST_KUBERNETES", folder)
         .env("WEFT_TEST_HELPER", test_list::build_program("netns")?.path)
         .env("WEFT_TEST_PODMAN", engines::podman()?)

@@ -113,7 +113,18 @@ fn ensure_unchanged(commit: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::task::Task;
+
+    #[test]
+    fn each_part_is_a_task() {
+        for part in PARTS {
+            let task = Task::try_parse_from(format!("xtask {part}").split(' '));
+            assert!(task.is_ok(), "{part}: {task:?}");
+        }
+    }
 
     #[test]
     fn a_run_repeats_only_the_parts_that_have_not_passed_on_its_commit() {

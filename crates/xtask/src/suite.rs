@@ -19,28 +19,30 @@ pub(crate) const BUILD_MESSAGES: &str = "test-programs.json";
 /// The number of tests that run side by side beyond one per processor, since they mostly wait.
 const EXTRA_JOBS: usize = 6;
 
-/// The tests that a command line selects.
-#[derive(Debug, Clone, Copy)]
-enum Selection<'a> {
-    /// All but the namespace tests, and of those the [`FEATURES`].
-    Features,
-    /// The other namespace tests, except those in a module `long`.
-    Rest,
-    /// All tests.
-    Long,
-    /// The tests with needs that have one of these words in their name.
-    Named(&'a [&'a str]),
+/// The tests that a command line selects. The default is all but the namespace tests, and of those the [`FEATURES`].
+#[derive(Debug, Default, clap::Args)]
+#[group(multiple = false)]
+pub(crate) struct Selection {
+    /// Run the other namespace tests instead, except the long ones
+    #[arg(long)]
+    rest: bool,
+    /// Run all tests, and the long repetitions
+    #[arg(long)]
+    long: bool,
+    /// Run the tests that `cargo test` ignores and that have one of these words in their name
+    words: Vec<String>,
 }
 
 /// Builds and runs the selected tests, and goes on after a failure.
-pub(crate) fn run(args: &[&str]) -> Result<(), String> {
-    let selection = Selection::parse(args)?;
+pub(crate) fn run(selection: &Selection) -> Result<(), String> {
     write_file(&built(BUILD_MESSAGES)?, test_list::build("")?)?;
-    let plain = match selection {
-        Selection::Features | Selection::Long => run_plain(),
-        Selection::Rest | Selection::Named(_) => Ok(()),
-    };
-    let with_needs = sudo::step("tests with needs", &own_program()?).args(["test-built"]).args(args).run_untimed();
+    let plain = if selection.rest || !selection.words.is_empty() { Ok(()) } else { run_plain() };
+    let with_needs = sudo::step("tests with needs", &own_program()?)
+        .args(["test-built"])
+        .args(selection.rest.then_some("--rest"))
+        .args(selection.long.then_some("--long"))
+        .args(&selection.words)
+        .run_untimed();
     plain.and(with_needs)
 }
 
@@ -50,13 +52,13 @@ fn run_plain() -> Result<(), String> {
 }
 
 /// Runs the selected tests that have needs, with the programs that [`BUILD_MESSAGES`] names.
-pub(crate) fn run_built(args: &[&str]) -> Result<(), String> {
+pub(crate) fn run_built(selection: &Selection) -> Result<(), String> {
     let path = built(BUILD_MESSAGES)?;
     let mut tests = Vec::new();
     for program in test_list::programs(&fs::read_to_string(&path).map_err(failed_at(&path))?) {
         tests.extend(program.tests()?.into_iter().filter(|test| !test.needs.is_empty()));
     }
-    runner::run(Selection::parse(args)?.choose(tests)?, jobs(), Vec::new())
+    runner::run(selection.choose(tests)?, jobs(), Vec::new())
 }
 
 /// Builds weft as the tests do, and returns its path. Naming any test gives the dependencies the features that they
@@ -70,30 +72,19 @@ fn jobs() -> usize {
     thread::available_parallelism().map_or(1, NonZeroUsize::get) + EXTRA_JOBS
 }
 
-impl<'a> Selection<'a> {
-    fn parse(args: &'a [&'a str]) -> Result<Self, String> {
-        match args {
-            [] => Ok(Self::Features),
-            ["--rest"] => Ok(Self::Rest),
-            ["--long"] => Ok(Self::Long),
-            words if words.iter().all(|word| !word.starts_with('-')) => Ok(Self::Named(words)),
-            _ => Err("test takes one of --rest and --long, or parts of the names of tests".to_owned()),
+impl Selection {
+    fn choose(&self, tests: Vec<Test>) -> Result<Vec<Test>, String> {
+        if self.long {
+            return Ok(tests);
         }
-    }
-
-    fn choose(self, tests: Vec<Test>) -> Result<Vec<Test>, String> {
-        match self {
-            Self::Features => {
-                let (features, others) = test_list::split_by_list(tests, FEATURES)?;
-                Ok(features.into_iter().chain(others.into_iter().filter(|test| test.program.name != "netns")).collect())
-            }
-            Self::Rest => {
-                let (_, mut others) = test_list::split_by_list(tests, FEATURES)?;
-                others.retain(|test| test.program.name == "netns" && !test.matches(&["::long::"]));
-                Ok(others)
-            }
-            Self::Long => Ok(tests),
-            Self::Named(words) => Ok(tests.into_iter().filter(|test| test.matches(words)).collect()),
+        if !self.words.is_empty() {
+            return Ok(tests.into_iter().filter(|test| test.matches(&self.words)).collect());
         }
+        let (features, mut others) = test_list::split_by_list(tests, FEATURES)?;
+        if self.rest {
+            others.retain(|test| test.program.name == "netns" && !test.matches(&["::long::"]));
+            return Ok(others);
+        }
+        Ok(features.into_iter().chain(others.into_iter().filter(|test| test.program.name != "netns")).collect())
     }
 }

@@ -122,8 +122,8 @@ impl Test {
     }
 
     /// Returns whether the test's full name contains any of these words.
-    pub(crate) fn matches(&self, words: &[&str]) -> bool {
-        words.iter().any(|word| self.full_name().contains(word))
+    pub(crate) fn matches(&self, words: &[impl AsRef<str>]) -> bool {
+        words.iter().any(|word| self.full_name().contains(word.as_ref()))
     }
 
     /// Returns whether the test is in a module `timed`, because it bounds time or loss or keeps the machine busy.

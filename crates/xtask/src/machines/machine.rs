@@ -10,6 +10,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+
 use super::image::{self, Image, address, mac};
 use crate::capture::stdout_of;
 use crate::{command_line, failed_at};
@@ -161,6 +163,13 @@ impl<'a> Machine<'a> {
         })
     }
 
+    fn is_running(&self) -> bool {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        self.process
+            .as_ref()
+            .is_some_and(|qemu| matches!(waitid(WaitId::Pid(Pid::from_child(qemu)), options), Ok(None)))
+    }
+
     /// Kills the machine, as a power failure would.
     pub(super) fn power_off(&mut self) {
         if let Some(mut process) = self.process.take() {
@@ -280,6 +289,7 @@ impl<'a> Machine<'a> {
         loop {
             match self.sh(script) {
                 Ok(_) => return Ok(()),
+                Err(_) if !self.is_running() => return Err(self.error(&format!("QEMU has exited before {what}"))),
                 Err(why) if started.elapsed() > timeout => {
                     let seconds = timeout.as_secs();
                     return Err(format!("{}: not within {seconds} s: {what}; at last: {why}", self.name));

@@ -15,6 +15,7 @@ mod install_line;
 mod machine;
 mod manual;
 mod names;
+mod options;
 mod packaging;
 mod recipes;
 mod stream;
@@ -29,24 +30,29 @@ use std::time::{Duration, Instant};
 
 use self::machine::{Clock, Lan, Machine};
 use self::manual::Manual;
+pub(crate) use self::options::Options;
 use self::stream::rate;
 use crate::capture::stdout_of;
 use crate::{in_parallel, install_packages, is_root, project_root, static_program, suite};
 
 /// Runs the tests that the arguments select, with one machine for each Debian release.
-pub(crate) fn run(args: &[&str]) -> Result<(), String> {
-    let options = Options::parse(args)?;
+pub(crate) fn run(options: &Options) -> Result<(), String> {
+    let suites = options.suites()?;
+    let steps = chosen_steps(options)?;
     if !is_root() {
         return Err("machines need a network of their own: run it as root".to_owned());
     }
     install_packages(REQUIRED_PACKAGES)?;
     if options.images {
-        return image::build_missing(&options.suites);
+        return image::build_missing(&suites);
     }
     if let Some(count) = options.upgrades {
-        return upgrades::run(count);
+        return upgrades::run(count.get());
     }
-
+    if let Some(count) = options.names {
+        // The containers of this test take hours with an unoptimised program on an emulated processor.
+        return run_on_single_machine(|machine| names::run(machine, count.get()), &static_program()?.file);
+    }
     if options.tests {
         return run_on_single_machine(fresh_boot::run, &suite::program()?);
     }
@@ -58,40 +64,45 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
         // The static build also runs on releases older than this machine's.
         (static_program()?.file, MIN_THROUGHPUT_SHARE)
     };
-    for test in &options.single_machine_tests {
-        run_on_single_machine(*test, &program)?;
-    }
-    for scenario in &options.scenarios {
-        scenario(&program)?;
-    }
-    if let Some(count) = options.names {
-        // The containers of this test take hours with an unoptimised program on an emulated processor.
-        run_on_single_machine(|machine| names::run(machine, count), &static_program()?.file)?;
-    }
-    let passed = options.single_machine_tests.len() + options.scenarios.len() + usize::from(options.names.is_some());
-    if options.steps.is_empty() {
-        println!("machines: {passed} passed, 0 failed");
-        return Ok(());
-    }
+    match options {
+        Options { defaults: true, .. } => run_on_single_machine(defaults::run, &program),
+        Options { edge: true, .. } => run_on_single_machine(edge::run, &program),
+        Options { stock: true, .. } => run_on_single_machine(edge::run_stock, &program),
+        Options { first_host: true, .. } => first_host::run(&program),
+        Options { install: true, .. } => install_line::run(&program),
+        Options { compose: true, .. } => compose::run(&program),
+        _ => run_steps(&steps, Site::new(&Lan::new()?, &suites, &program, min_share)?, options.hold),
+    }?;
+    println!("machines: all passed");
+    Ok(())
+}
 
-    let lan = Lan::new()?;
-    let mut site = Site::new(&lan, &options.suites, &program, min_share)?;
-    for step in &options.steps {
+fn chosen_steps(options: &Options) -> Result<Vec<&'static Step>, String> {
+    if options.steps.is_empty() {
+        return Ok(STEPS.iter().filter(|step| step.in_short_run || !options.short).collect());
+    }
+    // All other steps need the first one, which installs weft.
+    let mut steps = vec![&STEPS[0]];
+    for number in &options.steps {
+        if !(2..=STEPS.len()).contains(number) {
+            return Err(format!("--steps takes numbers from 2 to {}, not {number}", STEPS.len()));
+        }
+        steps.push(&STEPS[number - 1]);
+    }
+    Ok(steps)
+}
+
+fn run_steps(steps: &[&Step], mut site: Site<'_>, holds_after_failure: bool) -> Result<(), String> {
+    for step in steps {
         if let Err(why) = site.run_step(step) {
-            if options.hold {
+            if holds_after_failure {
                 site.hold(&why)?;
             }
             return Err(why);
         }
     }
-    println!("machines: {} passed, 0 failed", options.steps.len());
     Ok(())
 }
-
-/// A test that starts machines of its own, and gives them this program.
-type Scenario = fn(&Path) -> Result<(), String>;
-/// A test that needs a machine to itself.
-type SingleMachineTest = fn(&Machine<'_>) -> Result<(), String>;
 
 /// Runs a test on a new Debian 13 machine that has only the program `weft`.
 fn run_on_single_machine(test: impl FnOnce(&Machine<'_>) -> Result<(), String>, program: &Path) -> Result<(), String> {
@@ -103,91 +114,6 @@ fn run_on_single_machine(test: impl FnOnce(&Machine<'_>) -> Result<(), String>, 
     machine.wait_until_up()?;
     machine.upload_stripped(program, "/usr/local/bin/weft")?;
     test(&machine)
-}
-
-/// The command line of `cargo xtask machines`.
-struct Options<'a> {
-    short: bool,
-    /// The single-machine tests, which run instead of the steps.
-    single_machine_tests: Vec<SingleMachineTest>,
-    /// The scenarios, which run instead of the steps.
-    scenarios: Vec<Scenario>,
-    /// The number of containers whose first DNS query is tested.
-    names: Option<usize>,
-    /// True to keep the machines running after a failure, until the user presses Enter.
-    hold: bool,
-    /// True to only build the disk images.
-    images: bool,
-    /// True to only run a sample of the unit and namespace tests.
-    tests: bool,
-    /// The number of package upgrades to run under load, instead of the steps.
-    upgrades: Option<usize>,
-    steps: Vec<&'static Step>,
-    suites: Vec<&'a str>,
-}
-
-impl<'a> Options<'a> {
-    fn parse(args: &[&'a str]) -> Result<Self, String> {
-        let mut single_machine_tests: Vec<SingleMachineTest> = Vec::new();
-        let mut scenarios: Vec<Scenario> = Vec::new();
-        let mut names = None;
-        let mut short = false;
-        let mut hold = false;
-        let mut images = false;
-        let mut tests = false;
-        let mut chosen = None;
-        let mut suites = None;
-        let mut upgrades = None;
-        let mut args = args.iter();
-        while let Some(arg) = args.next() {
-            match *arg {
-                "--short" => short = true,
-                "--defaults" => single_machine_tests.push(defaults::run),
-                "--edge" => single_machine_tests.push(edge::run),
-                "--stock" => single_machine_tests.push(edge::run_stock),
-                "--names" => names = Some(count_after(arg, args.next())?),
-                "--first-host" => scenarios.push(first_host::run),
-                "--install" => scenarios.push(install_line::run),
-                "--compose" => scenarios.push(compose::run),
-                "--hold" => hold = true,
-                "--images" => images = true,
-                "--tests" => tests = true,
-                "--upgrades" => upgrades = Some(count_after(arg, args.next())?),
-                "--steps" => chosen = Some(args.next().unwrap_or(&"")),
-                list if !list.starts_with('-') && suites.is_none() => suites = Some(list),
-                _ => return Err(format!("`{arg}` is not understood: `cargo xtask` lists the options")),
-            }
-        }
-
-        let default_suites = if short { "bookworm,trixie" } else { "bookworm,trixie,sid" };
-        let mut steps: Vec<&Step> = STEPS.iter().filter(|step| step.in_short_run || !short).collect();
-        if let Some(chosen) = chosen {
-            // All other steps need the first one, which installs weft.
-            steps = vec![&STEPS[0]];
-            for number in chosen.split(',') {
-                match number.parse::<usize>() {
-                    Ok(number) if (2..=STEPS.len()).contains(&number) => steps.push(&STEPS[number - 1]),
-                    _ => return Err(format!("--steps takes numbers from 2 to {}, not {number:?}", STEPS.len())),
-                }
-            }
-        }
-
-        if !single_machine_tests.is_empty() || !scenarios.is_empty() || names.is_some() {
-            steps.clear();
-        }
-
-        let suites: Vec<&str> = suites.unwrap_or(default_suites).split(',').collect();
-        if suites.len() < 2 && !images {
-            return Err(format!("a network takes at least two machines, such as {default_suites}"));
-        }
-        Ok(Self { short, single_machine_tests, scenarios, names, hold, images, tests, upgrades, steps, suites })
-    }
-}
-
-/// Parses the number that follows an option.
-fn count_after(option: &str, value: Option<&&str>) -> Result<usize, String> {
-    let count = value.and_then(|value| value.parse().ok());
-    count.filter(|count| *count > 0).ok_or(format!("{option} takes a number above 0"))
 }
 
 /// An action or a fault that is applied to the machines, after which the network must work.

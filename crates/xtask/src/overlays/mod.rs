@@ -20,8 +20,8 @@ use crate::{built, install_packages, prepare_for_namespaces, write_file};
 type Row = (&'static Case, Vec<Vec<Option<f64>>>);
 
 /// Measures the chosen cases with the chosen contenders, and writes tables and a chart.
-pub(crate) fn measure(args: &[&str]) -> Result<(), String> {
-    let rounds = args.first().unwrap_or(&"5");
+pub(crate) fn measure(args: &[String]) -> Result<(), String> {
+    let rounds = args.first().map_or("5", String::as_str);
     let rounds: usize = rounds.parse().map_err(|_| format!("{rounds} is not a number of rounds"))?;
     prepare_for_namespaces()?;
     install_packages(&[
@@ -75,7 +75,7 @@ pub(crate) fn measure(args: &[&str]) -> Result<(), String> {
 }
 
 /// Returns whether a name contains one of the comma-separated words. Without any, all names are chosen.
-fn is_chosen(name: &str, words: Option<&&str>) -> bool {
+fn is_chosen(name: &str, words: Option<&String>) -> bool {
     words.is_none_or(|words| words.split(',').any(|word| name.contains(word)))
 }
 

@@ -20,31 +20,22 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The image's name in the chart and the manifest of the repository.
 const LOCAL_IMAGE: &str = "weft";
 
-/// Builds the release. The options are `--try`, which also installs and runs its parts, `--url` with the address that
-/// its files will have, and `--image` with the name that its image will have.
-pub(crate) fn build(mut options: &[&str]) -> Result<(), String> {
-    let mut with_trial = false;
-    let mut url = "";
-    let mut image_name = LOCAL_IMAGE;
-    loop {
-        options = match *options {
-            [] => break,
-            ["--try", ref rest @ ..] => {
-                with_trial = true;
-                rest
-            }
-            ["--url", value, ref rest @ ..] => {
-                url = value;
-                rest
-            }
-            ["--image", value, ref rest @ ..] => {
-                image_name = value;
-                rest
-            }
-            [other, ..] => return Err(format!("`{other}` is not understood: `cargo xtask` lists the options")),
-        };
-    }
+/// The command line of `cargo xtask release`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Then install the rpm, lint the debs, and run arm64 beside x86-64 (root)
+    #[arg(long = "try")]
+    with_trial: bool,
+    /// The address at which the files will be published
+    #[arg(long)]
+    url: Option<String>,
+    /// The name under which the image will be published
+    #[arg(long, default_value = LOCAL_IMAGE)]
+    image: String,
+}
 
+/// Builds the programs, packages and images, the chart, the install script and the checksums.
+pub(crate) fn build(options: &Options) -> Result<(), String> {
     let folder = empty_folder("dist")?;
     let programs = Platform::ALL.iter().map(|platform| platform.program()).collect::<Result<Vec<_>, _>>()?;
     for program in &programs {
@@ -53,12 +44,12 @@ pub(crate) fn build(mut options: &[&str]) -> Result<(), String> {
         package::rpm(program)?;
         image::router(program)?;
     }
-    kubernetes_files(&folder, image_name)?;
-    install_script(&folder, url)?;
+    kubernetes_files(&folder, &options.image)?;
+    install_script(&folder, options.url.as_deref().unwrap_or_default())?;
     let sums = checksums(&folder, "*")?;
     write_file(&folder.join("SHA256SUMS"), &sums)?;
     print!("release: in target/dist\n{sums}");
-    if with_trial { trial::run(&folder) } else { Ok(()) }
+    if options.with_trial { trial::run(&folder) } else { Ok(()) }
 }
 
 /// Builds the files that the install script needs on a Debian machine, for a server at `url`; returns their folder.

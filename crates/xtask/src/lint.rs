@@ -1,0 +1,74 @@
+//! `cargo xtask lint` and `cargo xtask msrv`: the checks that run none of the project's code.
+
+use std::fs;
+use std::path::Path;
+
+use crate::step::{Step, cargo};
+use crate::{chart, conda, debian, install_packages, is_installed, project_root, write_file};
+
+/// Runs all linters, and stops at the first that fails.
+pub(crate) fn run() -> Result<(), String> {
+    cargo("format", "fmt --all --check").run()?;
+    clippy("clippy", "--workspace --all-targets")?;
+    // `--all-targets` leaves out the tests that a plain `cargo test` does not run.
+    clippy("clippy of the long tests", "--workspace --test *")?;
+
+    // The fuzzer is a separate workspace.
+    let fuzzer = "--manifest-path tests/fuzz/Cargo.toml";
+    cargo("format of the fuzzer", &format!("fmt {fuzzer} --check")).run()?;
+    clippy("clippy of the fuzzer", &format!("{fuzzer} --no-default-features"))?;
+
+    lint_scripts()?;
+    verify_unit()?;
+    chart::lint()?;
+    let docs = cargo("documentation", "doc --workspace --no-deps --locked");
+    docs.env("RUSTDOCFLAGS", "-D warnings").run()?;
+
+    if !is_installed("cargo-deny") {
+        // An unoptimised build takes half the time.
+        cargo("install cargo-deny", "install cargo-deny --locked --debug").run()?;
+    }
+    let deny = "deny --log-level error check licenses bans sources";
+    cargo("licences, bans, sources", deny).run()
+}
+
+/// Runs clippy on the selected targets, with warnings as errors.
+fn clippy(name: &str, selection: &str) -> Result<(), String> {
+    cargo(name, &format!("clippy {selection} --locked -- -D warnings")).run()
+}
+
+/// The folders with Python scripts.
+const PYTHON_FOLDERS: [&str; 4] = ["tests/bench", "tests/docker", "tests/edge", "tests/released"];
+
+/// Lints the shell scripts, the workflows and the Python scripts.
+fn lint_scripts() -> Result<(), String> {
+    install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3"), ("/usr/bin/mypy", "mypy")])?;
+    let shell = "shellcheck --severity=warning .ci/run dist/install.sh dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
+    Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
+    let actionlint = conda::programs("actionlint", &["actionlint"])?.join("actionlint");
+    Step::new("workflows", actionlint).run()?;
+    Step::new("Python scripts", "pyflakes3").args(PYTHON_FOLDERS).run()?;
+    Step::new("their types", "/usr/bin/mypy").args(["--strict", "--cache-dir=target/mypy"]).args(PYTHON_FOLDERS).run()
+}
+
+/// Checks the program, its tests and these tasks with Debian 13's compiler. Dependencies do not always declare that they need a newer one.
+pub(crate) fn msrv() -> Result<(), String> {
+    const RUSTC: &str = "usr/bin/rustc";
+    let root = debian::cache("rustc-trixie")?;
+    debian::unpack_with_dependencies("trixie", &["rustc"], &root)?;
+    debian::use_unpacked_libraries(&root, RUSTC)?;
+    let args = "check --workspace --all-targets --keep-going --locked --target-dir target/msrv";
+    cargo("msrv", args).env("RUSTC", root.join(RUSTC)).run()
+}
+
+/// Verifies the systemd unit, without needing a running systemd. weft need not be installed either: the verified copy
+/// names `/bin/true` instead.
+fn verify_unit() -> Result<(), String> {
+    install_packages(&[("systemd-analyze", "systemd")])?;
+    let unit =
+        fs::read_to_string(project_root().join("dist/weft.service")).map_err(|e| format!("dist/weft.service: {e}"))?;
+    let copy = project_root().join("target/unit/weft.service");
+    write_file(&copy, unit.replace("=/usr/local/bin/weft ", "=/bin/true "))?;
+    let analyze = Step::new("the unit for systemd", "systemd-analyze");
+    analyze.args([Path::new("verify"), &copy]).run()
+}

@@ -1,0 +1,62 @@
+//! The command line of `cargo xtask machines`.
+
+use std::num::NonZeroUsize;
+
+/// The test to run, and its machines. Without an option of the group `test`, all steps run.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Take two machines, fewer steps and the unoptimised program
+    #[arg(long)]
+    pub(super) short: bool,
+    /// Keep the machines running after a step has failed, until Enter is pressed
+    #[arg(long)]
+    pub(super) hold: bool,
+    /// Run only the first step and these
+    #[arg(long, group = "test", value_delimiter = ',', value_name = "N,…")]
+    pub(super) steps: Vec<usize>,
+    /// Only build the machines' disks
+    #[arg(long, group = "test")]
+    pub(super) images: bool,
+    /// Run the kernel's unit tests and a sample of the namespace tests on a Debian 13 that has just booted
+    #[arg(long, group = "test")]
+    pub(super) tests: bool,
+    /// Try mistakes in /etc/default/weft
+    #[arg(long, group = "test")]
+    pub(super) defaults: bool,
+    /// Check what each feature opens on a host with Docker and ufw
+    #[arg(long, group = "test")]
+    pub(super) edge: bool,
+    /// Try bridged bystanders and a crowded service, with the kernel's defaults and Docker 28
+    #[arg(long, group = "test")]
+    pub(super) stock: bool,
+    /// Try the first queries of N containers with systemd-resolved, which take up to a minute each
+    #[arg(long, group = "test", value_name = "N")]
+    pub(super) names: Option<NonZeroUsize>,
+    /// Reboot two machines that run a Compose project
+    #[arg(long, group = "test")]
+    pub(super) compose: bool,
+    /// Lose and replace the first of three hosts
+    #[arg(long, group = "test")]
+    pub(super) first_host: bool,
+    /// Run the install line on two fresh machines, and then the manual's recipes
+    #[arg(long, group = "test")]
+    pub(super) install: bool,
+    /// Upgrade the package N times under load, of which nothing may fail; each takes about three minutes
+    #[arg(long, group = "test", value_name = "N")]
+    pub(super) upgrades: Option<NonZeroUsize>,
+    /// The Debian releases, one for each machine; by default bookworm, trixie and sid
+    #[arg(value_delimiter = ',')]
+    suites: Vec<String>,
+}
+
+impl Options {
+    /// Returns the Debian release of each machine.
+    pub(super) fn suites(&self) -> Result<Vec<&str>, String> {
+        match self.suites.as_slice() {
+            [] if self.short => Ok(vec!["bookworm", "trixie"]),
+            [] => Ok(vec!["bookworm", "trixie", "sid"]),
+            [_] if !self.images => Err("a network takes at least two machines, such as bookworm,trixie".to_owned()),
+            suites => Ok(suites.iter().map(String::as_str).collect()),
+        }
+    }
+}
