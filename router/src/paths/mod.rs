@@ -37,6 +37,7 @@ use weft_wire::message::{Heartbeat, Probe};
 pub(crate) use addresses::Addresses;
 pub use choice::{PathChange, PathMeasurements, PathStatus, Rank};
 pub(crate) use handover::{HandedLiveness, HandedPath};
+pub(crate) use pacing::NeighbourCount;
 use path::{Path, Source, Transport};
 use stream::Stream;
 pub use underlay::Underlay;
@@ -64,8 +65,7 @@ pub(crate) struct Paths {
     options: Option<PathOptions>,
     /// True if TCP to the first address has fallen silent, and no data stream has answered since.
     is_tcp_in_doubt: bool,
-    /// The number of neighbours that this host has.
-    neighbours: u32,
+    neighbours: NeighbourCount,
     /// The time until which frames count as flowing to the neighbour, by this link or by a detour.
     frames_until: Option<Instant>,
     /// The time of the last reply on any path; at first, the time at which the list was created.
@@ -145,7 +145,7 @@ impl Paths {
             has_streams: start.has_streams,
             options: None,
             is_tcp_in_doubt: false,
-            neighbours: 1,
+            neighbours: NeighbourCount::default(),
             frames_until: None,
             replied_at: now,
             epoch: start.epoch,
@@ -168,8 +168,8 @@ impl Paths {
     }
 
     /// Sets how many neighbours this host has.
-    pub(crate) fn set_neighbours(&mut self, neighbours: usize) {
-        self.neighbours = u32::try_from(neighbours).unwrap_or(u32::MAX);
+    pub(crate) fn set_neighbours(&mut self, neighbours: NeighbourCount) {
+        self.neighbours = neighbours;
     }
 
     /// Handles an authentic heartbeat. A request has already been answered.

@@ -9,6 +9,9 @@
 //!
 //! While a verdict that matters is in question, samples are taken quickly: without limit while frames flow, and from a
 //! [`Budget`](super::plan::Budget) on an idle link. So neither loss nor jitter makes an idle link expensive.
+//!
+//! When many links of a host are in question at once, the likely cause is that hosts lack processor time, and quick
+//! samples would add to that. Those links share the rate of one, so a passing overload changes no verdict.
 
 use std::time::{Duration, Instant};
 
@@ -18,6 +21,26 @@ use super::path::{Path, Source};
 use super::plan::Plan;
 use crate::probes::liveness::{PATH_SEARCH_INTERVAL, Pace};
 use crate::probes::quality::Loss;
+
+/// The numbers of a host's neighbours, over which it spreads its heartbeats.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct NeighbourCount {
+    all: u32,
+    /// The number of those whose path in use is due for quick samples.
+    in_question: u32,
+}
+
+impl NeighbourCount {
+    /// Counts the neighbours that these lists of paths lead to.
+    pub(crate) fn of<'a>(lists: impl Iterator<Item = &'a Paths>) -> Self {
+        let mut count = Self::default();
+        for paths in lists {
+            count.all += 1;
+            count.in_question += u32::from(paths.in_use.plan.is_quick && paths.in_use.liveness.is_alive());
+        }
+        count
+    }
+}
 
 impl Paths {
     /// Recomputes the schedule of probes for each path.
@@ -42,7 +65,8 @@ impl Paths {
             MAX_HEARTBEAT_INTERVAL
         } else {
             // A host spreads a fixed rate of requests over its neighbours, so with few it detects failures sooner.
-            (HEARTBEAT_INTERVAL_PER_NEIGHBOUR * self.neighbours).clamp(MIN_HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL)
+            (HEARTBEAT_INTERVAL_PER_NEIGHBOUR * self.neighbours.all)
+                .clamp(MIN_HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL)
         }
     }
 
@@ -57,7 +81,12 @@ impl Paths {
         let path = &self.in_use;
         let steady = self.steady_interval(path.is_tcp(), now);
         let alive = self.sampling_interval(path, path.liveness.quality.is_in_question(), now).unwrap_or(steady);
-        self.plan_with_pace(path, Pace { alive, silent: PATH_SEARCH_INTERVAL }, true, now)
+        let mut plan = self.plan_with_pace(path, Pace { alive, silent: PATH_SEARCH_INTERVAL }, true, now);
+        if plan.is_quick && self.neighbours.in_question > MAX_LINKS_AT_FULL_RATE {
+            let alive = (alive * self.neighbours.in_question).min(steady);
+            plan.pace = Some(Pace { alive, silent: PATH_SEARCH_INTERVAL });
+        }
+        plan
     }
 
     fn plan_other(&self, path: &Path, now: Instant) -> Plan {
@@ -103,9 +132,11 @@ impl Paths {
         let is_address_verified =
             path.liveness.is_alive() || (self.is_direct && path.is_preferred() && !path.is_failing());
         let needs_mtu = path.mtu().is_some_and(|mtu| mtu.is_probing() || mtu.is_black_hole()) || self.has_frames(now);
+        let is_quick = pace.alive == QUICK_SAMPLE_INTERVAL;
         Plan {
             pace: Some(pace),
-            is_budgeted: pace.alive == QUICK_SAMPLE_INTERVAL && !self.has_frames(now),
+            is_quick,
+            is_budgeted: is_quick && !self.has_frames(now),
             probes_size: is_address_verified && needs_mtu,
             open_at: self.next_opening(path, is_urgent, now),
         }
@@ -187,6 +218,8 @@ const IDLE_STANDBY_INTERVAL: Duration = Duration::from_secs(15);
 const METERED_STANDBY_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between heartbeats while a verdict on the path's delay or loss is in question.
 const QUICK_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// The most links of a host that each take quick samples at the full rate: all links in a network of five hosts.
+const MAX_LINKS_AT_FULL_RATE: u32 = 4;
 /// The interval between heartbeats on a lossy path while frames flow, so that its recovery shows within seconds.
 const LOSSY_SAMPLE_INTERVAL: Duration = Duration::from_millis(400);
 /// The interval between attempts to open a data stream while the path in use is failing or forbidden.

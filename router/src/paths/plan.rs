@@ -9,6 +9,8 @@ use crate::probes::liveness::{PATH_SEARCH_INTERVAL, Pace};
 pub(super) struct Plan {
     /// The pace of the path's heartbeats; `None` if it gets none.
     pub(super) pace: Option<Pace>,
+    /// True if the path is due for quick samples.
+    pub(super) is_quick: bool,
     /// True if quick samples are charged to the path's [`Budget`].
     pub(super) is_budgeted: bool,
     /// True if path MTU discovery runs on the path.

@@ -117,8 +117,10 @@ impl Quality {
             self.outliers.push(rtt);
         }
 
-        let is_fast = self.outliers.iter().all(|rtt| *rtt <= DELAY_TOLERANCE);
-        let samples_needed = if is_fast && !self.is_measured { FAST_SAMPLES } else { OUTLIERS_TO_MOVE };
+        // Busy hosts make a near path look far, but nothing makes a far path look near.
+        let fast_samples = self.outliers.iter().filter(|rtt| **rtt <= DELAY_TOLERANCE).count();
+        let is_near = !self.is_measured && fast_samples >= FAST_SAMPLES;
+        let samples_needed = if is_near { FAST_SAMPLES } else { OUTLIERS_TO_MOVE };
         if self.outliers.len() >= samples_needed {
             self.outliers.sort_unstable();
             let median = self.outliers.get(samples_needed / 2).copied();
@@ -135,7 +137,7 @@ pub(crate) const DELAY_TOLERANCE: Duration = Duration::from_millis(7);
 /// The number of outliers in a row that move the verdict on delay to their median. Jitter around the verdict yields so
 /// many once in millions of samples.
 const OUTLIERS_TO_MOVE: usize = 32;
-/// The number of samples that suffice for a first verdict on delay if all are within the tolerance of zero.
+/// The number of samples within the tolerance of zero that make zero the first verdict on delay, whatever others show.
 const FAST_SAMPLES: usize = 4;
 /// The number of samples that prove a path: enough that a loss of 10 % nearly always shows.
 const SAMPLES_TO_PROVE: u8 = 64;
@@ -206,6 +208,15 @@ mod tests {
                 assert!(verdicts.len() <= 8, "{loss} ‰, {jitter} ms: {verdicts:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_new_path_between_busy_hosts_is_near_if_some_samples_are_fast() {
+        let mut quality = Quality::default();
+        for rtt in [90, 40, 1].repeat(11) {
+            quality.sample(MS * rtt, false);
+        }
+        assert_eq!(quality.delay(), Some(Duration::ZERO));
     }
 
     #[test]

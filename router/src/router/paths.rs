@@ -13,7 +13,7 @@ use weft_wire::message::{Heartbeat, Probe};
 use weft_wire::{PeerName, Subnet};
 
 use super::Router;
-use crate::paths::{Action, Addresses, PathStatus, Paths, Underlay, Via};
+use crate::paths::{Action, Addresses, NeighbourCount, PathStatus, Paths, Underlay, Via};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event};
 
@@ -152,7 +152,7 @@ impl Router {
 
     /// Sends the heartbeats and probes that are due.
     pub(super) fn probe_paths(&mut self, conn: ConnId, now: Instant) {
-        let neighbours = self.conns.peers.len();
+        let neighbours = NeighbourCount::of(self.conns.links.values().filter_map(|link| Some(&link.up()?.paths)));
         let Some(up) = self.conns.links.up_mut(conn).filter(|up| up.keys.can_send()) else {
             return;
         };

@@ -246,6 +246,36 @@ fn either_end_can_force_tcp_at_launch_or_by_a_handover() {
     assert_eq!(is_over_tcp(&world), [true; 2]);
 }
 
+/// Hosts that lack processor time see all their links as slow.
+#[test]
+fn a_delay_on_all_links_adds_little_traffic_and_changes_most_costs_only_if_it_lasts() {
+    const HOSTS: usize = 16;
+    const LINKS: usize = HOSTS * (HOSTS - 1);
+    let mut world = Traffic::begin(hosts(1, HOSTS, |_| {})).world;
+    world.run_secs(30);
+    let start = world.net.traffic.bytes;
+    world.run_secs(15);
+    let idle_bytes = world.net.traffic.bytes - start;
+
+    for (from, to) in world.ordered_pairs() {
+        world.net.wires.flaws.insert(Wire { from, to, nic: Nic::Uplink }, delayed(10));
+    }
+    let start = world.net.traffic.bytes;
+    world.run_secs(15);
+    let bytes = world.net.traffic.bytes - start;
+    assert!(bytes < 8 * idle_bytes, "{bytes} bytes, and {idle_bytes} when idle");
+    // The links that notice it first still have the full rate.
+    assert!(costly_links(&world) < LINKS / 4);
+
+    world.run_secs(30);
+    assert_eq!(costly_links(&world), LINKS);
+}
+
+fn costly_links(world: &World) -> usize {
+    let links = world.peers.iter().flat_map(|peer| peer.up().router().own_links().into_values());
+    links.filter(|link| link.cost > Some(0)).count()
+}
+
 /// Measures both directions of one link, with all headers, over an hour that begins ten minutes after the last frame.
 #[test]
 fn an_idle_link_costs_under_forty_megabytes_a_day_and_a_metered_one_under_ten() {
