@@ -158,6 +158,10 @@ impl Daemon {
         self.check_settings()?;
         let (deadline, _) = self.peer.poll_timeout(now());
         self.turns.end(Instant::now());
+        // The tasks that write to neighbours share this thread, and would not run while inputs keep coming.
+        if !self.sources.mailbox.is_empty() || !self.sources.data_plane.is_empty() {
+            tokio::task::yield_now().await;
+        }
 
         let mut events = Vec::new();
         let mut traffic = Vec::new();
@@ -174,6 +178,9 @@ impl Daemon {
             _ = self.sampling.tick() => is_sample_due = true,
             () = sleep_until(deadline.into()) => {}
         }
+        // A reply to a heartbeat that stayed in the queue would count as late or lost.
+        let waiting = std::iter::from_fn(|| self.sources.data_plane.try_recv().ok());
+        traffic.extend(waiting.take(MAX_INPUTS_PER_TURN - traffic.len()));
 
         let now = now();
         self.turns.begin(now.instant);
