@@ -128,6 +128,10 @@ impl Paths {
 
     /// Returns whether a path of this cost would win against the one in use.
     pub(super) fn would_win(&self, path: &Path, cost: u16) -> bool {
+        // TCP is no nearer than UDP to the same address. It only seems so while the verdict on UDP's delay lags behind.
+        if path.is_tcp() && path.address.ip() == self.in_use.address.ip() && self.in_use.is_flawless_udp() {
+            return false;
+        }
         let margin = if self.drawbacks(path) < self.drawbacks(&self.in_use) { 0 } else { PATH_SWITCH_MARGIN };
         cost.saturating_add(margin) <= self.in_use.cost()
     }

@@ -11,7 +11,7 @@
 //! [`Budget`](super::plan::Budget) on an idle link. So neither loss nor jitter makes an idle link expensive.
 //!
 //! When many links of a host are in question at once, the likely cause is that hosts lack processor time, and quick
-//! samples would add to that. Those links share the rate of one, so a passing overload changes no verdict.
+//! samples would add to that. Those links share the rate of one, so a passing overload changes few verdicts.
 
 use std::time::{Duration, Instant};
 

@@ -125,6 +125,11 @@ impl Path {
         self.mtu().is_some_and(PathMtu::is_black_hole)
     }
 
+    /// Returns whether this is a UDP path that costs nothing but its delay.
+    pub(super) fn is_flawless_udp(&self) -> bool {
+        !self.is_tcp() && !self.is_black_hole() && self.liveness.quality.loss() == Loss::Tolerable
+    }
+
     /// Returns whether the path was measured for long enough that frames may leave a working path for it.
     pub(super) fn is_proven(&self) -> bool {
         self.liveness.quality.is_proven() && self.mtu().is_none_or(PathMtu::is_known)

@@ -271,6 +271,23 @@ fn a_delay_on_all_links_adds_little_traffic_and_changes_most_costs_only_if_it_la
     assert_eq!(costly_links(&world), LINKS);
 }
 
+#[test]
+fn no_link_takes_tcp_when_a_delay_on_all_links_ends() {
+    let mut world = Traffic::begin(hosts(1, 12, |_| {})).world;
+    for (from, to) in world.ordered_pairs() {
+        world.net.wires.flaws.insert(Wire { from, to, nic: Nic::Uplink }, delayed(50));
+    }
+    world.run_secs(40);
+    world.net.wires.flaws.clear();
+    for _ in 0..60 {
+        world.run_secs(1);
+        for (from, to) in world.ordered_pairs() {
+            assert!(!world.paths_between(from, to)[0].is_tcp, "from {from} to {to}");
+        }
+    }
+    assert_eq!(costly_links(&world), 0);
+}
+
 fn costly_links(world: &World) -> usize {
     let links = world.peers.iter().flat_map(|peer| peer.up().router().own_links().into_values());
     links.filter(|link| link.cost > Some(0)).count()
