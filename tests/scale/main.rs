@@ -171,9 +171,16 @@ fn measure_all(counts: &[u16]) -> Vec<String> {
 fn measure(peers: u16) -> Row {
     let lab = Lab::bare(&format!("scale{peers}"), peers, 0);
     let started = Instant::now();
-    lab.launch(peers, &[]);
+    lab.ok("host1", &["weft", "launch"]);
+    let token = lab.invite(&["--reusable"]);
+    for host in (2..=peers).map(host) {
+        lab.ok(&host, &["weft", "join", &token]);
+    }
     wait_for_full_mesh(&lab, peers);
     let converged = started.elapsed();
+    for host in [1, peers].map(host) {
+        lab.ok(&host, &["weft", "check"]);
+    }
     sleep(SETTLE_TIME);
     let (rest, usage) = measure_rate(&lab, peers, || sleep(IDLE_DURATION));
     let name = time_new_name(&lab, peers);
