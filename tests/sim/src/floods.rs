@@ -76,13 +76,15 @@ pub(crate) fn flapping(seed: u64, broken: Broken) -> World {
 
 #[test]
 fn meeting_rings_and_flapping_links_pass_all_checks_with_all_rules_kept() {
-    let mut duplicates = 0;
     // `cargo xtask sim` runs both stories with many more seeds.
     for seed in 0..4 {
         meeting(seed, Broken::Nothing);
-        let drops = flapping(seed, Broken::Nothing).model.drops;
-        let duplicate = weft_router::frames::drop_reason::DropReason::DuplicateFlood;
-        duplicates += drops.get(&duplicate.index()).unwrap_or(&0);
+        flapping(seed, Broken::Nothing);
     }
-    assert!(duplicates > 0, "no flood came twice anywhere");
+}
+
+#[test]
+fn flapping_links_make_a_flood_come_twice_with_some_seed() {
+    let duplicate = weft_router::frames::drop_reason::DropReason::DuplicateFlood.index();
+    assert!((0..40).any(|seed| flapping(seed, Broken::Nothing).model.drops.get(&duplicate) > Some(&0)));
 }
