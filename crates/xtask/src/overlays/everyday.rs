@@ -50,7 +50,7 @@ pub(super) fn processor_use(hosts: &Hosts, pings: u32) -> Result<f64, String> {
         let before = processor_time(hosts)?;
         let start = Instant::now();
         thread::sleep(Duration::from_secs(1));
-        let used = processor_time(hosts)? - before;
+        let used = processor_time(hosts)?.saturating_sub(before);
         let percentage = 100.0 * used.as_secs_f64() / start.elapsed().as_secs_f64();
         pinging.join().map_err(|_| "the pings have failed")??;
         Ok(percentage)
@@ -60,11 +60,8 @@ pub(super) fn processor_use(hosts: &Hosts, pings: u32) -> Result<f64, String> {
 /// Returns the time that all threads of the daemons have run. `schedstat` is exact, while `stat` is sampled.
 fn processor_time(hosts: &Hosts) -> Result<Duration, String> {
     let mut nanoseconds = 0.0;
-    for pid in &hosts.daemon_pids {
-        let statistics = hosts.run("host1", &format!("cat /proc/{pid}/task/*/schedstat"))?;
-        for line in statistics.lines() {
-            nanoseconds += number_after(line, "")?;
-        }
+    for statistics in thread_files(hosts, "schedstat")? {
+        nanoseconds += number_after(&statistics, "")?;
     }
     Ok(Duration::from_secs_f64(nanoseconds / 1e9))
 }
@@ -90,13 +87,17 @@ pub(super) fn wake_ups(hosts: &Hosts) -> Result<f64, String> {
 }
 
 fn sleeps(hosts: &Hosts) -> Result<f64, String> {
-    let mut count = 0.0;
+    thread_files(hosts, "status")?.iter().map(|status| number_after(status, "\nvoluntary_ctxt_switches:")).sum()
+}
+
+/// Reads a file of each thread of the daemons, except of threads that end meanwhile.
+fn thread_files(hosts: &Hosts, name: &str) -> Result<Vec<String>, String> {
+    let mut files = Vec::new();
     for pid in &hosts.daemon_pids {
-        for line in hosts.run("host1", &format!("grep -h ^voluntary_ctxt /proc/{pid}/task/*/status"))?.lines() {
-            count += number_after(line, ":")?;
-        }
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).map_err(|error| format!("daemon {pid}: {error}"))?;
+        files.extend(threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join(name)).ok()));
     }
-    Ok(count)
+    Ok(files)
 }
 
 /// Returns the resident megabytes of the first host's daemon, or 0 if the overlay has none.
