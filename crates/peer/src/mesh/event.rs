@@ -17,7 +17,7 @@ pub(crate) enum Event {
     Ipam(Box<weft_ipam::Event>),
     /// A MAC has moved in the MAC table or become registered, so the bridge must be updated.
     MacMoved(Key),
-    /// An address has passed to this MAC of another host, whose own announcement of it was dropped.
+    /// An address has passed to this MAC of another host, whose own announcement of it may have been dropped.
     AddressMoved(Key, IpAddr),
     /// A request to look up the bridge ports of these MACs, and to pass each to [`super::Mesh::handle_port`].
     FindPorts(Vec<Key>),

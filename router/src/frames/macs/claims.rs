@@ -11,7 +11,7 @@
 //! Invariants: this host's own claims are always granted; a MAC is granted to at most one other host; the limits of the
 //! MAC table and of the bindings hold here too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub struct Grant {
     pub at: Location,
     /// The addresses that are granted; `None` if the MAC does not count as registered at that host.
     pub addresses: Option<Vec<IpAddr>>,
-    /// The granted addresses that were refused until now, so that their announcements were dropped.
+    /// The granted addresses that were another host's until now, so that their announcements may have been dropped.
     pub won: Vec<IpAddr>,
 }
 
@@ -54,6 +54,9 @@ pub struct Claims {
     address_counts: BTreeMap<Location, usize>,
     /// The MACs with a claim that has lost something, which it may win when routes or the ring change.
     contested: BTreeSet<Key>,
+    /// The addresses that hosts have withdrawn last. The announcement of the next holder may have overtaken the
+    /// withdrawal, and was then dropped.
+    withdrawn: VecDeque<(IpAddr, Location)>,
     owners: Owners,
 }
 
@@ -176,6 +179,8 @@ impl Claims {
         for addr in affected.iter().filter(|addr| !wanted.contains(addr)) {
             retain(&mut self.addresses, *addr, |claimant| *claimant != (at, key));
             decrement(&mut self.address_counts, at);
+            self.withdrawn.push_front((*addr, at));
+            self.withdrawn.truncate(MAX_WITHDRAWN_ADDRESSES);
         }
 
         for addr in wanted.iter().filter(|addr| is_host_address(**addr)) {
@@ -185,6 +190,11 @@ impl Claims {
                 mac_count < MAX_MACS_PER_ADDRESS && count_of(&self.address_counts, at) < MAX_ADDRESSES_PER_LOCATION;
             if has_capacity && affected.insert(*addr) {
                 claim.addresses.push(*addr);
+                let last_holder = self.withdrawn.iter().find(|(withdrawn, _)| withdrawn == addr);
+                let has_moved = last_holder.is_some_and(|(_, holder)| *holder != at);
+                if has_moved && at != Location::Local && self.owners.is_enforced() {
+                    claim.refused.push(*addr);
+                }
                 self.addresses.entry(*addr).or_insert_with(|| Vec::with_capacity(1)).push((at, key));
                 *self.address_counts.entry(at).or_default() += 1;
             }
@@ -303,6 +313,8 @@ fn retain<K: Ord, T>(lists: &mut BTreeMap<K, Vec<T>>, key: K, keep: impl Fn(&T) 
 
 /// The most MACs of one host that claim one address, so that finding the address's owner takes little time.
 const MAX_MACS_PER_ADDRESS: usize = 16;
+/// The number of withdrawn addresses that are remembered. Each is needed only while gossip brings the next claim.
+const MAX_WITHDRAWN_ADDRESSES: usize = 256;
 
 #[cfg(test)]
 mod tests;

@@ -26,6 +26,19 @@ impl ClaimContext for FakeWitness {
 }
 
 #[test]
+fn an_address_that_another_host_has_just_withdrawn_counts_as_won() {
+    let mut claims = enforced();
+    let witness = FakeWitness::default();
+    claims.set(key(2), at(2), &[address(1)], &witness);
+    claims.remove(key(2), at(2), &witness);
+    assert_eq!(claims.set(key(1), at(1), &[address(1)], &witness), Some(vec![granted(1)]));
+    assert_eq!(claims.refused().count(), 0);
+
+    claims.remove(key(1), at(1), &witness);
+    assert_eq!(claims.set(key(1), at(1), &[address(1)], &witness), Some(vec![Grant { won: Vec::new(), ..granted(1) }]));
+}
+
+#[test]
 fn the_first_claimant_keeps_a_mac_until_it_withdraws_or_is_unreachable() {
     let mut claims = enforced();
     let witness = FakeWitness::default();
