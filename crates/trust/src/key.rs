@@ -47,12 +47,15 @@ pub type Digest = [u8; 32];
 
 /// A builder for a [`Digest`]. Each field is hashed with its length, so that different fields never give the same
 /// input.
-pub struct Hasher(Context);
+pub struct Hasher(
+    /// Boxed, because the builder is moved for each field, and a seal has tens of thousands of them.
+    Box<Context>,
+);
 
 impl Hasher {
     /// Starts a digest for this purpose.
     pub fn new(purpose: Purpose) -> Self {
-        Self(Context::new(&SHA256)).bytes(purpose.label())
+        Self(Box::new(Context::new(&SHA256))).bytes(purpose.label())
     }
 
     /// Hashes a field, preceded by its length.
