@@ -49,6 +49,21 @@ fn a_group_reaches_only_its_listeners_and_these_keep_it_over_restarts() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn router_solicitations_reach_only_the_hosts_with_an_ipv6_router() {
+    let lab = Lab::up("solicited", 3, 1, &[]);
+    lab.sh("c2", "echo 1 >/proc/sys/net/ipv6/conf/ethwe/forwarding");
+    eventually("only the router's host gets the routers' group", PROPAGATION_TIMEOUT * 2, || {
+        let before = ["c2", "host3"].map(|node| received(&lab, node));
+        let send = "for n in {1..100}; do printf %1000s >/dev/udp/ff02::2%ethwe/9; sleep 0.01; done";
+        lab.ok("c1", &["bash", "-ec", send]);
+        let router = received(&lab, "c2") - before[0];
+        let bystander = received(&lab, "host3") - before[1];
+        ensure(router >= 100 && bystander < 20, format!("{router} and {bystander} kB"))
+    });
+}
+
+#[test]
 #[ignore = "needs root and the last release"]
 fn a_host_of_the_last_release_gets_all_groups() {
     let lab = Lab::bare("old-groups", 3, 1);
