@@ -1,5 +1,6 @@
 //! The programs of earlier releases, from which tests upgrade.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
@@ -10,7 +11,8 @@ use crate::{built, command, failed_at};
 /// The variable that names the programs, the oldest first and separated by colons.
 pub(crate) const VARIABLE: &str = "WEFT_RELEASED";
 
-const LAST_VERSION: &str = "0.3.0";
+/// The version of the last release.
+pub(crate) const LAST_VERSION: &str = "0.3.0";
 const LAST_COMMIT: &str = "17b8d371";
 
 /// Returns a value for [`VARIABLE`] that ends with the last release: the user's own, or with the program of
@@ -44,13 +46,24 @@ pub(crate) fn build_last() -> Result<(), String> {
     if up_to_the_last().is_ok() {
         return Ok(());
     }
+    cargo("build of the last release", "build --locked --target-dir target").current_dir(&last_sources()?).run()
+}
+
+/// Returns the program of the last release, and builds it if it is missing.
+pub(crate) fn last_program() -> Result<PathBuf, String> {
+    build_last()?;
+    Ok(up_to_the_last()?.rsplit(':').next().unwrap_or_default().into())
+}
+
+/// Unpacks the sources of the last release, and returns their folder.
+pub(crate) fn last_sources() -> Result<PathBuf, String> {
     let folder = built("last-release")?;
     fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
     let archive = folder.join("sources.tar");
     stdout_of(command("git").args(["archive", LAST_COMMIT, "--output"]).arg(&archive))
         .map_err(|why| format!("{why}; a shallow clone needs `git fetch --unshallow`"))?;
     stdout_of(Command::new("tar").arg("-xf").arg(&archive).current_dir(&folder))?;
-    cargo("build of the last release", "build --locked --target-dir target").current_dir(&folder).run()
+    Ok(folder)
 }
 
 fn given() -> Vec<String> {

@@ -9,10 +9,9 @@ use super::machine::{Clock, Lan, Machine};
 use crate::{engines, in_parallel};
 
 /// The time that an emulated machine may take to start Docker and its containers.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(300);
 
-const PROJECT: &str = "mkdir -p image/bin shop; cp /bin/busybox image/bin/; echo hello >image/index.html
-tar -C image -c . | docker import - busybox; cd shop; cat >compose.yaml <<END
+const PROJECT: &str = "cd shop; cat >compose.yaml <<END
 x-server: &server { image: busybox, command: busybox httpd -f, restart: always, stop_signal: KILL }
 services:
   h1: { <<: *server, networks: [front, back], ports: ['8080:80'] }
@@ -28,17 +27,11 @@ weft report --json | grep -c '\"docker[:-]' || true; } | sort";
 /// Runs the scenario on two new machines.
 pub(super) fn run(program: &Path) -> Result<(), String> {
     image::build_missing(&["trixie"])?;
-    let compose = engines::nomad_and_compose()?.join("docker-compose");
     let lan = Lan::new()?;
     let mut machines = [power_on(&lan, 1)?, power_on(&lan, 2)?];
+    in_parallel(&machines, |machine| install(machine, program))?;
+    prepare(&machines)?;
     in_parallel(&machines, |machine| {
-        install(machine, program)?;
-        machine.sh("mkdir -p .docker/cli-plugins")?;
-        machine.upload(&compose, ".docker/cli-plugins/docker-compose")
-    })?;
-    run_commands(&machines, "host1# weft launch\nhost1# weft invite\nhost2# weft join weft1_…\n")?;
-    in_parallel(&machines, |machine| {
-        machine.wait("Docker has weft", START_TIMEOUT, "docker network inspect weft")?;
         machine.sh(&format!("{TRACES} >before\n{PROJECT}"))?;
         machine.sh("cd shop; docker compose up -d $(hostname)")
     })?;
@@ -57,6 +50,19 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     })?;
     println!("== it has left nothing");
     Ok(())
+}
+
+/// Joins the machines into a network, and gives each Compose, the image `busybox` and the empty folder `shop`.
+pub(super) fn prepare(machines: &[Machine<'_>; 2]) -> Result<(), String> {
+    let compose = engines::nomad_and_compose()?.join("docker-compose");
+    run_commands(machines, "host1# weft launch\nhost1# weft invite\nhost2# weft join weft1_…\n")?;
+    in_parallel(machines, |machine| {
+        machine.sh("mkdir -p .docker/cli-plugins image/bin shop")?;
+        machine.upload(&compose, ".docker/cli-plugins/docker-compose")?;
+        machine.wait("Docker has weft", START_TIMEOUT, "docker network inspect weft")?;
+        machine.sh("cd image; cp /bin/busybox bin/; echo hello >index.html; tar -c . | docker import - busybox")
+    })
+    .map(drop)
 }
 
 fn check([first, second]: &[Machine<'_>; 2]) -> Result<(), String> {

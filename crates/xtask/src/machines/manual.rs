@@ -18,26 +18,35 @@ const PAGES: [&str; 10] = [
     "docs/service.md",
 ];
 
-/// The code blocks of the manual's [`PAGES`].
+/// The text of the manual's [`PAGES`].
 #[derive(Debug)]
-pub(super) struct Manual(Vec<String>);
+pub(super) struct Manual {
+    text: String,
+    blocks: Vec<String>,
+}
 
 impl Manual {
     pub(super) fn read() -> Result<Self, String> {
-        let mut all_blocks = Vec::new();
+        let mut text = String::new();
         for page in PAGES {
             let path = project_root().join(page);
-            all_blocks.extend(blocks(&fs::read_to_string(&path).map_err(failed_at(&path))?));
+            text += &fs::read_to_string(&path).map_err(failed_at(&path))?;
         }
-        Ok(Self(all_blocks))
+        Ok(Self { blocks: blocks(&text), text })
     }
 
     /// Returns the first code block that contains `needle`.
     pub(super) fn commands(&self, needle: &str) -> Result<&String, String> {
-        self.0
+        self.blocks
             .iter()
             .find(|block| block.contains(needle))
             .ok_or_else(|| format!("the manual has no commands with `{needle}`"))
+    }
+
+    /// Returns the first command within a sentence that contains `needle`.
+    pub(super) fn inline_command(&self, needle: &str) -> Result<&str, String> {
+        let mut spans = self.text.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
+        spans.find(|span| span.contains(needle)).ok_or_else(|| format!("the manual has no command with `{needle}`"))
     }
 }
 

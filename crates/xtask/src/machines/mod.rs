@@ -12,6 +12,7 @@ mod first_host;
 mod fresh_boot;
 mod image;
 mod install_line;
+mod last_release;
 mod machine;
 mod manual;
 mod names;
@@ -71,6 +72,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Options { first_host: true, .. } => first_host::run(&program),
         Options { install: true, .. } => install_line::run(&program),
         Options { compose: true, .. } => compose::run(&program),
+        Options { last_release: true, .. } => last_release::run(&program),
         _ => run_steps(&steps, Site::new(&Lan::new()?, &suites, &program, min_share)?, options.hold),
     }?;
     println!("machines: all passed");

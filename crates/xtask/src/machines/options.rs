@@ -35,6 +35,9 @@ pub(crate) struct Options {
     /// Reboot two machines that run a Compose project
     #[arg(long, group = "test")]
     pub(super) compose: bool,
+    /// Upgrade two machines with a Compose project from the last release's package, and go back
+    #[arg(long, group = "test")]
+    pub(super) last_release: bool,
     /// Lose and replace the first of three hosts
     #[arg(long, group = "test")]
     pub(super) first_host: bool,
