@@ -329,8 +329,10 @@ fn time_relaunch(lab: &Lab, peers: u16, n: u16) -> Duration {
     started.elapsed()
 }
 
+/// Asks with the host's own program, since this unoptimised one would spend seconds on parsing the reports.
 fn lists_peer(lab: &Lab, host: &str, nickname: &str) -> bool {
-    lab.report(host).router.peers.iter().any(|peer| peer.nickname == nickname)
+    let nicknames = lab.ok(host, &["weft", "report", "--format", "{{range .Router.Peers}}{{.NickName}} {{end}}"]);
+    nicknames.split_whitespace().any(|listed| listed == nickname)
 }
 
 fn host(n: u16) -> String {

@@ -83,8 +83,12 @@ fn sim(options: &[String]) -> Result<(), String> {
 
 /// Runs the simulated cluster in the profile `sim`, whose seeds take less than half as long.
 fn optimised_sim(options: &[impl AsRef<OsStr>]) -> Result<(), String> {
+    Step::new("sim", build_optimised_sim()?).args(options).run_untimed()
+}
+
+fn build_optimised_sim() -> Result<PathBuf, String> {
     cargo("build of sim", "build --locked --profile sim --package sim --example sim").run()?;
-    Step::new("sim", built("sim/examples/sim")?).args(options).run_untimed()
+    built("sim/examples/sim")
 }
 
 /// Builds the simulator. Naming any test gives its dependencies the features that they have in `cargo xtask test`, so
@@ -116,14 +120,13 @@ fn chaos(options: &[String]) -> Result<(), String> {
 /// second measurement runs even if the first fails.
 fn scale(sizes: &[u16]) -> Result<(), String> {
     let real: Vec<String> = sizes.iter().filter(|size| **size <= MAX_REAL_ROUTERS).map(u16::to_string).collect();
-    optimised_sim(&["production", "50", "500"])?;
-    let simulated = Step::new("simulated", build_sim()?).args(["scale"]);
+    let simulated = Step::new("simulated", build_optimised_sim()?).args(["scale"]);
     let mut outcomes = vec![simulated.args(sizes.iter().map(u16::to_string)).count_checks()];
     if !real.is_empty() {
         prepare_for_namespaces()?;
         install_packages(&[("iperf3", "iperf3"), ("ping", "iputils-ping")])?;
-        let args = "test --workspace --release --quiet --locked --test scale --";
-        outcomes.push(cargo("with real routers", args).args(&real).count_checks());
+        let test = cargo("with real routers", "test --workspace --quiet --locked --test scale --");
+        outcomes.push(test.env("WEFT_TEST_ROUTER", static_program()?.file).args(&real).count_checks());
     }
 
     let failed = outcomes.iter().filter(|outcome| outcome.is_err()).count();

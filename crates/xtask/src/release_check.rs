@@ -13,7 +13,7 @@ use crate::step::Step;
 use crate::{built, command, failed_at, own_program, released};
 
 /// The parts of a release check, the quick ones first. Each is a task.
-const PARTS: &[&str] = &[
+pub(crate) const PARTS: &[&str] = &[
     "page",
     "lint",
     "msrv",
@@ -26,6 +26,7 @@ const PARTS: &[&str] = &[
     "docker --docker 28",
     "docker --docker 26 --short",
     "docker --docker 20 --short",
+    "sim --optimised production 50 500",
     "scale",
     "release --try",
     "machines --tests",
@@ -34,6 +35,7 @@ const PARTS: &[&str] = &[
     "machines --stock",
     "machines --first-host",
     "machines --compose",
+    "machines --last-release",
     "machines --install",
     "machines --names 10",
     "machines --upgrades 3",
@@ -42,13 +44,15 @@ const PARTS: &[&str] = &[
     "kubernetes --proxy nftables",
 ];
 
-/// Runs the parts that have not passed on this commit, even after a failure, and names those that failed.
-pub(crate) fn check() -> Result<(), String> {
+/// Runs the parts that have not passed on this commit, even after a failure, and names those that failed. If any
+/// parts are `chosen`, only those run.
+pub(crate) fn check(chosen: &[String]) -> Result<(), String> {
+    let parts = if chosen.is_empty() { PARTS.to_vec() } else { chosen.iter().map(String::as_str).collect() };
     prepare_for_namespaces()?;
     let commit = clean_commit()?;
     released::build_last()?;
     let xtask = own_program()?;
-    resume(&built("release-check.tsv")?, &commit, PARTS, |part| {
+    resume(&built("release-check.tsv")?, &commit, &parts, |part| {
         ensure_unchanged(&commit)?;
         // With `CI`, a test that cannot run fails its part.
         Step::new(part, &xtask).args(part.split(' ')).env("CI", "true").run()?;

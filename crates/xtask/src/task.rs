@@ -1,6 +1,7 @@
 //! The command line of `cargo xtask`. The comments on the tasks and their options are its help.
 
 use clap::Parser;
+use clap::builder::PossibleValuesParser;
 
 use crate::release::{image, package};
 use crate::{
@@ -15,7 +16,11 @@ pub(crate) enum Task {
     /// Run `lint` and then `test`, as before a commit
     Check,
     /// Run every check at full length, resuming with those that have not passed on this commit (root, some hours)
-    ReleaseCheck,
+    ReleaseCheck {
+        /// Run only these parts, in this order
+        #[arg(value_parser = PossibleValuesParser::new(release_check::PARTS))]
+        parts: Vec<String>,
+    },
     /// Build the program as the tests do, and run `weft lab` (root or sudo)
     Lab,
     /// Run `cargo test`, the kernel's unit tests and a namespace test of each feature (root or sudo)
@@ -87,7 +92,7 @@ impl Task {
     pub(crate) fn run(self) -> Result<(), String> {
         match self {
             Self::Check => lint::run().and_then(|()| suite::run(&suite::Selection::default())),
-            Self::ReleaseCheck => release_check::check(),
+            Self::ReleaseCheck { parts } => release_check::check(&parts),
             Self::Lab => lab(),
             Self::Test(selection) => suite::run(&selection),
             Self::TestBuilt(selection) => suite::run_built(&selection),
