@@ -51,7 +51,8 @@ pub(crate) fn create_and_delete(cluster: &Cluster) -> String {
         }
     }
     let all_plugins = median(&buckets) * 1000.0;
-    // The kernel records the name of the thread that ends last, which is `weft` or `weft-netns`.
+    // The kernel records the name of the thread that ends last, which is `weft` or `weft-netns`. These two nodes
+    // have the standard `loopback`, since weft's own would have the same names.
     let [weft, loopback, portmap] = ["weft", "loopback", "portmap"].map(|plugin| {
         let mut lifetimes = nodes.map(|node| lifetimes(cluster, node, plugin)).concat();
         assert!(lifetimes.len() >= POD_COUNT, "{plugin}: {lifetimes:?}");

@@ -184,11 +184,11 @@ control_plane() {
   [ "${LAYOUT:-}" = k3s ] || kubectl create configmap -n kube-system kube-proxy --from-file="$STATE/config.conf"
 }
 
-# NUMBER COUNT. The last node's folder of plugins is empty, and the others have only `portmap`.
+# NUMBER COUNT. The last node's folder of plugins is empty, and the others have only `loopback` and `portmap`.
 node() {
   local name=n$1
   on "$name" mkdir -p "$PLUGINS" "$NETWORKS"
-  [ "$1" = "$2" ] || on "$name" cp "$FOLDER/plugins/usr/lib/cni/portmap" "$PLUGINS"
+  [ "$1" = "$2" ] || on "$name" cp "$FOLDER"/plugins/usr/lib/cni/{loopback,portmap} "$PLUGINS"
   start "$name" containerd -c "$STATE/containerd.toml"
   wait_for 60 on "$name" ctr version
   for image in "$FOLDER"/*.tar; do on "$name" ctr -n k8s.io images import --local "$image" || die "$name does not take $image"; done
