@@ -81,6 +81,10 @@ impl Signing {
 impl Objects {
     /// Signs the revisions of an edit, if this network needs that.
     pub(super) fn sign(&self, edit: Edit) -> Result<Edit, Failure> {
+        // Once the certificate is published the conversion may end, and a change that is saved after it would be lost.
+        if self.is_taking_certificate() && !edit.is_empty() {
+            return Err(no_admin());
+        }
         match (&self.signing, edit) {
             (Some(signing), Edit::Revisions(kind, revisions)) => {
                 let mut signed = Vec::new();
@@ -90,11 +94,20 @@ impl Objects {
                 }
                 Ok(Edit::Revisions(kind, signed))
             }
-            // This host's certificate is staged. Once it is published the conversion may end, and an unsigned change
-            // that is saved after it would be lost.
-            (None, edit) if self.staged_trust().is_some() && !edit.is_empty() => Err(no_admin()),
             (_, edit) => Ok(edit),
         }
+    }
+
+    /// Returns whether this host has staged its first certificate, or one from a conversion that has won over its own.
+    fn is_taking_certificate(&self) -> bool {
+        let Some(staged) = self.staged_trust() else {
+            return false;
+        };
+        self.signing.as_ref().is_none_or(|signing| {
+            !signing.member.is_enforced
+                && staged.converting.is_some()
+                && staged.certificate != signing.member.certificate
+        })
     }
 
     /// Returns whether a revision that a peer publishes has a valid signature, or needs none.

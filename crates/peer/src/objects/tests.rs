@@ -1,6 +1,7 @@
 //! Tests of the store as a whole, and of the formats that releases have written.
 
 use serde_json::json;
+use weft_trust::{Admin, Authority, Member, Role, SigningKey, Subject, verify};
 
 use super::*;
 use crate::staging::COMMIT_TIMEOUT;
@@ -50,6 +51,26 @@ fn an_edit_is_in_force_only_after_its_write_and_a_failed_one_leaves_nothing() {
     assert_eq!(write(&mut objects, &Ok(())), [true]);
     assert_eq!(ids(&objects), ["default/a"]);
     assert!(objects.apply(&[policy("a")], now).unwrap().is_empty());
+}
+
+#[test]
+fn a_host_signs_nothing_more_once_another_conversion_has_won_over_its_own() {
+    let [key, own_key, winning_key] = [1, 2, 3].map(|byte| SigningKey::derive(&[byte; 32]));
+    let subject = Subject { name: PEER, static_key: [0; 32], signing_key: key.public() };
+    let [own, winning] = [&own_key, &winning_key].map(|key| {
+        let certificate = Admin::network_key(key.clone()).certify(subject, Role::Member);
+        TrustState { converting: Some(Vec::new()), ..TrustState::new([key.public()].into(), certificate, Vec::new()) }
+    });
+    let authority = Authority { network_keys: [own_key.public()].into(), ..Authority::default() };
+    let member = Member { key, certificate: own.certificate.clone(), authority, is_enforced: false, verify };
+    let mut objects = Objects::new(&State::default());
+    objects.trust = Some(own);
+    objects.set_signing(Signing { member: member.into(), admin: Some(Admin::network_key(own_key)), broken: None });
+    let now = Now::for_test();
+    assert!(objects.apply(&[policy("a")], now).is_ok());
+
+    objects.stage(None, vec![Edit::Trust(winning.into())], now);
+    assert!(objects.apply(&[policy("a")], now).is_err());
 }
 
 #[test]
