@@ -234,3 +234,26 @@ impl World {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_restarts_between_two_rival_conversions_can_still_connect() {
+        // Either host may have the key that wins.
+        for late in [0, 1] {
+            let mut world = network(0, Broken::Nothing, true);
+            world.convert(0);
+            world.convert(1);
+            cut_off(&mut world, late);
+            world.run_secs(2);
+            world.restart(2);
+            world.net.heal();
+            world.finish_conversion();
+            world.run_secs(2);
+            world.restart(2);
+            world.wait_for_quiet();
+        }
+    }
+}

@@ -177,7 +177,9 @@ impl Trust {
         if let Some((key, grant)) = offer {
             let is_lower_key = state.is_none_or(|state| state.network_keys.first() > Some(&key));
             if from.admission != Admission::Open && is_lower_key {
-                let mut accepted = TrustState::new([key].into(), grant.clone(), handshake_keys(from.passwords));
+                // A host that has restarted with a certificate no longer has the passwords.
+                let psks = state.map_or_else(|| handshake_keys(from.passwords), |state| state.psks.clone());
+                let mut accepted = TrustState::new([key].into(), grant.clone(), psks);
                 accepted.converting = Some(Vec::new());
                 return Ok(vec![Edit::Trust(accepted.into())]);
             }
