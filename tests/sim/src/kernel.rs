@@ -35,6 +35,8 @@ pub(crate) struct Driver {
     busy: BTreeMap<Part, Desired>,
     /// The parts that the driver has tried to write.
     adopted: BTreeSet<Part>,
+    /// The parts whose last write the kernel has refused.
+    pub(crate) refused: BTreeSet<Part>,
     /// The number of rounds of effects that the peer has finished.
     pub(crate) rounds: u64,
 }
@@ -107,11 +109,13 @@ impl World {
         let mut observed = None;
         if wants_table && self.chance(self.host_faults.refusals) {
             self.count_fault("kernel refused");
+            self.up(n).driver.refused.insert(part);
             errors.push(ReconcileFault { subject: Subject::Host, message: "out of memory".to_owned() });
             self.start_part(n, part, KERNEL_RETRY_DELAY);
         } else {
             observed = self.write_part(n, part, &desired, is_first);
             self.check_gateway_rules(n);
+            self.up(n).driver.refused.remove(&part);
             self.up(n).driver.done.insert(part, version);
             self.start_part(n, part, Duration::ZERO);
         }

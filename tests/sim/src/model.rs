@@ -9,10 +9,11 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
 
 use weft_desired::Ports;
 use weft_dns::Domain;
-use weft_ipam::{Addr, Allocator, ContainerId, Subnet};
+use weft_ipam::{Addr, Allocator, ContainerId, RingId, Subnet};
 use weft_peer::Failure;
 use weft_wire::{Frame, MacAddr};
 
@@ -23,6 +24,9 @@ use crate::policies::Interface;
 use crate::rogue::Rogue;
 use crate::stolen::Theft;
 use crate::world::World;
+
+/// The time within which connected peers must find that they have created two rings for one pool.
+const RIVAL_RINGS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The expected state of the cluster, with which the peers are compared.
 #[derive(Default)]
@@ -41,6 +45,8 @@ pub(crate) struct Model {
     pub(crate) removed: BTreeSet<usize>,
     /// The addresses in use, by host and container: assigned, not freed, and not lost to another peer.
     pub(crate) held_addresses: BTreeMap<(usize, ContainerId), Addr>,
+    /// The time at which each ring gave out its first address.
+    first_allocations: BTreeMap<(Subnet, RingId), Instant>,
     /// The containers that lost their address and still try to send from it.
     pub(crate) silenced: BTreeMap<(usize, ContainerId), Addr>,
     /// The containers that wait for an address.
@@ -159,6 +165,12 @@ impl World {
         if held.iter().any(|(a, _)| *a == addr) && !self.model.removed.contains(&c) {
             self.model.held_addresses.insert((n, container), addr);
         }
+        if !self.skips_checks {
+            let allocator = self.peers[n].up().ipam().iter().find(|allocator| allocator.pool().contains(addr));
+            if let Some(ring) = allocator.and_then(|allocator| Some((allocator.pool(), allocator.status().ring?))) {
+                self.model.first_allocations.entry(ring).or_insert(self.now);
+            }
+        }
     }
 
     /// Records the containers that a peer reports as having lost their addresses.
@@ -200,7 +212,7 @@ impl World {
         if std::mem::take(&mut self.model.recheck) {
             for group in self.groups(|world, a, b| world.frames_pass(a, b)) {
                 self.check_unique("among peers that frames pass between", |n, addr| {
-                    group.contains(&n) && !self.is_unsettled(n, addr)
+                    group.contains(&n) && !self.is_unsettled(n, addr) && !self.has_rival_rings(addr)
                 });
             }
         }
@@ -216,6 +228,13 @@ impl World {
     /// the owner becomes reachable through other peers, both holders send from it for a moment.
     fn is_unsettled(&self, n: usize, addr: Addr) -> bool {
         !self.model.strict && self.peers[n].up.as_ref().is_some_and(|up| up.forwarding.unsettled.contains(&addr))
+    }
+
+    /// Returns whether two rings for an address have both just come into use. Connections that opened before either
+    /// existed have no barrier, which the protocol lists as not covered.
+    fn has_rival_rings(&self, addr: Addr) -> bool {
+        let rings = self.model.first_allocations.iter().filter(|((pool, _), _)| pool.contains(addr));
+        !self.model.strict && rings.filter(|(_, first)| self.now - **first < RIVAL_RINGS_TIMEOUT).count() > 1
     }
 
     fn check_rings(&self) {

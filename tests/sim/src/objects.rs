@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
+use weft_desired::Part;
 use weft_desired::gateway::Gateway;
 use weft_desired::service::Service;
 use weft_gossip::{Kind, Revision};
@@ -369,6 +370,9 @@ impl World {
     /// Checks that a host is active for exactly the gateways for which it ranks first among the able hosts of its
     /// group.
     pub(crate) fn gateway_problem(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
+        if self.peers[a].up().driver.refused.contains(&Part::GatewayRules) {
+            return Some("has yet to write its gateways' rules again".to_owned());
+        }
         let able: BTreeSet<usize> = group.iter().copied().filter(|n| !self.peers[*n].kernel.is_uplink_down).collect();
         let mut expected = BTreeSet::new();
         for (id, manifest) in self.manifests(a) {
