@@ -59,6 +59,10 @@ const BOUNDS: usize = 4;
 /// The number of values that must not be zero for each cluster size.
 const COUNTS: usize = 4;
 
+/// A script for bash after which the router's metrics can be read from descriptor 3.
+const GET_METRICS: &str =
+    r"exec 3<>/dev/tcp/127.0.0.1/6782; printf 'GET /metrics HTTP/1.0\r\nHost: 127.0.0.1:6782\r\n\r\n' >&3";
+
 const USAGE: &str = "\
 N…           the numbers of routers, from 3 to 50 each
 changes [N]  only what a change costs a host with N containers, services and policies, from 1 to 500
@@ -271,13 +275,14 @@ fn measure_rate(lab: &Lab, peers: u16, meanwhile: impl FnOnce()) -> (Rate, Usage
 
 /// Reads the resources that all routers together have used so far.
 fn total_usage(lab: &Lab, peers: u16) -> Usage {
-    let script = "cat /sys/class/net/eth0/statistics/tx_bytes /sys/class/net/eth0/statistics/tx_packets; \
-        p=$(cat /run/weft/weft.pid); cut -d ' ' -f 14,15 /proc/$p/stat; grep VmRSS /proc/$p/status; \
-        exec 3<>/dev/tcp/127.0.0.1/6782; printf 'GET /metrics HTTP/1.0\\r\\nHost: 127.0.0.1:6782\\r\\n\\r\\n' >&3; \
-        grep ^weft_gossip_sent_bytes_total <&3";
+    let script = format!(
+        "cat /sys/class/net/eth0/statistics/tx_bytes /sys/class/net/eth0/statistics/tx_packets; \
+         p=$(cat /run/weft/weft.pid); cut -d ' ' -f 14,15 /proc/$p/stat; grep VmRSS /proc/$p/status; \
+         {GET_METRICS}; grep ^weft_gossip_sent_bytes_total <&3"
+    );
     let mut total = Usage::default();
     for host in (1..=peers).map(host) {
-        let stdout = lab.ok(&host, &["bash", "-c", script]);
+        let stdout = lab.ok(&host, &["bash", "-c", &script]);
         let words = stdout.split_whitespace();
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         let [bytes, packets, user, system, memory, gossip] = numbers[..] else {
@@ -307,32 +312,27 @@ fn time_new_name(lab: &Lab, peers: u16) -> Duration {
     started.elapsed()
 }
 
-/// Stops a router, waits until no other lists it, and launches it again. Returns the time from the launch until all
-/// list it.
+/// Stops a router, waits until no other reaches it, and launches it again. Returns the time from the launch until all
+/// reach it.
 fn time_relaunch(lab: &Lab, peers: u16, n: u16) -> Duration {
-    let relaunched = host(n);
-    lab.ok(&relaunched, &["weft", "stop"]);
     let others: Vec<String> = (1..=peers).filter(|other| *other != n).map(host).collect();
-
-    for other in &others {
-        eventually("the stopped router is forgotten", CONVERGENCE_TIMEOUT, || {
-            ensure(!lists_peer(lab, other, &relaunched), format!("{other} still has {relaunched}"))
-        });
-    }
+    lab.ok(&host(n), &["weft", "stop"]);
+    wait_until_each_reaches(lab, &others, peers - 1);
     let started = Instant::now();
-    lab.ok(&relaunched, &["weft", "launch", "--resume"]);
-    for other in &others {
-        eventually("the relaunched router is known", CONVERGENCE_TIMEOUT, || {
-            ensure(lists_peer(lab, other, &relaunched), format!("{other} does not have {relaunched}"))
-        });
-    }
+    lab.ok(&host(n), &["weft", "launch", "--resume"]);
+    wait_until_each_reaches(lab, &others, peers);
     started.elapsed()
 }
 
-/// Asks with the host's own program, since this unoptimised one would spend seconds on parsing the reports.
-fn lists_peer(lab: &Lab, host: &str, nickname: &str) -> bool {
-    let nicknames = lab.ok(host, &["weft", "report", "--format", "{{range .Router.Peers}}{{.NickName}} {{end}}"]);
-    nicknames.split_whitespace().any(|listed| listed == nickname)
+/// Reads the metrics, because fetching fifty reports of a full mesh takes longer than what is being measured.
+fn wait_until_each_reaches(lab: &Lab, hosts: &[String], peers: u16) {
+    let script = format!("{GET_METRICS}; grep '^weft_peers.state=.reachable' <&3");
+    for host in hosts {
+        eventually(&format!("{host} reaches {peers} hosts"), CONVERGENCE_TIMEOUT, || {
+            let line = lab.ok(host, &["bash", "-c", &script]);
+            ensure(line.trim().ends_with(&format!(" {peers}")), line)
+        });
+    }
 }
 
 fn host(n: u16) -> String {
