@@ -42,7 +42,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     // The second host has the key now, and takes the first one's part in the manual.
     machines[1].sh(&manual.commands("weft admin add host2")?.replace("host2", "h3"))?;
     let key = machines.remove(1).sh("cat network.key")?;
-    let unlock = manual.commands("unlock --keep network.key")?.replace("host1", "h2");
+    let unlock = manual.commands("# makes host2 an admin")?.replace("host1", "h2");
     machines[1].sh(&format!("echo {key} >network.key\n{unlock}"))?;
     in_parallel(&machines, |machine| machine.wait("all is well", JOIN_TIMEOUT, "weft check"))?;
     println!("== the host with the key is lost, and a copy of the key replaces it");
