@@ -12,8 +12,6 @@ const MLD_DONE: u8 = 132;
 const MLD_V2_REPORT: u8 = 143;
 /// The offset of an MLD message in its packet: after the IPv6 header and the router alert.
 const MLD_OFFSET: usize = 48;
-/// The length of an MLDv2 record that lists no sources.
-const MLD_RECORD_LEN: usize = 20;
 /// The last byte of `ff02::2`, to which each new interface sends a router solicitation.
 const ALL_ROUTERS: u8 = 2;
 /// The last byte of `ff02::16`, to which each new interface sends MLDv2 reports.
@@ -50,15 +48,24 @@ impl Frame<'_> {
             IPV6 if packet.get(6) == Some(&HOP_BY_HOP) => {
                 match packet.get(MLD_OFFSET..).and_then(<[u8]>::split_first_chunk::<8>) {
                     Some(([MLD_REPORT | MLD_DONE, ..], group)) => is_prunable_ipv6(group),
-                    Some(([MLD_V2_REPORT, ..], records)) => {
-                        records.chunks(MLD_RECORD_LEN).filter_map(|record| record.get(4..)).any(is_prunable_ipv6)
-                    }
+                    Some(([MLD_V2_REPORT, ..], records)) => reported_groups(records).any(is_prunable_ipv6),
                     _ => false,
                 }
             }
             _ => false,
         }
     }
+}
+
+/// Returns the group of each record of an MLDv2 report (RFC 3810, section 5.2).
+fn reported_groups(mut records: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (&[_, auxiliary_words, sources @ ..], rest) = records.split_first_chunk::<4>()?;
+        let (group, rest) = rest.split_at_checked(16)?;
+        let skipped = 16 * usize::from(u16::from_be_bytes(sources)) + 4 * usize::from(auxiliary_words);
+        records = rest.get(skipped..).unwrap_or_default();
+        Some(group)
+    })
 }
 
 /// Returns whether these bytes begin with an IPv6 group that is wider than a link, or is for the link's routers.
@@ -101,5 +108,13 @@ mod tests {
         assert!(!is_pruned("ff02::16", &report("ff02::2")));
         assert!(!is_pruned("ff02::16", &report("ff05::1:3")));
         assert!(!is_pruned("ff05::1:3", &[&[MLD_REPORT][..], &[0; 7], &octets("ff05::1:3")].concat()));
+    }
+
+    #[test]
+    fn a_group_is_found_behind_a_record_with_sources_and_auxiliary_data() {
+        let first = [&[1, 2, 0, 1][..], &octets("ff02::fb"), &octets("fd00::1"), &[0; 8]].concat();
+        let report = |group| [&[MLD_V2_REPORT][..], &[0; 7], &first, &[0; 4], &octets(group)].concat();
+        assert!(!is_pruned("ff02::16", &report("ff05::1:3")));
+        assert!(is_pruned("ff02::16", &report("ff02::1:2")));
     }
 }
