@@ -312,12 +312,17 @@ fn time_new_name(lab: &Lab, peers: u16) -> Duration {
     started.elapsed()
 }
 
-/// Stops a router, waits until no other reaches it, and launches it again. Returns the time from the launch until all
-/// reach it.
+/// Stops a router, waits until the others have forgotten it, and launches it again. Returns the time from the launch
+/// until all reach it.
 fn time_relaunch(lab: &Lab, peers: u16, n: u16) -> Duration {
     let others: Vec<String> = (1..=peers).filter(|other| *other != n).map(host).collect();
     lab.ok(&host(n), &["weft", "stop"]);
-    wait_until_each_reaches(lab, &others, peers - 1);
+    for other in &others {
+        eventually("the stopped router is forgotten", CONVERGENCE_TIMEOUT, || {
+            let listed = lab.ok(other, &["weft", "report", "--format", "{{range .Router.Peers}}{{.NickName}} {{end}}"]);
+            ensure(listed.split_whitespace().all(|nickname| nickname != host(n)), format!("{other} lists {listed}"))
+        });
+    }
     let started = Instant::now();
     lab.ok(&host(n), &["weft", "launch", "--resume"]);
     wait_until_each_reaches(lab, &others, peers);
