@@ -212,7 +212,7 @@ impl World {
         if std::mem::take(&mut self.model.recheck) {
             for group in self.groups(|world, a, b| world.frames_pass(a, b)) {
                 self.check_unique("among peers that frames pass between", |n, addr| {
-                    group.contains(&n) && !self.is_unsettled(n, addr) && !self.has_rival_rings(addr)
+                    group.contains(&n) && !self.is_unsettled(n, addr) && !self.has_rival_rings(&group, addr)
                 });
             }
         }
@@ -230,11 +230,15 @@ impl World {
         !self.model.strict && self.peers[n].up.as_ref().is_some_and(|up| up.forwarding.unsettled.contains(&addr))
     }
 
-    /// Returns whether two rings for an address have both just come into use. Connections that opened before either
-    /// existed have no barrier, which the protocol lists as not covered.
-    fn has_rival_rings(&self, addr: Addr) -> bool {
+    /// Returns whether two rings for an address have both just come into use, in a group with a connection that is
+    /// older. Such a connection has no barrier, which the protocol lists as not covered.
+    fn has_rival_rings(&self, group: &BTreeSet<usize>, addr: Addr) -> bool {
         let rings = self.model.first_allocations.iter().filter(|((pool, _), _)| pool.contains(addr));
-        !self.model.strict && rings.filter(|(_, first)| self.now - **first < RIVAL_RINGS_TIMEOUT).count() > 1
+        let young: Vec<_> = rings.map(|(_, first)| *first).filter(|at| self.now - *at < RIVAL_RINGS_TIMEOUT).collect();
+        let mut pipes = self.net.pipes.iter().filter(|(from, pipe)| self.frames_pass(from.0, pipe.to.0));
+        !self.model.strict
+            && young.len() > 1
+            && pipes.any(|(from, pipe)| group.contains(&from.0) && young.iter().all(|first| pipe.opened < *first))
     }
 
     fn check_rings(&self) {

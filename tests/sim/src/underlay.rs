@@ -76,6 +76,7 @@ pub(crate) struct TrafficCounters {
 #[derive(Debug)]
 pub(crate) struct Pipe {
     pub(crate) to: PipeEnd,
+    pub(crate) opened: Instant,
     wire: Wire,
     items: VecDeque<(Instant, Item)>,
     closed: bool,
@@ -185,7 +186,7 @@ impl World {
     }
 
     fn open_pipe(&mut self, from: PipeEnd, to: PipeEnd, wire: Wire) {
-        let pipe = Pipe { to, wire, items: VecDeque::new(), closed: false };
+        let pipe = Pipe { to, opened: self.now, wire, items: VecDeque::new(), closed: false };
         self.net.pipes.insert(from, pipe);
     }
 
