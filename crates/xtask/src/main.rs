@@ -82,7 +82,7 @@ fn sim(options: &[String]) -> Result<(), String> {
 }
 
 /// Runs the simulated cluster in the profile `sim`, whose seeds take less than half as long.
-fn optimised_sim(options: &[impl AsRef<OsStr>]) -> Result<(), String> {
+fn optimised_sim(options: &[String]) -> Result<(), String> {
     Step::new("sim", build_optimised_sim()?).args(options).run_untimed()
 }
 

@@ -22,7 +22,6 @@ const PAGES: [&str; 10] = [
 #[derive(Debug)]
 pub(super) struct Manual {
     text: String,
-    blocks: Vec<String>,
 }
 
 impl Manual {
@@ -32,13 +31,12 @@ impl Manual {
             let path = project_root().join(page);
             text += &fs::read_to_string(&path).map_err(failed_at(&path))?;
         }
-        Ok(Self { blocks: blocks(&text), text })
+        Ok(Self { text })
     }
 
     /// Returns the first code block that contains `needle`.
-    pub(super) fn commands(&self, needle: &str) -> Result<&String, String> {
-        self.blocks
-            .iter()
+    pub(super) fn commands(&self, needle: &str) -> Result<&str, String> {
+        blocks(&self.text)
             .find(|block| block.contains(needle))
             .ok_or_else(|| format!("the manual has no commands with `{needle}`"))
     }
@@ -51,12 +49,8 @@ impl Manual {
 }
 
 /// Returns the contents of the fenced code blocks in a Markdown text.
-fn blocks(text: &str) -> Vec<String> {
-    text.split("\n```")
-        .skip(1)
-        .step_by(2)
-        .filter_map(|block| Some(format!("{}\n", block.split_once('\n')?.1)))
-        .collect()
+fn blocks(text: &str) -> impl Iterator<Item = &str> {
+    text.split_inclusive("\n```").skip(1).step_by(2).filter_map(|block| block.split_once('\n')?.1.strip_suffix("```"))
 }
 
 #[cfg(test)]
@@ -66,6 +60,6 @@ mod tests {
     #[test]
     fn fenced_code_blocks_are_extracted_from_a_page() {
         let text = "# x\n\n```\none\ntwo\n```\n\nwords\n\n```sh\nthree\n```\n";
-        assert_eq!(blocks(text), ["one\ntwo\n", "three\n"]);
+        assert_eq!(blocks(text).collect::<Vec<_>>(), ["one\ntwo\n", "three\n"]);
     }
 }
