@@ -31,7 +31,8 @@ impl Site<'_> {
     pub(super) fn released_image(&mut self) -> Result<(), String> {
         let last = self.machines.last().ok_or("there are no machines")?;
         last.upload(&image::router(&static_program()?)?, "weft/image.tar")?;
-        last.sh("docker rm -f weft && iptables -F DOCKER-USER")?;
+        // The rule is needed only where bridges are filtered, and Docker 28 does not load the module for that.
+        last.sh("docker rm -f weft && modprobe br_netfilter && iptables -F DOCKER-USER")?;
         let load = concat!("docker load -i image.tar && docker tag weft:", env!("CARGO_PKG_VERSION"), " weft");
         let commands = self.manual.commands(RUN_IMAGE)?.replace("HOST1", "h1").replace("docker build -t weft .", load);
         last.sh(&format!("cd weft; export WEFT_PASSWORD={}; {commands}", self.password))?;
