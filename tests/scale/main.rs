@@ -25,7 +25,7 @@ mod policies;
 
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use support::lab::Lab;
@@ -325,19 +325,22 @@ fn time_relaunch(lab: &Lab, peers: u16, n: u16) -> Duration {
     }
     let started = Instant::now();
     lab.ok(&host(n), &["weft", "launch", "--resume"]);
-    wait_until_each_reaches(lab, &others, peers);
+    // One observer that asked the hosts in turn would wait for a processor behind all the busy routers, each time.
+    thread::scope(|scope| {
+        for other in &others {
+            scope.spawn(move || wait_until_it_reaches(lab, other, peers));
+        }
+    });
     started.elapsed()
 }
 
-/// Reads the metrics, because fetching fifty reports of a full mesh takes longer than what is being measured.
-fn wait_until_each_reaches(lab: &Lab, hosts: &[String], peers: u16) {
+/// Waits until a host reaches this many. Its metrics tell that at less cost than its report, which lists all links.
+fn wait_until_it_reaches(lab: &Lab, host: &str, peers: u16) {
     let script = format!("{GET_METRICS}; grep '^weft_peers.state=.reachable' <&3");
-    for host in hosts {
-        eventually(&format!("{host} reaches {peers} hosts"), CONVERGENCE_TIMEOUT, || {
-            let line = lab.ok(host, &["bash", "-c", &script]);
-            ensure(line.trim().ends_with(&format!(" {peers}")), line)
-        });
-    }
+    eventually(&format!("{host} reaches {peers} hosts"), CONVERGENCE_TIMEOUT, || {
+        let line = lab.ok(host, &["bash", "-c", &script]);
+        ensure(line.trim().ends_with(&format!(" {peers}")), line)
+    });
 }
 
 fn host(n: u16) -> String {
