@@ -7,7 +7,9 @@
 //! Invariant: all peers route by the same rule, or frames would loop. So while any peer publishes its links without costs,
 //! all links cost the same.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
+
+use foldhash::fast::RandomState;
 
 use crate::routing::graph::{Graph, Position};
 use crate::routing::topology::Topology;
@@ -24,7 +26,8 @@ pub const NO_RELAY: u16 = 50_000;
 /// The measured costs of a graph's links, by their ends in order. In one data centre there are none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Costs {
-    of_links: BTreeMap<(Position, Position), u16>,
+    /// A hash table, because the search for detours makes up to n³ lookups in a full mesh of n peers.
+    of_links: HashMap<(Position, Position), u16, RandomState>,
     /// The peers that do not relay.
     leaves: BTreeSet<Position>,
 }
