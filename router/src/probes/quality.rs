@@ -118,7 +118,7 @@ impl Quality {
         }
 
         // Busy hosts make a near path look far, but nothing makes a far path look near.
-        let fast_samples = self.outliers.iter().filter(|rtt| **rtt <= DELAY_TOLERANCE).count();
+        let fast_samples = self.outliers.iter().filter(|rtt| **rtt <= MAX_FAST_RTT).count();
         let is_near = !self.is_measured && fast_samples >= FAST_SAMPLES;
         let samples_needed = if is_near { FAST_SAMPLES } else { OUTLIERS_TO_MOVE };
         if self.outliers.len() >= samples_needed {
@@ -137,8 +137,11 @@ pub(crate) const DELAY_TOLERANCE: Duration = Duration::from_millis(7);
 /// The number of outliers in a row that move the verdict on delay to their median. Jitter around the verdict yields so
 /// many once in millions of samples.
 const OUTLIERS_TO_MOVE: usize = 32;
-/// The number of samples within the tolerance of zero that make zero the first verdict on delay, whatever others show.
+/// The number of fast samples that make zero the first verdict on delay, whatever others show.
 const FAST_SAMPLES: usize = 4;
+/// The longest round trip of a fast sample. It lies well within the tolerance, or the best samples of a path with jitter
+/// would give it a verdict that most later ones put in question.
+const MAX_FAST_RTT: Duration = Duration::from_millis(4);
 /// The number of samples that prove a path: enough that a loss of 10 % nearly always shows.
 const SAMPLES_TO_PROVE: u8 = 64;
 /// The number of heartbeats that are sent quickly after frames were lost.
@@ -217,6 +220,16 @@ mod tests {
             quality.sample(MS * rtt, false);
         }
         assert_eq!(quality.delay(), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn a_new_path_whose_jitter_reaches_into_the_tolerance_gets_its_median() {
+        let mut quality = Quality::default();
+        for rtt in [6, 12, 12, 18].repeat(9) {
+            quality.sample(MS * rtt, false);
+        }
+        assert_eq!(quality.delay(), Some(MS * 12));
+        assert!(!quality.is_in_question());
     }
 
     #[test]
