@@ -210,11 +210,7 @@ impl World {
     /// Checks that no address is used twice, if anything has changed that could cause that.
     pub(crate) fn check_addresses(&mut self) {
         if std::mem::take(&mut self.model.recheck) {
-            for group in self.groups(|world, a, b| world.frames_pass(a, b)) {
-                self.check_unique("among peers that frames pass between", |n, addr| {
-                    group.contains(&n) && !self.is_unsettled(n, addr) && !self.has_rival_rings(&group, addr)
-                });
-            }
+            self.check_connected_peers();
         }
         if std::mem::take(&mut self.model.recheck_rings) && !self.model.has_removals {
             self.check_ranges();
@@ -230,15 +226,29 @@ impl World {
         !self.model.strict && self.peers[n].up.as_ref().is_some_and(|up| up.forwarding.unsettled.contains(&addr))
     }
 
-    /// Returns whether two rings for an address have both just come into use, in a group with a connection that is
-    /// older. Such a connection has no barrier, which the protocol lists as not covered.
-    fn has_rival_rings(&self, group: &BTreeSet<usize>, addr: Addr) -> bool {
+    /// Checks that no address is used twice among peers that frames pass between. A connection that is older than two
+    /// rival rings does not count for their addresses: it has no barrier, which the protocol lists as not covered.
+    fn check_connected_peers(&self) {
+        let rivalries: BTreeSet<_> = self.model.held_addresses.values().map(|addr| self.rivals_since(*addr)).collect();
+        for since in rivalries {
+            let is_older = |a, b| since.is_some_and(|since| self.was_connected_before(a, b, since));
+            for group in self.groups(|world, a, b| world.frames_pass(a, b) && !is_older(a, b)) {
+                self.check_unique("among peers that frames pass between", |n, addr| {
+                    group.contains(&n) && !self.is_unsettled(n, addr) && self.rivals_since(addr) == since
+                });
+            }
+        }
+    }
+
+    /// Returns when the first of several rings for an address came into use, if they all just have.
+    fn rivals_since(&self, addr: Addr) -> Option<Instant> {
         let rings = self.model.first_allocations.iter().filter(|((pool, _), _)| pool.contains(addr));
         let young: Vec<_> = rings.map(|(_, first)| *first).filter(|at| self.now - *at < RIVAL_RINGS_TIMEOUT).collect();
-        let mut pipes = self.net.pipes.iter().filter(|(from, pipe)| self.frames_pass(from.0, pipe.to.0));
-        !self.model.strict
-            && young.len() > 1
-            && pipes.any(|(from, pipe)| group.contains(&from.0) && young.iter().all(|first| pipe.opened < *first))
+        if young.len() > 1 && !self.model.strict { young.into_iter().min() } else { None }
+    }
+
+    fn was_connected_before(&self, a: usize, b: usize, time: Instant) -> bool {
+        self.net.pipes.iter().any(|(from, pipe)| (from.0, pipe.to.0) == (a, b) && pipe.opened < time)
     }
 
     fn check_rings(&self) {
