@@ -52,7 +52,8 @@ type Reply<T> = Result<T, Refusal>;
 
 /// Answers on the control socket until the router ends.
 pub(crate) async fn serve(listener: Gated<UnixListener>, daemon: Handle) {
-    let _ = axum::serve(listener, control().with_state(daemon)).await;
+    // A bare `Router` would copy all its routes for each connection.
+    let _ = axum::serve(listener, control().with_state(daemon).into_make_service()).await;
 }
 
 /// Returns the read-only routes of the status address.
