@@ -191,8 +191,16 @@ impl NameTable {
 
     /// Removes the matching local records, and returns them so that they can be withdrawn.
     pub fn remove_own(&mut self, filter: &Filter) -> Vec<Record> {
-        let us = self.us;
-        self.remove_all(|record| record.origin == us && filter.matches(record))
+        let is_unwanted = |record: &Record| record.origin == self.us && filter.matches(record);
+        let found = match filter.addr {
+            // Each detach names an address, and must not search the whole table.
+            Some(addr) => {
+                let records = self.addresses.find(&addr).into_iter().flatten();
+                records.map(Arc::as_ref).filter(|record| is_unwanted(record)).collect()
+            }
+            None => self.records_where(is_unwanted),
+        };
+        self.remove_all(found.into_iter().cloned().collect())
     }
 
     /// Stores a record that another peer published. Returns `false` if it was already known.
@@ -217,7 +225,8 @@ impl NameTable {
         if origin == self.us || !self.counts.contains_key(&origin) {
             return 0;
         }
-        self.remove_all(|record| record.origin == origin).len()
+        let found = self.records_where(|record| record.origin == origin);
+        self.remove_all(found.into_iter().cloned().collect()).len()
     }
 
     /// Returns the records that these peers have published, the primary ones first.
@@ -301,12 +310,11 @@ impl NameTable {
         records.map(Arc::as_ref)
     }
 
-    fn remove_all(&mut self, unwanted: impl Fn(&Record) -> bool) -> Vec<Record> {
-        let found: Vec<Record> = self.records_where(unwanted).into_iter().cloned().collect();
-        for record in &found {
+    fn remove_all(&mut self, records: Vec<Record>) -> Vec<Record> {
+        for record in &records {
             self.remove(record);
         }
-        found
+        records
     }
 
     fn contains(&self, record: &Record) -> bool {
