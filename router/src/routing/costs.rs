@@ -40,16 +40,17 @@ impl Costs {
                 let Some(cost) = link.cost else {
                     return Self::default();
                 };
-                if cost == 0 || !topology.linked_both_ways(*name, *to) {
+                if cost == 0 {
                     continue;
                 }
+                let Some(to) = graph.position(*to).filter(|to| graph.of(from).binary_search(to).is_ok()) else {
+                    continue;
+                };
                 if cost >= NO_RELAY {
                     costs.leaves.insert(from);
                 }
-                if let Some(to) = graph.position(*to) {
-                    let worse = costs.of_links.entry(ends(from, to)).or_default();
-                    *worse = cost.max(*worse);
-                }
+                let worse = costs.of_links.entry(ends(from, to)).or_default();
+                *worse = cost.max(*worse);
             }
         }
         costs
