@@ -25,11 +25,12 @@ mod policies;
 
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
-use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use support::lab::Lab;
 use support::{ensure, eventually};
+use weft_api::monitoring::Event;
 
 use bounds::violations;
 
@@ -323,24 +324,22 @@ fn time_relaunch(lab: &Lab, peers: u16, n: u16) -> Duration {
             ensure(listed.split_whitespace().all(|nickname| nickname != host(n)), format!("{other} lists {listed}"))
         });
     }
-    let started = Instant::now();
+    let started = SystemTime::now();
     lab.ok(&host(n), &["weft", "launch", "--resume"]);
-    // One observer that asked the hosts in turn would wait for a processor behind all the busy routers, each time.
-    thread::scope(|scope| {
-        for other in &others {
-            scope.spawn(move || wait_until_it_reaches(lab, other, peers));
-        }
-    });
-    started.elapsed()
+    others.iter().map(|other| time_until_up(lab, other, &host(n), started)).max().unwrap()
 }
 
-/// Waits until a host reaches this many. Its metrics tell that at less cost than its report, which lists all links.
-fn wait_until_it_reaches(lab: &Lab, host: &str, peers: u16) {
-    let script = format!("{GET_METRICS}; grep '^weft_peers.state=.reachable' <&3");
-    eventually(&format!("{host} reaches {peers} hosts"), CONVERGENCE_TIMEOUT, || {
-        let line = lab.ok(host, &["bash", "-c", &script]);
-        ensure(line.trim().ends_with(&format!(" {peers}")), line)
-    });
+/// Returns the time from `started` until `observer` reached `newcomer`, by its own history. Asking dozens of busy routers
+/// takes longer than the time in question.
+fn time_until_up(lab: &Lab, observer: &str, newcomer: &str, started: SystemTime) -> Duration {
+    eventually(&format!("{observer} reaches {newcomer}"), CONVERGENCE_TIMEOUT, || {
+        let lines = lab.ok(observer, &["weft", "events", "--json"]);
+        let mut events = lines.lines().map(|line| serde_json::from_str::<Event>(line).unwrap());
+        let last = events.rfind(|event| event.kind == "host" && event.subject == newcomer);
+        let arrival = last.filter(|event| event.text == "came up").ok_or("it has not come up")?;
+        // An event's number is at least its time in milliseconds.
+        (UNIX_EPOCH + Duration::from_millis(arrival.number)).duration_since(started).map_err(|_| "it never went down")
+    })
 }
 
 fn host(n: u16) -> String {
