@@ -28,8 +28,9 @@ const MAX_MEMORY_MB: f64 = 45.0;
 
 /// The time between the starts of two peers.
 const LAUNCH_INTERVAL: Duration = Duration::from_millis(10);
-/// The wait before measuring, in which peers close the surplus connections of the first seconds.
-const WARM_UP_TIME: Duration = Duration::from_secs(120);
+/// The wait before measuring, in which peers close the surplus connections of the first seconds, and publish the
+/// first cost of each link. With a hundred neighbours, that takes 32 heartbeats at five seconds each.
+const WARM_UP_TIME: Duration = Duration::from_secs(180);
 const REST_MEASUREMENT_TIME: Duration = Duration::from_secs(20);
 const CHURN_MEASUREMENT_TIME: Duration = Duration::from_secs(30);
 /// The time for which a peer is down when it restarts under churn.
