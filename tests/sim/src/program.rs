@@ -139,8 +139,8 @@ fn measure_all(counts: &[String]) -> ExitCode {
         }
     }
     let counts: Result<Vec<usize>, _> = counts.iter().map(|count| count.parse()).collect();
-    let Some(counts) = counts.ok().filter(|all| all.iter().all(|n| (10..=2000).contains(n))) else {
-        eprintln!("scale: give numbers of peers from 10 to 2000");
+    let Some(counts) = counts.ok().filter(|all| all.iter().all(|n| (3..=2000).contains(n))) else {
+        eprintln!("scale: give numbers of peers from 3 to 2000");
         return ExitCode::from(2);
     };
 
