@@ -157,9 +157,13 @@ fn measure_all(counts: &[u16]) -> Vec<String> {
         violations.extend(row.violations());
     }
     let mut checks = 0;
-    for (count, failures) in
-        [names::measure(), policies::measure(), changes::measure(changes::FULL / 10), changes::measure(changes::FULL)]
-    {
+    for (count, failures) in [
+        names::measure(false),
+        names::measure(true),
+        policies::measure(),
+        changes::measure(changes::FULL / 10),
+        changes::measure(changes::FULL),
+    ] {
         checks += count;
         violations.extend(failures);
     }

@@ -13,11 +13,19 @@ const ATTACHES: u32 = 20;
 const MAX_RESTART_SECONDS: f64 = 2.0;
 /// The event loop's time that one attach and the detach after it may cost.
 const MAX_ATTACH_MILLIS: f64 = 20.0;
+/// The same on a host with a certificate, which hashes all its names to sign each change.
+const MAX_SIGNED_ATTACH_MILLIS: f64 = 30.0;
 
 /// Measures and prints the cost of a restart and of an attach. Returns the number of checks, and the violated bounds.
-pub(super) fn measure() -> (usize, Vec<String>) {
+pub(super) fn measure(has_certificate: bool) -> (usize, Vec<String>) {
     let lab = Lab::bare("scalenames", 1, 1);
-    lab.launch(1, &[]);
+    lab.ok("host1", &["weft", "launch"]);
+    let (case, max_attach) = if has_certificate {
+        lab.invite(&[]);
+        (format!("{NAMES} signed names"), MAX_SIGNED_ATTACH_MILLIS)
+    } else {
+        (format!("{NAMES} names"), MAX_ATTACH_MILLIS)
+    };
     lab.ok("host1", &["weft", "dns-add", "10.99.0.1", "--name", "name0"]);
     lab.ok("host1", &["weft", "stop"]);
     write_names_to_state(&lab);
@@ -34,17 +42,15 @@ pub(super) fn measure() -> (usize, Vec<String>) {
         lab.ok("host1", &["weft", "detach", "netns:c1"]);
     }
     let attach = (event_loop_time(&lab) - before).as_secs_f64() * 1000.0 / f64::from(ATTACHES);
-    println!(
-        "{NAMES} names on one host: launched anew in {restart:.2} s, {attach:.1} ms of the event loop for an attach"
-    );
+    println!("{case} on one host: launched anew in {restart:.2} s, {attach:.1} ms of the event loop for an attach");
     let bounds = [
         (restart, MAX_RESTART_SECONDS, "s until it is launched anew"),
-        (attach, MAX_ATTACH_MILLIS, "ms of the event loop for an attach"),
+        (attach, max_attach, "ms of the event loop for an attach"),
     ];
     let violations = bounds
         .iter()
         .filter(|(value, limit, _)| value > limit)
-        .map(|(value, limit, what)| format!("{NAMES} names: {value:.2} {what}, but at most {limit} are allowed"));
+        .map(|(value, limit, what)| format!("{case}: {value:.2} {what}, but at most {limit} are allowed"));
     (bounds.len(), violations.collect())
 }
 
