@@ -1,5 +1,4 @@
-//! A program that uses every public item of the last release of this crate, and of the `weft-wire` types that it
-//! exposes.
+//! A program that uses every public item of the releases of this crate, and of the `weft-wire` types that they expose.
 //!
 //! This file stops compiling if an item, a field, a variant or a trait is lost, or if a type or a signature changes.
 //! Programs may build the released structs by literals and match the enums exhaustively, so these cannot gain a member
@@ -85,6 +84,7 @@ fn any<Any>() -> Any {
 }
 
 include!("../../tests/released/0.3.0/api.rs.in");
+include!("../../tests/released/0.4.0/api.rs.in");
 
 /// Releases 0.1.0 and 0.2.0 have this one item that 0.3.0 lacks.
 #[test]

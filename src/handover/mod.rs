@@ -145,6 +145,7 @@ mod tests {
         let recordings = [
             include_str!("../../tests/released/0.2.0-b/handover.json"),
             include_str!("../../tests/released/0.3.0/handover.json"),
+            include_str!("../../tests/released/0.4.0/handover.json"),
         ];
         for line in recordings.into_iter().flat_map(str::lines) {
             let message: Message = serde_json::from_str(line).unwrap();

@@ -127,6 +127,16 @@ mod tests {
         assert!(state.hosts.contains_key("96:fa:6a:87:3b:37"));
     }
 
+    #[test]
+    fn states_of_release_0_4_0_are_read_whole_and_written_the_same() {
+        assert_read_whole(include_str!("../../tests/released/0.4.0/state.json"), "f6:12:5a:59:8a:af");
+        let recorded = include_str!("../../tests/released/0.4.0/state-certificates.json");
+        let state = assert_read_whole(recorded, "32:52:6a:f4:ab:74");
+        assert!(state.trust.unwrap().network_key.is_some());
+        assert_eq!(state.invitations.len(), 1);
+        assert!(state.hosts.contains_key("32:52:6a:f4:ab:74"));
+    }
+
     /// Reads the recorded state of this peer, which has one object of each kind, and writes it again.
     fn assert_read_whole(recorded: &str, peer: &str) -> State {
         let mut state: State = serde_json::from_str(recorded).unwrap();

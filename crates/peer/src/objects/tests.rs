@@ -1,6 +1,7 @@
 //! Tests of the store as a whole, and of the formats that releases have written.
 
 use serde_json::json;
+use weft_api::project::ProjectNetwork;
 use weft_trust::{Admin, Authority, Member, Role, SigningKey, Subject, verify};
 
 use super::*;
@@ -151,6 +152,14 @@ fn gossip_of_release_0_3_0_is_read_whole_and_written_the_same() {
     assert_eq!(kinds, all.split(' ').collect());
 }
 
+#[test]
+fn gossip_of_release_0_4_0_is_read_whole_and_written_the_same() {
+    let kinds = rewrite_gossip(include_str!("../../../../tests/released/0.4.0/gossip.txt"));
+    let all = "carrier container decree ephemeral gateway groups host ingress invitation labels link mac name net \
+               outside-name peer policy project relay reused revocation ring service trust";
+    assert_eq!(kinds, all.split(' ').collect());
+}
+
 /// Reads recorded entries, a key and its value on each line, and writes each again. Returns their kinds.
 fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
     let mut kinds = BTreeSet::new();
@@ -179,6 +188,10 @@ fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
                 Some(manifest) => assert_eq!(rewrite(id, manifest), **manifest),
                 None => {}
             }
+        }
+        if let Entry::ProjectNetwork(_, record) = &entry {
+            let network: ProjectNetwork = serde_json::from_str(record).unwrap();
+            assert_eq!(serde_json::to_string(&network).unwrap(), *record);
         }
         assert_eq!(entry.encode(), Ok((key.to_owned(), value.to_owned())));
         kinds.extend(key.split('/').next());

@@ -153,4 +153,17 @@ mod tests {
         assert_eq!(Networks::choose(&project, &read, Vec::new()).unwrap(), first);
         assert!(Networks::parse(b"networks: {}").is_err());
     }
+
+    /// All hosts need the same file, whichever release has written it.
+    #[test]
+    fn the_file_of_release_0_4_0_is_read_whole_and_written_the_same() {
+        let recorded = include_str!("../../../../../tests/released/0.4.0/compose/compose.weft.yaml");
+        let read = Networks::parse(recorded.as_bytes()).unwrap();
+        assert_eq!(read.to_string(), recorded);
+
+        let networks = json!({ "back": { "internal": true }, "front": {} });
+        let project = serde_json::from_value(json!({ "name": "shop", "networks": networks })).unwrap();
+        assert_eq!(Networks::choose(&project, &Networks::default(), Vec::new()).unwrap(), read);
+        assert_eq!(Networks::choose(&project, &read, vec!["10.0.0.0/8".parse().unwrap()]).unwrap(), read);
+    }
 }
