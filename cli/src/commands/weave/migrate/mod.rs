@@ -259,7 +259,7 @@ async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) ->
                 caller.output.note("this host has moved to weft already");
                 return Ok(true);
             }
-            // The last release kept no journal. Its router, which gives out no addresses yet, has the names.
+            // Release 0.2.0 kept no journal. Its router, which gives out no addresses yet, has the names.
             let first_host = first_host.map(str::to_owned);
             (record, WeaveSnapshot { first_host, multicast_route: true, ..WeaveSnapshot::default() })
         }

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_of_the_last_release_is_read() {
+    fn the_record_of_release_0_2_0_is_read() {
         let released = r#"{"container": "weave", "restart": "always", "exposed": ["10.32.0.1/12"],
             "boot": {"disables_theirs": true, "enables_ours": false}, "programs": ["/usr/local/bin/weave"]}"#;
         let record: Record = serde_json::from_str(released).unwrap();
