@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::last_release;
+use support::programs::{last_release, release};
 use support::{ensure, eventually};
 
 use super::certificates::wait_for_output;
@@ -137,13 +137,24 @@ fn a_recovery_by_a_host_that_was_away_names_the_newer_policy_until_it_is_applied
 #[test]
 #[ignore = "needs root and the last release"]
 fn an_upgrade_with_one_host_down_throughout_gives_no_address_twice() {
-    let lab = Lab::bare("upgrade-fleet", 4, 0);
-    let release = last_release();
+    upgrade_with_one_host_down("upgrade-fleet", &last_release());
+}
+
+#[test]
+#[ignore = "needs root and older releases"]
+fn electors_stay_until_the_last_host_of_release_0_3_0_is_upgraded() {
+    let ranges = upgrade_with_one_host_down("old-fleet", &release("0.3.0"));
+    assert!(ranges.contains("electors"), "{ranges}");
+}
+
+/// Upgrades three hosts while a fourth is down, and then that one. Returns what `weft network ranges` printed in between.
+fn upgrade_with_one_host_down(name: &str, release: &str) -> String {
+    let lab = Lab::bare(name, 4, 0);
     let hosts = ["host1", "host2", "host3", "host4"];
     let line =
         lab.sh("host1", &format!("{release} launch --ipalloc-range 10.32.0.0/25 >&2; {release} invite --reusable"));
     for host in &hosts[1..] {
-        lab.sh(host, &line.replacen("weft", &release, 1));
+        lab.sh(host, &line.replacen("weft", release, 1));
     }
     let mut given = hosts.map(|host| attach_new(&lab, host, 2)).concat();
     lab.crash("host4");
@@ -151,12 +162,13 @@ fn an_upgrade_with_one_host_down_throughout_gives_no_address_twice() {
         lab.sh(upgraded, "weft restart");
         given.extend(hosts[..3].iter().flat_map(|host| attach_new(&lab, host, 2)));
     }
-    // host1 uses up its quarter of the range, and is granted more.
+    // host1 uses up its share of the range, and is granted more.
     given.extend(attach_new(&lab, "host1", 30));
-    assert!(lab.sh("host1", "weft network ranges").contains("electors"));
+    let ranges = lab.sh("host1", "weft network ranges");
     lab.sh("host4", "weft launch");
     given.extend(attach_new(&lab, "host4", 2));
     assert_eq!(BTreeSet::from_iter(&given).len(), 58);
     wait_until_healthy(&lab, "host4");
     wait_for_output(&lab, "host1", "weft network ranges | grep -c electors || true", "0");
+    ranges
 }

@@ -37,9 +37,14 @@ pub fn last_release() -> String {
 /// Returns the latest released program that has this version.
 #[track_caller]
 pub fn release(version: &str) -> String {
-    let found =
-        released().into_iter().rfind(|program| run(&mut words(&[program, "--version"])).success().contains(version));
+    let found = released().into_iter().rfind(|program| has_version(program, version));
     found.unwrap_or_else(|| panic!("WEFT_RELEASED does not name release {version}"))
+}
+
+/// Returns whether a program calls itself this version.
+#[track_caller]
+pub fn has_version(program: &str, version: &str) -> bool {
+    run(&mut words(&[program, "--version"])).success().contains(version)
 }
 
 /// Returns the folder or program that `cargo xtask` has prepared and names in this variable.
