@@ -12,8 +12,8 @@ use crate::{built, command, failed_at};
 pub(crate) const VARIABLE: &str = "WEFT_RELEASED";
 
 /// The version of the last release.
-pub(crate) const LAST_VERSION: &str = "0.3.0";
-const LAST_COMMIT: &str = "17b8d371";
+pub(crate) const LAST_VERSION: &str = "0.4.0";
+const LAST_COMMIT: &str = "60d1e43c";
 
 /// Returns a value for [`VARIABLE`] that ends with the last release: the user's own, or with the program of
 /// [`build_last`] added.
@@ -31,14 +31,15 @@ pub(crate) fn up_to_the_last() -> Result<String, String> {
     Ok(programs.join(":"))
 }
 
-/// Checks that the user has named release 0.1.0, and the second of the two releases 0.2.0.
+/// Checks that the user has named releases 0.1.0 and 0.3.0, and the second of the two releases 0.2.0.
 pub(crate) fn check_older() -> Result<(), String> {
     let programs = given();
-    let has_first = programs.iter().any(|program| has_version(program, "0.1.0"));
-    if has_first && programs.iter().any(|program| has_version(program, "0.2.0") && can_invite(program)) {
+    let has_both =
+        ["0.1.0", "0.3.0"].iter().all(|version| programs.iter().any(|program| has_version(program, version)));
+    if has_both && programs.iter().any(|program| has_version(program, "0.2.0") && can_invite(program)) {
         return Ok(());
     }
-    Err(format!("name the programs of 0.1.0, and of the 0.2.0 that has `weft invite`, in {VARIABLE}"))
+    Err(format!("name the programs of 0.1.0, of the 0.2.0 that has `weft invite`, and of 0.3.0 in {VARIABLE}"))
 }
 
 /// Builds the last release from its commit, unless its program is there.
