@@ -4,11 +4,12 @@
 //! that announces the source of its default route, or listens at the address of its host name, needs them to agree.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteScope};
 use tokio::time::sleep;
 use weft_api::Cidr;
 use weft_desired::tables::gateway_bridge::{BRIDGE, OWN_ADDRESS, own_address};
@@ -69,7 +70,15 @@ async fn translate(inside: &Netlink, default: RouteMessage, bridge: &[Cidr], lea
     // The writer lives to the end, since closing its socket takes milliseconds.
     let mut writer = TableWriter::new(OWN_ADDRESS);
     writer.sync(table.as_ref()).map_err(io::Error::other)?;
-    set_source(inside, default, own).await.map_err(io::Error::other)
+    set_source(inside, default, own).await.map_err(io::Error::other)?;
+
+    // A UDP server's answer to the host is translated back only if it has that source too. The kernel deletes this route
+    // with the address.
+    if let (Some(IpAddr::V4(host)), Some(_)) = (bridge.first().map(|cidr| cidr.addr()), own) {
+        let to_host = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(host, 32).scope(RouteScope::Link);
+        set_source(inside, to_host.output_interface(link.header.index).build(), own).await.map_err(io::Error::other)?;
+    }
+    Ok(())
 }
 
 async fn set_source(inside: &Netlink, mut route: RouteMessage, source: Option<IpAddr>) -> Result<(), NetlinkError> {
@@ -77,5 +86,5 @@ async fn set_source(inside: &Netlink, mut route: RouteMessage, source: Option<Ip
     route.attributes.extend(source.map(|addr| RouteAttribute::PrefSource(addr.into())));
     // The kernel refuses its own flag for a link that has no carrier yet.
     route.header.flags = Default::default();
-    inside.handle().route().add(route).replace().execute().await.to(|| "set the source of the default route".to_owned())
+    inside.handle().route().add(route).replace().execute().await.to(|| "set the source of a route".to_owned())
 }
