@@ -13,6 +13,7 @@
 //! | [`gateway`], [`service`] | gateways and services |
 //! | [`trust`], [`roster`] | certificates, invitations and the hosts that may connect |
 //! | [`project`], [`cni`] | the names of Compose projects, and the settings of CNI attachments |
+//! | [`gateway_bridge`] | the faults of Docker's gateway bridge |
 //! | [`values`] | decoding and cleaning of values that users write |
 //!
 //! The server is in the root package. The client is the module `client`, behind the feature of that name, so that
@@ -30,6 +31,7 @@ pub mod codes;
 pub mod directory;
 pub mod endpoint;
 pub mod gateway;
+pub mod gateway_bridge;
 pub mod inspection;
 pub mod manifest;
 pub mod monitoring;

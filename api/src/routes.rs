@@ -103,6 +103,8 @@ pub const POLICIES_DENIED: &str = "/policies/denied";
 pub const BYPASSES: &str = "/bypasses";
 /// `PUT`: a list of [`ProjectNetwork`](crate::project::ProjectNetwork).
 pub const PROJECT_NETWORKS: &str = "/project-networks";
+/// `PUT`: a list of [`Fault`](crate::gateway_bridge::Fault).
+pub const GATEWAY_BRIDGE_FAULTS: &str = "/gateway-bridge/faults";
 /// `PUT` with [`SetLabels`]: [`FormerLabels`], when the container's policies are in force.
 pub const LABELS: &str = "/labels/{container}";
 /// `GET`: [`Gateways`].

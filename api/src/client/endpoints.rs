@@ -7,7 +7,7 @@ use hyper::Method;
 use super::{Called, Client, default_if_unsupported};
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
 use crate::project::ProjectNetwork;
-use crate::{ContainerId, routes};
+use crate::{ContainerId, gateway_bridge, routes};
 
 impl Client {
     /// Creates or extends a container's record. Waits for addresses up to [`Attach::timeout_ms`].
@@ -41,6 +41,11 @@ impl Client {
     /// Reports the networks of this host's Compose projects, which the router compares with those of other hosts.
     pub async fn set_project_networks(&self, networks: &[ProjectNetwork]) -> Called<()> {
         default_if_unsupported(self.send(Method::PUT, routes::PROJECT_NETWORKS, Some(&networks)).await)
+    }
+
+    /// Reports the faults of Docker's gateway bridge, which the router shows as warnings.
+    pub async fn set_gateway_bridge_faults(&self, faults: &[gateway_bridge::Fault]) -> Called<()> {
+        default_if_unsupported(self.send(Method::PUT, routes::GATEWAY_BRIDGE_FAULTS, Some(&faults)).await)
     }
 
     /// Returns the records of this host's containers.

@@ -7,7 +7,7 @@ use weft_api::gateway::Gateway as GatewaySpec;
 use weft_api::inspection::Inspect;
 use weft_api::project::ProjectNetwork;
 use weft_api::service::Service as ServiceSpec;
-use weft_api::{Cidr, roster, trust as trust_api, types as api};
+use weft_api::{Cidr, gateway_bridge, roster, trust as trust_api, types as api};
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Labels, Policy, label_keys};
 use weft_desired::service::Service;
@@ -24,6 +24,7 @@ use crate::outbox::{Enforce, Save};
 use crate::scope::Scope;
 use crate::survey::{Topic, announce_removal};
 use crate::trust::ConversionContext;
+use crate::warning::{MAX_NAMED, Warning};
 use crate::{
     Batch, Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData,
     Ticket, convert, passwords, trust,
@@ -47,6 +48,15 @@ impl Peer {
     /// Replaces the networks of this host's Compose projects.
     pub fn set_project_networks(&mut self, networks: Vec<ProjectNetwork>, now: Now) -> Outcome<()> {
         self.containers.project_networks.set_local(networks, &mut self.mesh, now.instant);
+        Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
+    /// Replaces the warnings about Docker's gateway bridge.
+    pub fn set_gateway_bridge_faults(&mut self, faults: Vec<gateway_bridge::Fault>) -> Outcome<()> {
+        self.warnings.lasting.retain(|old| !matches!(old, Warning::GatewayBridge(fault) if !faults.contains(fault)));
+        for fault in faults.into_iter().take(MAX_NAMED) {
+            self.warnings.add(Warning::GatewayBridge(fault));
+        }
         Ok(self.reply(Save::No, Enforce::No).with(()))
     }
 

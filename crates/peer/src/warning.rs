@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use thiserror::Error;
 use weft_api::codes::{Code, Diagnosis};
+use weft_api::gateway_bridge;
 use weft_api::report::OPEN_WARNING;
 use weft_gossip::Kind;
 use weft_wire::{MacAddr, PeerName};
@@ -259,6 +260,8 @@ pub(crate) enum Warning {
         "the network {network} of the Compose project {project} {why}: run `weft setup compose`, give all hosts the same files, and recreate the project with `docker compose down` and `up`, without -f"
     )]
     ProjectNetwork { project: String, network: String, why: String },
+    #[error("{0}")]
+    GatewayBridge(gateway_bridge::Fault),
 
     // Kubernetes
     #[error(
@@ -363,6 +366,7 @@ impl Warning {
             Self::PolicyBypass { .. } => Code::PolicyBypass,
             Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
             Self::ProjectNetwork { .. } => return Diagnosis::refining(Code::RangeDiffers, "project_differs"),
+            Self::GatewayBridge(_) => return Diagnosis::refining(Code::Kernel, "gateway_bridge"),
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,
             Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,
             Self::KubernetesSilent { .. } => Code::KubernetesSilent,
