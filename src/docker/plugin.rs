@@ -91,7 +91,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
         let maintained = config.maintains_network.then_some(network);
         tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), maintained, sender));
         tokio::spawn(watch::retry_failed_starts(router, network));
-        tokio::spawn(driver::guard_gateway_bridge());
+        tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
     }
     let calls = Router::new()
         .fallback(call)

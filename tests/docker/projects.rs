@@ -4,7 +4,6 @@ use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
 use super::example::install_compose;
-use super::first_query::start;
 use super::names::hosts;
 
 const FILE: &str = r#"
@@ -81,18 +80,6 @@ fn check_names_a_project_that_differs_and_down_leaves_nothing() {
     assert!(bytes < 100_000, "{bytes} bytes have arrived");
 }
 
-#[test]
-fn containers_do_not_reach_each_other_over_the_gateway_bridge_even_after_a_flush_without_a_router() {
-    let bed = hosts(1);
-    start(&bed, "node01", "first", "--net weft");
-    start(&bed, "node01", "second", "--net weft");
-    bed.sh("node01", "weft stop; nft delete table bridge weft_gwbridge; nft delete table inet weft_gwbridge");
-    wait_for_text(&bed, "node01", "nft list tables | grep -c weft_gwbridge", "2");
-    bed.sh("node01", "ping -c1 169.254.128.3");
-    bed.wait_for_ping("node01", "first", INTERNET);
-    assert!(bed.ping("node01", "first", "169.254.128.3").is_err());
-}
-
 /// Starts two hosts, each of which sets the project up by itself.
 fn project_hosts() -> Bed {
     let bed = hosts(2);
@@ -107,8 +94,9 @@ fn project_hosts() -> Bed {
     bed
 }
 
+/// Waits until a shell line prints a text.
 #[track_caller]
-fn wait_for_text(bed: &Bed, host: &str, line: &str, text: &str) {
+pub(crate) fn wait_for_text(bed: &Bed, host: &str, line: &str, text: &str) {
     eventually(line, PROPAGATION_TIMEOUT, || {
         let outcome = bed.on(host, &["sh", "-c", line]);
         ensure(outcome.stdout.contains(text), format!("{outcome:?}"))

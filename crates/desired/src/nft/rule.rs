@@ -61,6 +61,8 @@ pub enum Field {
     Priority,
     /// The user of the sending socket, which only packets from a local socket have: `meta skuid`.
     Skuid,
+    /// The kind of a frame's destination, 0 for this host: `meta pkttype`.
+    PacketType,
     /// The source MAC: `ether saddr`.
     EtherSaddr,
     /// The destination MAC: `ether daddr`.
@@ -146,7 +148,7 @@ impl Field {
             | Self::ReplySaddr(ip)
             | Self::ReplyDaddr(ip) => Type::Addr(ip),
             Self::Sport | Self::Dport | Self::OriginalDport => Type::Port,
-            Self::TcpFlags | Self::CtDirection => Type::Bytes(1),
+            Self::TcpFlags | Self::CtDirection | Self::PacketType => Type::Bytes(1),
             Self::IcmpType => Type::IcmpType,
             Self::Icmpv6Type => Type::Icmpv6Type,
             Self::NdTarget => Type::Bytes(16),

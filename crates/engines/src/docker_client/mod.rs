@@ -9,9 +9,9 @@ pub(crate) mod model;
 mod names;
 pub(crate) mod swarm;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 use thiserror::Error;
 use weft_api::project::{Claim, project_of};
-use weft_api::service::{HEALTH_LABEL, NAME_LABEL, PAUSED_LABEL};
+use weft_api::service::{HEALTH_LABEL, NAME_LABEL, PAUSED_LABEL, Protocol};
 use weft_api::types::is_engine_id;
 use weft_api::{Cidr, ContainerId, ContainerIdError};
 use weft_wire::MacAddr;
@@ -117,6 +117,35 @@ pub struct ListedContainer {
     pub has_resolver: bool,
     /// The id or name of the container whose network namespace this one shares.
     pub namespace_owner: Option<String>,
+    /// The TCP and UDP ports that Docker publishes for the container.
+    pub ports: BTreeSet<PublishedPort>,
+}
+
+impl ListedContainer {
+    /// Returns whether this container shares the network namespace of `owner`.
+    pub(crate) fn is_behind(&self, owner: &Self) -> bool {
+        let named = self.namespace_owner.as_deref();
+        named.is_some_and(|named| named == owner.id.as_str() || named == owner.name.trim_start_matches('/'))
+    }
+}
+
+/// A port of the host that Docker leads to a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PublishedPort {
+    /// The address and the port on the host.
+    pub address: SocketAddr,
+    /// The port's protocol.
+    pub protocol: Protocol,
+}
+
+impl PublishedPort {
+    /// Reads a port in Docker's list; `None` if it is only exposed.
+    fn parse(port: &model::Port) -> Option<Self> {
+        Some(Self {
+            address: SocketAddr::new(port.host_address.parse().ok()?, port.host_port),
+            protocol: [Protocol::Tcp, Protocol::Udp].into_iter().find(|known| known.label() == port.protocol)?,
+        })
+    }
 }
 
 /// A container's interface to one of Docker's networks.
@@ -196,6 +225,11 @@ impl Docker {
     pub async fn open() -> Result<Self, DockerError> {
         let host = std::env::var("DOCKER_HOST").ok();
         Self::open_at(&socket(host.as_deref())?).await
+    }
+
+    /// Returns whether the socket of [`Docker::open`] exists.
+    pub(crate) fn has_socket() -> bool {
+        socket(std::env::var("DOCKER_HOST").ok().as_deref()).is_ok_and(|socket| socket.exists())
     }
 
     /// Opens the daemon on this socket.
@@ -289,7 +323,13 @@ impl Docker {
         self.networks_with(|network| driver(&network.driver)).await
     }
 
-    async fn networks_with(&self, wanted: impl Fn(&Network) -> bool) -> Result<Vec<Network>, DockerError> {
+    /// Returns the network with this name or id, and its containers.
+    pub(crate) async fn network(&self, name: &str) -> Result<Network, DockerError> {
+        Ok(self.get(&format!("/networks/{}", escape(name))).read().await?)
+    }
+
+    /// Returns all networks that match the predicate.
+    pub(crate) async fn networks_with(&self, wanted: impl Fn(&Network) -> bool) -> Result<Vec<Network>, DockerError> {
         let mut networks: Vec<Network> = self.get("/networks").read().await?;
         networks.retain(wanted);
         Ok(networks)
@@ -655,7 +695,8 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
     endpoints.sort();
     Some(Ok(ListedContainer {
         id,
-        name: summary.names.into_iter().next().unwrap_or_default(),
+        // The names that links give a container have a second slash.
+        name: summary.names.into_iter().min_by_key(|name| name.matches('/').count()).unwrap_or_default(),
         running: matches!(summary.state.as_str(), "running" | "paused"),
         paused: summary.state == "paused",
         health: health(&summary.status),
@@ -663,6 +704,7 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         declared_service: summary.labels.get(NAME_LABEL).filter(|_| !is_one_off(&summary.labels)).cloned(),
         endpoints,
         has_resolver,
+        ports: summary.ports.iter().filter_map(PublishedPort::parse).collect(),
         namespace_owner: summary.host_config.network_mode.strip_prefix("container:").map(str::to_owned),
     }))
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use weft_api::Cidr;
@@ -35,9 +36,16 @@ objects! {
         names: Vec<String> = "Names",
         state: String = "State",
         status: String = "Status",
+        ports: Vec<Port> = "Ports",
         labels: BTreeMap<String, String> = "Labels",
         host_config: HostConfig = "HostConfig",
         network_settings: NetworkSettings = "NetworkSettings",
+    }
+
+    struct Port {
+        host_address: String = "IP",
+        host_port: u16 = "PublicPort",
+        protocol: String = "Type",
     }
 
     /// The response to `GET /containers/ID/json`.
@@ -124,6 +132,8 @@ objects! {
         driver: String = "Driver",
         scope: String = "Scope",
         internal: bool = "Internal",
+        has_ipv6: bool = "EnableIPv6",
+        containers: BTreeMap<String, IgnoredAny> = "Containers",
         ipam: Ipam = "IPAM",
         options: BTreeMap<String, String> = "Options",
         labels: BTreeMap<String, String> = "Labels",

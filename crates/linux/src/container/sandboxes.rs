@@ -17,7 +17,7 @@ use crate::net::links::{alias_of, name_of, peer_namespace_of};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
-/// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local project`.
+/// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local project network=ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxAlias {
     /// The path at which Docker mounts the namespace.
@@ -28,6 +28,8 @@ pub struct SandboxAlias {
     pub is_local: bool,
     /// True if the Docker network is a project network.
     pub is_of_project: bool,
+    /// The short id of the Docker network; `None` from releases before 0.5.0.
+    pub network: Option<String>,
 }
 
 impl SandboxAlias {
@@ -39,6 +41,7 @@ impl SandboxAlias {
             key: key.to_owned(),
             addresses: words.clone().filter_map(|word| word.parse().ok()).collect(),
             is_of_project: words.clone().any(|word| word == PROJECT),
+            network: words.clone().find_map(|word| word.strip_prefix(NETWORK)).map(str::to_owned),
             is_local: words.any(|word| word == LOCAL),
         })
     }
@@ -55,6 +58,9 @@ impl fmt::Display for SandboxAlias {
         }
         if self.is_of_project {
             write!(f, " {PROJECT}")?;
+        }
+        if let Some(id) = &self.network {
+            write!(f, " {NETWORK}{id}")?;
         }
         Ok(())
     }
@@ -138,6 +144,7 @@ impl fmt::Debug for Sandboxes {
 }
 
 const LOCAL: &str = "local";
+const NETWORK: &str = "network=";
 const PROJECT: &str = "project";
 /// The interval at which all links are listed, in case the kernel has not announced a change.
 const SANDBOX_LIST_INTERVAL: Duration = Duration::from_secs(60);
@@ -148,7 +155,11 @@ mod tests {
 
     #[test]
     fn sandbox_aliases_of_all_releases_are_parsed() {
-        for (text, is_local) in [("/run/a 10.32.0.1/12 fd57::1/64 local", true), ("/run/a 10.32.0.1/12", false)] {
+        for (text, is_local) in [
+            ("/run/a 10.32.0.1/12 local project network=4ca3", true),
+            ("/run/a 10.32.0.1/12 fd57::1/64 local", true),
+            ("/run/a 10.32.0.1/12", false),
+        ] {
             let note = SandboxAlias::parse(text).unwrap();
             assert_eq!((note.key.as_str(), note.is_local), ("/run/a", is_local));
             assert_eq!(note.to_string(), text);

@@ -166,7 +166,7 @@ pub(crate) fn combine_results(
 }
 
 /// Runs a tool and returns its output; `None` if the tool is not installed.
-fn run(tool: &str, arguments: &[&str]) -> Result<Option<Output>, ForwardError> {
+pub(super) fn run(tool: &str, arguments: &[&str]) -> Result<Option<Output>, ForwardError> {
     // An ordinary user's PATH, which `su` keeps, lacks /usr/sbin.
     for program in [tool.to_owned(), format!("/usr/sbin/{tool}")] {
         match Command::new(&program).args(arguments).output() {
@@ -179,7 +179,7 @@ fn run(tool: &str, arguments: &[&str]) -> Result<Option<Output>, ForwardError> {
 }
 
 /// Returns a tool's standard output if it succeeded, or an error with the first line of its standard error.
-fn stdout_of(tool: &str, output: &Output) -> Result<String, ForwardError> {
+pub(super) fn stdout_of(tool: &str, output: &Output) -> Result<String, ForwardError> {
     if !output.status.success() {
         return Err(tool_error(tool, &first_line(&output.stderr)));
     }

@@ -3,60 +3,121 @@
 //! Docker would do so itself, but turns on `br_netfilter` for it, after which the frames of all the host's bridges meet
 //! Docker's firewall. The tables have no owner, so they outlast the router and the plugin.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
 
-pub use weft_desired::tables::gateway_bridge::{BRIDGE, subnet};
-use weft_desired::tables::gateway_bridge::{SEPARATION, separation};
+use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use weft_api::Cidr;
+pub use weft_desired::tables::gateway_bridge::{BRIDGE, Ipv6Limits, link_local_subnet};
+use weft_desired::tables::gateway_bridge::{GatewayBridge, SEPARATION};
 
-use super::nftables::{self, TableWriter};
-use crate::Netlink;
+use super::nftables::{self, Batches, TableWriter};
+use crate::container::sandboxes::SandboxAlias;
+use crate::net::link_cache::LinkCache;
+use crate::net::links::{alias_of, master_of, name_of, peer_namespace_of};
+use crate::{Netlink, NetlinkError};
 
-/// The writers of the tables that keep the containers apart.
-#[derive(Debug)]
-pub struct Separation([TableWriter; 2]);
+/// The interval at which all links are listed, in case the kernel has not announced a change.
+const LINK_LIST_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after another program has changed the tables, since a firewall's reload is a burst of changes.
+const SETTLE_TIME: Duration = Duration::from_millis(100);
+
+/// The writer of the tables that keep the containers apart. It follows the bridge's ports.
+pub struct Separation {
+    netlink: Netlink,
+    links: LinkCache,
+    writers: [TableWriter; 2],
+}
 
 impl Separation {
-    /// Creates writers that notice the changes of other programs.
-    pub fn watching() -> Self {
-        Self(SEPARATION.map(TableWriter::watching))
-    }
-
-    /// Writes or repairs the tables.
+    /// Starts to watch the host's links and the tables.
     ///
     /// # Errors
-    /// The kernel refuses a table.
-    pub fn write(&mut self) -> io::Result<()> {
-        for (writer, table) in self.0.iter_mut().zip(separation()) {
-            writer.sync(Some(&Arc::new(table))).map_err(io::Error::other)?;
+    /// A netlink socket cannot be opened.
+    pub fn new() -> Result<Self, NetlinkError> {
+        Ok(Self {
+            netlink: Netlink::new()?,
+            links: LinkCache::new(RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR, LINK_LIST_INTERVAL),
+            writers: SEPARATION.map(TableWriter::watching),
+        })
+    }
+
+    /// Writes or repairs the tables. Deletes them if there is no bridge, or if it needs none, which `None` stands for.
+    ///
+    /// # Errors
+    /// The kernel refuses a table, or does not list its links.
+    pub async fn write(&mut self, ipv6: Option<Ipv6Limits>) -> io::Result<()> {
+        self.links.refresh(&self.netlink).await.map_err(io::Error::other)?;
+        let bridge = match ipv6 {
+            Some(ipv6) => self.observe(ipv6).await.map_err(io::Error::other)?,
+            None => None,
+        };
+        let tables = bridge.map_or([None, None], |bridge| bridge.tables().map(Arc::new).map(Some));
+        let batches = Batches::default();
+        for (writer, table) in self.writers.iter_mut().zip(tables) {
+            writer.sync_shared(table.as_ref(), &batches).map_err(io::Error::other)?;
         }
+        // Closing the sockets takes milliseconds.
+        spawn_blocking(|| drop(batches));
         Ok(())
     }
 
-    /// Waits until another program may have changed the tables.
-    pub async fn disturbed(&mut self) {
-        let [bridged, routed] = &mut self.0;
+    /// Waits until a link has changed, or another program may have changed the tables.
+    pub async fn changed(&mut self) {
+        let [bridged, routed] = &mut self.writers;
         tokio::select! {
+            () = self.links.changed() => return,
             () = bridged.disturbed() => {}
             () = routed.disturbed() => {}
         }
+        sleep(SETTLE_TIME).await;
+    }
+
+    /// Reads the bridge from the kernel. A port is of the networks whose endpoints lead into the same namespace.
+    async fn observe(&self, ipv6: Ipv6Limits) -> Result<Option<GatewayBridge>, NetlinkError> {
+        let Some(index) = self.links.links().find(|link| name_of(link) == BRIDGE).map(|link| link.header.index) else {
+            return Ok(None);
+        };
+        let mut bridge = GatewayBridge { ipv6, ..GatewayBridge::default() };
+        bridge.subnets = self.netlink.list_addresses(BRIDGE).await?.into_iter().map(Cidr::subnet).collect();
+
+        let mut by_namespace = BTreeMap::new();
+        for port in self.links.links().filter(|link| master_of(link) == Some(index)) {
+            bridge.ports.insert(name_of(port).to_owned());
+            by_namespace.extend(peer_namespace_of(port).map(|id| (id, name_of(port))));
+        }
+        for link in self.links.links() {
+            let network = alias_of(link).and_then(SandboxAlias::parse).and_then(|alias| alias.network);
+            let port = peer_namespace_of(link).and_then(|id| by_namespace.get(&id));
+            if let (Some(network), Some(port)) = (network, port) {
+                bridge.networks.entry(network).or_default().insert((*port).to_owned());
+            }
+        }
+        Ok(Some(bridge))
     }
 }
 
-/// Returns whether the host has a gateway bridge that weft has created.
-pub async fn is_ours(netlink: &Netlink) -> bool {
-    netlink.list_addresses(BRIDGE).await.is_ok_and(|addresses| addresses.iter().any(|cidr| cidr.subnet() == subnet()))
+impl fmt::Debug for Separation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Separation").finish_non_exhaustive()
+    }
 }
 
-/// Writes the tables unless they exist.
+/// Returns whether the tables exist.
+pub fn has_tables() -> bool {
+    SEPARATION.into_iter().all(nftables::exists)
+}
+
+/// Checks that the kernel would take the tables.
 ///
 /// # Errors
-/// The kernel refuses a table.
-pub fn separate() -> io::Result<()> {
-    if SEPARATION.into_iter().all(nftables::exists) {
-        return Ok(());
-    }
-    Separation(SEPARATION.map(TableWriter::new)).write()
+/// It would refuse one.
+pub fn check_kernel() -> io::Result<()> {
+    GatewayBridge::default().tables().iter().try_for_each(nftables::validate).map_err(io::Error::other)
 }
 
 /// Deletes the tables.

@@ -17,6 +17,7 @@ mod error;
 pub(crate) mod foreign;
 mod listing;
 mod message;
+pub(crate) mod operands;
 mod rule;
 mod socket;
 mod values;

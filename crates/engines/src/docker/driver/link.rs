@@ -95,6 +95,7 @@ impl VethPair {
     pub(super) async fn join(
         &self,
         sandbox: &str,
+        network: String,
         role: Role,
         is_of_project: bool,
     ) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
@@ -125,6 +126,7 @@ impl VethPair {
                 addresses: addresses.clone(),
                 is_local: role == Role::Host,
                 is_of_project,
+                network: Some(network),
             };
             links.set_alias(&self.host, &joined.to_string()).await?;
         }

@@ -27,6 +27,7 @@ mod known;
 mod link;
 mod network;
 mod network_options;
+mod own_address;
 mod own_name;
 mod pool;
 mod protocol;
@@ -38,7 +39,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
@@ -50,7 +51,7 @@ use crate::calls::hint;
 
 pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
-pub use gateway_bridge::guard_gateway_bridge;
+use gateway_bridge::GatewayBridge;
 pub(crate) use link::addresses_in_use;
 pub use link::host_end;
 pub use network_options::{NETWORK_OPTION, PROJECT_OPTION};
@@ -101,6 +102,7 @@ pub struct Plugin {
     /// The entries in `/etc/hosts` that have been mended, by the ids of their endpoints.
     mended: Mutex<BTreeMap<String, MendedEntry>>,
     checks: NetworkChecks,
+    gateway_bridge: GatewayBridge,
 }
 
 /// The plugin's HTTP response to dockerd.
@@ -218,7 +220,16 @@ impl Plugin {
             released: Mutex::default(),
             mended: Mutex::default(),
             checks: NetworkChecks::default(),
+            gateway_bridge: GatewayBridge::default(),
         }
+    }
+
+    /// Keeps the containers on Docker's gateway bridge apart, for the life of the process.
+    ///
+    /// # Errors
+    /// The host's links cannot be watched.
+    pub async fn guard_gateway_bridge(self: Arc<Self>) -> anyhow::Result<()> {
+        self.gateway_bridge.guard().await
     }
 
     /// Returns the client for the router. After a timeout, first checks briefly that the router responds again.

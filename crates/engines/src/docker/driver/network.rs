@@ -20,7 +20,7 @@ use super::network_options::{NetworkOptions, check_endpoint_options, project_use
 use super::own_name::{self, MendedEntry};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
-use super::{Plugin, PluginError, Role, gateway_bridge, lock};
+use super::{Plugin, PluginError, Role, gateway_bridge, lock, own_address};
 use crate::attach::{IFNAME, addresses_of, is_ifname, overlap};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
@@ -133,19 +133,25 @@ impl Plugin {
     pub(super) async fn join(&self, request: &EndpointRequest) -> Result<Value, PluginError> {
         let veth = VethPair::of(&request.endpoint)?;
         let is_of_project = !self.router().await?.networks_of(&project_user(&request.network)?).await?.is_empty();
-        gateway_bridge::ensure_separation().await?;
-        let Some((has_other_endpoint, addresses)) = veth.join(&request.sandbox, self.role, is_of_project).await? else {
+        let network = gateway_bridge::short_id(&request.network);
+        let Some((has_other_endpoint, addresses)) =
+            veth.join(&request.sandbox, network, self.role, is_of_project).await?
+        else {
             return Err(PluginError::NoEndpoint(request.endpoint.clone()));
         };
         let others = existing_interfaces(&request.sandbox).await;
         refuse_same_subnet(&others, &addresses)?;
+        if self.role == Role::Host {
+            let has_ipv6 = addresses.iter().any(|cidr| cidr.addr().is_ipv6());
+            self.gateway_bridge.prepare(self.reserved_addresses.running_docker().as_deref(), has_ipv6).await?;
+        }
 
         let UsedNetwork { network, multicast } = self.network_of(&request.network).await?;
         let is_first = !has_other_endpoint && others.is_empty();
         veth.expect_routes(is_first && multicast, network.dns.filter(|_| is_first), is_of_project).await?;
         if is_of_project {
             if let Some(sandbox) = veth.sandbox().await? {
-                gateway_bridge::adopt_address_when_routed(sandbox);
+                own_address::adopt_address_when_routed(sandbox);
             }
         }
         let mut routes = Vec::new();
@@ -170,7 +176,7 @@ impl Plugin {
             Err(error) => debug!(endpoint = request.endpoint, %error, "the container's /etc/hosts is not found"),
         }
         if sandbox.alias.is_of_project {
-            gateway_bridge::adopt_address(sandbox).await?;
+            own_address::adopt_address(sandbox).await?;
         }
         Ok(())
     }
@@ -179,7 +185,7 @@ impl Plugin {
     pub(super) async fn remove_endpoint(&self, request: &EndpointRequest) -> Result<(), PluginError> {
         let veth = VethPair::of(&request.endpoint)?;
         if let Some(sandbox) = veth.sandbox().await?.filter(|sandbox| sandbox.alias.is_of_project) {
-            gateway_bridge::give_up_address(sandbox).await;
+            own_address::give_up_address(sandbox).await;
         }
         veth.remove().await?;
         if let Some(Err(error)) = lock(&self.mended).remove(&request.endpoint).map(MendedEntry::remove) {

@@ -22,7 +22,7 @@ use weft_api::{CallError, Client, ContainerId};
 use super::ipam::reserve;
 use super::link::addresses_in_use;
 use super::pool::Pool;
-use super::{Plugin, PluginError};
+use super::{Plugin, PluginError, lock};
 use crate::docker_client::Docker;
 
 /// The time for which an address stays set aside for the request that got it. dockerd creates the interface far sooner.
@@ -61,6 +61,14 @@ impl ReservedAddresses {
         }
         if let Ok(mut docker_status) = self.docker_status.lock() {
             *docker_status = status;
+        }
+    }
+
+    /// Returns the Docker daemon, if it was up at the last check.
+    pub(super) fn running_docker(&self) -> Option<Arc<Docker>> {
+        match &*lock(&self.docker_status) {
+            DockerStatus::Running(docker) => Some(Arc::clone(docker)),
+            DockerStatus::Unknown | DockerStatus::Unavailable => None,
         }
     }
 

@@ -1,5 +1,5 @@
-//! Keeps three things in step with Docker: the network `weft`, the router's list of Docker's networks, and the
-//! addresses that a swarm's manager has requested.
+//! Keeps four things in step with Docker: the network `weft`, the gateway bridge, the router's list of Docker's networks,
+//! and the addresses that a swarm's manager has requested.
 //!
 //! Docker's events trigger a check of the network, and everything is checked periodically. Missed events do not matter,
 //! since each check reconciles the state.
@@ -16,7 +16,7 @@ use weft_api::{Client, ContainerId};
 
 use super::docker_network::{is_transient, reconcile_network};
 use super::reserved_addresses::DockerStatus;
-use super::{Plugin, gateway_bridge, is_our_driver, known};
+use super::{Plugin, is_our_driver, known};
 use crate::docker_client::{Docker, DockerError};
 
 /// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created.
@@ -64,6 +64,16 @@ impl<'a> Upkeep<'a> {
         self.plugin.checks.requested.notify_one();
     }
 
+    /// Requests a check of the gateway bridge, after Docker's containers may have changed.
+    pub(crate) fn handle_containers_checked(self) {
+        self.plugin.gateway_bridge.request_check();
+    }
+
+    /// Checks the gateway bridge whenever containers change. Never returns.
+    pub(crate) async fn follow_containers(self, docker: &Docker) -> anyhow::Error {
+        self.plugin.gateway_bridge.check_forever(docker, self.router(), self.docker_network.is_some()).await
+    }
+
     /// Records that Docker is not serving its API: it is down, or starting its containers.
     pub(crate) fn handle_docker_away(self) {
         self.plugin.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
@@ -84,6 +94,7 @@ impl<'a> Upkeep<'a> {
         let mut next_report = Instant::now();
         loop {
             let is_settled = self.check_network(docker, &mut last_logged).await;
+            self.plugin.gateway_bridge.check(docker, self.router(), self.docker_network.is_some()).await;
             if is_settled {
                 self.plugin.checks.finished.send_modify(|count| *count += 1);
             }
@@ -109,12 +120,6 @@ impl<'a> Upkeep<'a> {
         let Some(name) = self.docker_network else {
             return true;
         };
-        // Not without a router: `weft reset` has stopped it before it removes the bridge.
-        if self.router().network().await.is_ok() {
-            if let Err(error) = gateway_bridge::create(docker).await {
-                debug!(%error, "the gateway bridge is left to Docker");
-            }
-        }
         let Err(error) = reconcile_network(docker, self.router(), name).await else {
             last_logged.clear();
             return true;

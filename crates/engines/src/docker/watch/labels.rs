@@ -12,7 +12,7 @@ use weft_api::service::{HEALTH_LABEL, HEALTHY, NAME_LABEL, ONE_OFF, PAUSED_LABEL
 use weft_api::{Client, ContainerId};
 
 use super::inventory::Inventory;
-use crate::docker_client::{DockerContainer, ListedContainer};
+use crate::docker_client::DockerContainer;
 
 type Labels = BTreeMap<String, String>;
 
@@ -38,7 +38,7 @@ impl Labelling {
         let before = std::mem::take(&mut self.reported);
         for (container, details) in inventory.running() {
             let mut labels = self.with_health(details);
-            for (_, guest) in guests.iter().filter(|(guest, _)| is_behind(guest, container)) {
+            for (_, guest) in guests.iter().filter(|(guest, _)| guest.is_behind(container)) {
                 // The end of a tool that was run in a backend's namespace must not drain that backend.
                 let is_backend = guest.names.labels.contains_key(NAME_LABEL);
                 add_guest(&mut labels, if is_backend { self.with_health(guest) } else { guest.names.labels.clone() });
@@ -73,12 +73,6 @@ impl Labelling {
         }
         labels
     }
-}
-
-/// Returns whether a container shares the network namespace of `owner`.
-fn is_behind(guest: &ListedContainer, owner: &ListedContainer) -> bool {
-    let named = guest.namespace_owner.as_deref();
-    named.is_some_and(|named| named == owner.id.as_str() || named == owner.name.trim_start_matches('/'))
 }
 
 /// Adds the labels of a container that shares the address. Of two values the first stays, and of two health states the

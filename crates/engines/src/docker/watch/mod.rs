@@ -56,7 +56,12 @@ pub async fn watch(
     loop {
         let error = match Docker::open().await.map(Arc::new) {
             Ok(docker) => tokio::select! {
-                error = watch.until_events_end(&docker, || upkeep.handle_network_event()) => error,
+                error = watch.until_events_end(
+                    &docker,
+                    || upkeep.handle_network_event(),
+                    || upkeep.handle_containers_checked(),
+                ) => error,
+                never = upkeep.follow_containers(&docker) => never,
                 never = upkeep.reconcile_forever(&docker) => never,
             },
             Err(error) => error.into(),
@@ -130,7 +135,12 @@ impl Watch {
     }
 
     /// Runs a check on each event; returns when the event stream ends.
-    async fn until_events_end(&mut self, docker: &Docker, on_network_event: impl Fn()) -> anyhow::Error {
+    async fn until_events_end(
+        &mut self,
+        docker: &Docker,
+        on_network_event: impl Fn(),
+        on_check: impl Fn(),
+    ) -> anyhow::Error {
         // Any number of notifications during a check cause one more check.
         let wakeup = Notify::new();
         let events = Arc::clone(&self.events);
@@ -146,11 +156,11 @@ impl Watch {
         });
         tokio::select! {
             ended = ended => ended.map_or_else(anyhow::Error::from, |()| anyhow!(EVENT_STREAM_ENDED)),
-            never = self.reconcile_forever(docker, &wakeup) => never,
+            never = self.reconcile_forever(docker, &wakeup, on_check) => never,
         }
     }
 
-    async fn reconcile_forever(&mut self, docker: &Docker, wakeup: &Notify) -> anyhow::Error {
+    async fn reconcile_forever(&mut self, docker: &Docker, wakeup: &Notify, on_check: impl Fn()) -> anyhow::Error {
         info!("Docker's containers are watched");
         let mut last_logged = String::new();
         let mut woken = false;
@@ -161,6 +171,7 @@ impl Watch {
             if let Ok(mut events) = self.events.lock() {
                 pending.append(&mut events.pending);
             }
+            on_check();
             pending = restarts::handle_all(&self.router, docker, pending).await;
             let delay = match self.reconcile(docker).await {
                 Ok(_) if !self.just_ended().is_empty() => MIN_CHECK_INTERVAL,

@@ -175,7 +175,7 @@ fn each_event_triggers_a_check_until_the_event_stream_ends() {
         let mut watch = Watch::new(router.client.clone());
         let api = docker.open().await;
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
-        let listening = watch.until_events_end(&api, || {});
+        let listening = watch.until_events_end(&api, || {}, || {});
         let happening = async {
             let named = async |count| {
                 while router.names().len() != count {

@@ -46,22 +46,31 @@ pub fn enable_ipv4() -> io::Result<()> {
 
 /// Enables IPv6 forwarding without costing the host its routes.
 ///
-/// With `accept_ra=1` a link heeds router advertisements only while it does not forward, and the kernel deletes the
-/// default routes learned from them as soon as it does. With `accept_ra=2` it keeps them.
-///
 /// # Errors
 /// A setting cannot be written; forwarding is still off then.
 pub fn enable_ipv6() -> io::Result<()> {
     if enabled_by(Ip::V6, ALL) != EnabledBy::Nobody {
         return Ok(());
     }
+    keep_ipv6_routes()?;
+    write(Ip::V6, ALL, FORWARDING, BY_WEFT)
+}
+
+/// Prepares the host to keep its routes when anybody enables IPv6 forwarding.
+///
+/// With `accept_ra=1` a link heeds router advertisements only while it does not forward, and the kernel deletes the
+/// default routes learned from them as soon as it does. With `accept_ra=2` it keeps them.
+///
+/// # Errors
+/// A setting cannot be written.
+pub fn keep_ipv6_routes() -> io::Result<()> {
     for link in links(Ip::V6).iter().map(String::as_str).chain([DEFAULT]) {
         let heeds_routers = read(Ip::V6, link, ACCEPT_RA).as_deref() == Some("1");
         if heeds_routers && enabled_by(Ip::V6, link) == EnabledBy::Nobody {
             write(Ip::V6, link, ACCEPT_RA, "2")?;
         }
     }
-    write(Ip::V6, ALL, FORWARDING, BY_WEFT)
+    Ok(())
 }
 
 /// Disables the forwarding that weft has enabled, and no other.

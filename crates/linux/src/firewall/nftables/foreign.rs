@@ -16,14 +16,14 @@ use super::values::{read_value, read_verdict};
 /// The type number of a comment in a rule's user data.
 const COMMENT: u8 = 0;
 
-const EXPRESSION_NAME: u16 = 1;
+pub(super) const EXPRESSION_NAME: u16 = 1;
 const CMP_OP: u16 = 2;
-const CMP_DATA: u16 = 3;
+pub(super) const CMP_DATA: u16 = 3;
 const META_KEY: u16 = 2;
 const CT_KEY: u16 = 2;
 const FIB_FLAGS: u16 = 3;
 const MATCH_NAME: u16 = 1;
-const TARGET_NAME: u16 = 1;
+pub(super) const TARGET_NAME: u16 = 1;
 const IMMEDIATE_DATA: u16 = 2;
 
 /// A chain in any program's nftables table.
