@@ -35,3 +35,10 @@ pub(crate) fn servers() -> Result<PathBuf, String> {
     debian::unpack_with_dependencies("bookworm", &packages, &root)?;
     Ok(root)
 }
+
+/// Returns a folder with ufw and firewalld, which must not start on this machine either.
+pub(crate) fn firewalls() -> Result<PathBuf, String> {
+    let root = debian::cache("firewalls")?;
+    debian::unpack_with_dependencies("bookworm", &["ufw", "firewalld"], &root)?;
+    Ok(root)
+}

@@ -1,0 +1,134 @@
+//! The life of Docker's gateway bridge: its separation, its IPv6, and its replacement after release 0.4.0.
+
+use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
+use support::programs::release;
+use support::{ensure, eventually};
+
+use super::example::install_compose;
+use super::first_query::start;
+use super::hardened::{HOST, OUTSIDE, hardened_host};
+use super::names::hosts;
+use super::networks::wait_for_weft_network;
+use super::projects::wait_for_text;
+
+const SUBNETS: &str = "docker network inspect -f '{{range .IPAM.Config}}{{.Subnet}} {{end}}end' docker_gwbridge";
+const CREATE: &str = "docker network create -d weft --ipam-driver weft";
+const SERVER: &str = "--stop-signal KILL busybox sh -c 'echo hello >/tmp/index.html; exec httpd -f -h /tmp'";
+const UPGRADE: &str = "install /run/next /usr/local/bin/weft && weft restart";
+
+#[test]
+#[ignore = "needs the last release"]
+fn an_upgraded_host_that_follows_the_check_closes_its_port() {
+    let bed = hardened_host("with_ufw; with_docker_user; ufw route delete allow to any port 80");
+    launch_0_4_0(&bed);
+    install_compose(&bed, HOST);
+    let project = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.4.0/compose");
+    bed.sh(HOST, &format!("cd {project}; docker compose up -d"));
+    let from_public = "curl -sm2 --interface 203.0.113.9 10.77.0.1:8081";
+    wait_for_text(&bed, OUTSIDE, from_public, "hello");
+
+    let started = "docker inspect -f '{{.State.StartedAt}}' shop-web-1 shop-db-1";
+    let before = bed.sh(HOST, started);
+    bed.sh(HOST, UPGRADE);
+    let remedy = remedy(&bed, "may be open to everybody: 8081/tcp of shop-web-1");
+    assert_eq!(bed.sh(HOST, started), before);
+    assert_eq!(bed.sh(OUTSIDE, from_public), "hello\n");
+
+    bed.ok(HOST, &["sh", "-ec", &remedy]);
+    wait_for_text(&bed, OUTSIDE, "curl -sm2 10.77.0.1:8081", "hello");
+    assert_eq!(bed.sh(OUTSIDE, &format!("{from_public}; echo $?")), "28\n");
+    bed.wait_for_ping(HOST, "shop-web-1", "db");
+    wait_for_text(&bed, HOST, "weft check", "all is well");
+}
+
+#[test]
+#[ignore = "needs the last release"]
+fn an_unused_link_local_bridge_stays_only_while_the_owners_rules_name_it() {
+    let bed = Bed::up(1);
+    launch_0_4_0(&bed);
+    bed.sh(HOST, &format!("iptables -A INPUT -s 169.254.128.0/20 -j DROP && {UPGRADE}"));
+    assert_eq!(remedy(&bed, "the chain INPUT of the table filter names"), "docker network rm docker_gwbridge");
+    assert!(bed.sh(HOST, "docker run --rm --net weft busybox ip route").contains("via 169.254.128.1"));
+    bed.sh(HOST, "iptables -F INPUT");
+    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
+    wait_for_text(&bed, HOST, "weft check", "all is well");
+}
+
+#[test]
+fn ipv6_clients_are_refused_until_a_used_bridge_is_replaced_by_one_with_ipv6() {
+    let bed = hardened_host("true");
+    bed.sh(HOST, "weft launch && weft invite");
+    wait_for_weft_network(&bed, HOST);
+    bed.sh(HOST, &format!("{CREATE} --internal --ipv6 --subnet 10.68.2.0/24 --subnet fd68:2::/64 back"));
+    bed.sh(HOST, &format!("docker run -d --name old --net weft {SERVER} && docker network connect back old"));
+    bed.sh(HOST, &format!("{CREATE} --ipv6 --subnet 10.68.1.0/24 --subnet fd68:1::/64 front"));
+    bed.sh(HOST, &format!("docker run -d --name mail --net front -p 25:80 {SERVER}"));
+    let remedy = remedy(&bed, "are refused: 25/tcp of mail");
+    assert_eq!(bed.sh(HOST, "sysctl -n net.ipv6.conf.all.forwarding"), "0\n");
+    wait_for_text(&bed, OUTSIDE, "curl -sm2 10.77.0.1:25", "hello");
+    assert_eq!(bed.sh(OUTSIDE, "curl -sm2 '[fd77::1]:25'; echo $?"), "7\n");
+    // An owner who saves the rules must be able to load them.
+    bed.sh(HOST, "for family in inet bridge; do nft list table $family weft_gwbridge; done | unshare -n nft -f -");
+
+    bed.ok(HOST, &["sh", "-ec", &remedy]);
+    wait_for_text(&bed, OUTSIDE, "curl -sm2 '[fd77::1]:25'", "hello");
+    bed.wait_for_ping(HOST, "mail", "2001:db8::9");
+    bed.sh(HOST, "docker run --rm --net front busybox ping -c1 2001:db8::9");
+    assert!(bed.ping(HOST, "old", "2001:db8::9").is_err());
+    wait_for_text(&bed, HOST, "weft check", "all is well");
+
+    bed.sh(HOST, "docker rm -f mail old && docker network rm front");
+    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16 end");
+}
+
+#[test]
+fn the_bridge_gives_way_to_networks_on_weft_with_subnets_of_dockers_pool() {
+    let bed = hosts(1);
+    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
+    bed.sh(HOST, &format!("{CREATE} --subnet 172.19.0.0/24 second && {CREATE} --subnet 172.18.0.0/24 first"));
+    start(&bed, HOST, "app", "--net first");
+    bed.wait_for_ping(HOST, "app", INTERNET);
+    assert_eq!(bed.sh(HOST, SUBNETS), "172.20.0.0/16 end\n");
+    assert!(!bed.sh(HOST, "docker network ls").contains("placeholder"));
+}
+
+#[test]
+fn containers_stay_apart_with_any_address_after_a_reboot_and_after_a_flush_without_a_router() {
+    let mut bed = hosts(1);
+    start(&bed, HOST, "first", "--net weft --restart always");
+    start(&bed, HOST, "second", "--net weft --restart always");
+    bed.power_off(HOST);
+    bed.power_on(HOST);
+    bed.sh(HOST, "weft launch");
+    bed.start_docker(HOST);
+    bed.wait_for_ping(HOST, "first", "second");
+    bed.sh(HOST, "sysctl -ew net.bridge.bridge-nf-call-iptables=0");
+    let inside = |name: &str| format!("nsenter -n -t $(docker inspect -f '{{{{.State.Pid}}}}' {name})");
+    bed.sh(HOST, &format!("{} ip address add 198.51.100.1/24 dev eth0", inside("first")));
+    bed.sh(HOST, &format!("{} ip address add 198.51.100.2/24 dev eth0", inside("second")));
+    assert!(bed.ping(HOST, "first", "198.51.100.2").is_err());
+
+    bed.sh(HOST, "weft stop; nft delete table bridge weft_gwbridge; nft delete table inet weft_gwbridge");
+    wait_for_text(&bed, HOST, "nft list tables | grep -c weft_gwbridge", "2");
+    let second = bed.sh(HOST, r"docker exec second ip route | grep -oP 'src \K172\S+'");
+    bed.ok(HOST, &["ping", "-c1", second.trim()]);
+    bed.wait_for_ping(HOST, "first", INTERNET);
+    assert!(bed.ping(HOST, "first", second.trim()).is_err());
+}
+
+fn launch_0_4_0(bed: &Bed) {
+    bed.sh(HOST, &format!("mv /run/bin/weft /run/next; install {} /usr/local/bin/weft", release("0.4.0")));
+    bed.sh(HOST, "weft launch && weft invite");
+    wait_for_weft_network(bed, HOST);
+}
+
+/// Waits until `weft check` fails with this text, and returns the commands that it prints.
+#[track_caller]
+fn remedy(bed: &Bed, text: &str) -> String {
+    eventually(text, PROPAGATION_TIMEOUT, || {
+        let check = bed.on(HOST, &["weft", "check"]);
+        ensure(check.code != Some(0) && check.stdout.contains(text), format!("{check:?}"))?;
+        println!("{}", check.stdout);
+        Ok::<_, String>(check.stdout.split('`').nth(1).unwrap().to_owned())
+    })
+}
