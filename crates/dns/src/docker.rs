@@ -142,14 +142,16 @@ impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
 
     /// Returns the addresses that a name has on the network of one endpoint, if it has any.
     fn on_network(&self, name: &str, endpoint: &Endpoint) -> Option<Vec<IpAddr>> {
-        let mut addresses = if name.contains('.') { self.dotted(name, endpoint)? } else { self.bare(name)? };
+        let mut addresses = if name.contains('.') { self.dotted(name, endpoint)? } else { self.bare(name, endpoint)? };
         addresses.retain(|addr| self.reaches(endpoint, *addr));
         if addresses.is_empty() { None } else { Some(addresses) }
     }
 
-    fn bare(&self, label: &str) -> Option<Vec<IpAddr>> {
+    fn bare(&self, label: &str, endpoint: &Endpoint) -> Option<Vec<IpAddr>> {
         let View { table, domain, client, .. } = self.view;
         let name = Name::new(label, domain).ok()?;
+        // Only a network that projects share needs their names kept apart.
+        let client = client.filter(|_| !endpoint.is_of_project);
         let addresses = client.and_then(|client| client.lookup(&name, table)).unwrap_or_else(|| table.lookup(&name));
         let may_be_id = label.len() == SHORT_ID_DIGITS && label.bytes().all(|digit| digit.is_ascii_hexdigit());
         if addresses.is_empty() && may_be_id { self.lookup(&unlisted(label, ID)) } else { Some(addresses) }
