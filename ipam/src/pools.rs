@@ -80,7 +80,9 @@ pub enum AddPoolError {
         why: UnfitRange,
     },
     /// The range overlaps an existing pool that cannot be dissolved in it.
-    #[error("the range {pool} overlaps the range {with}, which is in use")]
+    #[error(
+        "the range {pool} overlaps the range {with}, which is in use; if no container has an address of it, `weft network remove-range {with}` removes it"
+    )]
     Overlaps {
         /// The pool that was to be added.
         pool: Subnet,
