@@ -168,7 +168,7 @@ impl ServiceView {
             errors.push(format!("{addr} gets no new connections: its weft.health is {health}"));
         }
         if service.publication().is_some() {
-            if let Some(addr) = balanced.backends.iter().find(|addr| self.rules.other_networks.contains_key(addr)) {
+            if let Some(addr) = balanced.backends.iter().find(|addr| self.beyond_published_ports.contains(addr)) {
                 errors.push(format!("{addr} gets no connections from outside: it is not on the default network"));
             }
         }

@@ -80,6 +80,8 @@ pub struct ServiceView {
     pub services: Vec<ServiceState>,
     /// The containers that may be backends of the services.
     pub rules: ServiceRules,
+    /// The possible backends that published ports do not lead to: those in a default subnet on another network.
+    pub beyond_published_ports: BTreeSet<IpAddr>,
     /// The ingress addresses of all hosts, each with its host's nickname.
     pub ingress: BTreeMap<IpAddr, String>,
     /// A message for each client on this host that does not reach services, with the reason.
@@ -152,7 +154,9 @@ impl Status<'_> {
             service,
         });
         let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
+        let on_other_networks = self.mesh.macs().bindings().on_other_networks().map(|(addr, _)| addr);
         ServiceView {
+            beyond_published_ports: on_other_networks.filter(|addr| self.config.is_in_default_subnet(*addr)).collect(),
             ingress: ingress.into_iter().map(|(host, addr)| (addr, self.mesh.nickname(host).to_owned())).collect(),
             services: states.collect(),
             rules: self.services.rules(
