@@ -69,6 +69,11 @@ impl Cidr {
         masked(addr, self.prefix) == masked(self.addr, self.prefix)
     }
 
+    /// Returns whether the two subnets have an address in common.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.contains(other.addr) || other.contains(self.addr)
+    }
+
     /// Returns the enclosing subnet: the same prefix, with the host bits cleared.
     #[must_use]
     pub fn subnet(self) -> Self {

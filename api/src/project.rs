@@ -17,6 +17,9 @@ pub const CLAIMS: &str = "_compose";
 /// The placeholder address in the DNS record of a [`Claim`].
 pub const CLAIM_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
+/// The name of the [`ProjectNetwork`] that lists the routes of a host which new projects must avoid.
+pub const HOST_NETWORK: &str = "host";
+
 const COMPOSE_LABEL: &str = "com.docker.compose.project";
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 
@@ -44,6 +47,49 @@ pub struct ProjectNetwork {
     pub subnets: Vec<Cidr>,
     /// True if the network has no way to the outside.
     pub internal: bool,
+    /// True if the network is a bridge of Docker's that weft joins.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_bridged: bool,
+    /// True if the network is on weft's driver only because the project's files have no subnet for this project name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_record: bool,
+}
+
+/// A bridge of Docker's that carries one of weft's networks on this host. `PUT /docker-bridges` takes a list of all.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DockerBridge {
+    /// The network that the bridge carries.
+    pub key: NetworkKey,
+    /// Docker's name for the network.
+    pub network: String,
+    /// The name of the bridge's interface.
+    pub name: String,
+    /// The host's addresses on the bridge, with the prefix lengths of their subnets. They are the same on all hosts.
+    pub gateways: Vec<Cidr>,
+    /// The addresses that no container gets without asking for them.
+    pub reserved: Vec<IpAddr>,
+    /// The MTU of the containers' interfaces.
+    pub mtu: u16,
+    /// True if Docker lets the containers reach each other, but drops frames with addresses outside their subnets.
+    pub drops_outside_addresses: bool,
+}
+
+impl DockerBridge {
+    /// Describes a bridge without addresses.
+    pub const fn new(key: NetworkKey, network: String, name: String) -> Self {
+        Self { key, network, name, gateways: Vec::new(), reserved: Vec::new(), mtu: 0, drops_outside_addresses: false }
+    }
+
+    /// Returns the subnets of the bridge.
+    pub fn subnets(&self) -> impl Iterator<Item = Cidr> {
+        self.gateways.iter().map(|gateway| gateway.subnet())
+    }
+
+    /// Returns whether the host has this address on the bridge.
+    pub fn is_gateway(&self, addr: IpAddr) -> bool {
+        self.gateways.iter().any(|gateway| gateway.addr() == addr)
+    }
 }
 
 /// A record that a Compose project or swarm stack has a service or alias with a given name.

@@ -101,8 +101,10 @@ pub const POLICIES_TEST: &str = "/policies/test";
 pub const POLICIES_DENIED: &str = "/policies/denied";
 /// `GET`: [`Bypasses`](crate::bypass::Bypasses).
 pub const BYPASSES: &str = "/bypasses";
-/// `PUT`: a list of [`ProjectNetwork`](crate::project::ProjectNetwork).
+/// `PUT`: a list of [`ProjectNetwork`](crate::project::ProjectNetwork); `GET`: those of all hosts.
 pub const PROJECT_NETWORKS: &str = "/project-networks";
+/// `GET`, `PUT`: a list of [`DockerBridge`](crate::project::DockerBridge).
+pub const DOCKER_BRIDGES: &str = "/docker-bridges";
 /// `PUT`: a list of [`Fault`](crate::gateway_bridge::Fault).
 pub const GATEWAY_BRIDGE_FAULTS: &str = "/gateway-bridge/faults";
 /// `PUT` with [`SetLabels`]: [`FormerLabels`], when the container's policies are in force.

@@ -6,7 +6,7 @@ use hyper::Method;
 
 use super::{Called, Client, default_if_unsupported};
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
-use crate::project::ProjectNetwork;
+use crate::project::{DockerBridge, ProjectNetwork};
 use crate::{ContainerId, gateway_bridge, routes};
 
 impl Client {
@@ -41,6 +41,21 @@ impl Client {
     /// Reports the networks of this host's Compose projects, which the router compares with those of other hosts.
     pub async fn set_project_networks(&self, networks: &[ProjectNetwork]) -> Called<()> {
         default_if_unsupported(self.send(Method::PUT, routes::PROJECT_NETWORKS, Some(&networks)).await)
+    }
+
+    /// Returns the networks that the Compose projects of all hosts have on weft.
+    pub async fn project_networks(&self) -> Called<Vec<ProjectNetwork>> {
+        default_if_unsupported(self.get(routes::PROJECT_NETWORKS).await)
+    }
+
+    /// Makes the router join these bridges of Docker, and leave all others.
+    pub async fn set_docker_bridges(&self, bridges: &[DockerBridge]) -> Called<()> {
+        self.send(Method::PUT, routes::DOCKER_BRIDGES, Some(&bridges)).await
+    }
+
+    /// Returns the bridges of Docker that the router joins whenever they exist.
+    pub async fn docker_bridges(&self) -> Called<Vec<DockerBridge>> {
+        self.get(routes::DOCKER_BRIDGES).await
     }
 
     /// Reports the faults of Docker's gateway bridge, which the router shows as warnings.
