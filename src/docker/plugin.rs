@@ -27,14 +27,15 @@ use axum::response::{IntoResponse, Response};
 use axum::serve::IncomingStream;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing::info;
+use tracing::{info, warn};
 use weft_api::Client;
 use weft_api::types::LogLevel;
-use weft_engines::docker::driver::{self, Plugin, Role};
+use weft_engines::docker::driver::{self, Plugin, PluginResponse, Role};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::watch;
+use weft_linux::container::docker_queries::EarlyRedirects;
 use weft_linux::system::process::raise_file_limit;
-use weft_linux::system::{executor, files};
+use weft_linux::system::{executor, files, priority};
 use weft_settings::parse::log_level_name;
 use weft_settings::{Settings, weave};
 
@@ -72,37 +73,45 @@ pub fn run(config: &PluginConfig) -> anyhow::Result<()> {
 
 async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     let path = &config.socket;
-    let (listener, inode) =
-        listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
+    let role = if config.is_for_swarm { Role::Swarm } else { Role::Host };
+    // This socket comes first, since a predecessor stops serving both once the other is replaced.
+    let for_bridges = (role == Role::Host).then(|| listen(&socket_for_bridges(path))).transpose()?;
+    let (listener, inode) = listen(path)?;
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
     let router = Client::new(&config.router);
-    let role = if config.is_for_swarm { Role::Swarm } else { Role::Host };
     let network = docker_network(weave::is_called_as_weave());
-    let plugin = Arc::new(Plugin::new(router.patient(), role));
+    let early = Arc::new(EarlyRedirects::default());
+    let plugin = Plugin::new(router.patient(), role);
+    let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(Arc::clone(&early)) } else { plugin });
     // Once-per-host work is left to the host's own plugin.
     let mut forwarder = None;
     if role == Role::Host {
         let (sender, local_names) = tokio::sync::watch::channel(watch::LocalNames::default());
         if config.forwards_names {
             raise_file_limit().context("cannot raise the limit of open files")?;
-            forwarder = Some(Forwarder::start(router.clone(), local_names)?);
+            forwarder = Some(Forwarder::start(router.clone(), local_names, early)?);
         }
         let maintained = config.maintains_network.then_some(network);
         tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), maintained, sender));
         tokio::spawn(watch::retry_failed_starts(router, network));
         tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
+        start_adopting(Arc::clone(&plugin))?;
     }
-    let calls = Router::new()
-        .fallback(call)
-        .layer(DefaultBodyLimit::max(MAX_BODY))
-        .with_state(plugin)
-        .into_make_service_with_connect_info::<Caller>();
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
-    let lost = wait_until_replaced(path.clone(), inode);
+    let lost = || wait_until_replaced(path.clone(), inode);
+    let calls = serve_calls(listener, Router::new().fallback(call), Arc::clone(&plugin), lost());
+    let for_bridges = async {
+        match for_bridges {
+            Some((listener, _)) => {
+                serve_calls(listener, Router::new().fallback(call_for_bridges), plugin, lost()).await
+            }
+            None => Ok(()),
+        }
+    };
     let ending = tokio::select! {
-        served = axum::serve(listener, calls).with_graceful_shutdown(lost) => {
+        served = async { tokio::try_join!(calls, for_bridges) } => {
             served?;
             info!("the plugin's socket was replaced or deleted: exiting");
             if path.exists() { Ending::Replaced } else { Ending::Stopped }
@@ -117,6 +126,34 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
         forwarder.end(ending);
     }
     Ok(())
+}
+
+/// Serves one socket until `end`, and then finishes the calls that are under way.
+async fn serve_calls(
+    listener: UnixListener,
+    calls: Router<Arc<Plugin>>,
+    plugin: Arc<Plugin>,
+    end: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let calls = calls.layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
+    axum::serve(listener, calls.into_make_service_with_connect_info::<Caller>()).with_graceful_shutdown(end).await
+}
+
+/// Adopts the containers on Docker's bridges on a thread of its own, since their first processes do not wait for that.
+fn start_adopting(plugin: Arc<Plugin>) -> io::Result<()> {
+    let adopt = move || {
+        let _ = priority::raise_second_highest();
+        if let Err(error) = executor::block_on(plugin.adopt_containers()).unwrap_or_else(|error| Err(error.into())) {
+            warn!(%error, "containers on Docker's bridges get no network");
+        }
+    };
+    std::thread::Builder::new().name("weft-adoption".to_owned()).spawn(adopt).map(drop)
+}
+
+/// Returns the socket of the IPAM driver for Docker's bridges, which lies beside the plugin's main socket.
+pub fn socket_for_bridges(socket: &Path) -> PathBuf {
+    let name = socket.file_stem().unwrap_or_default().to_string_lossy();
+    socket.with_file_name(format!("{name}{}.sock", driver::BRIDGE_SUFFIX))
 }
 
 /// The id of the process that calls the plugin, if it is visible.
@@ -135,13 +172,30 @@ async fn call(
     uri: Uri,
     body: Bytes,
 ) -> Response {
-    let answer = plugin.answer(uri.path(), &body, caller).await;
+    response(plugin.answer(uri.path(), &body, caller).await)
+}
+
+async fn call_for_bridges(
+    State(plugin): State<Arc<Plugin>>,
+    ConnectInfo(Caller(caller)): ConnectInfo<Caller>,
+    uri: Uri,
+    body: Bytes,
+) -> Response {
+    response(plugin.answer_for_bridges(uri.path(), &body, caller).await)
+}
+
+fn response(answer: PluginResponse) -> Response {
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::OK);
-    (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], answer.body).into_response()
+    // dockerd repeats a call without its body if it meets an idle connection that a replaced plugin is just closing.
+    (status, [(header::CONTENT_TYPE, CONTENT_TYPE), (header::CONNECTION, "close")], answer.body).into_response()
 }
 
 /// Replaces the previous plugin's socket with a root-only one; returns it and its inode number.
 fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
+    replace_socket(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))
+}
+
+fn replace_socket(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
     if fs::symlink_metadata(path).is_ok() && !is_plugin_socket(path) {
         return Err(own_socket::foreign_file_error(path));
     }

@@ -15,6 +15,7 @@ use weft_engines::attach::HOST_PREFIX;
 use weft_engines::docker::adopt::endpoints_by_port;
 use weft_engines::docker_client::ENDPOINT_PREFIX;
 use weft_ipam::{Allocation, ContainerId};
+use weft_linux::container::docker_ports;
 use weft_linux::container::survey::{RecoveredInterface, read_interfaces};
 use weft_linux::switch::bridge;
 use weft_linux::{Netlink, NetlinkError};
@@ -39,8 +40,9 @@ pub(crate) async fn recover(
     is_new: bool,
 ) -> anyhow::Result<()> {
     let netlink = Netlink::new()?;
-    let ports: BTreeSet<String> = netlink.list_links(HOST_PREFIX).await?.into_iter().collect();
-    let mut unknown = ports.clone();
+    let ports = docker_ports::with_own_ports(&netlink, HOST_PREFIX).await?;
+    // The plugin registers Docker's own ports again.
+    let mut unknown: BTreeSet<String> = ports.iter().filter(|port| port.starts_with(HOST_PREFIX)).cloned().collect();
     let mut recovery = Recovery::new(state, config.peer.name, config.peer.ipam.pools.clone())?;
     if let Some(copy) = copy {
         let host = netlink.all_addresses().await?.into_iter();

@@ -12,6 +12,7 @@ use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::gateway::Gateway;
 use crate::service::{ReturnRoute, ServiceRules};
+use crate::tables::docker_bridges::JoinedBridge;
 use crate::tables::expose::Exposed;
 
 /// The desired links of this host's networks. The links of the default network are fixed when the router starts.
@@ -22,6 +23,8 @@ pub struct Links {
     /// The other networks, each with candidate names for its links. The first candidate whose names are free, or belong
     /// to that network already, is used.
     pub networks: BTreeMap<NetworkKey, Vec<LinkNames>>,
+    /// The bridges of Docker that have the containers of some of those networks.
+    pub docker_bridges: Vec<JoinedBridge>,
 }
 
 /// The names of the links of one network.

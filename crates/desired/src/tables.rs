@@ -1,5 +1,6 @@
 //! The small nftables tables, each a function of a few inputs. Policies, services and gateways have their own modules.
 
+pub mod docker_bridges;
 pub mod docker_queries;
 pub mod engine_bridges;
 pub mod expose;

@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use tracing::{debug, info, warn};
+use weft_api::project::DockerBridge;
 use weft_api::report;
 use weft_desired::LinkNames;
+use weft_desired::tables::docker_bridges::JoinedBridge;
 use weft_gossip::{Entry, Topic};
 use weft_router::networks::{Networks as Numbers, choices};
 use weft_wire::{Network, NetworkKey, PeerName};
@@ -28,6 +30,8 @@ const MAX_LINK_NAME_TRIES: usize = 16;
 
 /// The user under which a host is in a network for its gateways and published ports.
 const ROUTING_USER: &str = "weft:routing";
+/// The user under which a host is in a network for a bridge of Docker's.
+const DOCKER_BRIDGE_USER: &str = "weft:docker-bridge";
 
 /// The networks of all hosts.
 #[derive(Debug)]
@@ -178,6 +182,37 @@ impl Networks {
                 debug!(network = %key, why = failure.error, "gateways and published ports do not reach a network");
             }
         }
+    }
+
+    /// Keeps this host in the network that a bridge of Docker's carries.
+    pub(crate) fn add_docker_bridge(&mut self, bridge: DockerBridge) -> Result<(), Failure> {
+        let key = bridge.key.clone();
+        let local = self.local.get(&key).filter(|local| !matches!(local.links, LinkState::Down));
+        if local.is_none_or(|local| local.saved.docker_bridge.as_ref() != Some(&bridge)) {
+            self.join(&key, DOCKER_BRIDGE_USER.to_owned(), UserState { multicast: false }, None)?;
+            self.local.entry(key).or_default().saved.docker_bridge = Some(bridge);
+        }
+        Ok(())
+    }
+
+    /// Forgets the bridge of Docker's that has carried a network; returns whether the network is gone with it.
+    pub(crate) fn remove_docker_bridge(&mut self, key: &NetworkKey, mesh: &mut Mesh, now: Instant) -> bool {
+        if let Some(local) = self.local.get_mut(key) {
+            local.saved.docker_bridge = None;
+        }
+        self.leave(key, DOCKER_BRIDGE_USER, mesh, now)
+    }
+
+    /// Returns the bridges of Docker whose networks have their own links.
+    pub(crate) fn docker_bridges(&self) -> impl Iterator<Item = JoinedBridge> {
+        self.local.values().filter_map(|local| {
+            let Links { bridge, tap } = local.saved.links.clone()?;
+            Some(JoinedBridge {
+                docker: local.saved.docker_bridge.clone()?,
+                own: LinkNames { bridge, tap },
+                is_routed: local.saved.users.contains_key(ROUTING_USER),
+            })
+        })
     }
 
     fn take_down(&mut self, key: &NetworkKey, mesh: &mut Mesh, now: Instant) {

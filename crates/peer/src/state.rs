@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weft_api::project::DockerBridge;
 use weft_dns::NameTable;
 use weft_ipam::{SavedPool, Subnet};
 use weft_router::{NetworkSettings, Psk};
@@ -187,6 +188,9 @@ pub struct NetworkState {
     pub links: Option<Links>,
     /// The containers and Docker networks that use the network, each with the options that it joined with.
     pub users: BTreeMap<String, UserState>,
+    /// The bridge of Docker's that has the network's containers, if they are not on weft's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_bridge: Option<DockerBridge>,
 }
 
 /// The links of one network.

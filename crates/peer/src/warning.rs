@@ -15,6 +15,9 @@ use weft_wire::{MacAddr, PeerName};
 /// readable in a large network.
 pub(crate) const MAX_NAMED: usize = 8;
 
+/// The subcode of the advice for a project name without a record.
+pub(crate) const PROJECT_UNRECORDED: &str = "project_unrecorded";
+
 /// A fault that only the daemon can notice.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub enum HostWarning {
@@ -257,9 +260,13 @@ pub(crate) enum Warning {
     )]
     SharedName { names: String, domain: String },
     #[error(
-        "the network {network} of the Compose project {project} {why}: run `weft setup compose`, give all hosts the same files, and recreate the project with `docker compose down` and `up`, without -f"
+        "the network {network} of the Compose project {project} {why}: run `weft setup compose`, give all hosts the same files, and run `docker compose up -d` for that host's services, without -f"
     )]
     ProjectNetwork { project: String, network: String, why: String },
+    #[error(
+        "the Compose project {project} has no subnets of its own in its files, so it is not on Docker's bridges: run `weft setup compose --move` with COMPOSE_PROJECT_NAME={project}"
+    )]
+    ProjectUnrecorded { project: String },
     #[error("{0}")]
     GatewayBridge(gateway_bridge::Fault),
 
@@ -366,6 +373,7 @@ impl Warning {
             Self::PolicyBypass { .. } => Code::PolicyBypass,
             Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
             Self::ProjectNetwork { .. } => return Diagnosis::refining(Code::RangeDiffers, "project_differs"),
+            Self::ProjectUnrecorded { .. } => return Diagnosis::refining(Code::Other, PROJECT_UNRECORDED),
             Self::GatewayBridge(_) => return Diagnosis::refining(Code::Kernel, "gateway_bridge"),
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,
             Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,

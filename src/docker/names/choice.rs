@@ -97,7 +97,7 @@ impl Container {
         let mut local_names = self.local_names.clone();
         let described = timeout_at(deadline, local_names.wait_for(|names| names.client(&alias.key).is_some())).await;
         let client = described.ok().and_then(|names| names.ok()?.client(&alias.key));
-        client.unwrap_or_else(|| Arc::new(LocalClient::undescribed(&alias)))
+        client.unwrap_or_else(|| Arc::new(LocalClient::undescribed(&self.sandbox.borrow().alias)))
     }
 
     fn is_on_weft(&self, address: IpAddr) -> bool {

@@ -12,7 +12,8 @@
 //!
 //! Docker 20.10 makes a container's namespace only after its last call to the plugin, so no call can wait for the
 //! sockets. They are opened as soon as the namespace exists, while Docker has yet to run `iptables` there several times,
-//! to move the interfaces, and to start the first process.
+//! to move the interfaces, and to start the first process. Docker 28 leaves less time on its own bridges, so there the
+//! request for an address opens them.
 //!
 //! This file tracks the containers, `serving` reads their queries, and `choice` decides which resolver answers.
 
@@ -32,10 +33,10 @@ use tracing::{debug, warn};
 use weft_api::Client;
 use weft_engines::attach::HOST_PREFIX;
 use weft_engines::docker::watch::LocalNames;
-use weft_linux::container::docker_queries::Redirect;
+use weft_linux::container::docker_queries::{EarlyRedirects, Redirect};
 use weft_linux::container::sandboxes::{Sandbox, Sandboxes};
 use weft_linux::net::netns::NetNs;
-use weft_linux::system::executor;
+use weft_linux::system::{executor, priority};
 
 use self::choice::{Container, Zone};
 
@@ -63,6 +64,7 @@ struct Shared {
     local_names: watch::Receiver<LocalNames>,
     /// Limits the queries and connections of all containers together.
     permits: Arc<Semaphore>,
+    early: Arc<EarlyRedirects>,
 }
 
 /// The task that serves one sandbox, for as long as the sender exists.
@@ -73,10 +75,16 @@ struct SandboxTask {
 
 impl Forwarder {
     /// Starts the forwarder on a thread of its own, where no call of Docker's delays it.
-    pub(super) fn start(router: Client, local_names: watch::Receiver<LocalNames>) -> io::Result<Self> {
+    pub(super) fn start(
+        router: Client,
+        local_names: watch::Receiver<LocalNames>,
+        early: Arc<EarlyRedirects>,
+    ) -> io::Result<Self> {
         let (end, ended) = oneshot::channel();
         let thread = thread::Builder::new().name("weft-names".to_owned()).spawn(move || {
-            let outcome = executor::block_on(run(router, local_names, ended));
+            // A container's first process does not wait for this thread.
+            let _ = priority::raise_second_highest();
+            let outcome = executor::block_on(run(router, local_names, early, ended));
             if let Err(error) = outcome.map_err(anyhow::Error::from).and_then(|ran| ran) {
                 warn!(%error, "containers on Docker's networks do not resolve the names of other hosts");
             }
@@ -95,12 +103,13 @@ impl Forwarder {
 async fn run(
     router: Client,
     local_names: watch::Receiver<LocalNames>,
+    early: Arc<EarlyRedirects>,
     mut ended: oneshot::Receiver<Ending>,
 ) -> anyhow::Result<()> {
     spawn_blocking(load_kernel_modules);
     let (zone_sender, zone) = watch::channel(None);
     tokio::spawn(fetch_zone(router, zone_sender));
-    let shared = Shared { zone, local_names, permits: Arc::new(Semaphore::new(MAX_QUERIES)) };
+    let shared = Shared { zone, local_names, permits: Arc::new(Semaphore::new(MAX_QUERIES)), early };
     let mut sandboxes = Sandboxes::new(HOST_PREFIX)?;
     let mut served = BTreeMap::new();
     let ending = loop {
@@ -147,7 +156,7 @@ async fn serve(sandbox: watch::Receiver<Sandbox>, mut shared: Shared) {
     let installed = async {
         // Until the zone is known, a predecessor gives better answers, and Docker gives no worse ones.
         let _ = shared.zone.wait_for(Option::is_some).await;
-        install(&sandbox).await
+        install(&sandbox, &shared.early).await
     };
     let (ns, redirect, udp, tcp) = tokio::select! {
         installed = installed => installed,
@@ -168,20 +177,23 @@ async fn serve(sandbox: watch::Receiver<Sandbox>, mut shared: Shared) {
 type Installed = (Arc<NetNs>, Redirect, std::net::UdpSocket, std::net::TcpListener);
 
 /// Redirects a sandbox's queries, and tries until that succeeds.
-async fn install(sandbox: &watch::Receiver<Sandbox>) -> Installed {
+async fn install(sandbox: &watch::Receiver<Sandbox>, early: &Arc<EarlyRedirects>) -> Installed {
     let started = Instant::now();
     let mut is_logged = false;
     let mut failures = 0_u32;
     loop {
         let present = sandbox.borrow().clone();
+        let early = Arc::clone(early);
         let error = match present.open().await {
-            Some(ns) => match spawn_blocking(move || install_in(ns)).await.unwrap_or_else(|error| Err(error.into())) {
-                Ok(installed) => return installed,
-                Err(error) => {
-                    failures = failures.saturating_add(1);
-                    error.to_string()
+            Some(ns) => {
+                match spawn_blocking(move || install_in(ns, &early)).await.unwrap_or_else(|error| Err(error.into())) {
+                    Ok(installed) => return installed,
+                    Err(error) => {
+                        failures = failures.saturating_add(1);
+                        error.to_string()
+                    }
                 }
-            },
+            }
             None => {
                 "its namespace is not found: in a container, weft needs `--pid=host --cap-add SYS_PTRACE`".to_owned()
             }
@@ -197,8 +209,8 @@ async fn install(sandbox: &watch::Receiver<Sandbox>) -> Installed {
     }
 }
 
-fn install_in(ns: NetNs) -> io::Result<Installed> {
-    let (redirect, udp, tcp) = Redirect::install(&ns)?;
+fn install_in(ns: NetNs, early: &EarlyRedirects) -> io::Result<Installed> {
+    let (redirect, udp, tcp) = early.take_or_install(&ns)?;
     if let Err(error) = redirect.capture_older_flows(&ns) {
         debug!(%error, "a client that keeps its socket may go on asking Docker's resolver");
     }

@@ -46,6 +46,7 @@ pub(super) async fn remove_plugin(
         }
     }
     own_socket::remove(socket)?;
+    own_socket::remove(&plugin::socket_for_bridges(socket))?;
     Ok(notes)
 }
 

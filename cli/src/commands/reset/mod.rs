@@ -20,9 +20,11 @@ use weft_api::{CallError, Client, ContainerId};
 use weft_daemon::process::stop::wait_until_stopped;
 use weft_engines::attach::HOST_PREFIX;
 use weft_engines::attach::list::list;
+use weft_engines::docker::driver::Leases;
 use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
 use weft_engines::docker::runtime::late;
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
+use weft_linux::container::docker_ports;
 use weft_linux::firewall::forward;
 use weft_linux::resolver_address::remove_dns_address;
 use weft_linux::switch::bridge::network_alias_prefix;
@@ -133,6 +135,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
         files::remove_if_present(&token_beside(client.socket()))?;
     }
     late::forget_all(client.socket());
+    Leases::of(client).clear()?;
     notes.extend(forget_joined(client.socket()).await?);
     // Remove the socket that a killed router left behind. This fails if the file is not ours.
     let _ = own_socket::remove(client.socket());
@@ -259,7 +262,10 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
 /// links that are kept because weft did not create them.
 async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
-    let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
+    for bridge in docker_ports::joined(&links).await? {
+        forward::remove(&bridge);
+    }
+    let ends = docker_ports::with_own_ports(&links, HOST_PREFIX).await?;
     reconcile::remove_container_tables(&links, &ends).await;
     for prefix in [HOST_PREFIX, bridge_link::NEAR_PREFIX] {
         for link in links.list_links(prefix).await? {
@@ -270,6 +276,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     for link in &links.list_links_by_alias_prefix(&network_alias_prefix(bridge)).await? {
         links.del_link(link).await?;
     }
+    docker_ports::give_up_all(&links).await?;
 
     let mut notes = Vec::new();
     // Close the VXLAN's port before removing its guard. The first release's bridge is recognized by its TAP.

@@ -55,6 +55,10 @@ pub enum Field {
     Oifname,
     /// The index of the input interface: `iif`.
     Iif,
+    /// The link group of the input interface: `iifgroup`.
+    Iifgroup,
+    /// The link group of the output interface: `oifgroup`.
+    Oifgroup,
     /// The transport protocol: `meta l4proto`.
     L4proto,
     /// The packet's priority, which a rule can also set: `meta priority`.
@@ -154,6 +158,8 @@ impl Field {
             Self::NdTarget => Type::Bytes(16),
             Self::Mark => Type::Mark,
             Self::Skuid
+            | Self::Iifgroup
+            | Self::Oifgroup
             | Self::CtState
             | Self::CtStatus
             | Self::SaddrType

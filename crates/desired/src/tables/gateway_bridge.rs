@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use weft_api::Cidr;
 
+use super::docker_bridges::DOCKER_PORT_PREFIX;
 use crate::nft::Field::{Daddr, Iifname, L4proto, Mark, Oifname, OriginalDaddr, OriginalDport, PacketType, Saddr};
 use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, Table, TableId, Type, protocol};
 
@@ -20,8 +21,6 @@ pub const SEPARATION: [TableId; 2] =
 /// The id of the table in a container that hides its address on the bridge from its programs.
 pub const OWN_ADDRESS: TableId = TableId::new(Family::Ip, "weft_own_address");
 
-/// The prefix of the names of the ports of all Docker's bridges.
-const PORT_PREFIX: &str = "veth";
 /// The set of the bridge's ports. Many kernels cannot match a port by the name of its bridge.
 const PORTS: &str = "ports";
 /// The set of the ports that may use IPv6.
@@ -98,7 +97,8 @@ impl GatewayBridge {
         rules.extend([Iifname, Oifname].map(|end| Rule::new().in_set([end], PORTS).drop()));
         // These also hold for ports that are not in the set yet.
         for subnet in &self.subnets {
-            let between_ports = Rule::new().starts_with(Iifname, PORT_PREFIX).starts_with(Oifname, PORT_PREFIX);
+            let between_ports =
+                Rule::new().starts_with(Iifname, DOCKER_PORT_PREFIX).starts_with(Oifname, DOCKER_PORT_PREFIX);
             rules.push(between_ports.in_subnet(Saddr, *subnet).in_subnet(Daddr, *subnet).drop());
         }
         bridged.add_chain("forward", Chain::filter(Hook::Forward, PRIORITY, rules));

@@ -7,7 +7,7 @@
 //! policies has no owner, because it must go on filtering while the router is down. Write this table after that one,
 //! and remove it before.
 
-use crate::nft::Field::{self, Iifname, Oifname, Priority};
+use crate::nft::Field::{self, Iifgroup, Iifname, Oifgroup, Oifname, Priority};
 use crate::nft::{Chain, Family, Hook, Rule, Table, TableId};
 
 /// The id of the nftables table that drops frames which the policies have not stamped.
@@ -19,6 +19,8 @@ pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_interlock ");
 
 /// The prefix of the names of containers' ports on the bridge.
 pub const PORT_PREFIX: &str = "weftpl";
+/// The link group of the containers' ports that weft has adopted on Docker's bridges, which keep Docker's names.
+pub const ADOPTED: u32 = 6783;
 /// The prefix of the names of the resolver's links, which every container may reach.
 pub const RESOLVER_PREFIX: &str = "weftdns";
 /// The priority of a frame from a container after priority -202 of the hooks `forward` and `input`. Its low bits, by
@@ -26,6 +28,16 @@ pub const RESOLVER_PREFIX: &str = "weftdns";
 pub const EGRESS_STAMP: u32 = 0x7765_0000;
 /// The priority of a frame to a container after priority -200 of the hooks `forward` and `output`.
 pub const INGRESS_STAMP: u32 = 0x7766_0000;
+
+/// Returns the rules that match a frame from a container: on a port of weft's own, and on an adopted one.
+pub(crate) fn from_container() -> [Rule; 2] {
+    [Rule::new().starts_with(Iifname, PORT_PREFIX), Rule::new().eq(Iifgroup, ADOPTED)]
+}
+
+/// Returns the rules that match a frame to a container, like [`from_container`].
+pub(crate) fn to_container() -> [Rule; 2] {
+    [Rule::new().starts_with(Oifname, PORT_PREFIX), Rule::new().eq(Oifgroup, ADOPTED)]
+}
 
 /// Builds the interlock table, which is always the same.
 pub fn table() -> Table {
@@ -39,20 +51,20 @@ pub fn table() -> Table {
 }
 
 fn egress_chain(hook: Hook) -> Chain {
-    Chain::filter(hook, -201, rules(EGRESS_STAMP, Iifname, Oifname))
+    Chain::filter(hook, -201, rules(EGRESS_STAMP, from_container(), Oifname))
 }
 
 fn ingress_chain(hook: Hook) -> Chain {
-    Chain::filter(hook, -199, rules(INGRESS_STAMP, Oifname, Iifname))
+    Chain::filter(hook, -199, rules(INGRESS_STAMP, to_container(), Iifname))
 }
 
-/// Returns the rules that check one stamp. `port` is the field with the container's port, `other` the frame's other
-/// port.
-fn rules(stamp: u32, port: Field, other: Field) -> [Rule; 4] {
+/// Returns the rules that check one stamp. `other` is the field with the port that is not the container's.
+fn rules(stamp: u32, [own, adopted]: [Rule; 2], other: Field) -> [Rule; 5] {
     [
         Rule::new().eq(Priority, stamp).accept(),
         Rule::new().starts_with(other, RESOLVER_PREFIX).accept(),
         Rule::new().tcp_not_opening().accept(),
-        Rule::new().starts_with(port, PORT_PREFIX).drop(),
+        own.drop(),
+        adopted.drop(),
     ]
 }

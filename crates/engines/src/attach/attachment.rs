@@ -142,7 +142,7 @@ impl<'a> Attachment<'a> {
         let taken: Vec<Cidr> = ours.clone().flat_map(addresses_of).collect();
         for view in ours.filter(|view| is_ifname(&view.name) && view.name != self.wanted.ifname) {
             let mut addresses = self.attached.addresses.iter().copied();
-            if let Some(wanted) = addresses.find(|wanted| addresses_of(view).any(|existing| overlap(existing, *wanted)))
+            if let Some(wanted) = addresses.find(|wanted| addresses_of(view).any(|existing| existing.overlaps(*wanted)))
             {
                 return Err(AttachError::SameSubnet { wanted, ifname: view.name.clone(), free: free_subnet(&taken) });
             }
@@ -189,16 +189,11 @@ pub(crate) fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
     view.addresses.iter().copied()
 }
 
-/// Returns whether either address lies in the subnet of the other.
-pub(crate) fn overlap(first: Cidr, second: Cidr) -> bool {
-    first.contains(second.addr()) || second.contains(first.addr())
-}
-
 /// Suggests a subnet `10.N.0.0/16` that overlaps none of a container's addresses, for use in an error message.
 fn free_subnet(taken: &[Cidr]) -> Cidr {
     (50..=250)
         .map(private_subnet)
-        .find(|subnet| !taken.iter().any(|address| overlap(*address, *subnet)))
+        .find(|subnet| !taken.iter().any(|address| address.overlaps(*subnet)))
         .unwrap_or_else(|| private_subnet(50))
 }
 

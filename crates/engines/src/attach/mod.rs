@@ -40,7 +40,7 @@ use weft_wire::NetworkKey;
 
 use crate::{AddressSpec, Container, Target};
 
-pub(crate) use attachment::{Attachment, InterfaceRequest, addresses_of, overlap};
+pub(crate) use attachment::{Attachment, InterfaceRequest, addresses_of};
 pub use bandwidth::parse_bandwidth;
 pub use error::AttachError;
 pub(crate) use ifname::is_ifname;

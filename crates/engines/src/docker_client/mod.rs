@@ -157,6 +157,8 @@ pub struct Endpoint {
     pub network: String,
     /// The priority of the network for the default route and for names.
     pub priority: i64,
+    /// The endpoint's MAC, while its container runs.
+    pub mac: Option<MacAddr>,
     /// The endpoint's IPv4 and IPv6 addresses.
     pub addresses: Vec<IpAddr>,
 }
@@ -340,11 +342,11 @@ impl Docker {
         Ok(self.networks_named(name).await?.iter().flat_map(Network::subnets).collect())
     }
 
-    /// Returns the driver of the network with this name; `None` if there is no such network.
+    /// Returns the driver that carries the network with this name; `None` if there is no such network.
     pub async fn driver_of_network(&self, name: &str) -> Result<Option<String>, DockerError> {
         let path = format!("/networks/{}", escape(name));
         let found = self.get(&path).find::<Network>().await?;
-        Ok(found.map(|found| found.driver))
+        Ok(found.map(|found| found.carrier().to_owned()))
     }
 
     /// Returns those interfaces of all running containers that have a MAC address.
@@ -380,7 +382,7 @@ impl Docker {
         driver: impl Fn(&str) -> bool,
     ) -> Result<Vec<(String, Vec<String>)>, DockerError> {
         let mut found = Vec::new();
-        for network in self.networks(driver).await? {
+        for network in self.networks_with(|network| driver(network.carrier())).await? {
             let listed = self.list("network", &network.id).await?;
             let mut names: Vec<_> = listed
                 .iter()
@@ -435,7 +437,7 @@ impl Docker {
     /// Disconnects all containers from the local networks whose driver matches, and removes those networks. A swarm's
     /// networks stay.
     pub async fn remove_networks(&self, driver: impl Fn(&str) -> bool) -> Result<(), DockerError> {
-        for network in self.networks_with(|network| driver(&network.driver) && network.scope != "swarm").await? {
+        for network in self.networks_with(|network| driver(network.carrier()) && network.scope != "swarm").await? {
             for container in self.list("network", &network.id).await?.into_iter().filter_map(|summary| summary.id) {
                 self.disconnect(&network.name, &container).await?;
             }
@@ -689,6 +691,7 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
             network,
             priority: settings.gateway_priority.as_i64().unwrap_or(0),
             id: settings.endpoint_id,
+            mac: settings.mac.parse().ok(),
             addresses: [settings.ipv4, settings.ipv6].into_iter().filter_map(|addr| addr.parse().ok()).collect(),
         })
         .collect();
@@ -802,7 +805,12 @@ const PLUGIN_START_SECONDS: i32 = 20;
 /// The prefix of the errors that weft's plugin and runtime report to Docker.
 const WEFT_ERROR_PREFIX: &str = "weft: ";
 /// Substrings of Docker's errors for a missing or unresponsive weft plugin.
-const MISSING_PLUGIN_ERRORS: [&str; 2] = ["plugin \"weft\" not found", "plugins%2Fweft.sock"];
+const MISSING_PLUGIN_ERRORS: [&str; 4] = [
+    "plugin \"weft-bridge\" not found",
+    "plugins%2Fweft-bridge.sock",
+    "plugin \"weft\" not found",
+    "plugins%2Fweft.sock",
+];
 /// The separator between Docker's own text and an error from weft that it wraps.
 const WRAPPED_ERROR_SEPARATOR: &str = ": ";
 /// The prefix of Go's zero timestamp, which Docker reports for something that has never happened.

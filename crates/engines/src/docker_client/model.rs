@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use weft_api::Cidr;
@@ -130,21 +129,29 @@ objects! {
         id: String = "Id",
         name: String = "Name",
         driver: String = "Driver",
+        created: String = "Created",
         scope: String = "Scope",
         internal: bool = "Internal",
         has_ipv6: bool = "EnableIPv6",
-        containers: BTreeMap<String, IgnoredAny> = "Containers",
+        containers: BTreeMap<String, Member> = "Containers",
         ipam: Ipam = "IPAM",
         options: BTreeMap<String, String> = "Options",
         labels: BTreeMap<String, String> = "Labels",
     }
 
+    struct Member {
+        ipv4: String = "IPv4Address",
+        ipv6: String = "IPv6Address",
+    }
+
     struct Ipam {
+        driver: String = "Driver",
         config: Vec<IpamConfig> = "Config",
     }
 
     struct IpamConfig {
         subnet: Option<String> = "Subnet",
+        range: String = "IPRange",
         gateway: String = "Gateway",
         auxiliary: BTreeMap<String, String> = "AuxiliaryAddresses",
     }
@@ -195,6 +202,11 @@ objects! {
 }
 
 impl Network {
+    /// Returns the driver that carries the network across hosts. For a bridge that weft joins, that is its IPAM driver.
+    pub(crate) fn carrier(&self) -> &str {
+        if self.driver == "bridge" && self.ipam.driver.ends_with("-bridge") { &self.ipam.driver } else { &self.driver }
+    }
+
     /// Returns the network's subnets in the order of dockerd's `CreateNetwork` call: those of IPv4 first.
     pub(crate) fn subnets(&self) -> Vec<Cidr> {
         let mut subnets: Vec<Cidr> =

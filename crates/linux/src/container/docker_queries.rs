@@ -3,9 +3,10 @@
 //! The nftables table that does so is owned by this process, so Docker's resolver answers again when the process ends
 //! in any way. Kernels before 5.12 have no owned tables; there the table stays until [`Redirect::remove`] is called.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use weft_desired::nft::Table;
 use weft_desired::nft::protocol::UDP;
@@ -22,12 +23,61 @@ pub struct Redirect {
     udp_port: u16,
 }
 
+/// A redirection, and the sockets at which the queries arrive.
+pub type Installed = (Redirect, UdpSocket, TcpListener);
+
+/// One of the [`EarlyRedirects`]. The kernel reuses the inode of a namespace at once, so the port counts too.
+#[derive(Debug, Clone, Copy)]
+pub struct EarlyKey {
+    inode: u64,
+    udp_port: u16,
+}
+
+/// The redirections that were installed before their containers have a port. Queries wait in their sockets.
+#[derive(Debug, Default)]
+pub struct EarlyRedirects(Mutex<BTreeMap<u64, Installed>>);
+
+impl EarlyRedirects {
+    /// Redirects the queries of a namespace, unless some process does so. Returns the key for [`Self::discard`].
+    ///
+    /// # Errors
+    /// As for [`Redirect::install`].
+    pub fn install(&self, ns: &NetNs) -> io::Result<Option<EarlyKey>> {
+        let mut waiting = self.lock();
+        if run_in(ns, are_redirected)? {
+            return Ok(None);
+        }
+        let (redirect, udp, tcp) = Redirect::install(ns)?;
+        let key = EarlyKey { inode: ns.inode()?, udp_port: redirect.udp_port };
+        waiting.insert(key.inode, (redirect, udp, tcp));
+        Ok(Some(key))
+    }
+
+    /// Returns the redirection that waits in a namespace, or else a new one.
+    ///
+    /// # Errors
+    /// As for [`Redirect::install`].
+    pub fn take_or_install(&self, ns: &NetNs) -> io::Result<Installed> {
+        let mut waiting = self.lock();
+        waiting.remove(&ns.inode()?).map_or_else(|| Redirect::install(ns), Ok)
+    }
+
+    /// Closes a redirection that nobody has taken, since its sockets keep the namespace alive.
+    pub fn discard(&self, key: EarlyKey) {
+        self.lock().retain(|inode, (redirect, ..)| *inode != key.inode || redirect.udp_port != key.udp_port);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Installed>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Redirect {
     /// Redirects the DNS queries of a namespace to new non-blocking sockets, and returns those sockets.
     ///
     /// # Errors
     /// The namespace cannot be entered, its loopback is not up yet, or the kernel refuses the table.
-    pub fn install(ns: &NetNs) -> io::Result<(Self, UdpSocket, TcpListener)> {
+    pub fn install(ns: &NetNs) -> io::Result<Installed> {
         run_in(ns, || {
             // Like Docker's resolver, use any free ports: the container may be a name server itself.
             let udp = UdpSocket::bind((*DOCKER_RESOLVER.ip(), 0))?;

@@ -2,12 +2,14 @@
 //!
 //! * [`attach`]: creates and removes a container's interface; [`big_tcp`]: lets long packets through it.
 //! * [`survey`]: reads containers' interfaces back from the kernel; [`ports`]: the ports that are stale or were moved.
+//! * [`docker_ports`]: the ports that Docker creates on its own bridges, and weft adopts.
 //! * [`gateway_routes`]: a container's routes through gateways.
 //! * [`inside`]: a container's listening sockets and files; [`poller`]: checks that a container answers.
 
 mod arp;
 pub mod attach;
 pub mod big_tcp;
+pub mod docker_ports;
 pub mod docker_queries;
 pub mod gateway_routes;
 pub mod inside;

@@ -10,14 +10,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use weft_api::Cidr;
+use weft_wire::MacAddr;
 
+use crate::container::docker_ports::is_claimed;
 use crate::container::inside::namespace_behind;
 use crate::net::link_cache::LinkCache;
 use crate::net::links::{alias_of, name_of, peer_namespace_of};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
-/// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local project network=ID`.
+/// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local project MAC network=ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxAlias {
     /// The path at which Docker mounts the namespace.
@@ -30,6 +32,8 @@ pub struct SandboxAlias {
     pub is_of_project: bool,
     /// The short id of the Docker network; `None` from releases before 0.5.0.
     pub network: Option<String>,
+    /// The endpoint's MAC, if it is on one of Docker's own bridges.
+    pub mac: Option<MacAddr>,
 }
 
 impl SandboxAlias {
@@ -42,6 +46,7 @@ impl SandboxAlias {
             addresses: words.clone().filter_map(|word| word.parse().ok()).collect(),
             is_of_project: words.clone().any(|word| word == PROJECT),
             network: words.clone().find_map(|word| word.strip_prefix(NETWORK)).map(str::to_owned),
+            mac: words.clone().find_map(|word| word.parse().ok()),
             is_local: words.any(|word| word == LOCAL),
         })
     }
@@ -58,6 +63,9 @@ impl fmt::Display for SandboxAlias {
         }
         if self.is_of_project {
             write!(f, " {PROJECT}")?;
+        }
+        if let Some(mac) = self.mac {
+            write!(f, " {mac}")?;
         }
         if let Some(id) = &self.network {
             write!(f, " {NETWORK}{id}")?;
@@ -113,11 +121,16 @@ impl Sandboxes {
     /// The kernel does not list its links.
     pub async fn list(&mut self) -> Result<BTreeMap<String, Sandbox>, NetlinkError> {
         self.cache.refresh(&self.netlink).await?;
+        let mut keys = BTreeMap::new();
         let mut sandboxes = BTreeMap::<String, Sandbox>::new();
-        for link in self.cache.links().filter(|link| name_of(link).starts_with(self.port_prefix)) {
-            let Some(note) = alias_of(link).and_then(SandboxAlias::parse) else {
+        for link in self.cache.links().filter(|link| name_of(link).starts_with(self.port_prefix) || is_claimed(link)) {
+            let Some(mut note) = alias_of(link).and_then(SandboxAlias::parse) else {
                 continue;
             };
+            // A process that does not see Docker's mounts knows an adopted port's namespace by another path.
+            if let Some(id) = peer_namespace_of(link) {
+                note.key = keys.entry(id).or_insert(note.key).clone();
+            }
             let port = peer_namespace_of(link).map(|_| name_of(link).to_owned());
             if let Some(sandbox) = sandboxes.get_mut(&note.key) {
                 sandbox.alias.addresses.extend(note.addresses);

@@ -14,6 +14,7 @@ use rtnetlink::packet_route::link::{
 };
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
+use weft_desired::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_wire::MacAddr;
 
 use crate::net::netlink::{NetlinkResultExt, attribute};
@@ -92,7 +93,7 @@ impl Netlink {
     }
 
     /// Assigns containers' host ends to bridges by setting their link groups. `bridges` maps the name of a host end to
-    /// the name of its bridge. The reconciler then moves the ends.
+    /// the name of its bridge. The reconciler then moves the ends. Docker's own ports keep their group, which opens them.
     ///
     /// # Errors
     /// The kernel refuses to list or change the links.
@@ -102,7 +103,7 @@ impl Netlink {
                 continue;
             };
             let group = group_for_bridge(bridge);
-            if group != link_group_of(&link) {
+            if group != link_group_of(&link) && !name_of(&link).starts_with(DOCKER_PORT_PREFIX) {
                 self.set_group(name_of(&link), group).await?;
             }
         }

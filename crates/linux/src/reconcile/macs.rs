@@ -21,7 +21,7 @@ use weft_wire::{MacAddr, NetworkKey};
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::fast_datapath::{Device, INHERITED_VXLAN_LIFETIME};
-use super::links::Switches;
+use super::links::{Switch, Switches};
 use crate::sockets::packet::PacketSender;
 use crate::switch::fdb::{self, EntryKind};
 use crate::switch::ownership::is_marked;
@@ -291,7 +291,7 @@ impl Macs {
                 continue;
             };
             // Only a missing entry shows a flush: a learned one has yielded to a container of this host.
-            if let Ok(None) = fdb::fdb_find(&self.netlink, &switch.bridge.name, mac).await {
+            if let Ok(None) = fdb::fdb_find(&self.netlink, switch.bridge_of_ports(), mac).await {
                 self.mark_network_dirty(network);
             }
         }
@@ -334,7 +334,7 @@ impl Macs {
         let mut learned = BTreeMap::new();
         for (network, mac) in keys {
             let mut port = None;
-            if let Some(bridge) = self.switches.get(&network).map(|switch| &switch.bridge.name) {
+            if let Some(bridge) = self.switches.get(&network).map(Switch::bridge_of_ports) {
                 port = match fdb::fdb_find(&self.netlink, bridge, mac).await {
                     Ok(Some(EntryKind::Pinned(_))) if self.placements.contains_key(&(network.clone(), mac)) => None,
                     Ok(Some(EntryKind::Learned(port) | EntryKind::Pinned(port))) => Some(port),

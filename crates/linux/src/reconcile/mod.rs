@@ -42,11 +42,11 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_desired::nft::TableId;
-use weft_desired::tables::{expose, router_advertisements, vxlan_guard};
+use weft_desired::tables::{docker_bridges, expose, router_advertisements, vxlan_guard};
 use weft_desired::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
-use crate::container::netns_lookup;
+use crate::container::{docker_ports, netns_lookup};
 use crate::firewall::nftables;
 use crate::net::links::{is_kind, name_of};
 use crate::net::netns::run_in;
@@ -185,8 +185,7 @@ impl Kernel {
         let tap = default.bring_up(&netlink, config.tap_queues, tap).await?;
         let taps = inherited.into_iter().map(|(key, tap)| (key, Arc::new(tap))).collect();
 
-        let ports = netlink
-            .list_links(config.port_prefix)
+        let ports = docker_ports::with_own_ports(&netlink, config.port_prefix)
             .await
             .inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
         let addresses = links::host_addresses(&netlink).await.unwrap_or_default();
@@ -195,7 +194,7 @@ impl Kernel {
             kernel: Self::start_parts(Arc::new(config), netlink, Reports(sender), taps).await?,
             tap,
             reports,
-            ports: ports.ok().map(BTreeSet::from_iter),
+            ports: ports.ok(),
             addresses,
         })
     }
@@ -409,7 +408,7 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
 /// # Errors
 /// The kernel refuses; the remaining tables stay.
 pub fn remove_tables() -> Result<(), nftables::Error> {
-    HOST_TABLES.into_iter().try_for_each(nftables::delete_table)
+    HOST_TABLES.into_iter().chain(docker_bridges::TABLES).try_for_each(nftables::delete_table)
 }
 
 /// Removes the routes and routing rules that the driver creates on the host.

@@ -27,7 +27,7 @@ use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder};
 use thiserror::Error;
 use tracing::debug;
 use weft_api::Cidr;
-use weft_wire::MacAddr;
+use weft_wire::{MacAddr, NetworkKey};
 
 use crate::firewall::forward::routers;
 use crate::net::link_local;
@@ -262,9 +262,16 @@ pub fn default_network_alias(bridge: &str) -> String {
 
 /// Returns the prefix of the aliases on other networks' links; `bridge` is the default network's bridge.
 pub fn network_alias_prefix(bridge: &str) -> String {
-    format!("weft network beside {bridge}: ")
+    format!("{NETWORK_ALIAS}{bridge}: ")
 }
 
+/// Returns the network that the alias of a link names, unless that is the default one.
+pub(crate) fn network_of_alias(alias: &str) -> Option<NetworkKey> {
+    alias.strip_prefix(NETWORK_ALIAS)?.split_once(": ")?.1.parse().ok()
+}
+
+/// The start of the aliases on other networks' links.
+const NETWORK_ALIAS: &str = "weft network beside ";
 /// The kernel's maximum MTU for a TAP: super-frames can be as long as an IP packet.
 const TAP_MTU: u32 = 65_521;
 /// The maximum MTU of a bridge.

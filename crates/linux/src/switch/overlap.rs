@@ -8,6 +8,7 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 use weft_api::Cidr;
 
+use crate::container::docker_ports;
 use crate::net::addresses::{MAIN_TABLE, destination_of, link_of, table_of};
 use crate::net::links::name_of;
 use crate::net::netlink::attribute;
@@ -16,14 +17,18 @@ use crate::{Netlink, NetlinkError};
 
 /// Describes the host's routes that overlap a pool, as in "10.32.0.0/16 through eth0". Hosts behind such a route and
 /// containers would take each other's addresses. Default routes are ignored, as are routes through `bridge` or a bridge
-/// that is joined to it.
+/// that weft has joined.
 pub async fn overlapping_routes(netlink: &Netlink, pool: Cidr, bridge: &str) -> Result<Vec<String>, NetlinkError> {
     let mut found = overlapping(netlink, pool, |link| link == bridge).await?;
     // Listing the links of a full host is costly, and most hosts have no such route.
     if !found.is_empty() {
         let joined = netlink.list_links(bridge_link::NEAR_PREFIX).await?;
+        let of_docker = docker_ports::joined(netlink).await?;
         found.retain(|route| {
-            !route.through.as_ref().is_some_and(|link| joined.contains(&bridge_link::veth_names(link)[0]))
+            route
+                .through
+                .as_ref()
+                .is_none_or(|link| !of_docker.contains(link) && !joined.contains(&bridge_link::veth_names(link)[0]))
         });
     }
     Ok(found.iter().map(ToString::to_string).collect())

@@ -3,11 +3,11 @@
 //! Each host creates a project's networks from its own copy of the files. If the copies differ, all containers start,
 //! and do not reach each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use weft_api::Cidr;
-use weft_api::project::ProjectNetwork;
+use weft_api::project::{HOST_NETWORK, ProjectNetwork};
 use weft_gossip::{Entry, Topic};
 use weft_wire::{NetworkKey, PeerName};
 
@@ -29,7 +29,7 @@ impl ProjectNetworks {
     /// Replaces this host's networks, and publishes those on weft.
     pub(crate) fn set_local(&mut self, networks: Vec<ProjectNetwork>, mesh: &mut Mesh, now: Instant) {
         let on_weft: BTreeMap<_, _> =
-            networks.iter().filter(|network| network.key.is_some()).map(|network| (&network.name, network)).collect();
+            networks.iter().filter(|network| is_published(network)).map(|network| (&network.name, network)).collect();
         mesh.withdraw_where(|topic| matches!(topic, Topic::ProjectNetwork(name) if !on_weft.contains_key(name)), now);
         for (name, network) in on_weft {
             mesh.publish(Entry::ProjectNetwork(name.clone(), serde_json::to_string(network).unwrap_or_default()), now);
@@ -50,9 +50,17 @@ impl ProjectNetworks {
         self.remote.retain(|(other, _), _| *other != host);
     }
 
+    /// Returns what all hosts publish.
+    pub(crate) fn published(&self) -> impl Iterator<Item = &ProjectNetwork> {
+        self.local.iter().filter(|network| is_published(network)).chain(self.remote.values())
+    }
+
     /// Returns a warning for each local network that differs from another host's, or keeps nobody out.
     pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Warning> {
-        self.local.iter().filter_map(|own| self.warning(own, mesh)).take(MAX_WARNINGS).collect()
+        let unrecorded: BTreeSet<_> =
+            self.local.iter().filter(|own| own.lacks_record).map(|own| own.project.clone()).collect();
+        let advice = unrecorded.into_iter().map(|project| Warning::ProjectUnrecorded { project });
+        self.local.iter().filter_map(|own| self.warning(own, mesh)).chain(advice).take(MAX_WARNINGS).collect()
     }
 
     fn warning(&self, own: &ProjectNetwork, mesh: &Mesh) -> Option<Warning> {
@@ -65,6 +73,10 @@ impl ProjectNetworks {
         };
         Some(Warning::ProjectNetwork { project: own.project.clone(), network: own.name.clone(), why })
     }
+}
+
+fn is_published(network: &ProjectNetwork) -> bool {
+    network.key.is_some() || network.name == HOST_NETWORK
 }
 
 fn describe(network: &ProjectNetwork) -> String {

@@ -467,8 +467,14 @@ impl Peer {
             + self.derived.roles.changes()
             + self.derived.routed.changes();
         let enforces_owners = u64::from(self.mesh.macs().owners().is_enforced());
-        let inputs =
-            [host, containers.local, self.mesh.changes().pools, u64::from(self.cluster.is_node()), enforces_owners];
+        let inputs = [
+            host,
+            containers.local,
+            self.mesh.changes().pools,
+            u64::from(self.cluster.is_node()),
+            enforces_owners,
+            self.derived.selectors.changes(),
+        ];
         if self.derived.steps.links.begin(&inputs) {
             self.derive_links(now);
         }

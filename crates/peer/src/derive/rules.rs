@@ -46,7 +46,11 @@ impl Sources<'_> {
     pub(super) fn with_links(&self) -> Desired {
         let mut desired = self.kernel.desired.clone();
         let ranges: Vec<_> = self.mesh.ipam.iter().map(|pool| convert::api_cidr(&pool.pool())).collect();
-        desired.links.set(Links { exposed: self.exposure.cidrs(), networks: self.networks.desired() });
+        desired.links.set(Links {
+            exposed: self.exposure.cidrs(),
+            networks: self.networks.desired(),
+            docker_bridges: self.networks.docker_bridges().collect(),
+        });
         let exposed = if self.gateways.is_candidate() || self.exposure.is_exposed() {
             Some(Exposed {
                 bridge: self.config.bridge.clone(),
@@ -59,8 +63,15 @@ impl Sources<'_> {
         } else {
             None
         };
+        // A gateway's frames, and those of a port in the local mode, have the addresses of machines outside.
+        let selectors = &self.derived.selectors;
+        let leads_outside =
+            !selectors.gateways.is_empty() || selectors.services.iter().any(|service| service.options().publish_local);
+        let internal =
+            self.networks.docker_bridges().filter(|bridge| leads_outside && bridge.docker.drops_outside_addresses);
+        let own = self.networks.up().map(|(.., bridge)| bridge.to_owned());
         desired.filter.set(HostFilter {
-            bridges: self.networks.up().map(|(.., bridge)| bridge.to_owned()).collect(),
+            bridges: own.chain(internal.map(|bridge| bridge.docker.name)).collect(),
             has_ipv6: ranges.iter().any(|range| range.addr().is_ipv6()),
             needs_bridge_netfilter: self.cluster.is_node() && self.containers.local().next().is_some(),
             exposed,

@@ -10,6 +10,7 @@ use tracing::warn;
 use weft_api::cni::CniSettings;
 use weft_api::endpoint::{Detach, Owner};
 use weft_api::policy::{FormerLabels, SetLabels};
+use weft_api::project::DockerBridge;
 use weft_api::service::SetHealth;
 use weft_api::{Cidr, ContainerId, restart, types as api};
 use weft_desired::policy::Policy;
@@ -473,6 +474,23 @@ impl EndpointCommands<'_> {
         }
         self.edit(user);
         Ok(ticket.with(()))
+    }
+
+    /// Replaces the bridges of Docker that carry networks on this host. The reply does not wait for their links.
+    pub fn set_docker_bridges(&mut self, bridges: Vec<DockerBridge>) -> Outcome<()> {
+        for DockerBridge { key, name, .. } in &bridges {
+            if *key == NetworkKey::Default || name.is_empty() || name.len() > interface::MAX_IFNAME {
+                return Err(Failure::bad(format!("a bridge {name:?} of Docker's cannot carry the network {key}")));
+            }
+        }
+        let before: Vec<_> = self.networks.docker_bridges().map(|bridge| bridge.docker.key).collect();
+        for key in before.iter().filter(|key| bridges.iter().all(|bridge| bridge.key != **key)) {
+            if self.networks.remove_docker_bridge(key, self.mesh, self.now) {
+                self.endpoints.remove_interfaces(self.mesh, self.now, |interface| interface.network == *key);
+            }
+        }
+        bridges.into_iter().try_for_each(|bridge| self.networks.add_docker_bridge(bridge))?;
+        Ok(self.outbox.reply(self.kernel, Save::No, Enforce::No).with(()))
     }
 
     /// Removes a local user from a network. The last one to leave takes it down.

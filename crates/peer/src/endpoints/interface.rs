@@ -21,7 +21,7 @@ use crate::{Config, Failure};
 /// which this is ample even on a busy host.
 pub(super) const INTERFACE_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest link name (`IFNAMSIZ` includes the terminator).
-const MAX_IFNAME: usize = 15;
+pub(super) const MAX_IFNAME: usize = 15;
 
 /// An interface of a local container.
 #[derive(Debug)]

@@ -15,6 +15,7 @@ use weft_api::monitoring::Problem;
 use weft_wire::PeerName;
 
 use crate::checksum::Checksum;
+use crate::warning::PROJECT_UNRECORDED;
 
 type Host = WithCodes<weft_api::survey::Host>;
 
@@ -73,8 +74,9 @@ fn warnings(hosts: &[&Host]) -> impl Iterator<Item = Problem> + use<> {
     let mut by_subject = BTreeMap::new();
     for host in hosts {
         for (text, diagnosis) in host.diagnosed_warnings() {
-            // An open network may be intentional, and the comparison of hosts covers their MTUs.
-            if matches!(diagnosis.code, Code::NoPassword | Code::MtuDiffers) {
+            // An open network and a project on weft's driver may be intentional, and the comparison of hosts covers their MTUs.
+            if matches!(diagnosis.code, Code::NoPassword | Code::MtuDiffers) || diagnosis.label() == PROJECT_UNRECORDED
+            {
                 continue;
             }
             let subject: String = text

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::project::{DockerBridge, ProjectNetwork};
 use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, endpoint, gateway, restart, roster, trust, types as api};
 use weft_desired::policy::Labels;
@@ -167,6 +168,16 @@ impl<'a> Status<'a> {
         Ok(api::Found { addresses })
     }
 
+    /// Returns the bridges of Docker that carry networks on this host.
+    pub fn docker_bridges(&self) -> Vec<DockerBridge> {
+        self.networks.docker_bridges().map(|bridge| bridge.docker).collect()
+    }
+
+    /// Returns the networks that the projects of all hosts have on weft, and the routes that new ones must avoid.
+    pub fn project_networks(&self) -> Vec<ProjectNetwork> {
+        self.containers.project_networks.published().cloned().collect()
+    }
+
     /// Returns the addresses that a local container holds.
     pub fn lookup(&self, container: &ContainerId) -> api::Addresses {
         convert::addresses(self.mesh.ipam().lookup(container))
@@ -240,10 +251,11 @@ impl<'a> Status<'a> {
                 "it is as soon as a container uses it: `weft attach --network NETWORK CONTAINER`, or a network of Docker's",
             )
         })?;
+        let of_docker = self.docker_bridges().into_iter().find(|bridge| bridge.key == *key);
         Ok(api::Network {
             key: key.clone(),
             number: number.into(),
-            bridge: bridge.to_owned(),
+            bridge: of_docker.map_or_else(|| bridge.to_owned(), |docker| docker.name),
             // Only the default network has a VXLAN.
             fast: false,
             ..self.network()

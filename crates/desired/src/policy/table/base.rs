@@ -10,13 +10,13 @@ use std::time::Duration;
 use super::blocks::{Rules, drop_counters, types};
 use super::{HalfFlow, TABLE, spoofing};
 use crate::nft::Field::{
-    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifname, Priority, Saddr, Skuid,
-    Sport,
+    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifgroup, Oifname, Priority,
+    Saddr, Skuid, Sport,
 };
 use crate::nft::protocol::{ICMP, ICMPV6, SCTP, TCP, UDP};
 use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type, versioned};
 use crate::policy::Direction;
-use crate::tables::interlock::{EGRESS_STAMP, INGRESS_STAMP, PORT_PREFIX, RESOLVER_PREFIX};
+use crate::tables::interlock::{ADOPTED, EGRESS_STAMP, INGRESS_STAMP, RESOLVER_PREFIX, from_container, to_container};
 
 /// The name of the set of the ports of isolated containers.
 pub(super) const ISOLATED: &str = "isolated";
@@ -40,6 +40,8 @@ const EGRESS_REPLIES: &str = "egress_replies";
 /// The name of the sets of flows as a container addressed them before the host translated them, keyed like their
 /// replies.
 const UNTRANSLATED: &str = "untranslated";
+/// The name of the sets of the flows to ports that Docker publishes, keyed like their replies.
+const PUBLISHED: &str = "published";
 /// The name of the sets of the sockets that were allowed to send.
 const SENDERS: &str = "senders";
 
@@ -61,7 +63,7 @@ const FIRST_EPHEMERAL_PORT: u16 = 32768;
 pub(super) fn table() -> Table {
     let mut table = Table::new(TABLE);
     for ip in Ip::ALL {
-        for name in [INGRESS_REPLIES, EGRESS_REPLIES, UNTRANSLATED] {
+        for name in [INGRESS_REPLIES, EGRESS_REPLIES, UNTRANSLATED, PUBLISHED] {
             table.add_set(versioned(name, ip), flow_records(&flow(ip)));
         }
         table.add_set(versioned(SENDERS, ip), flow_records(&sender(ip)));
@@ -102,7 +104,7 @@ pub(super) fn midstream() -> Set {
 /// Builds the chain that sees a container's frames before the host translates any address.
 fn prerouting() -> Chain {
     let mut rules = Rules::default()
-        .rule(from_container().jump(spoofing::CHECK_SOURCE))
+        .rules(from_container().map(|rule| rule.jump(spoofing::CHECK_SOURCE)))
         .rule(Rule::new().not_in_set([Iifname], ISOLATED).accept())
         .rule(Rule::new().set(Priority, 0_u32))
         .rule(Rule::new().one_of(L4proto, UNTRACKED).accept());
@@ -123,6 +125,7 @@ fn add_egress_hooks(table: &mut Table) {
     let input = Rules::default()
         .rule(Rule::new().jump("begin_egress"))
         .per_ip(|ip| Rule::new().in_set([Daddr(ip)], versioned(HOST, ip)).accept())
+        .per_ip(|ip| Rule::new().in_set(flow(ip), versioned(PUBLISHED, ip)).accept())
         .rule(Rule::new().goto("judge_egress"));
     table.add_chain("input_egress", input.hooked(Hook::Input, -202));
 
@@ -130,7 +133,7 @@ fn add_egress_hooks(table: &mut Table) {
     let stamped = Rule::new().eq(Priority, EGRESS_STAMP);
     let begin = Rules::default()
         .rule(stamped.in_set([Iifname], ISOLATED).accept())
-        .rule(from_container().set(Priority, EGRESS_STAMP))
+        .rules(from_container().map(|rule| rule.set(Priority, EGRESS_STAMP)))
         .rule(Rule::new().not_in_set([Iifname], ISOLATED).accept());
     table.add_chain("begin_egress", begin.chain());
 
@@ -141,15 +144,16 @@ fn add_egress_hooks(table: &mut Table) {
 }
 
 fn add_ingress_hooks(table: &mut Table) {
-    let forward = accept_established(Rules::default().rule(to_container().jump(spoofing::RECORD_ROUTED)))
-        .rule(Rule::new().jump("begin_ingress"))
-        .rule(Rule::new().starts_with(Iifname, RESOLVER_PREFIX).accept())
-        .rule(tracked().jump("reply_in"));
+    let forward =
+        accept_established(Rules::default().rules(to_container().map(|rule| rule.jump(spoofing::RECORD_ROUTED))))
+            .rule(Rule::new().jump("begin_ingress"))
+            .rule(Rule::new().starts_with(Iifname, RESOLVER_PREFIX).accept())
+            .rule(tracked().jump("reply_in"));
     let forward = judge(forward, Direction::Ingress).hooked(Hook::Forward, -200);
     table.add_chain("forward_ingress", forward);
 
     let output = Rules::default()
-        .rule(to_container().jump(spoofing::RECORD_ROUTED))
+        .rules(to_container().map(|rule| rule.jump(spoofing::RECORD_ROUTED)))
         .rule(Rule::new().jump("begin_ingress"))
         // Only packets from a socket of this host have a user; forwarded ones may be masqueraded.
         .per_ip(|ip| Rule::new().in_set([Saddr(ip)], versioned(HOST, ip)).in_range(Skuid, 0..=u32::MAX).accept())
@@ -159,12 +163,21 @@ fn add_ingress_hooks(table: &mut Table) {
                 .in_set(flow(ip), versioned(UNTRANSLATED, ip))
                 .in_set([Daddr(ip), L4proto, Dport], versioned(SENDERS, ip))
                 .goto("translated_reply")
+        })
+        // On Docker's bridge, Docker and the host's firewall have decided on what the host forwards from outside.
+        .per_ip(|ip| {
+            Rule::new()
+                .eq(Oifgroup, ADOPTED)
+                .not_in_set([Saddr(ip)], versioned(spoofing::REGISTERED, ip))
+                .goto("published")
         });
+    let published = Rules::default().per_ip(|ip| tracked().update(versioned(PUBLISHED, ip), reverse_flow(ip)));
+    table.add_chain("published", published.rule(Rule::new().accept()).chain());
     let output = judge(output, Direction::Ingress).hooked(Hook::Output, -200);
     table.add_chain("output_ingress", output);
 
     let begin = Rules::default()
-        .rule(to_container().set(Priority, INGRESS_STAMP))
+        .rules(to_container().map(|rule| rule.set(Priority, INGRESS_STAMP)))
         .rule(Rule::new().not_in_set([Oifname], ISOLATED).accept());
     table.add_chain("begin_ingress", begin.chain());
     let reply = Rules::default().per_ip(|ip| judge_reply(Direction::Egress, ip));
@@ -176,10 +189,6 @@ fn add_ingress_hooks(table: &mut Table) {
         .rule(Rule::new().in_set([Oifname], ISOLATED_EGRESS).accept())
         .rule(Rule::new().goto(HalfFlow::new(Direction::Egress, true).pass()));
     table.add_chain("translated_reply", translated.chain());
-}
-
-fn to_container() -> Rule {
-    Rule::new().starts_with(Oifname, PORT_PREFIX)
 }
 
 /// Appends rules that accept the later segments of TCP connections, as [`known`] would, without the lookups that lead
@@ -298,10 +307,6 @@ fn count_denied(rule: Rule, ip: Ip, port: Field) -> Rule {
 /// Ends a rule by denying its packets. Only requests are counted.
 pub(super) fn denial(rule: Rule, half: HalfFlow) -> Rule {
     if half.is_reply { rule.drop() } else { rule.goto(DENY) }
-}
-
-fn from_container() -> Rule {
-    Rule::new().starts_with(Iifname, PORT_PREFIX)
 }
 
 fn tracked() -> Rule {

@@ -15,6 +15,11 @@ const MAX_DENIED_FLOWS: u32 = 1024;
 pub(super) struct Rules(Vec<Rule>);
 
 impl Rules {
+    /// Appends several rules.
+    pub(super) fn rules(self, rules: impl IntoIterator<Item = Rule>) -> Self {
+        rules.into_iter().fold(self, Self::rule)
+    }
+
     pub(super) fn rule(mut self, rule: Rule) -> Self {
         self.0.push(rule);
         self

@@ -16,7 +16,16 @@ impl Plugin {
     /// empty. `caller` is the id of the calling process, if that is visible.
     pub async fn answer(&self, path: &str, body: &[u8], caller: Option<i32>) -> PluginResponse {
         let call = path.trim_start_matches('/');
-        let result = timeout(self.time_limit, self.dispatch(call, body, caller))
+        self.respond(call, self.dispatch(call, body, caller)).await
+    }
+
+    /// Runs a call within the time limit, and puts its result into the form that dockerd expects.
+    pub(super) async fn respond(
+        &self,
+        call: &str,
+        work: impl Future<Output = Result<Option<Value>, PluginError>>,
+    ) -> PluginResponse {
+        let result = timeout(self.time_limit, work)
             .await
             .unwrap_or_else(|_| Err(PluginError::Timeout { call: call.to_owned(), limit: self.time_limit }));
         if let Err(PluginError::Timeout { .. } | PluginError::NoAddress { .. }) = result {
@@ -42,7 +51,12 @@ impl Plugin {
     }
 
     /// Runs a call and returns the body of its response, or `None` for an unknown call.
-    async fn dispatch(&self, call: &str, body: &[u8], caller: Option<i32>) -> Result<Option<Value>, PluginError> {
+    pub(super) async fn dispatch(
+        &self,
+        call: &str,
+        body: &[u8],
+        caller: Option<i32>,
+    ) -> Result<Option<Value>, PluginError> {
         match call {
             "IpamDriver.ReleasePool" => self.release_pool(&parse_body(body)?),
             "IpamDriver.ReleaseAddress" => self.release_address(parse_body(body)?).await?,
@@ -92,7 +106,7 @@ impl Plugin {
 }
 
 /// Parses a request's JSON body. An empty body is read as `{}`.
-fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, PluginError> {
+pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, PluginError> {
     let body: &[u8] = if body.is_empty() { b"{}" } else { body };
     Ok(serde_json::from_slice(body)?)
 }

@@ -19,7 +19,7 @@ use weft_wire::NetworkKey;
 
 use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
-use super::{Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock};
+use super::{Leases, Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock};
 
 /// The time for which a requested pool is assumed to belong to a network being created. dockerd needs far less.
 const NETWORK_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,12 +35,7 @@ impl Plugin {
             "" => self.choose_subnet(space, request.v6).await?,
             text => text.parse().map_err(anyhow::Error::from)?,
         };
-        let range = match request.sub_pool.as_str() {
-            "" => None,
-            text => Some(text.parse().map_err(anyhow::Error::from)?),
-        };
-        let pool = Pool::new(space, subnet, range, getrandom::u32()?)?;
-        let pool_id = pool.to_string();
+        let pool_id = parse_pool(&request, subnet)?.to_string();
         self.mark_pool_pending(&pool_id);
         Ok(json!({ "PoolID": pool_id, "Pool": subnet.to_string(), "Data": {} }))
     }
@@ -90,6 +85,10 @@ impl Plugin {
         if addr == pool.subnet.addr() || self.is_held_by_manager(&pool) {
             return Ok(());
         }
+        let _scan_guard = self.reserved_addresses.scan_lock.lock().await;
+        if let Some(leases) = self.leases(&pool) {
+            leases.remove(addr).map_err(PluginError::Lease)?;
+        }
         // If the release fails, the address stays held, and a later request can reuse it.
         self.reserved_addresses.request_scan();
         let router = self.router().await?;
@@ -104,9 +103,19 @@ impl Plugin {
         Ok(())
     }
 
-    /// Allocates any free address of a pool. The pool is declared with each address rather than when Docker requests
+    /// Allocates and leases an address. One that is leased already stays held, since the router had lost track of it.
+    pub(super) async fn allocate(&self, pool: &Pool, container: Option<&str>) -> Result<IpAddr, PluginError> {
+        loop {
+            let addr = self.hold_free_address(pool, container).await?;
+            if self.leases(pool).map_or(Ok(true), |leases| leases.take(addr)).map_err(PluginError::Lease)? {
+                return Ok(addr);
+            }
+        }
+    }
+
+    /// Holds any free address of a pool. The pool is declared with each address rather than when Docker requests
     /// it, because dockerd also does that at startup, when the router may be down.
-    async fn allocate(&self, pool: &Pool, container: Option<&str>) -> Result<IpAddr, PluginError> {
+    async fn hold_free_address(&self, pool: &Pool, container: Option<&str>) -> Result<IpAddr, PluginError> {
         let router = self.router().await?;
         let holder = pool.allocation_id(&new_holder(owner(pool, false))?)?;
         self.reserved_addresses.mark_in_flight(&holder);
@@ -135,7 +144,13 @@ impl Plugin {
 
     /// Claims a specific address. A `shared` address is reserved on every host of the network, so it is no error if
     /// another host already holds it.
-    async fn claim(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
+    pub(super) async fn claim(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
+        self.hold_address(pool, addr, shared).await?;
+        let leases = self.leases(pool).filter(|_| !shared);
+        leases.map_or(Ok(()), |leases| leases.renew(addr)).map_err(PluginError::Lease)
+    }
+
+    async fn hold_address(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
         let router = self.router().await?;
         let holder = new_holder(owner(pool, shared))?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
@@ -153,6 +168,11 @@ impl Plugin {
             Err(error) => return Err(error.into()),
         }
         Ok(())
+    }
+
+    /// Returns the leases for a pool's addresses; `None` for those of a swarm, which belong to no single host.
+    fn leases(&self, pool: &Pool) -> Option<Leases> {
+        (self.role == Role::Host && pool.space == AddressSpace::Local).then(|| Leases::of(&self.router))
     }
 
     /// Returns whether a swarm's manager holds this pool's addresses. A node then only repeats the address that it was
@@ -215,6 +235,15 @@ impl Plugin {
     }
 }
 
+/// Returns a new pool with this subnet, and the address space and range of a request.
+pub(super) fn parse_pool(request: &RequestPool, subnet: Cidr) -> Result<Pool, PluginError> {
+    let range = match request.sub_pool.as_str() {
+        "" => None,
+        text => Some(text.parse().map_err(anyhow::Error::from)?),
+    };
+    Ok(Pool::new(request.address_space.parse()?, subnet, range, getrandom::u32()?)?)
+}
+
 /// Returns the owner of the router's record for an address of this pool.
 const fn owner(pool: &Pool, shared: bool) -> Owner {
     match pool.space {
@@ -241,14 +270,14 @@ pub(super) async fn reserve(router: &Client, holder: &ContainerId, spec: Address
 }
 
 /// Reserves one particular address, for which the router may have to ask another host.
-async fn reserve_within(router: &Client, holder: &ContainerId, cidr: Cidr, limit: Duration) -> Called<()> {
+pub(super) async fn reserve_within(router: &Client, holder: &ContainerId, cidr: Cidr, limit: Duration) -> Called<()> {
     let mut request = Attach::new(NetworkKey::Default, vec![AddressSpec::Exact(cidr)]);
     request.timeout_ms = limit.as_millis().try_into().ok();
     router.attach(holder, &request).await.map(drop)
 }
 
 /// Parses the optional address in a request. dockerd leaves out the prefix length; one that is present is ignored.
-fn parse_address(text: &str) -> Result<Option<IpAddr>, PluginError> {
+pub(super) fn parse_address(text: &str) -> Result<Option<IpAddr>, PluginError> {
     let addr = text.split_once('/').map_or(text, |(addr, _)| addr);
     if addr.is_empty() {
         return Ok(None);

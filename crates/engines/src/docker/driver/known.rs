@@ -3,14 +3,18 @@
 //! The plugin notifies the router when Docker creates or removes a network. If either was down or lost its state, the
 //! list is wrong: networks unknown to the router are then registered again, and the router ends those that Docker lacks.
 
+use std::collections::BTreeSet;
+
 use tracing::{info, warn};
-use weft_api::project::{ProjectNetwork, project_of};
+use weft_api::project::{HOST_NETWORK, ProjectNetwork, project_of};
 use weft_api::types::{self, JoinNetwork};
-use weft_api::{Client, ContainerId};
+use weft_api::{Cidr, Client, ContainerId};
+use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
+use super::bridged::{key_of, subnet_ranges};
 use super::network_options::{NetworkOptions, PROJECT_OPTION, project_user, user};
-use super::{PluginError, Role, is_our_driver};
+use super::{FALLBACK_OPTION, PluginError, Role, SUBNET_PREFIX, is_bridged, is_our_driver};
 use crate::docker_client::Docker;
 use crate::docker_client::model::Network;
 
@@ -53,11 +57,16 @@ pub(super) async fn report_projects(docker: &Docker, router: &Client) -> anyhow:
     let default = router.network().await?;
     let mut reports = Vec::new();
     for network in docker.networks(|_| true).await?.into_iter().filter(|network| network.scope != "swarm") {
-        let Some(project) = network.options.get(PROJECT_OPTION).cloned().or_else(|| project_of(&network.labels)) else {
+        let project = network.options.get(PROJECT_OPTION).cloned().or_else(|| project_of(&network.labels));
+        let Some(project) = project.or_else(|| is_bridged(&network).then(|| network.name.clone())) else {
             continue;
         };
         let mut report = ProjectNetwork::default();
-        if is_our_driver(&network.driver) {
+        if is_bridged(&network) {
+            report.key = key_of(&network).ok();
+            report.is_bridged = true;
+        } else if is_our_driver(&network.driver) {
+            report.lacks_record = network.options.contains_key(FALLBACK_OPTION);
             match read_options(&network, &default)? {
                 // Its user has asked for the default network.
                 (NetworkOptions { name: Some(_), .. }, NetworkKey::Default) => continue,
@@ -70,7 +79,24 @@ pub(super) async fn report_projects(docker: &Docker, router: &Client) -> anyhow:
         report.name = network.name;
         reports.push(report);
     }
+    reports.extend(routes_to_avoid(&reports).await?);
     Ok(router.set_project_networks(&reports).await?)
+}
+
+/// Describes the host's routes in the ranges of projects' subnets, other than those to its networks on weft.
+async fn routes_to_avoid(networks: &[ProjectNetwork]) -> anyhow::Result<Option<ProjectNetwork>> {
+    let on_weft: Vec<_> =
+        networks.iter().filter(|network| network.key.is_some()).flat_map(|network| &network.subnets).collect();
+    let mut routes = Netlink::new()?.routed_subnets().await?;
+    routes.retain(|route| subnet_ranges().iter().any(|range| range.overlaps(*route)));
+    routes.retain(|route| !on_weft.iter().any(|subnet| subnet.overlaps(*route)));
+    // Whole subnets keep the list short.
+    let subnets: BTreeSet<_> =
+        routes.iter().map(|route| Cidr::of(route.addr(), route.prefix().min(SUBNET_PREFIX)).subnet()).collect();
+    let mut host = ProjectNetwork::default();
+    HOST_NETWORK.clone_into(&mut host.name);
+    host.subnets.extend(subnets);
+    Ok(Some(host).filter(|host| !host.subnets.is_empty()))
 }
 
 fn read_options(network: &Network, default: &types::Network) -> Result<(NetworkOptions, NetworkKey), PluginError> {

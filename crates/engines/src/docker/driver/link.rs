@@ -21,7 +21,7 @@ use weft_wire::MacAddr;
 use weft_wire::resolution::announcement;
 
 use super::{PluginError, Role};
-use crate::attach::{HOST_PREFIX, overlap};
+use crate::attach::HOST_PREFIX;
 
 /// The name prefix of the container's end of a veth pair while it is still in the host's namespace.
 const GUEST_PREFIX: &str = "weftpg";
@@ -114,7 +114,7 @@ impl VethPair {
             // dockerd would refuse a second route to the subnet, without saying what to do about it.
             let other = links.alias(end).await?.unwrap_or_default();
             if let Some(existing) =
-                addresses_in_alias(&other).find(|existing| addresses.iter().any(|new| overlap(*existing, *new)))
+                addresses_in_alias(&other).find(|existing| addresses.iter().any(|new| existing.overlaps(*new)))
             {
                 return Err(PluginError::NetworksOverlap(existing.subnet()));
             }
@@ -127,6 +127,7 @@ impl VethPair {
                 is_local: role == Role::Host,
                 is_of_project,
                 network: Some(network),
+                mac: None,
             };
             links.set_alias(&self.host, &joined.to_string()).await?;
         }
@@ -170,8 +171,8 @@ pub fn host_end(endpoint: &str) -> Option<String> {
     Some(VethPair::of(endpoint).ok()?.host)
 }
 
-/// Returns the addresses of all Docker endpoints on this host, read from the aliases of their interfaces.
-pub(crate) async fn addresses_in_use() -> Result<BTreeSet<IpAddr>, NetlinkError> {
+/// Returns the addresses of the endpoints of weft's driver, read from the aliases of their interfaces.
+pub(super) async fn addresses_of_ports() -> Result<BTreeSet<IpAddr>, NetlinkError> {
     let aliases = Netlink::new()?.list_aliases(HOST_PREFIX).await?;
     let addresses = aliases.iter().flat_map(|alias| addresses_in_alias(alias));
     Ok(addresses.map(Cidr::addr).collect())

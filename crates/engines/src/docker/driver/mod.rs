@@ -19,11 +19,13 @@
 //! Nothing here may query Docker about the container that a call is for: it would deadlock.
 
 mod adopt;
+mod bridged;
 mod call;
 mod docker_network;
 mod gateway_bridge;
 mod ipam;
 mod known;
+mod leases;
 mod link;
 mod network;
 mod network_options;
@@ -48,17 +50,22 @@ use weft_api::{CallError, Client};
 use weft_linux::NetlinkError;
 
 use crate::calls::hint;
+use crate::docker_client::model::Network;
 
 pub(crate) use adopt::adopt_endpoint;
+use bridged::Bridged;
+pub(crate) use bridged::register_endpoints;
+pub use bridged::{BRIDGE_IPAM, BRIDGE_SUFFIX, FIXED_OPTION, SUBNET_PREFIX, SUBNET_RANGES};
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
 use gateway_bridge::GatewayBridge;
-pub(crate) use link::addresses_in_use;
+pub use leases::Leases;
 pub use link::host_end;
-pub use network_options::{NETWORK_OPTION, PROJECT_OPTION};
+pub use network_options::{FALLBACK_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
 use own_name::MendedEntry;
 use pool::Pool;
 use released::ReleasedAddresses;
 use reserved_addresses::ReservedAddresses;
+pub(crate) use reserved_addresses::addresses_in_use;
 pub use swarm::Role;
 use upkeep::NetworkChecks;
 pub use upkeep::READY;
@@ -86,6 +93,11 @@ pub fn is_our_driver(name: &str) -> bool {
     std::fs::read_link(socket).is_ok_and(|target| target.ends_with("weft.sock"))
 }
 
+/// Returns whether a network has the IPAM driver for Docker's own bridges.
+pub(crate) fn is_bridged(network: &Network) -> bool {
+    network.ipam.driver.strip_suffix(BRIDGE_SUFFIX).is_some_and(is_our_driver)
+}
+
 /// Docker's network and IPAM plugin. It keeps no state that must survive a crash.
 #[derive(Debug)]
 pub struct Plugin {
@@ -99,10 +111,11 @@ pub struct Plugin {
     pending_pools: Mutex<BTreeMap<String, Instant>>,
     reserved_addresses: ReservedAddresses,
     released: Mutex<ReleasedAddresses>,
-    /// The entries in `/etc/hosts` that have been mended, by the ids of their endpoints.
+    /// The entries in `/etc/hosts` that have been mended, by their endpoints' ids, or on Docker's bridges by address.
     mended: Mutex<BTreeMap<String, MendedEntry>>,
     checks: NetworkChecks,
     gateway_bridge: GatewayBridge,
+    bridged: Bridged,
 }
 
 /// The plugin's HTTP response to dockerd.
@@ -165,6 +178,32 @@ pub(crate) enum PluginError {
         "weft: -o com.docker.network.driver.mtu={asked} is not the MTU of all weft's networks, {ours}: leave it out, or start every router with --mtu {asked}"
     )]
     Mtu { asked: String, ours: u16 },
+    #[error(
+        "weft: the network's MTU of {asked} is more than weft carries: create it with -o com.docker.network.driver.mtu={ours}, or for a Compose project run `weft setup compose` on a host of the network"
+    )]
+    BridgeMtu { asked: u16, ours: u16 },
+    #[error(
+        "weft: all hosts must agree on the network's {0} subnet: name it with --subnet, or for a Compose project run `weft setup compose`, with `enable_ipv6: true` in its file if dockerd gives all networks IPv6"
+    )]
+    NoSubnet(&'static str),
+    #[error(
+        "weft: the subnet {subnet} overlaps {route}, which this host uses already: choose another. For a Compose project, run `weft setup compose` here, with its name in COMPOSE_PROJECT_NAME, and give the new files to all hosts"
+    )]
+    SubnetInUse { subnet: weft_api::Cidr, route: weft_api::Cidr },
+    #[error("weft: the lease of an address cannot be noted beside the router's socket: {0}")]
+    Lease(std::io::Error),
+    #[error("weft: the router has not joined Docker's bridge for {0}: `weft status` says why")]
+    NotJoined(weft_api::Cidr),
+    #[error(
+        "weft: the IPAM driver weft-bridge is for Docker's bridge driver, and not for {0}: use the IPAM driver weft"
+    )]
+    NoBridgeDriver(String),
+    #[error("weft: {0} is the address of the network's gateway: choose another")]
+    GatewayAddress(std::net::IpAddr),
+    #[error(
+        "weft: the option {0} needs Docker's bridge: run `weft setup compose --move` with this project's name in COMPOSE_PROJECT_NAME"
+    )]
+    BridgeOption(String),
     #[error("weft: -o weft.network: {0}")]
     Key(#[from] weft_wire::NetworkKeyError),
     #[error("weft: {0:?} cannot be the id of a network")]
@@ -221,6 +260,7 @@ impl Plugin {
             mended: Mutex::default(),
             checks: NetworkChecks::default(),
             gateway_bridge: GatewayBridge::default(),
+            bridged: Bridged::default(),
         }
     }
 

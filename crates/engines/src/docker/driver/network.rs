@@ -17,11 +17,10 @@ use weft_wire::{MacAddr, NetworkKey};
 
 use super::link::{VethPair, announce};
 use super::network_options::{NetworkOptions, check_endpoint_options, project_user, user};
-use super::own_name::{self, MendedEntry};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
-use super::{Plugin, PluginError, Role, gateway_bridge, lock, own_address};
-use crate::attach::{IFNAME, addresses_of, is_ifname, overlap};
+use super::{Plugin, PluginError, Role, gateway_bridge, own_address};
+use crate::attach::{IFNAME, addresses_of, is_ifname};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
 const MULTICAST_SUBNET: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 0);
@@ -71,7 +70,7 @@ impl Plugin {
             return Ok(());
         };
         let report = self.router().await?.status().await?;
-        match report.all_pools().map(|pool| pool.range).find(|range| overlap(*range, subnet)) {
+        match report.all_pools().map(|pool| pool.range).find(|range| range.overlaps(subnet)) {
             Some(range) => Err(PluginError::SwarmSubnetInRange { subnet, range }),
             None => Ok(()),
         }
@@ -171,10 +170,7 @@ impl Plugin {
         let Some(sandbox) = VethPair::of(&request.endpoint)?.sandbox().await? else {
             return Ok(());
         };
-        match dockerd.map_or(Ok(None), |pid| own_name::mend(pid, &sandbox.alias.addresses)) {
-            Ok(entry) => lock(&self.mended).extend(entry.map(|entry| (request.endpoint.clone(), entry))),
-            Err(error) => debug!(endpoint = request.endpoint, %error, "the container's /etc/hosts is not found"),
-        }
+        self.mend_entry(request.endpoint.clone(), &sandbox.alias.addresses, dockerd);
         if sandbox.alias.is_of_project {
             own_address::adopt_address(sandbox).await?;
         }
@@ -188,9 +184,7 @@ impl Plugin {
             own_address::give_up_address(sandbox).await;
         }
         veth.remove().await?;
-        if let Some(Err(error)) = lock(&self.mended).remove(&request.endpoint).map(MendedEntry::remove) {
-            debug!(endpoint = request.endpoint, %error, "the address stays in the container's /etc/hosts");
-        }
+        self.remove_mended_entry(&request.endpoint);
         let holder = holder(&request.endpoint)?;
         let detached = async { Ok::<_, PluginError>(self.router().await?.detach(&holder, &Detach::All).await?) };
         if let Err(error) = detached.await {
@@ -216,7 +210,7 @@ async fn existing_interfaces(sandbox: &str) -> Vec<InterfaceView> {
 /// why.
 fn refuse_same_subnet(others: &[InterfaceView], addresses: &[Cidr]) -> Result<(), PluginError> {
     let attached = others.iter().filter(|view| is_ifname(&view.name));
-    match attached.flat_map(addresses_of).find(|existing| addresses.iter().any(|wanted| overlap(*existing, *wanted))) {
+    match attached.flat_map(addresses_of).find(|existing| addresses.iter().any(|wanted| existing.overlaps(*wanted))) {
         Some(existing) => Err(PluginError::SameSubnet(existing)),
         None => Ok(()),
     }

@@ -17,6 +17,10 @@ use super::{PluginError, Role};
 pub const NETWORK_OPTION: &str = "weft.network";
 /// The option that makes a Docker network a project network, and names its project.
 pub const PROJECT_OPTION: &str = "weft.project";
+/// The option of a project network that has weft's driver only where its files have no subnet for Docker's bridge.
+pub const FALLBACK_OPTION: &str = "weft.fallback";
+/// Docker's option for a network's MTU.
+pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
 /// The options of `docker network create -o`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +40,8 @@ impl NetworkOptions {
     /// ignored.
     pub(crate) fn read<'a>(options: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, PluginError> {
         let mut read = Self { name: None, project: None, multicast: true, mtu: None };
+        let options: Vec<_> = options.collect();
+        let is_fallback = options.iter().any(|(name, _)| *name == FALLBACK_OPTION);
         for (name, value) in options {
             match name {
                 NETWORK_OPTION => read.name = Some(value.to_owned()),
@@ -50,7 +56,11 @@ impl NetworkOptions {
                         .parse()
                         .map_err(|_| PluginError::Option { name: name.to_owned(), wanted: "true or false" })?;
                 }
-                "com.docker.network.driver.mtu" if !value.is_empty() => read.mtu = Some(value.to_owned()),
+                MTU_OPTION if !value.is_empty() => read.mtu = Some(value.to_owned()),
+                MTU_OPTION | FALLBACK_OPTION => {}
+                other if is_fallback && other.starts_with("com.docker.") && !other.contains("network.enable_ipv") => {
+                    return Err(PluginError::BridgeOption(other.to_owned()));
+                }
                 other if other.starts_with("weft.") => {
                     return Err(PluginError::UnknownOption(other.to_owned()));
                 }

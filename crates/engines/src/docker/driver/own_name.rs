@@ -9,8 +9,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
+use tracing::debug;
 use weft_api::Cidr;
 
+use super::{Plugin, lock};
 use crate::docker::runtime::files::rewrite;
 
 /// A file that dockerd keeps open, relative to its data folder.
@@ -25,8 +27,26 @@ pub(super) struct MendedEntry {
     addr: Ipv4Addr,
 }
 
+impl Plugin {
+    /// Mends the entry of an endpoint, and remembers it under this name.
+    pub(super) fn mend_entry(&self, endpoint: String, addresses: &[Cidr], dockerd: Option<i32>) {
+        match dockerd.map_or(Ok(None), |pid| mend(pid, addresses)) {
+            Ok(entry) => lock(&self.mended).extend(entry.map(|entry| (endpoint, entry))),
+            Err(error) => debug!(endpoint, %error, "the container's /etc/hosts is not found"),
+        }
+    }
+
+    /// Removes a mended entry when its container leaves the network, since dockerd does not recognise it any more.
+    pub(super) fn remove_mended_entry(&self, endpoint: &str) {
+        let entry = lock(&self.mended).remove(endpoint);
+        if let Some(Err(error)) = entry.map(|entry| entry.replace(entry.addr.into(), None)) {
+            debug!(endpoint, %error, "the address stays in the container's /etc/hosts");
+        }
+    }
+}
+
 /// Mends the entry for an endpoint's IPv4 address, if the process `dockerd` has just written a wrong one.
-pub(super) fn mend(dockerd: i32, addresses: &[Cidr]) -> io::Result<Option<MendedEntry>> {
+fn mend(dockerd: i32, addresses: &[Cidr]) -> io::Result<Option<MendedEntry>> {
     let Some(IpAddr::V4(addr)) = addresses.first().map(|cidr| cidr.addr()) else {
         return Ok(None);
     };
@@ -46,11 +66,6 @@ pub(super) fn mend(dockerd: i32, addresses: &[Cidr]) -> io::Result<Option<Mended
 }
 
 impl MendedEntry {
-    /// Removes the entry when its container leaves the network, since dockerd does not recognise it any more.
-    pub(super) fn remove(self) -> io::Result<()> {
-        self.replace(self.addr.into(), None).map(drop)
-    }
-
     /// Gives the lines with the address `old` a new one, or deletes them. Returns whether there were any.
     fn replace(&self, old: IpAddr, new: Option<Ipv4Addr>) -> io::Result<bool> {
         let prefix = format!("{old}\t");
@@ -69,7 +84,7 @@ impl MendedEntry {
 }
 
 /// Returns a path to dockerd's data folder that also works from another mount namespace.
-fn data_folder(dockerd: i32) -> io::Result<PathBuf> {
+pub(super) fn data_folder(dockerd: i32) -> io::Result<PathBuf> {
     let descriptors = fs::read_dir(format!("/proc/{dockerd}/fd"))?.flatten();
     let database = descriptors.flat_map(|fd| fs::read_link(fd.path())).find(|file| file.ends_with(DATABASE));
     let folder = database.as_ref().and_then(|file| file.ancestors().nth(2)).ok_or(io::ErrorKind::NotFound)?;

@@ -51,6 +51,11 @@ impl RequestAddress {
         self.options.get("RequestAddressType").and_then(Value::as_str) == Some("com.docker.network.gateway")
     }
 
+    /// Returns whether the request names a MAC, as that of a container does for a driver that requires it.
+    pub(crate) fn has_mac(&self) -> bool {
+        self.options.contains_key("com.docker.network.endpoint.macaddress")
+    }
+
     /// Returns the name of the container that asks, which dockerd gives from version 29 on.
     pub(crate) fn container(&self) -> Option<&str> {
         self.options.get("com.docker.network.endpoint.name")?.as_str()

@@ -9,7 +9,7 @@
 //!
 //! The router frees an address that nobody reclaims, once Docker has reported it unused for a minute.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,11 +18,13 @@ use std::time::{Duration, Instant};
 use tracing::info;
 use weft_api::endpoint::{AddressSpec, Owner};
 use weft_api::{CallError, Client, ContainerId};
+use weft_linux::Netlink;
+use weft_linux::container::docker_ports;
 
 use super::ipam::reserve;
-use super::link::addresses_in_use;
+use super::link::addresses_of_ports;
 use super::pool::Pool;
-use super::{Plugin, PluginError, lock};
+use super::{Leases, Plugin, PluginError, lock};
 use crate::docker_client::Docker;
 
 /// The time for which an address stays set aside for the request that got it. dockerd creates the interface far sooner.
@@ -48,9 +50,9 @@ pub(super) struct ReservedAddresses {
     needs_scan: AtomicBool,
     /// The records whose address is about to get an interface or be freed, with the time at which each was marked.
     in_flight: Mutex<BTreeMap<ContainerId, Instant>>,
-    /// A lock that serialises scans for kept addresses, so that one call does not miss an address that another is
-    /// releasing.
-    scan_lock: tokio::sync::Mutex<()>,
+    /// A lock that serialises releases and scans for kept addresses, so that no call takes an address that another is
+    /// about to free.
+    pub(super) scan_lock: tokio::sync::Mutex<()>,
 }
 
 impl ReservedAddresses {
@@ -139,7 +141,7 @@ impl Plugin {
         let router = self.router().await?;
         // The order matters: an interface created meanwhile belongs to an address not yet seen.
         let records = router.endpoints().await?;
-        let used = addresses_in_use().await?;
+        let used = addresses_in_use(router).await?;
         let mut unused: Vec<_> = records
             .of(Owner::DockerAddress)
             .flat_map(|record| record.addresses.iter().map(|cidr| (&record.id, *cidr)))
@@ -164,4 +166,14 @@ impl Plugin {
         }
         Ok(None)
     }
+}
+
+/// Returns the addresses that Docker's endpoints on this host have, or may have.
+pub(crate) async fn addresses_in_use(router: &Client) -> anyhow::Result<BTreeSet<IpAddr>> {
+    let mut used = addresses_of_ports().await?;
+    used.extend(Leases::of(router).all()?);
+    // A router's container that is replaced loses the leases.
+    let adopted = docker_ports::adopted(&Netlink::new()?).await?;
+    used.extend(adopted.iter().flat_map(|port| &port.alias.addresses).map(|cidr| cidr.addr()));
+    Ok(used)
 }

@@ -115,7 +115,7 @@ fn released(pool: &str, address: &str) -> Value {
 /// Returns the held addresses whose records the next report to the router would leave out.
 async fn unneeded(router: &FakeRouter) -> Vec<Cidr> {
     let records = router.client.endpoints().await.unwrap();
-    let used = addresses_in_use().await.unwrap();
+    let used = addresses_in_use(&router.client).await.unwrap();
     let needed = needed(&records, Owner::DockerAddress, |addr| used.contains(&addr));
     let others = records.of(Owner::DockerAddress).filter(|record| !needed.contains(&record.id));
     others.flat_map(|record| record.addresses.clone()).collect()

@@ -1,5 +1,5 @@
-//! Keeps four things in step with Docker: the network `weft`, the gateway bridge, the router's list of Docker's networks,
-//! and the addresses that a swarm's manager has requested.
+//! Keeps these in step with Docker: the leases, the network `weft`, the gateway bridge, the router's lists of Docker's
+//! networks and bridges, and the addresses that a swarm's manager has requested.
 //!
 //! Docker's events trigger a check of the network, and everything is checked periodically. Missed events do not matter,
 //! since each check reconciles the state.
@@ -16,7 +16,7 @@ use weft_api::{Client, ContainerId};
 
 use super::docker_network::{is_transient, reconcile_network};
 use super::reserved_addresses::DockerStatus;
-use super::{Plugin, is_our_driver, known};
+use super::{Leases, Plugin, is_our_driver, known};
 use crate::docker_client::{Docker, DockerError};
 
 /// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created.
@@ -36,6 +36,11 @@ pub(super) struct NetworkChecks {
 }
 
 impl NetworkChecks {
+    /// Requests a check.
+    pub(super) fn request(&self) {
+        self.requested.notify_one();
+    }
+
     /// Requests a check, and waits until Docker's network exists or is known not to be coming.
     pub(super) async fn ready(&self) {
         let mut finished = self.finished.subscribe();
@@ -61,7 +66,7 @@ impl<'a> Upkeep<'a> {
 
     /// Requests a check, after Docker has announced that a network was created or removed.
     pub(crate) fn handle_network_event(self) {
-        self.plugin.checks.requested.notify_one();
+        self.plugin.checks.request();
     }
 
     /// Requests a check of the gateway bridge, after Docker's containers may have changed.
@@ -72,6 +77,14 @@ impl<'a> Upkeep<'a> {
     /// Checks the gateway bridge whenever containers change. Never returns.
     pub(crate) async fn follow_containers(self, docker: &Docker) -> anyhow::Error {
         self.plugin.gateway_bridge.check_forever(docker, self.router(), self.docker_network.is_some()).await
+    }
+
+    /// Passes each adoption of a container on as a signal. Never returns.
+    pub(crate) async fn signal_adoptions(self, signal: &Notify) -> anyhow::Error {
+        loop {
+            self.plugin.bridged.adopted.notified().await;
+            signal.notify_one();
+        }
     }
 
     /// Records that Docker is not serving its API: it is down, or starting its containers.
@@ -93,6 +106,9 @@ impl<'a> Upkeep<'a> {
         let mut last_logged = String::new();
         let mut next_report = Instant::now();
         loop {
+            if let Err(error) = Leases::of(self.router()).end_unlisted(docker).await {
+                debug!(%error, "the leases cannot be compared with Docker's endpoints");
+            }
             let is_settled = self.check_network(docker, &mut last_logged).await;
             self.plugin.gateway_bridge.check(docker, self.router(), self.docker_network.is_some()).await;
             if is_settled {
@@ -100,6 +116,9 @@ impl<'a> Upkeep<'a> {
             }
             if let Err(error) = known::report_projects(docker, self.router()).await {
                 debug!(%error, "the networks of Compose projects cannot be reported");
+            }
+            if let Err(error) = self.plugin.check_bridges(docker).await {
+                debug!(%error, "Docker's bridges cannot be checked");
             }
             if next_report <= Instant::now() {
                 let reported = self

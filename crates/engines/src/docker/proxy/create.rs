@@ -77,7 +77,7 @@ impl Proxy {
         };
         let path = format!("/networks/{segment}");
         match self.look_up::<model::Network>(&path).await? {
-            Some(found) if is_our_driver(&found.driver) => Ok(Additions::Resolver),
+            Some(found) if is_our_driver(found.carrier()) => Ok(Additions::Resolver),
             Some(_) | None => Ok(Additions::RuntimeAndResolver),
         }
     }

@@ -113,7 +113,9 @@ async fn on_plugin_network(client: &Client, record: Option<&Record>, ns: &NetNs)
     let users = client.network_users().await?;
     let is_registered =
         networks.iter().any(|network| users.iter().any(|user| user.as_str().rsplit(':').next() == Some(&network.id)));
-    Ok(is_registered || has_our_driver(networks).await)
+    let bridges = client.docker_bridges().await.unwrap_or_default();
+    let is_joined = networks.iter().any(|network| bridges.iter().any(|bridge| bridge.network == network.name));
+    Ok(is_registered || is_joined || has_our_driver(networks).await)
 }
 
 /// Asks Docker whether one of these networks uses weft's driver. Returns false if Docker does not answer in time.

@@ -20,7 +20,7 @@ pub(crate) mod files;
 pub mod hook;
 pub mod hosts;
 pub mod late;
-mod record;
+pub(crate) mod record;
 pub(crate) mod resolv_conf;
 
 use std::env;

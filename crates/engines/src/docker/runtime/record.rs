@@ -22,14 +22,14 @@ use crate::{DockerNames, read_json};
 
 /// A container's settings, read from dockerd's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// dockerd's directory for the container.
     pub(super) folder: PathBuf,
     pub(super) names: DockerNames,
     /// The container's own names for `/etc/hosts`; empty if the user mapped one of them with `--add-host`.
     pub(super) own_names: Vec<String>,
     /// The container's networks, except Docker's built-in ones.
-    pub(super) networks: Vec<DockerNetwork>,
+    pub(crate) networks: Vec<DockerNetwork>,
     /// True if Docker removes the container when it exits (`--rm`).
     pub(super) auto_remove: bool,
     /// True if the user chose name servers (`--dns`).
@@ -40,9 +40,9 @@ pub(super) struct Record {
 
 /// A network of Docker's that a container is on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct DockerNetwork {
+pub(crate) struct DockerNetwork {
     /// The network's name, or whatever the user passed to `--network`.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Docker's id for the network; empty before the container's first start.
     pub(super) id: String,
 }
@@ -60,7 +60,8 @@ impl Record {
         }
     }
 
-    fn read(dir: &Path, id: &str) -> Option<Self> {
+    /// Reads the files in a container's directory.
+    pub(crate) fn read(dir: &Path, id: &str) -> Option<Self> {
         let stored: StoredContainer = read_json(&dir.join("config.v2.json"))?;
         let host: HostConfig = read_json(&dir.join("hostconfig.json"))?;
         let config = stored.config;

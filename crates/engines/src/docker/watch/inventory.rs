@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_linux::container::docker_ports::DockerPort;
+
 use crate::DockerNames;
-use crate::docker::driver::{PROJECT_OPTION, host_end};
+use crate::docker::driver::{PROJECT_OPTION, host_end, is_bridged};
 use crate::docker_client::model::Network;
 use crate::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
 
@@ -15,6 +17,8 @@ pub(super) struct Inventory {
     networks: BTreeMap<String, Network>,
     /// The host's ends of all interfaces that weft has created.
     pub(super) host_ends: BTreeSet<String>,
+    /// The ports that weft has adopted on Docker's bridges, by the ids of their endpoints.
+    pub(super) adopted: BTreeMap<String, DockerPort>,
     /// The ids of the containers that were attached without a Docker network.
     pub(super) attached: BTreeSet<String>,
 }
@@ -22,7 +26,12 @@ pub(super) struct Inventory {
 impl Inventory {
     /// Brings the descriptions up to date with Docker's list. Of the stopped containers, only those are described that
     /// share one of Docker's own networks with a container on weft.
-    pub(super) async fn refresh(&mut self, docker: &Docker, listed: &[ListedContainer]) -> Result<(), DockerError> {
+    pub(super) async fn refresh(
+        &mut self,
+        docker: &Docker,
+        listed: &[ListedContainer],
+        ports: Vec<DockerPort>,
+    ) -> Result<(), DockerError> {
         let on_weft = listed.iter().filter(|container| self.plugin_endpoints(container).next().is_some());
         let other_endpoints = on_weft.flat_map(|container| &container.endpoints).filter(|end| !self.is_of_plugin(end));
         let other_networks: BTreeSet<&String> = other_endpoints.map(|endpoint| &endpoint.network).collect();
@@ -56,7 +65,20 @@ impl Inventory {
             self.networks = networks.into_iter().map(|network| (network.name.clone(), network)).collect();
         }
         self.containers = containers;
+        self.adopted = self.by_endpoint(ports);
         Ok(())
+    }
+
+    /// Finds the endpoint of each port. Docker's list may still have the former holder of an address, so the MAC counts.
+    fn by_endpoint(&self, ports: Vec<DockerPort>) -> BTreeMap<String, DockerPort> {
+        let mut ports: BTreeMap<_, _> = ports
+            .into_iter()
+            .filter_map(|port| Some(((port.alias.mac?, port.alias.addresses.first()?.addr()), port)))
+            .collect();
+        let endpoints = self.running().flat_map(|(container, _)| &container.endpoints);
+        endpoints
+            .filter_map(|end| Some((end.id.clone(), ports.remove(&(end.mac?, *end.addresses.first()?))?)))
+            .collect()
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&ListedContainer, &DockerContainer)> {
@@ -80,9 +102,10 @@ impl Inventory {
         self.attached.contains(container.id.as_str())
     }
 
-    /// Returns whether an endpoint has an interface that the plugin created.
+    /// Returns whether an endpoint has an interface that the plugin has created or adopted.
     pub(super) fn is_of_plugin(&self, endpoint: &Endpoint) -> bool {
-        host_end(&endpoint.id).is_some_and(|end| self.host_ends.contains(&end))
+        self.adopted.contains_key(&endpoint.id)
+            || host_end(&endpoint.id).is_some_and(|end| self.host_ends.contains(&end))
     }
 
     /// Returns a container's endpoints on the plugin's networks.
@@ -97,7 +120,13 @@ impl Inventory {
 
     /// Returns whether an endpoint is on a project network.
     pub(super) fn is_of_project(&self, endpoint: &Endpoint) -> bool {
-        self.network_of(endpoint).is_some_and(|network| network.options.contains_key(PROJECT_OPTION))
+        self.network_of(endpoint)
+            .is_some_and(|network| is_bridged(network) || network.options.contains_key(PROJECT_OPTION))
+    }
+
+    /// Returns whether an endpoint is on a bridge of Docker's, and has yet to be adopted.
+    pub(super) fn awaits_adoption(&self, endpoint: &Endpoint) -> bool {
+        self.network_of(endpoint).is_some_and(is_bridged) && !self.is_of_plugin(endpoint)
     }
 
     /// Returns whether Docker gives a container no way to the outside.

@@ -53,10 +53,10 @@ impl LocalClient {
         Self { endpoints: endpoints.collect(), ..Self::default() }
     }
 
-    /// Returns the settings of a running container; `None` if it is on none of weft's networks.
+    /// Returns the settings of a running container; `None` if it is on none of weft's networks, or not yet on all.
     fn new(container: &ListedContainer, settings: &Resolution, inventory: &Inventory) -> Option<Self> {
         let mut ours: Vec<_> = inventory.plugin_endpoints(container).collect();
-        if ours.is_empty() {
+        if ours.is_empty() || container.endpoints.iter().any(|end| inventory.awaits_adoption(end)) {
             return None;
         }
         ours.sort_by_key(|end| (Reverse(end.priority), inventory.is_internal(end), &end.network));
@@ -97,9 +97,13 @@ impl LocalNames {
                 let addresses = container.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
                 local.projects.extend(addresses.map(|address| (*address, project.clone())));
                 if let Some(client) = LocalClient::new(container, &details.resolution, inventory) {
-                    local.clients.insert(details.resolution.sandbox.clone(), Arc::new(client));
+                    let client = Arc::new(client);
+                    let adopted = container.endpoints.iter().filter_map(|endpoint| inventory.adopted.get(&endpoint.id));
+                    for path in adopted.map(|port| &port.alias.key).chain([&details.resolution.sandbox]) {
+                        local.clients.insert(path.clone(), Arc::clone(&client));
+                    }
                 }
-            } else if project.is_none() && !networks.any(|network| is_our_driver(&network.driver)) {
+            } else if project.is_none() && !networks.any(|network| is_our_driver(network.carrier())) {
                 add_names(&mut local.stopped, container, details);
             }
         }

@@ -19,8 +19,9 @@ use tracing::{debug, info, warn};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
 use weft_api::{Client, ContainerId};
 use weft_linux::Netlink;
+use weft_linux::container::docker_ports;
 
-use super::driver::{Plugin, Upkeep, addresses_in_use, needed};
+use super::driver::{Plugin, Upkeep, addresses_in_use, needed, register_endpoints};
 use crate::attach::HOST_PREFIX;
 use crate::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
 
@@ -51,6 +52,7 @@ pub async fn watch(
     let upkeep = Upkeep { plugin: &plugin, docker_network };
     let mut watch = Watch::new(router);
     watch.local_names = local_names;
+    let wakeup = Arc::clone(&watch.wakeup);
     let mut last_logged = String::new();
     upkeep.handle_docker_away();
     loop {
@@ -61,6 +63,7 @@ pub async fn watch(
                     || upkeep.handle_network_event(),
                     || upkeep.handle_containers_checked(),
                 ) => error,
+                never = upkeep.signal_adoptions(&wakeup) => never,
                 never = upkeep.follow_containers(&docker) => never,
                 never = upkeep.reconcile_forever(&docker) => never,
             },
@@ -120,6 +123,8 @@ struct Watch {
     /// The channel to the forwarder of containers' queries.
     local_names: watch::Sender<LocalNames>,
     events: Arc<Mutex<RecentEvents>>,
+    /// The request for a check. Any number of them during a check cause one more.
+    wakeup: Arc<Notify>,
 }
 
 impl Watch {
@@ -131,6 +136,7 @@ impl Watch {
             inventory: Inventory::default(),
             local_names: watch::Sender::default(),
             events: Arc::default(),
+            wakeup: Arc::default(),
         }
     }
 
@@ -141,8 +147,7 @@ impl Watch {
         on_network_event: impl Fn(),
         on_check: impl Fn(),
     ) -> anyhow::Error {
-        // Any number of notifications during a check cause one more check.
-        let wakeup = Notify::new();
+        let wakeup = Arc::clone(&self.wakeup);
         let events = Arc::clone(&self.events);
         let ended = docker.listen(|event| {
             if let Ok(mut events) = events.lock() {
@@ -213,13 +218,15 @@ impl Watch {
         }
         // The claims come first, since Docker is slow to describe a container that is starting.
         claims::reconcile(&self.router, &records, &containers, &self.inventory).await?;
-        self.inventory.refresh(docker, &containers).await?;
+        self.inventory.refresh(docker, &containers, docker_ports::adopted(&links).await?).await?;
+        register_endpoints(&self.router, &records, &self.inventory.adopted).await;
         self.labelling.reconcile(&self.router, &records, &self.inventory).await;
         // This releases a new container's first queries, whose answers depend on its labels.
         self.local_names.send_replace(LocalNames::new(&self.inventory));
         self.naming.reconcile(&self.router, &records, &containers, &self.inventory).await?;
 
-        let synced = self.router.sync(&report(&records, &containers, addresses_in_use().await?, ended)).await?;
+        let synced =
+            self.router.sync(&report(&records, &containers, addresses_in_use(&self.router).await?, ended)).await?;
         for record in synced.unplugged.iter().filter_map(|id| records.get(id)) {
             let container = record.id.short();
             match attach_again(&self.router, docker, &record.id, &record.addresses).await {

@@ -11,6 +11,7 @@ use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use super::record::Record;
+use crate::net::links::{mac_of, name_of};
 use crate::{Netlink, NetlinkError};
 
 /// Records on a link the addresses that an engine will assign.
@@ -48,6 +49,12 @@ pub async fn expect_routes(
     record.dns = dns;
     record.is_of_project = is_of_project;
     record.write(netlink, link).await
+}
+
+/// Records that a container's interface, which is the engine's own, is on a project network.
+pub(crate) async fn mark_as_of_project(inside: &Netlink, link: &LinkMessage) -> Result<(), NetlinkError> {
+    let record = Record { mac: mac_of(link).unwrap_or_default(), is_of_project: true, ..Record::default() };
+    record.write(inside, name_of(link)).await
 }
 
 /// Returns whether a container's interface is on a project network.

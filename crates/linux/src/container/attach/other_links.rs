@@ -4,6 +4,7 @@ use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_desired::OtherLink;
 
 use super::HOST_END_PREFIX;
+use crate::container::docker_ports::is_claimed;
 use crate::net::links::{info_of, is_kind, master_of, name_of, peer_namespace_of, peer_of};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
@@ -26,7 +27,7 @@ pub(crate) async fn other_links(
         };
         let ends_on_host = is_kind(link, &InfoKind::Veth) && peer_namespace_of(link) == host_id;
         let end = if ends_on_host { link_at(host, peer_of(link)).await? } else { None };
-        if end.as_ref().is_some_and(|end| name_of(end).starts_with(HOST_END_PREFIX)) {
+        if end.as_ref().is_some_and(|end| name_of(end).starts_with(HOST_END_PREFIX) || is_claimed(end)) {
             continue;
         }
         let bridge = link_at(host, end.as_ref().and_then(master_of)).await?;

@@ -270,6 +270,8 @@ impl CompiledRule {
             Field::L4proto => self.load_meta(register, libc::NFT_META_L4PROTO),
             Field::Priority => self.load_meta(register, libc::NFT_META_PRIORITY),
             Field::PacketType => self.load_meta(register, libc::NFT_META_PKTTYPE),
+            Field::Iifgroup => self.load_meta(register, libc::NFT_META_IIFGROUP),
+            Field::Oifgroup => self.load_meta(register, libc::NFT_META_OIFGROUP),
             Field::Skuid => self.load_meta(register, libc::NFT_META_SKUID),
             Field::Mark => self.load_meta(register, libc::NFT_META_MARK),
             Field::EtherDaddr => self.load_payload(register, field, LINK, 0),

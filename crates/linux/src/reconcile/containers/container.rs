@@ -39,7 +39,8 @@ pub(super) const NAMESPACE_NOT_FOUND: &str = "its network namespace is not found
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Port {
     pub(super) index: u32,
-    /// The bridge that the port belongs to, according to its link group.
+    /// The bridge that the port belongs to, according to its link group; `None` for a port of Docker's, which is not
+    /// repaired.
     pub(super) bridge: Option<String>,
     /// The index of the bridge that the port is plugged into.
     pub(super) master: Option<u32>,
@@ -54,10 +55,10 @@ pub(super) struct Port {
 
 impl Port {
     pub(super) fn of(link: &LinkMessage, switches: &Switches) -> Self {
-        let mut bridges = switches.values().map(|switch| &switch.bridge.name);
+        let switch = switches.values().find(|switch| group_for_bridge(&switch.bridge.name) == link_group_of(link));
         Self {
             index: link.header.index,
-            bridge: bridges.find(|name| group_for_bridge(name) == link_group_of(link)).cloned(),
+            bridge: switch.map(|switch| switch.bridge_of_ports().to_owned()),
             master: master_of(link),
             allows_big_tcp: allows_big_tcp(link),
             peer: peer_namespace_of(link).zip(peer_of(link)),

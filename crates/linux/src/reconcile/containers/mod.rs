@@ -8,6 +8,7 @@
 //!          └─ missing, though the peer lists it ──▶ attach again as before
 //! ```
 
+mod closed_ports;
 mod container;
 mod multicast;
 mod services;
@@ -28,6 +29,7 @@ use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
 use super::links::Switches;
 use super::{Context, KernelConfig};
 use crate::Netlink;
+use crate::container::docker_ports::is_claimed;
 use crate::container::gateway_routes::Routes;
 use crate::container::netns_lookup::{Location, locate};
 use crate::firewall::nftables::Batches;
@@ -35,6 +37,7 @@ use crate::net::link_cache::LinkCache;
 use crate::net::links::name_of;
 use crate::net::netns::NamespaceVisitor;
 use crate::switch::fdb::{self, EntryKind};
+use closed_ports::ClosedPorts;
 use container::{Container, NAMESPACE_NOT_FOUND, Port, Visit};
 pub(super) use multicast::Notice;
 use multicast::{Membership, Multicast};
@@ -49,6 +52,7 @@ pub(super) struct Containers {
     cache: LinkCache,
     /// The tracked container interfaces, by the names of their ports.
     containers: BTreeMap<String, Container>,
+    closed_ports: ClosedPorts,
     tables: ServiceTables,
     multicast: Multicast,
     notices: mpsc::Receiver<Notice>,
@@ -145,6 +149,7 @@ impl Containers {
             switches,
             cache: LinkCache::new(0, PORT_LIST_INTERVAL),
             containers: BTreeMap::new(),
+            closed_ports: ClosedPorts::default(),
             tables: ServiceTables::default(),
             multicast: Multicast::new(),
             notices,
@@ -159,9 +164,10 @@ impl Containers {
     /// Updates the tracked containers with the ports that appeared, changed or vanished.
     async fn update_ports(&mut self, spec: &desired::Containers) {
         let switches = self.switches.borrow().clone();
-        let links = self.cache.links().filter(|link| self.config.is_port(link));
+        let links = self.cache.links().filter(|link| self.config.is_port(link) || is_claimed(link));
         let mut ports: BTreeMap<&str, Port> = links.map(|link| (name_of(link), Port::of(link, &switches))).collect();
 
+        self.closed_ports.update(self.cache.links(), &switches);
         let mut replugged = Vec::new();
         for (name, container) in &mut self.containers {
             let port = ports.remove(name.as_str());
@@ -398,6 +404,7 @@ impl Containers {
         errors.extend(without_names.map(|message| error_for(Subject::Host, &message)));
         let tracking: BTreeSet<_> = self.containers.values().flat_map(Container::tracking_warnings).collect();
         errors.extend(tracking.iter().map(|message| error_for(Subject::Tracking, message)));
+        errors.extend(self.closed_ports.warnings().iter().map(|message| error_for(Subject::Host, message)));
         errors.extend(self.tables.errors());
         for (first_port, namespace) in namespaces {
             errors.extend(self.setting_errors(first_port, namespace));

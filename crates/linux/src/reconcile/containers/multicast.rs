@@ -13,6 +13,7 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use tokio::time::Instant;
 use tracing::debug;
 use weft_desired::Report;
+use weft_desired::tables::docker_bridges::leg;
 use weft_desired::tables::floods;
 use weft_desired::tables::interlock::RESOLVER_PREFIX;
 use weft_wire::MacAddr;
@@ -20,6 +21,7 @@ use weft_wire::hex::unhex;
 use weft_wire::multicast::is_prunable;
 
 use super::Containers;
+use crate::container::docker_ports::is_closed;
 use crate::firewall::nftables::TableWriter;
 use crate::net::links::{master_of, name_of};
 
@@ -126,10 +128,20 @@ impl Containers {
         let mut bridges = Vec::new();
         for switch in switches.values() {
             let bridge = self.cache.links().find(|link| name_of(link) == switch.bridge.name)?;
-            let mut ports = self.cache.links().filter(|link| master_of(link) == Some(bridge.header.index)).map(name_of);
+            let docker = switch.docker.as_ref().map(|docker| docker.index);
+            let leg = leg(&switch.bridge.name);
+            let mut ports = self
+                .cache
+                .links()
+                .filter(|link| {
+                    master_of(link)
+                        .is_some_and(|index| index == bridge.header.index || Some(index) == docker && !is_closed(link))
+                })
+                .map(name_of);
             if !ports.all(|name| {
                 self.containers.contains_key(name)
                     || name == switch.tap
+                    || leg.iter().any(|end| end == name)
                     || name == self.config.vxlan
                     || name.starts_with(RESOLVER_PREFIX)
             }) {

@@ -10,7 +10,7 @@ use weft_wire::MacAddr;
 use super::{Switch, Switches};
 use crate::net::links::{group_for_bridge, is_kind, link_group_of, mac_of, master_of, name_of};
 use crate::reconcile::KernelConfig;
-use crate::switch::bridge::{BridgeConfig, is_configured_bridge, is_container_port, is_router_port};
+use crate::switch::bridge::{is_configured_bridge, is_container_port, is_router_port};
 use crate::switch::bridge_link::{self, read_list};
 use crate::switch::ownership::is_marked;
 
@@ -154,10 +154,13 @@ impl Comparison<'_> {
         }
 
         let bridge_index = bridge_link.map(|link| link.header.index);
+        let of_ports = self.link(switch.bridge_of_ports()).map(|link| link.header.index);
         match self.link(&switch.tap) {
             None => faults.push(Fault::NoTap { tap: switch.tap.clone() }),
-            Some(link) if bridge_index.is_some_and(|index| is_router_port(link, index)) => {}
-            Some(_) => faults.push(Fault::Tap { tap: switch.tap.clone(), bridge: bridge.clone() }),
+            Some(link) if of_ports.is_some_and(|index| is_router_port(link, index)) => {}
+            // Docker has just removed its network.
+            Some(_) if of_ports.is_none() && switch.docker.is_some() => {}
+            Some(_) => faults.push(Fault::Tap { tap: switch.tap.clone(), bridge: switch.bridge_of_ports().to_owned() }),
         }
 
         for cidr in switch.addresses().into_values() {
@@ -171,22 +174,23 @@ impl Comparison<'_> {
     /// a group belongs to the bridge that it is plugged into. A port that was not there at the last check is not
     /// repaired, since its attach may still be running.
     fn compare_container_ports(&self, names: &KnownLinks, faults: &mut Vec<Fault>) {
-        let bridges: Vec<(&BridgeConfig, Option<u32>)> = self
+        let bridges: Vec<(&Switch, Option<u32>)> = self
             .switches
             .values()
-            .map(|switch| (&switch.bridge, self.link(&switch.bridge.name).map(|link| link.header.index)))
+            .map(|switch| (switch, self.link(switch.bridge_of_ports()).map(|link| link.header.index)))
             .collect();
         for link in self.links.values().filter(|link| self.config.is_port(link)) {
             let end = name_of(link).to_owned();
-            let by_group = bridges.iter().find(|(bridge, _)| group_for_bridge(&bridge.name) == link_group_of(link));
+            let by_group =
+                bridges.iter().find(|(switch, _)| group_for_bridge(&switch.bridge.name) == link_group_of(link));
             let by_master = bridges.iter().find(|(_, index)| index.is_some() && *index == master_of(link));
-            if let Some((bridge, index)) = by_group {
-                let is_configured = index.is_some_and(|index| is_container_port(link, index, bridge.mtu));
+            if let Some((switch, index)) = by_group {
+                let is_configured = index.is_some_and(|index| is_container_port(link, index, switch.bridge.mtu));
                 if !is_configured && names.contains_key(&link.header.index) {
-                    faults.push(Fault::End { end, bridge: bridge.name.clone() });
+                    faults.push(Fault::End { end, bridge: switch.bridge_of_ports().to_owned() });
                 }
-            } else if let Some((bridge, _)) = by_master {
-                faults.push(Fault::Unmarked { end, index: link.header.index, bridge: bridge.name.clone() });
+            } else if let Some((switch, _)) = by_master {
+                faults.push(Fault::Unmarked { end, index: link.header.index, bridge: switch.bridge.name.clone() });
             }
         }
     }

@@ -45,7 +45,8 @@ impl Links {
             let name = name_of(&link);
             if self.switches.values().any(|switch| switch.bridge.name == name) {
                 addresses.barred.push(cidr.addr());
-            } else if engine_bridges::is_of_docker(name) {
+            } else if engine_bridges::is_of_docker(name) || self.docker_links.values().any(|docker| docker.name == name)
+            {
                 addresses.docker_subnets.push(cidr.subnet());
             } else if self.config.excluded_links.iter().any(|excluded| excluded == name) {
                 addresses.barred.push(cidr.addr());

@@ -4,6 +4,7 @@
 //! undoes what other programs do to them. They have an alias that marks them as weft's, so that other links are left
 //! alone and `weft reset` finds ours.
 
+mod docker_bridges;
 mod faults;
 mod interfaces;
 mod repair;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 use weft_api::Cidr;
+use weft_desired::tables::docker_bridges::leg;
 use weft_desired::{self as desired, LinkNames, ReconcileFault, Report, Subject, Versioned};
 use weft_wire::NetworkKey;
 
@@ -29,6 +31,7 @@ use crate::switch::overlap::routes_to;
 use crate::switch::ownership;
 use crate::system::busy_resources::retry_while_busy;
 use crate::{Netlink, NetlinkError};
+use docker_bridges::{DockerLink, Gate};
 use repair::Repairs;
 
 /// The networks that are up.
@@ -38,6 +41,8 @@ pub(super) type Switches = BTreeMap<NetworkKey, Switch>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Switch {
     pub(super) bridge: BridgeConfig,
+    /// The bridge of Docker's that has the TAP and the containers in place of weft's own.
+    pub(super) docker: Option<DockerLink>,
     /// The router's port on the bridge.
     pub(super) tap: String,
     /// The alias of the bridge and the TAP, which marks them as weft's.
@@ -54,6 +59,7 @@ impl Switch {
         let default = &config.links.bridge;
         Self {
             bridge: BridgeConfig { name: names.bridge.clone(), mac: config.mac, mtu: config.mtu },
+            docker: None,
             tap: names.tap.clone(),
             alias: if *key == NetworkKey::Default {
                 bridge::default_network_alias(default)
@@ -92,8 +98,13 @@ impl Switch {
             }
         };
         netlink.set_alias(&self.tap, &self.alias).await?;
-        bridge::enslave_tap(netlink, &self.tap, &self.bridge.name).await?;
+        bridge::enslave_tap(netlink, &self.tap, self.bridge_of_ports()).await?;
         Ok(tap)
+    }
+
+    /// Returns the name of the bridge that has the TAP and the containers.
+    pub(super) fn bridge_of_ports(&self) -> &str {
+        self.docker.as_ref().map_or(&self.bridge.name, |docker| &docker.name)
     }
 
     /// Returns the addresses that the bridge should have, each with one prefix length.
@@ -119,6 +130,9 @@ pub(super) struct Links {
     /// Warnings about links that could not be removed, by their names.
     removal_errors: BTreeMap<String, String>,
     repairs: Repairs,
+    gate: Gate,
+    /// The bridges of Docker that exist behind the gate, by their networks.
+    docker_links: BTreeMap<NetworkKey, DockerLink>,
     /// The version of the desired state at the last run; 0 before the first.
     version: u64,
     /// The host's addresses as last reported.
@@ -145,6 +159,8 @@ impl Links {
             taps,
             failed: BTreeMap::new(),
             removal_errors: BTreeMap::new(),
+            gate: Gate::default(),
+            docker_links: BTreeMap::new(),
             version: 0,
             addresses: None,
         }
@@ -186,7 +202,7 @@ impl Links {
             [saved] => saved,
             _ => self.first_free_names(key, candidates).await?,
         };
-        let switch = Switch::new(&self.config, key, names);
+        let switch = Switch { docker: self.docker_links.get(key).cloned(), ..Switch::new(&self.config, key, names) };
         let inherited = self.taps.borrow().get(key).cloned();
         // Replacing a predecessor's TAP for another number of queues would lose frames.
         let queues =
@@ -234,7 +250,8 @@ impl Links {
 
     /// Deletes a network's TAP and bridge if weft created them, even if containers are attached.
     async fn remove(&mut self, switch: &Switch) {
-        for link in [&switch.tap, &switch.bridge.name] {
+        let [leg, _] = leg(&switch.bridge.name);
+        for link in [&leg, &switch.tap, &switch.bridge.name] {
             if let Err(error) = ownership::remove(&self.netlink, link).await {
                 let message = format!("the link {link} is no longer needed, but cannot be removed: {error}");
                 self.removal_errors.insert(link.clone(), message);
@@ -242,6 +259,27 @@ impl Links {
                 self.removal_errors.remove(link);
             }
         }
+    }
+
+    /// Writes the tables for Docker's bridges, and then looks for those bridges.
+    async fn find_docker_bridges(&mut self, spec: &desired::Links) -> Result<(), String> {
+        let bridges = &spec.docker_bridges;
+        self.gate.write(bridges, self.config.mac, self.version == 0).map_err(|error| error.to_string())?;
+        let found = docker_bridges::find(&self.netlink, bridges).await.map_err(|error| error.to_string())?;
+        if found != self.docker_links {
+            self.docker_links = found;
+            // A bridge with a name of the user's is known as Docker's only now.
+            self.addresses = None;
+        }
+        Ok(())
+    }
+
+    async fn join_docker_bridges(&mut self) -> Result<(), String> {
+        let mut result = Ok(());
+        for (key, switch) in &mut self.switches {
+            result = result.and(switch.join_docker(&self.netlink, self.docker_links.get(key).cloned()).await);
+        }
+        result.map_err(|error| error.to_string())
     }
 
     /// Adds and removes the host's own addresses.
@@ -296,11 +334,18 @@ impl Reconcile for Links {
         if spec.version() != self.version {
             self.failed.clear();
         }
+        let found = self.find_docker_bridges(spec).await;
         self.set_networks(&spec.networks).await;
         let mut outcome =
             Outcome::with_errors(self.failed.values().map(|(message, _)| message).chain(self.removal_errors.values()));
         outcome.errors.extend(self.set_exposed(&spec.exposed).await);
         self.version = spec.version();
+        if let Err(why) = found.and(self.join_docker_bridges().await) {
+            outcome.errors.push(error_for(
+                Subject::Host,
+                &format!("Docker's bridges are not joined, so no container starts on them: {why}"),
+            ));
+        }
 
         match self.repairs.run(&mut self.switches).await {
             Ok(errors) => outcome.errors.extend(errors),
@@ -324,7 +369,10 @@ impl Reconcile for Links {
     }
 
     async fn disturbed(&mut self) {
-        self.repairs.disturbed().await;
+        tokio::select! {
+            () = self.repairs.disturbed() => {}
+            () = self.gate.disturbed() => {}
+        }
     }
 }
 

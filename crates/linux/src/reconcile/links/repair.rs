@@ -243,7 +243,7 @@ impl Repairs {
 }
 
 fn switch_of<'a>(switches: &'a mut Switches, bridge: &str) -> Option<&'a mut Switch> {
-    switches.values_mut().find(|switch| switch.bridge.name == bridge)
+    switches.values_mut().find(|switch| switch.bridge.name == bridge || switch.bridge_of_ports() == bridge)
 }
 
 /// The netlink groups that trigger a check, beside that of links. The neighbour group is left out, because it reports

@@ -87,7 +87,7 @@ impl Host {
     async fn expose(&mut self, cidrs: &[&str]) -> Vec<ReconcileFault> {
         let links = weft_desired::Links {
             exposed: cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
-            networks: self.desired.links.networks.clone(),
+            ..weft_desired::Links::clone(&self.desired.links)
         };
         self.apply(Part::Links, |all| all.links.set(links)).await
     }

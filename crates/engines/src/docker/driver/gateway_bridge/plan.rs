@@ -6,7 +6,6 @@
 use weft_api::Cidr;
 use weft_linux::firewall::gateway_bridge::{BRIDGE, link_local_subnet};
 
-use crate::attach::overlap;
 use crate::docker::driver::is_our_driver;
 use crate::docker_client::model::Network;
 use crate::docker_client::{Docker, DockerError};
@@ -96,6 +95,6 @@ impl Plan {
     /// Returns a subnet on weft that overlaps the IPv4 subnet of one of Docker's own networks.
     pub(super) fn overlap_with(&self, network: &Network) -> Option<Cidr> {
         let theirs = *network.subnets().first()?;
-        self.networks.iter().flat_map(Network::subnets).find(|ours| overlap(*ours, theirs))
+        self.networks.iter().flat_map(Network::subnets).find(|ours| ours.overlaps(theirs))
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of how long addresses and routes are held: for swarm tasks, restarting containers, and leftover endpoints.
 
+use weft_api::endpoint::Detach;
+
 use super::*;
 use crate::Target;
 use crate::attach::{AttachOptions, attach};
@@ -64,7 +66,7 @@ fn a_swarm_tasks_address_is_kept_without_a_local_interface() {
 
 #[test]
 #[ignore = "needs root"]
-fn only_a_container_address_without_an_interface_is_unneeded() {
+fn only_a_container_address_without_an_interface_or_a_lease_is_unneeded() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
@@ -78,7 +80,33 @@ fn only_a_container_address_without_an_interface_is_unneeded() {
 
         assert_eq!(unneeded(&router).await, []);
         let left = dockerd.address(&pool, "").await;
+        assert_eq!(unneeded(&router).await, []);
+        Leases::of(&router.client).clear().unwrap();
         assert_eq!(unneeded(&router).await, [cidr(&left)]);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_address_without_an_interface_goes_to_nobody_else_until_docker_releases_it() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let dockerd = Dockerd::of(&router);
+        let pool = dockerd.network().await;
+        let first = dockerd.address(&pool, "").await;
+
+        // A new plugin looks for addresses that are kept for restarting containers.
+        let dockerd = Dockerd::of(&router);
+        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        assert_ne!(dockerd.address(&pool, "").await, first);
+        // The router loses the address.
+        for holder in router.client.holders(cidr(&first).addr()).await.unwrap() {
+            router.client.detach(&holder, &Detach::All).await.unwrap();
+        }
+        assert_ne!(dockerd.address(&pool, "").await, first);
+
+        dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, without_prefix(&first))).await;
+        assert_eq!(dockerd.address(&pool, without_prefix(&first)).await, first);
     });
 }
 
@@ -128,7 +156,7 @@ fn only_the_first_interface_of_a_container_brings_routes() {
         assert_eq!(joined('a', one).await, 2);
         assert_eq!(joined('b', one).await, 0);
         assert_eq!(joined('c', other).await, 2);
-        let used = addresses_in_use().await.unwrap();
+        let used = addresses_in_use(&router.client).await.unwrap();
         assert_eq!(used.len(), 6, "{used:?}");
         assert!(used.contains(&"fd57:a::1".parse().unwrap()));
         for first in ['a', 'b'] {

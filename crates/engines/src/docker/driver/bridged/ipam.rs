@@ -1,0 +1,121 @@
+//! The calls of the IPAM driver for Docker's bridges, where they differ from those for weft's own network driver.
+
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+
+use serde_json::{Value, json};
+use weft_api::Cidr;
+use weft_api::endpoint::Detach;
+use weft_api::project::DockerBridge;
+use weft_linux::Netlink;
+
+use super::networks::default_gateway;
+use super::{SUBNET_PREFIX, subnet_ranges};
+use crate::docker::driver::call::parse_body;
+use crate::docker::driver::ipam::{parse_address, parse_pool};
+use crate::docker::driver::pool::Pool;
+use crate::docker::driver::protocol::{RequestAddress, RequestPool};
+use crate::docker::driver::{Leases, Plugin, PluginError, PluginResponse, lock};
+
+impl Plugin {
+    /// Handles one request to the driver [`super::BRIDGE_IPAM`], as [`Plugin::answer`] does for the others.
+    pub async fn answer_for_bridges(&self, path: &str, body: &[u8], caller: Option<i32>) -> PluginResponse {
+        let call = path.trim_start_matches('/');
+        self.bridged.dockerd.store(caller.unwrap_or(0), Ordering::Relaxed);
+        self.respond(call, async {
+            Ok(Some(match call {
+                "Plugin.Activate" => json!({ "Implements": ["IpamDriver"] }),
+                // The MAC tells the request of a container from one for an auxiliary address.
+                "IpamDriver.GetCapabilities" => json!({ "RequiresMACAddress": true, "RequiresRequestReplay": false }),
+                "IpamDriver.RequestPool" => self.request_bridge_pool(&parse_body(body)?).await?,
+                "IpamDriver.RequestAddress" => self.request_bridge_address(&parse_body(body)?).await?,
+                "IpamDriver.ReleaseAddress" => self.release_bridge_address(parse_body(body)?).await?,
+                _ => return self.dispatch(call, body, caller).await,
+            }))
+        })
+        .await
+    }
+
+    async fn request_bridge_pool(&self, request: &RequestPool) -> Result<Value, PluginError> {
+        let subnet: Cidr =
+            request.pool.parse().map_err(|_| PluginError::NoSubnet(if request.v6 { "IPv6" } else { "IPv4" }))?;
+        // Docker takes any given subnet, but this one was chosen by weft, and perhaps on another host.
+        let is_chosen = subnet.prefix() == SUBNET_PREFIX && subnet_ranges().iter().any(|range| range.overlaps(subnet));
+        if is_chosen && self.reserved_addresses.running_docker().is_some() {
+            let routes = Netlink::new()?.routed_subnets().await?;
+            if let Some(route) = routes.into_iter().find(|route| route.overlaps(subnet)) {
+                return Err(PluginError::SubnetInUse { subnet, route });
+            }
+        }
+        Ok(json!({ "PoolID": parse_pool(request, subnet)?.to_string(), "Pool": subnet, "Data": {} }))
+    }
+
+    async fn request_bridge_address(&self, request: &RequestAddress) -> Result<Value, PluginError> {
+        let pool: Pool = request.pool_id.parse()?;
+        let wanted = parse_address(&request.address)?;
+        if let Some(addr) = wanted.filter(|addr| !pool.subnet.contains(*addr)) {
+            return Err(PluginError::OutsideSubnet { addr, pool: Box::new(pool) });
+        }
+        let addr = if request.has_mac() {
+            let addr = self.obtain(&pool, wanted, request.container()).await?;
+            lock(&self.released).handle_assigned(addr, request.container().filter(|_| wanted.is_none()));
+            addr
+        } else {
+            wanted.unwrap_or_else(|| default_gateway(pool.subnet, pool.range))
+        };
+        Ok(json!({ "Address": pool.with_prefix(addr), "Data": {} }))
+    }
+
+    async fn obtain(
+        &self,
+        pool: &Pool,
+        wanted: Option<IpAddr>,
+        container: Option<&str>,
+    ) -> Result<IpAddr, PluginError> {
+        let bridge = self.joined_bridge(pool.subnet).await?;
+        let default = self.router().await?.network().await?;
+        if bridge.mtu > default.mtu {
+            return Err(PluginError::BridgeMtu { asked: bridge.mtu, ours: default.mtu });
+        }
+        if let Some(dockerd) = self.bridged.dockerd().filter(|_| default.dns.is_some()) {
+            self.redirect_starting(dockerd, bridge.network.clone()).await;
+        }
+        match wanted {
+            Some(addr) if bridge.is_gateway(addr) => Err(PluginError::GatewayAddress(addr)),
+            Some(addr) => self.claim(pool, addr, false).await.map(|()| addr),
+            None => self.allocate_unreserved(pool, &bridge, container).await,
+        }
+    }
+
+    /// Allocates addresses until one is not reserved, and then frees the others.
+    async fn allocate_unreserved(
+        &self,
+        pool: &Pool,
+        bridge: &DockerBridge,
+        container: Option<&str>,
+    ) -> Result<IpAddr, PluginError> {
+        let mut passed_over = Vec::new();
+        let allocated = loop {
+            match self.allocate(pool, container).await {
+                Ok(addr) if bridge.is_gateway(addr) || bridge.reserved.contains(&addr) => passed_over.push(addr),
+                allocated => break allocated,
+            }
+        };
+        for addr in passed_over {
+            Leases::of(&self.router).remove(addr).map_err(PluginError::Lease)?;
+            for holder in self.router.holders(addr).await? {
+                self.router.detach(&holder, &Detach::Addresses(vec![addr])).await?;
+            }
+            self.checks.request();
+        }
+        allocated
+    }
+
+    async fn release_bridge_address(&self, request: RequestAddress) -> Result<Value, PluginError> {
+        if let Some(addr) = parse_address(&request.address)? {
+            self.remove_mended_entry(&addr.to_string());
+        }
+        self.release_address(request).await?;
+        Ok(json!({}))
+    }
+}
