@@ -40,8 +40,8 @@ pub struct SetupArgs {
 pub enum SetupCommand {
     /// Put the networks of the Compose project in this folder on weft
     ///
-    /// Writes compose.weft.yaml, and includes it in the project's override file. Give both files to all hosts; then a
-    /// plain `docker compose up` is all.
+    /// Writes compose.weft.yaml and the folder .weft, and includes them in the project's override file. Give all three
+    /// to each host. The networks stay Docker's own bridges, which weft joins across hosts.
     Compose(SetupComposeArgs),
     /// Add the runtime `weft` to Docker
     ///

@@ -3,74 +3,104 @@
 //! They are appended, as a YAML document of their own or as a further assignment, so nothing of the user's is parsed or
 //! rewritten.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
+use anyhow::Context;
+use weft_api::values::{decoded, unquoted, without_remark};
 
-use super::files;
+use super::files::{self, Edit};
+use super::folder::{FILE, Form, INCLUDE};
 
-/// The names of a project's main file.
-const MAIN_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// The names of the override file. Compose loads only the first that exists.
+/// The names of a project's main file, in the order in which Compose looks for them, each with its override file.
+const MAIN_FILES: [(&str, &str); 4] = [
+    ("compose.yaml", "compose.override.yaml"),
+    ("compose.yml", "compose.override.yml"),
+    ("docker-compose.yml", "docker-compose.override.yml"),
+    ("docker-compose.yaml", "docker-compose.override.yaml"),
+];
+/// The names of the override file. Compose loads only the first that exists, whatever the main file is called.
 const OVERRIDES: [&str; 4] =
-    ["compose.override.yml", NEW_OVERRIDE, "docker-compose.override.yml", "docker-compose.override.yaml"];
-const NEW_OVERRIDE: &str = "compose.override.yaml";
-const INCLUDE: &str = "--- # Added by `weft setup compose`.\ninclude: [compose.weft.yaml]\n";
-/// The hook of a project that lists its files in `.env`, and so has no override file.
-const IN_VARIABLES: Hook = Hook {
-    file: ".env",
-    lines: "# Added by `weft setup compose`.\nCOMPOSE_FILE=${COMPOSE_FILE}${COMPOSE_PATH_SEPARATOR:-:}compose.weft.yaml\n",
-};
+    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+const DOCUMENT_START: &str = "--- # Added by `weft setup compose`.\n";
+/// The file of a project that lists its files, and so has no override file.
+const VARIABLES: &str = ".env";
+const ASSIGNMENT: &str =
+    "# Added by `weft setup compose`.\nCOMPOSE_FILE=${COMPOSE_FILE}${COMPOSE_PATH_SEPARATOR:-:}compose.weft.yaml\n";
 
-/// A file of the project, and the lines that it needs.
+/// The file of the project that gets weft's lines.
 #[derive(Debug)]
 pub(super) struct Hook {
     pub(super) file: &'static str,
-    lines: &'static str,
+    /// The folder of the project's first file, in which Compose looks for included files.
+    pub(super) project_directory: PathBuf,
 }
 
 impl Hook {
     /// Returns the hook for the project in the working directory.
     pub(super) fn find() -> anyhow::Result<Self> {
-        let variables = files::read(IN_VARIABLES.file)?.unwrap_or_default();
-        if String::from_utf8_lossy(&variables).lines().any(sets_compose_file) {
-            return Ok(IN_VARIABLES);
+        let variables = decoded(&files::read(VARIABLES)?.unwrap_or_default());
+        if let Some(list) = variables.lines().find_map(listed_files) {
+            let first = Path::new(list.split([':', ';', ',']).next().unwrap_or_default());
+            return Ok(Self { file: VARIABLES, project_directory: first.parent().unwrap_or(first).to_owned() });
         }
-        ensure!(
-            MAIN_FILES.iter().any(|file| Path::new(file).exists()),
-            "there is no compose.yaml here: run this in the project's folder, or name its files in .env as COMPOSE_FILE"
-        );
-        let file = OVERRIDES.into_iter().find(|file| Path::new(file).exists()).unwrap_or(NEW_OVERRIDE);
-        Ok(Self { file, lines: INCLUDE })
+        let (_, of_main_file) = MAIN_FILES.into_iter().find(|(main, _)| Path::new(main).exists()).context(
+            "there is no compose.yaml here: run this in the project's folder, or name its files in .env as COMPOSE_FILE",
+        )?;
+        let file = existing_overrides().next().unwrap_or(of_main_file);
+        Ok(Self { file, project_directory: PathBuf::new() })
     }
 
-    /// Appends the lines, unless the file has them.
-    pub(super) fn add(&self) -> anyhow::Result<()> {
+    /// Returns a note for each override file that Compose does not load.
+    pub(super) fn hidden_overrides(&self) -> Vec<String> {
+        let hidden = existing_overrides().skip(1).filter(|_| self.file != VARIABLES);
+        hidden.map(|file| format!("Compose ignores {file}: move its lines to the start of {}", self.file)).collect()
+    }
+
+    /// Appends the lines that load this form, in place of those for the other.
+    pub(super) fn add(&self, form: Form, edit: &mut Edit) -> anyhow::Result<()> {
         let text = files::read(self.file)?.unwrap_or_default();
-        if without(&text, self.lines).is_some() {
+        let lines = lines_for(self.file, form);
+        if without(&text, &lines).is_some() {
             return Ok(());
         }
-        files::write(self.file, &with(&text, self.lines))
-    }
-
-    fn remove(&self) -> anyhow::Result<()> {
-        match files::read(self.file)?.and_then(|text| without(&text, self.lines)) {
-            Some(rest) if rest.is_empty() => files::remove(self.file),
-            Some(rest) => files::write(self.file, &rest),
-            None => Ok(()),
-        }
+        edit.write(Path::new(self.file), &with(&without_any(self.file, &text).unwrap_or(text), &lines))
     }
 }
 
 /// Removes the lines from all files that may have them, and a file that has no others.
-pub(super) fn remove_all() -> anyhow::Result<()> {
-    OVERRIDES.into_iter().try_for_each(|file| Hook { file, lines: INCLUDE }.remove())?;
-    IN_VARIABLES.remove()
+pub(super) fn remove_all(edit: &mut Edit) -> anyhow::Result<()> {
+    for file in OVERRIDES.into_iter().chain([VARIABLES]) {
+        match files::read(file)?.and_then(|text| without_any(file, &text)) {
+            Some(rest) if rest.is_empty() => edit.remove(Path::new(file))?,
+            Some(rest) => edit.write(Path::new(file), &rest)?,
+            None => {}
+        }
+    }
+    Ok(())
 }
 
-fn sets_compose_file(line: &str) -> bool {
-    let name = line.trim_start_matches('\u{feff}').split(['=', ':']).next().unwrap_or_default();
-    matches!(name.split_whitespace().collect::<Vec<_>>()[..], ["COMPOSE_FILE"] | ["export", "COMPOSE_FILE"])
+fn existing_overrides() -> impl Iterator<Item = &'static str> {
+    OVERRIDES.into_iter().filter(|file| Path::new(file).exists())
+}
+
+/// Returns the value that a line of `.env` gives to `COMPOSE_FILE`.
+fn listed_files(line: &str) -> Option<&str> {
+    let (name, value) = line.trim_start_matches('\u{feff}').split_once(['=', ':'])?;
+    let words: Vec<_> = name.split_whitespace().collect();
+    matches!(words[..], ["COMPOSE_FILE"] | ["export", "COMPOSE_FILE"]).then(|| unquoted(without_remark(value)))
+}
+
+fn lines_for(file: &str, form: Form) -> String {
+    match form {
+        _ if file == VARIABLES => ASSIGNMENT.to_owned(),
+        Form::SingleFile => format!("{DOCUMENT_START}include: [{FILE}]\n"),
+        Form::Folder => format!("{DOCUMENT_START}{INCLUDE}"),
+    }
+}
+
+/// Returns a file's text without the lines of either form; `None` if it has none.
+fn without_any(file: &str, text: &[u8]) -> Option<Vec<u8>> {
+    [Form::Folder, Form::SingleFile].into_iter().find_map(|form| without(text, &lines_for(file, form)))
 }
 
 /// Appends a line break and the lines, in the text's own encoding.
@@ -88,7 +118,7 @@ fn without(text: &[u8], lines: &str) -> Option<Vec<u8>> {
         return Some(before.strip_suffix(encoded_like(text, "\n").as_slice()).unwrap_or(before).to_vec());
     }
     // What the user has added to our document stays in one of its own, since it may repeat keys.
-    let start = if lines == INCLUDE && !before.is_empty() { "---\n" } else { "" };
+    let start = if lines.starts_with(DOCUMENT_START) && !before.is_empty() { "---\n" } else { "" };
     Some([before, &encoded_like(text, start), after].concat())
 }
 
@@ -105,17 +135,27 @@ fn encoded_like(text: &[u8], lines: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    const OVERRIDE: &str = OVERRIDES[0];
+
     #[test]
     fn removing_the_lines_restores_every_byte() {
         for text in [&b""[..], b"a: 1", b"a: 1\n", b"a: \xe4\r\n\r\n", b"\xff\xfea\0:\0\r\0\n\0"] {
-            assert_eq!(without(text, INCLUDE), None);
-            assert_eq!(without(&with(text, INCLUDE), INCLUDE).as_deref(), Some(text));
+            assert_eq!(without_any(OVERRIDE, text), None);
+            for form in [Form::SingleFile, Form::Folder] {
+                assert_eq!(without_any(OVERRIDE, &with(text, &lines_for(OVERRIDE, form))).as_deref(), Some(text));
+            }
         }
     }
 
     #[test]
     fn lines_that_were_added_later_stay() {
-        let edited = [with(b"a: 1", INCLUDE), b"a: 2\n".to_vec()].concat();
-        assert_eq!(without(&edited, INCLUDE).unwrap(), b"a: 1\n---\na: 2\n");
+        let edited = [with(b"a: 1", &lines_for(OVERRIDE, Form::Folder)), b"a: 2\n".to_vec()].concat();
+        assert_eq!(without_any(OVERRIDE, &edited).unwrap(), b"a: 1\n---\na: 2\n");
+    }
+
+    #[test]
+    fn the_lines_of_release_0_4_0_are_recognised() {
+        let recorded = include_bytes!("../../../../../tests/released/0.4.0/compose/compose.override.yaml");
+        assert_eq!(without_any(OVERRIDE, recorded).unwrap(), b"");
     }
 }

@@ -1,87 +1,169 @@
-//! `weft setup compose`: writes the file that puts a Compose project's networks on weft.
+//! `weft setup compose`: writes the files that put a Compose project's networks on weft.
 //!
-//! Compose itself reads the project (`project`). `networks` derives weft's file from that, and `hook` makes Compose load
-//! it.
+//! Compose itself reads the project (`project`). `networks` derives weft's settings from that, with `subnets` that are
+//! free in the `surroundings`. They are written into weft's `folder`, and `hook` makes Compose load that.
 //!
-//! Invariant: the files change only if Compose then has the networks on weft.
+//! Invariant: the files change only if Compose then has the networks on weft, with all their settings.
 
 mod files;
+mod folder;
 mod hook;
 mod networks;
 mod project;
+mod subnets;
+mod surroundings;
+
+use std::path::Path;
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
-use weft_api::Cidr;
-use weft_engines::docker_client::Docker;
-use weft_linux::Netlink;
 
+use self::files::Edit;
+use self::folder::{FILE, Folder, Form};
 use self::hook::Hook;
-use self::networks::{FILE, Networks};
+use self::networks::{Carrier, Networks};
 use self::project::Project;
+use self::surroundings::Surroundings;
 use crate::caller::{Caller, CommandResult};
 
 /// Arguments of `setup compose`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupComposeArgs {
+    /// Move a project from weft's network driver to Docker's bridges, at its next `docker compose up -d`
+    #[arg(long = "move", conflicts_with = "undo")]
+    pub moves: bool,
     /// Remove what this command has written
     #[arg(long)]
     pub undo: bool,
 }
 
+/// The files of the project in the working directory.
+struct Setup {
+    hook: Hook,
+    folder: Folder,
+    form: Option<Form>,
+    edit: Edit,
+}
+
 pub(super) async fn run(caller: &mut Caller, args: &SetupComposeArgs) -> CommandResult {
     let hook = Hook::find()?;
-    let before = files::read(FILE)?;
-    let earlier = before.as_deref().map(Networks::parse).transpose()?.unwrap_or_default();
-    if args.undo {
-        undo()?;
-        caller.output.note("the project has Docker's own networks after `docker compose down` and `up`");
-        return Ok(());
-    }
-    if before.is_none() {
-        // Compose refuses a project that includes a missing file.
-        hook::remove_all()?;
-    }
-
-    let project = Project::read()?;
-    let networks = Networks::choose(&project, &earlier, used_subnets(&project).await?)?;
-    if let Err(error) = install(&networks, &hook) {
-        before.map_or_else(undo, |text| files::write(FILE, &text))?;
+    let mut setup =
+        Setup { folder: Folder::of(&hook.project_directory), hook, form: Form::find()?, edit: Edit::default() };
+    let done = if args.undo { setup.undo(caller) } else { setup.install(caller, args.moves).await };
+    if let Err(error) = done {
+        setup.edit.roll_back()?;
         return Err(anyhow!("nothing was changed: {error:#}"));
     }
-
-    caller.print_notes(&project.limitations());
-    let names = Vec::from_iter(networks.names()).join(", ");
-    caller.output.note(&format!("{FILE} and {} put these networks of {} on weft: {names}", hook.file, project.name));
-    caller.output.note("give both files to each host, and run `docker compose up`; if the project runs, `down` first");
     Ok(())
 }
 
-fn install(networks: &Networks, hook: &Hook) -> anyhow::Result<()> {
-    files::write(FILE, networks.to_string().as_bytes())?;
-    hook.add()?;
-    let project = Project::read()?;
-    ensure!(
-        networks.names().all(|name| project.networks.get(name).is_some_and(project::Network::is_project_network)),
-        "Compose does not load {FILE} by way of {}: upgrade Compose, or if you set COMPOSE_FILE, do so in .env",
-        hook.file
-    );
-    Ok(())
-}
+impl Setup {
+    fn undo(&mut self, caller: &mut Caller) -> CommandResult {
+        hook::remove_all(&mut self.edit)?;
+        self.folder.remove(&mut self.edit)?;
+        caller.output.note("the project has Docker's own networks from its next `docker compose up -d` on");
+        Ok(())
+    }
 
-fn undo() -> anyhow::Result<()> {
-    hook::remove_all()?;
-    files::remove(FILE)
-}
-
-/// Returns the subnets that the project's containers must still reach: the host's routes, and external networks.
-async fn used_subnets(project: &Project) -> anyhow::Result<Vec<Cidr>> {
-    let mut used = Netlink::new()?.routed_subnets().await?;
-    // The files may be prepared where no Docker runs.
-    if let Ok(docker) = Docker::open().await {
-        for network in project.networks.values().filter(|network| network.external) {
-            used.extend(docker.subnets_of_network(&network.name).await?);
+    async fn install(&mut self, caller: &mut Caller, moves: bool) -> CommandResult {
+        // Compose refuses a project that includes a missing file.
+        match self.form {
+            None => hook::remove_all(&mut self.edit)?,
+            Some(Form::Folder) => self.folder.prepare(&mut self.edit)?,
+            Some(Form::SingleFile) => {}
+        }
+        caller.print_notes(&self.hook.hidden_overrides());
+        let project = Project::read_without_weft()?;
+        let surroundings = Surroundings::survey(&caller.client, &project).await?;
+        let on_driver = match self.form {
+            Some(Form::SingleFile) => Networks::read(Path::new(FILE))?,
+            Some(Form::Folder) | None => Networks::read(&self.folder.fallback())?,
+        };
+        let is_on_driver = self.form == Some(Form::SingleFile)
+            || !self.folder.record(&project.name).exists()
+                && (on_driver.is_of_0_4_0() || surroundings.has_on_driver(&project));
+        if is_on_driver && !moves {
+            self.keep_on_driver(caller, &project, &on_driver, &surroundings)
+        } else {
+            self.put_on_bridges(caller, project, &on_driver, &surroundings)
         }
     }
-    Ok(used)
+
+    /// Updates a project that is on weft's network driver, so that Compose recreates none of its networks.
+    fn keep_on_driver(
+        &mut self,
+        caller: &mut Caller,
+        project: &Project,
+        earlier: &Networks,
+        surroundings: &Surroundings,
+    ) -> CommandResult {
+        let networks = Networks::on_driver(project, earlier, surroundings, earlier.is_fallback())?;
+        let form = self.form.unwrap_or(Form::SingleFile);
+        let file = if form == Form::Folder { self.folder.fallback() } else { FILE.into() };
+        self.edit.write(&file, networks.to_string().as_bytes())?;
+        self.hook.add(form, &mut self.edit)?;
+        self.check_loaded(&networks, &Project::read()?)?;
+
+        caller.print_notes(&project.limitations());
+        caller.print_notes(&project.options_without_effect());
+        let names = Vec::from_iter(networks.names()).join(", ");
+        caller.output.note(&format!(
+            "{} and {} keep these networks of {} on weft's network driver: {names}",
+            file.display(),
+            self.hook.file,
+            project.name
+        ));
+        caller
+            .output
+            .note("give both files to each host; `weft setup compose --move` moves the project to Docker's bridges");
+        Ok(())
+    }
+
+    fn put_on_bridges(
+        &mut self,
+        caller: &mut Caller,
+        mut project: Project,
+        on_driver: &Networks,
+        surroundings: &Surroundings,
+    ) -> CommandResult {
+        let fallback = Networks::on_driver(&project, on_driver, surroundings, !on_driver.is_of_0_4_0())?;
+        self.edit.write(&self.folder.fallback(), fallback.to_string().as_bytes())?;
+        self.folder.prepare(&mut self.edit)?;
+        self.hook.add(Form::Folder, &mut self.edit)?;
+        if self.form == Some(Form::SingleFile) {
+            // Compose could not leave that file out.
+            project = Project::read_without_weft()?;
+        }
+
+        let earlier = Networks::read(&self.folder.record(&project.name))?;
+        let networks = Networks::on_bridges(&project, &earlier, &fallback, surroundings)?;
+        self.folder.write_record(&project.name, &networks.to_string(), &mut self.edit)?;
+        let merged = Project::read()?;
+        self.check_loaded(&networks, &merged)?;
+        project.check_kept_in(&merged)?;
+
+        caller.print_notes(&project.limitations());
+        caller.print_notes(&surroundings.describe_changes(&merged));
+        caller.output.note(&format!(
+            "give {}, {FILE} and the folder {} to each host, and start its services with `docker compose up -d`",
+            self.hook.file,
+            self.folder.path().display()
+        ));
+        Ok(())
+    }
+
+    fn check_loaded(&self, networks: &Networks, merged: &Project) -> CommandResult {
+        for (name, definition) in networks.iter() {
+            let is_loaded = merged.networks.get(name).is_some_and(|network| match definition.carrier {
+                Carrier::Bridge { .. } => network.is_bridged(),
+                Carrier::Driver { .. } => network.is_on_driver(),
+            });
+            ensure!(
+                is_loaded,
+                "Compose does not load weft's settings for the network {name} by way of {}: upgrade Compose, or if you set COMPOSE_FILE, do so in .env",
+                self.hook.file
+            );
+        }
+        Ok(())
+    }
 }

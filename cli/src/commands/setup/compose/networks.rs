@@ -1,85 +1,87 @@
-//! The file that defines a project's networks on weft, and the choice of their subnets.
-//!
-//! Networks are segments of their own whatever their subnets, and each subnet costs one of weft's address ranges. So all
-//! projects share a short list. Each starts at its own place in it, so that one proxy can usually join several.
+//! The settings that weft adds to a project's networks, and the file that has them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use saphyr::{LoadableYamlNode, Yaml};
 use weft_api::Cidr;
 use weft_api::values::decoded;
-use weft_engines::docker::driver::{DRIVER, NETWORK_OPTION, PROJECT_OPTION};
+use weft_desired::nft::Ip;
+use weft_engines::docker::driver::{
+    BRIDGE_IPAM, DRIVER, FALLBACK_OPTION, FIXED_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION,
+};
+use weft_wire::NetworkKey;
 
-use super::project::Project;
-
-/// The name of the file.
-pub(super) const FILE: &str = "compose.weft.yaml";
-/// The start of the file, by which it is told from one of the user's.
-const HEADING: &str = "# Written by `weft setup compose`";
-/// The option of a network's MTU, which is the same on all of weft's networks.
-const MTU_OPTION: &str = "com.docker.network.driver.mtu";
-/// The number of subnets in each list.
-const SUBNETS: u32 = 32;
+use super::folder::HEADING;
+use super::project::{Network, Project};
+use super::surroundings::Surroundings;
+use super::{files, subnets};
 
 /// The project's networks on weft, by their names in its files.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Networks(BTreeMap<String, Settings>);
+pub(super) struct Networks(BTreeMap<String, Definition>);
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Settings {
-    /// The subnets that the user's files do not give.
+/// The settings that weft adds to one network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Definition {
+    pub(super) carrier: Carrier,
+    /// All subnets of the network, or none if the user's files give all. Compose drops those that a list leaves out.
     subnets: Vec<Cidr>,
-    /// True if the user's files give an MTU, which the driver would refuse.
-    clears_mtu: bool,
+}
+
+/// The way in which a network crosses hosts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Carrier {
+    /// Docker's bridge, which weft joins. Nothing here names the project, since projects may share a network.
+    Bridge {
+        /// The MTU of weft; `None` if the user's files give one that is not higher.
+        mtu: Option<u16>,
+        /// The addresses that services ask for.
+        fixed: BTreeSet<IpAddr>,
+    },
+    /// weft's network driver.
+    Driver {
+        /// True if the user's files give an MTU, which the driver would refuse.
+        clears_mtu: bool,
+        /// True if the network is meant for Docker's bridge, and only lacks a subnet for the project's name.
+        is_fallback: bool,
+    },
 }
 
 impl Networks {
-    /// Reads the subnets in an earlier version of the file.
-    pub(super) fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
-        let text = decoded(bytes);
-        ensure!(text.contains(HEADING), "{FILE} was not written by this command: rename it");
-        let documents = Yaml::load_from_str(&text).with_context(|| format!("{FILE} is damaged: remove it"))?;
-        let entries = documents.first().and_then(|document| document.as_mapping_get("networks")?.as_mapping());
-        let mut networks = BTreeMap::new();
-        for (name, network) in entries.into_iter().flatten() {
-            let pools = network.as_mapping_get("ipam").and_then(|ipam| ipam.as_mapping_get("config")?.as_vec());
-            let subnets =
-                pools.into_iter().flatten().filter_map(|pool| pool.as_mapping_get("subnet")?.as_str()?.parse().ok());
-            networks.extend(
-                name.as_str().map(|name| (name.to_owned(), Settings { subnets: subnets.collect(), clears_mtu: false })),
-            );
-        }
-        Ok(Self(networks))
+    /// Reads an earlier version of a file. There are no networks if it does not exist.
+    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        let text = decoded(&files::read(path)?.unwrap_or_default());
+        Self::parse(&text).with_context(|| format!("{} is damaged: remove it", path.display()))
     }
 
-    /// Gives each network of a project the subnets that it lacks: its `earlier` ones, or else some that are not `used`.
-    pub(super) fn choose(project: &Project, earlier: &Self, mut used: Vec<Cidr>) -> anyhow::Result<Self> {
-        used.extend(project.networks.values().flat_map(|network| network.subnets()));
-        used.extend(earlier.0.values().flat_map(|settings| &settings.subnets));
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        let documents = Yaml::load_from_str(text)?;
+        let entries = documents.first().and_then(|document| document.as_mapping_get("networks")?.as_mapping());
+        let networks = entries.into_iter().flatten();
+        Ok(Self(
+            networks.filter_map(|(name, node)| Some((name.as_str()?.to_owned(), Definition::parse(node)))).collect(),
+        ))
+    }
+
+    /// Puts a project's networks on weft's network driver.
+    pub(super) fn on_driver(
+        project: &Project,
+        earlier: &Self,
+        surroundings: &Surroundings,
+        is_fallback: bool,
+    ) -> anyhow::Result<Self> {
+        let mut used = earlier.used_beside(project, surroundings);
         let mut networks = BTreeMap::new();
-        for (name, network) in project.networks.iter().filter(|(_, network)| network.can_move()) {
-            let ours = earlier.0.get(name).map_or(&[][..], |settings| &settings.subnets);
-            let mut settings =
-                Settings { subnets: Vec::new(), clears_mtu: network.driver_opts.contains_key(MTU_OPTION) };
-            for (is_ipv4, is_enabled) in [(true, network.enable_ipv4 != Some(false)), (false, network.enable_ipv6)] {
-                let is_given =
-                    network.subnets().any(|subnet| subnet.addr().is_ipv4() == is_ipv4 && !ours.contains(&subnet));
-                if is_given || !is_enabled {
-                    continue;
-                }
-                let free = candidates(&project.name)
-                    .filter(|new| !used.iter().any(|old| old.contains(new.addr()) || new.contains(old.addr())));
-                let subnet = ours.iter().copied().chain(free).find(|subnet| subnet.addr().is_ipv4() == is_ipv4);
-                let subnet = subnet.with_context(|| {
-                    format!("this host uses all subnets that weft would choose: give {name} one under `ipam`")
-                })?;
-                used.push(subnet);
-                settings.subnets.push(subnet);
-            }
-            networks.insert(name.clone(), settings);
+        for (name, network) in project.own_networks() {
+            let kept = earlier.subnets_of(name);
+            let subnets = complete(name, network, kept, subnets::for_driver(&project.name), &mut used)?;
+            let clears_mtu = network.driver_opts.contains_key(MTU_OPTION);
+            let carrier = Carrier::Driver { clears_mtu, is_fallback: is_fallback && network.driver != DRIVER };
+            networks.insert(name.clone(), Definition { carrier, subnets });
         }
         ensure!(
             !networks.is_empty(),
@@ -89,26 +91,127 @@ impl Networks {
         Ok(Self(networks))
     }
 
+    /// Puts a project's networks on Docker's bridges. One for which the user names weft's driver stays as `on_driver`.
+    pub(super) fn on_bridges(
+        project: &Project,
+        earlier: &Self,
+        on_driver: &Self,
+        surroundings: &Surroundings,
+    ) -> anyhow::Result<Self> {
+        let mut used = earlier.used_beside(project, surroundings);
+        used.extend(surroundings.networks.iter().flat_map(|network| &network.subnets));
+        let mut networks = BTreeMap::new();
+        for (name, network) in project.own_networks() {
+            if network.driver == DRIVER {
+                networks.extend(on_driver.0.get(name).map(|definition| (name.clone(), definition.clone())));
+                continue;
+            }
+            NetworkKey::named(&network.name).with_context(|| format!("give the network {name} another `name:`"))?;
+            let mut kept = earlier.subnets_of(name);
+            kept.extend(surroundings.subnets_of_bridge(&network.name));
+            kept.retain(|subnet| !surroundings.collides(&network.name, *subnet));
+            let subnets = complete(name, network, kept, subnets::for_bridge(&network.name), &mut used)?;
+
+            let ours = surroundings.mtu.or(earlier.mtu()).map_or_else(default_mtu, Ok)?;
+            let given = network.driver_opts.get(MTU_OPTION).and_then(|mtu| mtu.parse().ok());
+            let mtu = given.is_none_or(|given| !(1..=ours).contains(&given)).then_some(ours);
+            let mut fixed = project.fixed_addresses(name);
+            fixed.extend(network.driver_opts.get(FIXED_OPTION).into_iter().flat_map(|list| parse_addresses(list)));
+            networks.insert(name.clone(), Definition { carrier: Carrier::Bridge { mtu, fixed }, subnets });
+        }
+        Ok(Self(networks))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Definition)> {
+        self.0.iter()
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
+    }
+
+    /// Returns whether these networks are only for the project names that lack a record.
+    pub(super) fn is_fallback(&self) -> bool {
+        self.0.values().any(|definition| matches!(definition.carrier, Carrier::Driver { is_fallback: true, .. }))
+    }
+
+    /// Returns whether these networks are as release 0.4.0 defines them, so that projects may have run on them for long.
+    pub(super) fn is_of_0_4_0(&self) -> bool {
+        !self.0.is_empty() && !self.is_fallback()
+    }
+
+    fn subnets_of(&self, name: &str) -> Vec<Cidr> {
+        self.0.get(name).map(|definition| definition.subnets.clone()).unwrap_or_default()
+    }
+
+    fn mtu(&self) -> Option<u16> {
+        self.0.values().find_map(|definition| match definition.carrier {
+            Carrier::Bridge { mtu, .. } => mtu,
+            Carrier::Driver { .. } => None,
+        })
+    }
+
+    /// Returns the subnets that a new network of the project must avoid on this host.
+    fn used_beside(&self, project: &Project, surroundings: &Surroundings) -> Vec<Cidr> {
+        let mut used = surroundings.routes.clone();
+        used.extend(project.networks.values().flat_map(Network::subnets));
+        used.extend(self.0.values().flat_map(|definition| &definition.subnets));
+        used
+    }
+}
+
+impl Definition {
+    fn parse(node: &Yaml<'_>) -> Self {
+        let pools = node.as_mapping_get("ipam").and_then(|ipam| ipam.as_mapping_get("config")?.as_vec());
+        let subnets =
+            pools.into_iter().flatten().filter_map(|pool| pool.as_mapping_get("subnet")?.as_str()?.parse().ok());
+        let mtu = option(node, MTU_OPTION);
+        let carrier = if option(node, PROJECT_OPTION).is_some() {
+            Carrier::Driver { clears_mtu: mtu.is_some(), is_fallback: option(node, FALLBACK_OPTION).is_some() }
+        } else {
+            let fixed = parse_addresses(option(node, FIXED_OPTION).unwrap_or_default()).collect();
+            Carrier::Bridge { mtu: mtu.and_then(|mtu| mtu.parse().ok()), fixed }
+        };
+        Self { carrier, subnets: subnets.collect() }
+    }
+
+    /// Returns the network driver, the IPAM driver and the options of the network with this name.
+    fn settings(&self, name: &str) -> (&'static str, &'static str, Vec<String>) {
+        let mut options = Vec::new();
+        match &self.carrier {
+            Carrier::Bridge { mtu, fixed } => {
+                options.extend(mtu.map(|mtu| format!("{MTU_OPTION}: \"{mtu}\"")));
+                if !fixed.is_empty() {
+                    let list = Vec::from_iter(fixed.iter().map(IpAddr::to_string)).join(",");
+                    options.push(format!("{FIXED_OPTION}: {list:?}"));
+                }
+                ("bridge", BRIDGE_IPAM, options)
+            }
+            Carrier::Driver { clears_mtu, is_fallback } => {
+                options.push(format!("{PROJECT_OPTION}: ${{COMPOSE_PROJECT_NAME}}"));
+                options.push(format!("{NETWORK_OPTION}: ${{COMPOSE_PROJECT_NAME}}_{name}"));
+                options.extend(clears_mtu.then(|| format!("{MTU_OPTION}: \"\"")));
+                options.extend(is_fallback.then(|| format!("{FALLBACK_OPTION}: \"true\"")));
+                (DRIVER, DRIVER, options)
+            }
+        }
     }
 }
 
 impl fmt::Display for Networks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{HEADING}, which keeps no edits but those of subnets. All hosts need the same file.\nnetworks:")?;
-        for (name, settings) in &self.0 {
-            writeln!(f, "  {name:?}:\n    driver: {DRIVER}\n    driver_opts:")?;
-            writeln!(f, "      {PROJECT_OPTION}: ${{COMPOSE_PROJECT_NAME}}")?;
-            writeln!(f, "      {NETWORK_OPTION}: ${{COMPOSE_PROJECT_NAME}}_{name}")?;
-            if settings.clears_mtu {
-                writeln!(f, "      {MTU_OPTION}: \"\"")?;
+        for (name, definition) in &self.0 {
+            let (driver, ipam, options) = definition.settings(name);
+            writeln!(f, "  {name:?}:\n    driver: {driver}")?;
+            if !options.is_empty() {
+                writeln!(f, "    driver_opts:\n      {}", options.join("\n      "))?;
             }
-            writeln!(f, "    ipam:\n      driver: {DRIVER}")?;
-            if !settings.subnets.is_empty() {
+            writeln!(f, "    ipam:\n      driver: {ipam}")?;
+            if !definition.subnets.is_empty() {
                 writeln!(f, "      config:")?;
             }
-            for subnet in &settings.subnets {
+            for subnet in &definition.subnets {
                 writeln!(f, "        - subnet: {subnet}")?;
             }
         }
@@ -116,54 +219,46 @@ impl fmt::Display for Networks {
     }
 }
 
-/// Returns the subnets that a project may get, in order. The second list is for hosts that route all of 10.0.0.0/8, and
-/// lies below Docker's own pools.
-fn candidates(project: &str) -> impl Iterator<Item = Cidr> {
-    let start = project.bytes().fold(0, |hash, byte| (hash * 13 + u32::from(byte)) % SUBNETS);
-    let places = (start..SUBNETS).chain(0..start);
-    let ipv4 = [(Ipv4Addr::new(10, 68, 0, 0), 20), (Ipv4Addr::new(172, 16, 0, 0), 21)].map(|(first, prefix)| {
-        places
-            .clone()
-            .map(move |place| Cidr::of(Ipv4Addr::from(first.to_bits() + (place << (32 - prefix))).into(), prefix))
-    });
-    let ipv6 = places.map(|place| Cidr::of(Ipv6Addr::new(0xfd57, 0x6566, 0x7400, place as u16, 0, 0, 0, 0).into(), 64));
-    ipv4.into_iter().flatten().chain(ipv6)
+/// Returns the [`Definition::subnets`] of a network. Each that it lacks is one of `kept`, or else the first candidate
+/// that is not `used`.
+fn complete(
+    name: &str,
+    network: &Network,
+    kept: Vec<Cidr>,
+    candidates: impl Iterator<Item = Cidr>,
+    used: &mut Vec<Cidr>,
+) -> anyhow::Result<Vec<Cidr>> {
+    // A single file of weft's is always read with the project, so its subnets look like given ones.
+    let is_read_along = network.is_on_driver();
+    let mut subnets: Vec<Cidr> = network.subnets().filter(|subnet| !(is_read_along && kept.contains(subnet))).collect();
+    let free = candidates.filter(|new| !used.iter().any(|old| old.overlaps(*new)));
+    let choices: Vec<Cidr> = kept.into_iter().chain(free).collect();
+    let given = subnets.len();
+    for ip in network.versions() {
+        if !subnets.iter().any(|subnet| Ip::of(subnet.addr()) == ip) {
+            subnets.push(*choices.iter().find(|subnet| Ip::of(subnet.addr()) == ip).with_context(|| {
+                format!("all subnets that weft would choose are in use: give the network {name} one under `ipam`")
+            })?);
+        }
+    }
+    if subnets.len() == given {
+        subnets.clear();
+    }
+    used.extend(&subnets);
+    Ok(subnets)
+}
+
+fn option<'a>(network: &'a Yaml<'_>, name: &str) -> Option<&'a str> {
+    network.as_mapping_get("driver_opts")?.as_mapping_get(name)?.as_str()
+}
+
+fn parse_addresses(list: &str) -> impl Iterator<Item = IpAddr> {
+    list.split(',').flat_map(str::parse)
+}
+
+fn default_mtu() -> anyhow::Result<u16> {
+    Ok(weft_settings::table::find("mtu")?.default.unwrap_or_default().parse()?)
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn given_and_earlier_subnets_stay_and_those_of_the_host_are_avoided() {
-        let networks = json!({
-            "back": { "ipam": { "config": [{ "subnet": "172.16.0.0/24" }] }, "enable_ipv6": true },
-            "front": {},
-            "lan": { "driver": "macvlan" },
-            "proxy": { "external": true },
-        });
-        let project = serde_json::from_value(json!({ "networks": networks })).unwrap();
-        let first = Networks::choose(&project, &Networks::default(), vec!["10.0.0.0/8".parse().unwrap()]).unwrap();
-        let chosen = first.0.values().flat_map(|settings| &settings.subnets).map(Cidr::to_string);
-        assert_eq!(Vec::from_iter(chosen), ["fd57:6566:7400::/64", "172.16.8.0/21"]);
-
-        let read = Networks::parse(first.to_string().as_bytes()).unwrap();
-        assert_eq!(Networks::choose(&project, &read, Vec::new()).unwrap(), first);
-        assert!(Networks::parse(b"networks: {}").is_err());
-    }
-
-    /// All hosts need the same file, whichever release has written it.
-    #[test]
-    fn the_file_of_release_0_4_0_is_read_whole_and_written_the_same() {
-        let recorded = include_str!("../../../../../tests/released/0.4.0/compose/compose.weft.yaml");
-        let read = Networks::parse(recorded.as_bytes()).unwrap();
-        assert_eq!(read.to_string(), recorded);
-
-        let networks = json!({ "back": { "internal": true }, "front": {} });
-        let project = serde_json::from_value(json!({ "name": "shop", "networks": networks })).unwrap();
-        assert_eq!(Networks::choose(&project, &Networks::default(), Vec::new()).unwrap(), read);
-        assert_eq!(Networks::choose(&project, &read, vec!["10.0.0.0/8".parse().unwrap()]).unwrap(), read);
-    }
-}
+mod tests;

@@ -1,14 +1,24 @@
 //! A Compose project as `docker compose config` prints it, and the parts of it that cannot cross hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::{Command, Stdio};
+use std::net::IpAddr;
+use std::process::{Command, Output, Stdio};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use weft_api::Cidr;
 use weft_api::service::{NAME_LABEL, SUBNET_LABEL};
-use weft_engines::docker::driver::{DRIVER, NETWORK_OPTION, PROJECT_OPTION};
+use weft_desired::nft::Ip;
+use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER, FIXED_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
+
+use super::folder::{NONE, SELECTOR};
+
+/// The option that leaves a bridge without an address, so that another machine on it can be the gateway.
+const NO_GATEWAY_OPTION: &str = "com.docker.network.bridge.inhibit_ipv4";
+/// The older spelling of `enable_ipv6`.
+const IPV6_OPTION: &str = "com.docker.network.enable_ipv6";
 
 /// A project with the services of all its profiles.
 #[derive(Debug, Default, Deserialize)]
@@ -17,6 +27,9 @@ pub(super) struct Project {
     pub(super) name: String,
     pub(super) networks: BTreeMap<String, Network>,
     services: BTreeMap<String, Service>,
+    /// The reason why Compose cannot read the services of the inactive profiles, which are left out.
+    #[serde(skip)]
+    profile_error: Option<String>,
 }
 
 /// A network that a service of the project uses.
@@ -26,27 +39,40 @@ pub(super) struct Network {
     pub(super) name: String,
     pub(super) external: bool,
     pub(super) driver_opts: BTreeMap<String, String>,
-    pub(super) enable_ipv4: Option<bool>,
-    pub(super) enable_ipv6: bool,
-    driver: String,
+    pub(super) driver: String,
+    enable_ipv4: Option<bool>,
+    enable_ipv6: bool,
     ipam: Ipam,
+    #[serde(flatten)]
+    other_settings: BTreeMap<String, Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Ipam {
+    driver: String,
     config: Vec<Pool>,
+    options: Value,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, PartialEq, Deserialize)]
 struct Pool {
     subnet: Option<Cidr>,
+    #[serde(flatten)]
+    other_settings: BTreeMap<String, Value>,
+}
+
+/// The settings of a service on one of its networks.
+#[derive(Debug, Deserialize)]
+struct Endpoint {
+    ipv4_address: Option<IpAddr>,
+    ipv6_address: Option<IpAddr>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Service {
-    networks: BTreeMap<String, IgnoredAny>,
+    networks: BTreeMap<String, Option<Endpoint>>,
     network_mode: String,
     pid: String,
     ipc: String,
@@ -66,21 +92,77 @@ struct Volume {
 impl Project {
     /// Lets Compose read the project in the working directory.
     pub(super) fn read() -> anyhow::Result<Self> {
-        let has_plugin =
-            Command::new("docker").args(["compose", "version"]).output().is_ok_and(|run| run.status.success());
-        let mut command = Command::new(if has_plugin { "docker" } else { "docker-compose" });
-        command.args(has_plugin.then_some("compose")).args(["--profile", "*", "config", "--format", "json"]);
-        let output = command.stdin(Stdio::null()).output().context("cannot run `docker compose`: install Compose")?;
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "`docker compose config` fails, or is of version 1: {}", complaint.trim());
-        serde_json::from_slice(&output.stdout).context("the output of `docker compose config` cannot be read")
+        Self::read_with(&[])
+    }
+
+    /// Lets Compose read the project without what is in weft's folder.
+    pub(super) fn read_without_weft() -> anyhow::Result<Self> {
+        Self::read_with(&[(SELECTOR, NONE)])
+    }
+
+    fn read_with(variables: &[(&str, &str)]) -> anyhow::Result<Self> {
+        let mut output = compose_config(&["--profile", "*"], variables)?;
+        let mut profile_error = None;
+        if !output.status.success() {
+            // A service that nobody starts may lack its `env_file`.
+            profile_error = Some(complaint(&output));
+            output = compose_config(&["--all-resources"], variables)?;
+        }
+        ensure!(output.status.success(), "`docker compose config` fails, or is of version 1: {}", complaint(&output));
+        let project =
+            serde_json::from_slice(&output.stdout).context("the output of `docker compose config` cannot be read")?;
+        Ok(Self { profile_error, ..project })
+    }
+
+    /// Returns the networks that weft takes across hosts, by their names in the project's files.
+    pub(super) fn own_networks(&self) -> impl Iterator<Item = (&String, &Network)> {
+        self.networks.iter().filter(|(_, network)| network.can_move())
+    }
+
+    /// Returns the names of the services on a network.
+    pub(super) fn services_on(&self, network: &str) -> impl Iterator<Item = &str> {
+        let services = self.services.iter().filter(move |(_, service)| service.networks.contains_key(network));
+        services.map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the addresses that services have chosen on a network.
+    pub(super) fn fixed_addresses(&self, network: &str) -> BTreeSet<IpAddr> {
+        let endpoints = self.services.values().filter_map(|service| service.networks.get(network)?.as_ref());
+        endpoints.flat_map(|endpoint| [endpoint.ipv4_address, endpoint.ipv6_address]).flatten().collect()
+    }
+
+    /// Fails unless every setting of this project's networks is in effect in `merged`, which has weft's files too.
+    pub(super) fn check_kept_in(&self, merged: &Self) -> anyhow::Result<()> {
+        for (name, network) in self.own_networks() {
+            if let Some(setting) = merged.networks.get(name).and_then(|merged| network.setting_lost_in(merged)) {
+                bail!(
+                    "the network {name} cannot cross hosts with its setting `{setting}`: remove that, or create the network yourself and declare it as `external`"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Returns a sentence for each thing that works only within one host.
     pub(super) fn limitations(&self) -> Vec<String> {
         let networks = self.networks.iter().filter_map(|(name, network)| network.limitation(name));
         let services = self.services.iter().flat_map(|(name, service)| service.limitations(name));
-        networks.chain(services).chain(self.shared_volumes()).collect()
+        let unread = self.profile_error.iter().map(|why| format!("the services of other profiles are left out: {why}"));
+        networks.chain(services).chain(self.shared_volumes()).chain(unread).collect()
+    }
+
+    /// Returns a sentence for each network with options that weft's network driver ignores.
+    pub(super) fn options_without_effect(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        for (name, network) in self.own_networks() {
+            let ignored: Vec<&str> =
+                network.driver_opts.keys().map(String::as_str).filter(|key| !key.starts_with("weft.")).collect();
+            if !ignored.is_empty() {
+                let options = ignored.join(", ");
+                notes.push(format!("these options of the network {name} have no effect on weft's driver: {options}"));
+            }
+        }
+        notes
     }
 
     fn shared_volumes(&self) -> Vec<String> {
@@ -105,27 +187,57 @@ impl Network {
         self.ipam.config.iter().filter_map(|pool| pool.subnet)
     }
 
-    pub(super) fn is_project_network(&self) -> bool {
+    /// Returns the versions of IP that the network has.
+    pub(super) fn versions(&self) -> impl Iterator<Item = Ip> {
+        let has_ipv6 = self.enable_ipv6 || self.driver_opts.get(IPV6_OPTION).is_some_and(|value| value == "true");
+        [(self.enable_ipv4 != Some(false)).then_some(Ip::V4), has_ipv6.then_some(Ip::V6)].into_iter().flatten()
+    }
+
+    /// Returns whether this is a project network on weft's network driver.
+    pub(super) fn is_on_driver(&self) -> bool {
         self.driver == DRIVER && self.driver_opts.contains_key(PROJECT_OPTION)
     }
 
+    /// Returns whether this is a bridge of Docker's that weft joins.
+    pub(super) fn is_bridged(&self) -> bool {
+        self.ipam.driver == BRIDGE_IPAM
+    }
+
     /// Returns whether the network is the project's own, and neither a LAN nor a weft network of the user's choice.
-    pub(super) fn can_move(&self) -> bool {
-        let is_chosen = self.driver_opts.contains_key(NETWORK_OPTION) && !self.is_project_network();
+    fn can_move(&self) -> bool {
+        let is_chosen = self.driver_opts.contains_key(NETWORK_OPTION) && !self.is_on_driver();
         !self.external && !is_chosen && ["", "bridge", "overlay", DRIVER].contains(&self.driver.as_str())
+    }
+
+    /// Returns the name of a setting that `merged` lacks, or that cannot hold across hosts.
+    fn setting_lost_in(&self, merged: &Self) -> Option<String> {
+        let lost_option = self.driver_opts.iter().find(|(key, value)| match key.as_str() {
+            NO_GATEWAY_OPTION => *value != "false",
+            // weft only lowers the one, and adds to the other.
+            MTU_OPTION | FIXED_OPTION => false,
+            _ => merged.driver_opts.get(*key) != Some(value),
+        });
+        if let Some((key, _)) = lost_option {
+            return Some(key.clone());
+        }
+        if !["", "default", DRIVER, BRIDGE_IPAM].contains(&self.ipam.driver.as_str()) {
+            return Some("ipam.driver".to_owned());
+        }
+        if self.ipam.options != merged.ipam.options {
+            return Some("ipam.options".to_owned());
+        }
+        if !self.ipam.config.iter().all(|pool| merged.ipam.config.contains(pool)) {
+            return Some("ipam.config".to_owned());
+        }
+        let lost = self.other_settings.iter().find(|(key, value)| merged.other_settings.get(*key) != Some(value));
+        lost.map(|(key, _)| key.clone())
     }
 
     fn limitation(&self, name: &str) -> Option<String> {
         if self.external {
             return Some(format!("the network {name} is external: it crosses hosts only if each has it on weft"));
         }
-        if !self.can_move() {
-            return Some(format!("the network {name} keeps its settings, with the driver {}", self.driver));
-        }
-        let ignored: Vec<&str> =
-            self.driver_opts.keys().map(String::as_str).filter(|key| !key.starts_with("weft.")).collect();
-        (!ignored.is_empty())
-            .then(|| format!("these options of the network {name} have no effect on weft: {}", ignored.join(", ")))
+        (!self.can_move()).then(|| format!("the network {name} keeps its settings, with the driver {}", self.driver))
     }
 }
 
@@ -156,5 +268,48 @@ impl Service {
             ));
         }
         notes
+    }
+}
+
+/// Runs `docker compose config` with these options and variables.
+fn compose_config(options: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<Output> {
+    let has_plugin = Command::new("docker").args(["compose", "version"]).output().is_ok_and(|run| run.status.success());
+    let mut command = Command::new(if has_plugin { "docker" } else { "docker-compose" });
+    command.args(has_plugin.then_some("compose")).args(options).args(["config", "--format", "json"]);
+    command.envs(variables.iter().copied()).stdin(Stdio::null());
+    command.output().context("cannot run `docker compose`: install Compose")
+}
+
+fn complaint(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).trim().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_setting_that_is_lost_or_cannot_cross_hosts_is_named() {
+        let pool = json!({ "subnet": "172.28.0.0/24", "gateway": "172.28.0.9" });
+        let merged = json!({
+            "driver_opts": { MTU_OPTION: "1376", "own": "1" },
+            "ipam": { "driver": BRIDGE_IPAM, "config": [pool, { "subnet": "fd57::/64" }] },
+            "internal": true,
+        });
+        let merged: Network = serde_json::from_value(merged).unwrap();
+        for (given, lost) in [
+            (json!({ "driver_opts": { MTU_OPTION: "1400", "own": "1" }, "ipam": { "config": [pool] } }), None),
+            (json!({ "internal": true, "ipam": { "driver": "default" } }), None),
+            (json!({ "driver_opts": { "own": "2" } }), Some("own")),
+            (json!({ "driver_opts": { NO_GATEWAY_OPTION: "true" } }), Some(NO_GATEWAY_OPTION)),
+            (json!({ "ipam": { "driver": "dhcp" } }), Some("ipam.driver")),
+            (json!({ "ipam": { "config": [{ "subnet": "172.28.0.0/24" }] } }), Some("ipam.config")),
+            (json!({ "of_a_later_compose": true }), Some("of_a_later_compose")),
+        ] {
+            let network: Network = serde_json::from_value(given).unwrap();
+            assert_eq!(network.setting_lost_in(&merged).as_deref(), lost);
+        }
     }
 }

@@ -1,0 +1,121 @@
+//! What this host and the others have already: their routes, their networks, and weft's MTU.
+//!
+//! The files may be prepared where neither Docker nor a router answers, so each of those may be missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_api::project::ProjectNetwork;
+use weft_api::{Cidr, Client};
+use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER};
+use weft_engines::docker_client::Docker;
+use weft_linux::Netlink;
+
+use super::project::Project;
+
+/// The facts outside a project's files on which its subnets depend.
+#[derive(Debug, Default)]
+pub(super) struct Surroundings {
+    /// The subnets that the project's containers must still reach: this host's routes, and external networks.
+    pub(super) routes: Vec<Cidr>,
+    /// The networks that all hosts have on weft, and the routes of theirs that a project must avoid.
+    pub(super) networks: Vec<ProjectNetwork>,
+    /// The MTU of weft; `None` if no router answers.
+    pub(super) mtu: Option<u16>,
+    /// The project's networks that exist on this host, by Docker's names for them.
+    pub(super) existing: BTreeMap<String, Existing>,
+}
+
+/// A network that this host's Docker has.
+#[derive(Debug)]
+pub(super) struct Existing {
+    /// The driver that takes it across hosts, or else its network driver.
+    pub(super) carrier: String,
+    pub(super) subnets: Vec<Cidr>,
+}
+
+impl Surroundings {
+    pub(super) async fn survey(router: &Client, project: &Project) -> anyhow::Result<Self> {
+        let mut found = Self { routes: Netlink::new()?.routed_subnets().await?, ..Self::default() };
+        if let Ok(network) = router.network().await {
+            found.mtu = Some(network.mtu);
+            found.networks = router.project_networks().await?;
+        }
+        let Ok(docker) = Docker::open().await else {
+            return Ok(found);
+        };
+        for network in project.networks.values() {
+            let subnets = docker.subnets_of_network(&network.name).await?;
+            if network.external {
+                found.routes.extend(subnets);
+            } else if let Some(carrier) = docker.driver_of_network(&network.name).await? {
+                found.existing.insert(network.name.clone(), Existing { carrier, subnets });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns whether some host runs the project on weft's network driver, where it would be on Docker's bridges.
+    pub(super) fn has_on_driver(&self, project: &Project) -> bool {
+        let mut networks = project.own_networks().filter(|(_, network)| network.driver != DRIVER);
+        networks.any(|(_, network)| {
+            self.existing.get(&network.name).is_some_and(|existing| existing.carrier == DRIVER)
+                || self
+                    .networks
+                    .iter()
+                    .any(|other| other.name == network.name && other.key.is_some() && !other.is_bridged)
+        })
+    }
+
+    /// Returns the subnets that a bridge of this name has on any host.
+    pub(super) fn subnets_of_bridge(&self, name: &str) -> impl Iterator<Item = Cidr> {
+        let bridges = self.networks.iter().filter(move |network| network.name == name && network.is_bridged);
+        bridges.flat_map(|network| network.subnets.iter().copied())
+    }
+
+    /// Returns whether this host runs weft, and could not create a bridge of this name with this subnet.
+    pub(super) fn collides(&self, name: &str, subnet: Cidr) -> bool {
+        let is_own = self.existing.get(name).is_some_and(|existing| existing.subnets.contains(&subnet));
+        self.mtu.is_some() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
+    }
+
+    /// Describes the subnets of a project that is set up, and what Compose will interrupt to give them to its networks.
+    pub(super) fn describe_changes(&self, project: &Project) -> Vec<String> {
+        let mut notes = Vec::new();
+        let mut restarted = BTreeSet::new();
+        for (name, network) in project.own_networks() {
+            let subnets: Vec<Cidr> = network.subnets().collect();
+            let mut note = format!("{} crosses hosts with the subnet {}", network.name, listed(&subnets));
+            let carrier = if network.is_bridged() { BRIDGE_IPAM } else { DRIVER };
+            let before =
+                self.existing.get(&network.name).map(|existing| (existing.carrier == carrier, &existing.subnets));
+            let elsewhere = self.networks.iter().find(|other| other.name == network.name);
+            let before = before.or(elsewhere.map(|other| (other.is_bridged == network.is_bridged(), &other.subnets)));
+            if let Some((has_carrier, former)) = before {
+                let has_subnets = former.iter().all(|subnet| subnets.contains(subnet));
+                if !has_subnets {
+                    note += &format!(", in place of {}", listed(former));
+                }
+                if !has_subnets || !has_carrier {
+                    restarted.extend(project.services_on(name));
+                }
+            }
+            notes.push(note);
+        }
+        if !restarted.is_empty() {
+            notes.push(format!(
+                "on each host, the next `docker compose up -d` restarts {} at new addresses; until all hosts have done so, those that have do not reach the others",
+                Vec::from_iter(restarted).join(", ")
+            ));
+            notes.push(
+                "that keeps all volumes, whereas `docker compose down` would leave the anonymous ones behind"
+                    .to_owned(),
+            );
+            notes.push("then change the firewall rules that name a former subnet or bridge, and remove and add the services and gateways that have an address there".to_owned());
+        }
+        notes
+    }
+}
+
+fn listed(subnets: &[Cidr]) -> String {
+    Vec::from_iter(subnets.iter().map(Cidr::to_string)).join(" and ")
+}
