@@ -1,7 +1,7 @@
 //! The commands of the README and the tutorial, as they are printed.
 
 use std::path::Path;
-use std::{fs, iter};
+use std::{env, fs, iter};
 
 use support::bed::{Bed, PROPAGATION_TIMEOUT};
 use support::programs::tool;
@@ -13,9 +13,10 @@ const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/three-tiers"
 /// The placeholder in the documentation for the `weft join` command that a reader copies.
 const INVITATION: &str = "weft join weft1_…";
 
-/// Returns the path of the latest Compose release that works with the Docker under test.
+/// Returns the path of the chosen Compose release, or else of the latest that works with the Docker under test.
 pub(crate) fn compose() -> String {
-    tool("WEFT_TEST_CONDA").join("docker-compose").display().to_string()
+    let folder = env::var_os("WEFT_TEST_COMPOSE").map_or_else(|| tool("WEFT_TEST_CONDA"), Into::into);
+    folder.join("docker-compose").display().to_string()
 }
 
 /// Gives a host `docker compose`.

@@ -72,7 +72,8 @@ const WITH_DEPENDENCIES: [&str; 3] = ["install", "--download-only", "--no-instal
 /// Runs `apt-get` with a private state directory, and unpacks the packages that it downloads below `root`.
 fn fetch(suite: &str, apt_args: &[&str], architecture: Option<&str>, root: &Path) -> Result<(), String> {
     let marker = root.join("complete");
-    if marker.exists() {
+    let wanted = apt_args.join(" ");
+    if fs::read_to_string(&marker).is_ok_and(|unpacked| unpacked == wanted) {
         return Ok(());
     }
 
@@ -116,7 +117,7 @@ fn fetch(suite: &str, apt_args: &[&str], architecture: Option<&str>, root: &Path
         stdout_of(unpack.arg("-x").arg(archive).arg(root))?;
     }
     fs::remove_dir_all(&state).map_err(failed_at(&state))?;
-    fs::write(&marker, "").map_err(failed_at(&marker))
+    fs::write(&marker, wanted).map_err(failed_at(&marker))
 }
 
 /// Patches a program below `root` to use the loader and libraries there. This machine's may be too old for it.

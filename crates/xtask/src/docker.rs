@@ -18,6 +18,9 @@ pub(crate) struct Options {
     /// Use Docker 20, 26 or 28 instead of this machine's
     #[arg(long, value_name = "RELEASE")]
     docker: Option<String>,
+    /// Use this major version of Compose instead of 5
+    #[arg(long, value_name = "RELEASE")]
+    compose: Option<String>,
     /// Take each engine and each way to attach once
     #[arg(long, conflicts_with = "words")]
     short: bool,
@@ -38,6 +41,9 @@ pub(crate) fn test(options: &Options) -> Result<(), String> {
     ];
     if let Some(release) = &options.docker {
         variables.push(("WEFT_TEST_DOCKER", docker_release(release)?.into()));
+    }
+    if let Some(release) = &options.compose {
+        variables.push(("WEFT_TEST_COMPOSE", engines::compose(release)?.into()));
     }
     let mut tests = test_list::build_program("docker")?.tests()?;
     if options.short {

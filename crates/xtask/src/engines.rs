@@ -27,11 +27,25 @@ pub(crate) fn nomad_and_compose() -> Result<PathBuf, String> {
     conda::programs("engines", &["nomad=1.11", "docker-compose=5"])
 }
 
+/// Returns a folder with the `docker-compose` of this major version.
+pub(crate) fn compose(release: &str) -> Result<PathBuf, String> {
+    conda::programs(&format!("compose-{release}"), &[&format!("docker-compose={release}")])
+}
+
 /// Returns a folder with the servers that scenarios run in containers. Their packages are only unpacked, since
 /// installing them would start the servers.
 pub(crate) fn servers() -> Result<PathBuf, String> {
     let root = debian::cache("servers")?;
-    let packages = ["nginx", "redis-server", "haproxy", "keepalived", "prometheus-alertmanager"];
+    let packages = [
+        "nginx",
+        "redis-server",
+        "haproxy",
+        "keepalived",
+        "prometheus-alertmanager",
+        "dnsmasq-base",
+        "unbound",
+        "postfix",
+    ];
     debian::unpack_with_dependencies("bookworm", &packages, &root)?;
     Ok(root)
 }

@@ -25,7 +25,7 @@ pub(crate) const PARTS: &[&str] = &[
     "chaos",
     "docker --docker 28",
     "docker --docker 26 --short",
-    "docker --docker 20 --short",
+    "docker --docker 20 --compose 2 --short",
     "sim --optimised production 50 500",
     "sim --optimised scale 100 300",
     "scale --peers 3,20,50",
