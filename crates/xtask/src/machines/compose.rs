@@ -1,4 +1,4 @@
-//! A Compose project on two machines comes back after both have rebooted, and leaves nothing when it is taken down.
+//! A Compose project on two machines with ufw comes back after both have rebooted, and leaves nothing when it is taken down.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,14 +11,31 @@ use crate::{engines, in_parallel};
 /// The time that an emulated machine may take to start Docker and its containers.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// A script that turns on ufw, with the usual rules by which strangers reach only the chosen ports of containers.
+const FIREWALL: &str = "cat >>/etc/ufw/after.rules <<END
+*filter
+:DOCKER-USER - [0:0]
+-A DOCKER-USER -s 172.16.0.0/12 -j RETURN
+-A DOCKER-USER -p tcp -m conntrack --ctorigdstport 8080 -j RETURN
+-A DOCKER-USER -d 172.16.0.0/12 -m conntrack --ctstate NEW -j DROP
+COMMIT
+END
+ufw allow 22; ufw allow 6783/tcp; ufw allow 6783/udp; ufw --force enable";
 const PROJECT: &str = "cd shop; cat >compose.yaml <<END
 x-server: &server { image: busybox, command: busybox httpd -f, restart: always, stop_signal: KILL }
 services:
-  h1: { <<: *server, networks: [front, back], ports: ['8080:80'] }
-  h2: { <<: *server, networks: [back] }
+  db: { <<: *server, networks: [back], labels: { role: db } }
+  web: { <<: *server, networks: [front, back], ports: ['8080:80', '8081:80'], depends_on: [db] }
 networks: { front: , back: { internal: true } }
 END
 weft setup compose";
+/// A container on the network `weft`, whose port the firewall closes too.
+const SINGLE: &str = "docker run -d --name single --net weft -p 8082:80 --restart always busybox busybox httpd -f";
+/// A policy by which the database may open no connections.
+const POLICY: &str = "weft policy apply - <<END
+{ apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: { name: db },
+  spec: { podSelector: { matchLabels: { role: db } }, policyTypes: [Egress] } }
+END";
 /// A script that lists the links, rules and held addresses of a machine. The default bridge's rule is left out, since a
 /// router that boots before Docker puts it into another chain.
 const TRACES: &str = "{ ls /sys/class/net; ip rule; iptables -S | grep weft-; nft list tables | grep weft
@@ -31,12 +48,14 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     let mut machines = [power_on(&lan, 1)?, power_on(&lan, 2)?];
     in_parallel(&machines, |machine| install(machine, program))?;
     prepare(&machines)?;
-    in_parallel(&machines, |machine| {
-        machine.sh(&format!("{TRACES} >before\n{PROJECT}"))?;
-        machine.sh("cd shop; docker compose up -d $(hostname)")
-    })?;
+    in_parallel(&machines, |machine| machine.sh(&format!("{TRACES} >before\n{FIREWALL}\n{PROJECT}")))?;
+    let [first, second] = &machines;
+    first.sh("cd shop; docker compose up -d db")?;
+    second.sh(&format!("{SINGLE}; cd shop; docker compose up -d --no-deps web"))?;
+    first.wait("db reaches web", START_TIMEOUT, "docker exec shop-db-1 busybox wget -qO- web")?;
+    first.sh(POLICY)?;
     check(&machines)?;
-    println!("== the project runs on both machines");
+    println!("== the project runs on both machines, and its closed ports are closed");
 
     machines.iter_mut().try_for_each(Machine::shut_down)?;
     machines.iter_mut().try_for_each(|machine| machine.power_on(Clock::Host))?;
@@ -44,6 +63,8 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     check(&machines)?;
     println!("== it is back after both have rebooted");
 
+    machines[0].sh("weft policy remove db")?;
+    machines[1].sh("docker rm -f single")?;
     in_parallel(&machines, |machine| {
         machine.sh("cd shop; docker compose down")?;
         machine.wait("nothing is left", START_TIMEOUT, &format!("{TRACES} | diff before -"))
@@ -66,7 +87,11 @@ pub(super) fn prepare(machines: &[Machine<'_>; 2]) -> Result<(), String> {
 }
 
 fn check([first, second]: &[Machine<'_>; 2]) -> Result<(), String> {
-    first.wait("h1 reaches h2", START_TIMEOUT, "docker exec shop-h1-1 busybox wget -qO- h2")?;
-    second.wait("h2 reaches h1", START_TIMEOUT, "docker exec shop-h2-1 busybox wget -qO- h1")?;
-    first.wait("the port answers", START_TIMEOUT, "busybox wget -qO- 127.0.0.1:8080; weft check")
+    second.wait("web reaches db", START_TIMEOUT, "docker exec shop-web-1 busybox wget -qO- db")?;
+    second.wait("the ports answer", START_TIMEOUT, "for port in 8081 8082; do curl -fsm20 127.0.0.1:$port; done")?;
+    first.wait("the open port answers", START_TIMEOUT, "curl -fsm20 h2:8080; weft check")?;
+    first.sh("for port in 8081 8082; do curl -sm10 h2:$port && exit 1; [ $? = 28 ]; done")?;
+    let denied =
+        "docker exec shop-db-1 busybox timeout 10 wget -qO- web && exit 1; weft policy denied | grep default/db";
+    first.wait("the policy holds", START_TIMEOUT, denied)
 }

@@ -32,7 +32,7 @@ pub(crate) struct Options {
     /// Try the first queries of N containers with systemd-resolved, which take up to a minute each
     #[arg(long, group = "test", value_name = "N")]
     pub(super) names: Option<NonZeroUsize>,
-    /// Reboot two machines that run a Compose project
+    /// Reboot two machines that run ufw and a Compose project
     #[arg(long, group = "test")]
     pub(super) compose: bool,
     /// Upgrade two machines with a Compose project from the last release's package, and go back
