@@ -12,6 +12,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod absence;
+mod bridges;
 mod comparison;
 mod deployments;
 mod docker_network;

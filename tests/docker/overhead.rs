@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use support::bed::Bed;
 use support::bed::images::BUSYBOX;
 
+use super::bridges::create_line;
+
 /// The number of containers that are started with each method; the methods take turns.
 const RUNS: usize = 40;
 
@@ -18,11 +20,13 @@ fn overhead_of_docker_run() {
     let proxy = "docker -H unix:///run/weft/docker.sock";
     bed.ok(host, &["weft", "launch"]);
     bed.ok(host, &["weft", "setup", "docker"]);
+    bed.sh(host, &create_line("joined", 4));
     let methods = [
         ("docker run --rm busybox true", format!("docker {run}")),
         ("--runtime=weft", format!("docker run --runtime=weft --rm {BUSYBOX} true")),
         ("through `weft env`", format!("{proxy} {run}")),
         ("--net=weft", format!("docker run --net=weft --rm {BUSYBOX} true")),
+        ("a bridge that weft joins", format!("docker run --net=joined --rm {BUSYBOX} true")),
     ];
     let mut took = vec![Vec::new(); methods.len()];
     for _ in 0..RUNS {

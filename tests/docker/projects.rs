@@ -14,24 +14,27 @@ x-server: &server
   volumes: [data:/data]
 services:
   web: { <<: *server, labels: { role: $COMPOSE_PROJECT_NAME-web } }
-  job: { <<: *server, labels: { role: job }, networks: [back] }
+  job: { <<: *server, labels: { role: "${JOB:-job}" }, networks: [back] }
   sidecar: { image: busybox, network_mode: "service:web", profiles: [never] }
 networks: { back: { internal: true } }
 volumes: { data: }
 "#;
 /// A command that lists what a project may leave behind on a host.
-const TRACES: &str =
-    "ip -br link | cut -d' ' -f1; ip route list table all | grep -F ' 10.6'; iptables -S | grep weft-; true";
+const TRACES: &str = "ip -br link | cut -d' ' -f1; ip route list table all | grep -F 172.; iptables -S | grep weft-; nft list tables | grep weft_docker; true";
 
 #[test]
 fn published_ports_and_gateways_serve_projects_with_one_subnet_from_a_host_that_runs_neither() {
     let bed = project_hosts();
-    bed.sh("node02", "cd /run/shop; docker compose up -d; docker compose -p stage up -d");
-    for (project, port) in [("shop", 8001), ("stage", 8002)] {
-        bed.sh(
-            "node01",
-            &format!("weft service add {project} --label role={project}-web --port 80 --publish {port}:80"),
-        );
+    // Only the first name has a record, so the others share the subnets of weft's network driver.
+    bed.sh(
+        "node02",
+        "cd /run/shop; JOB=own docker compose up -d; for name in stage test; do docker compose -p $name up -d; done",
+    );
+    wait_for_text(&bed, "node02", "weft status", "with COMPOSE_PROJECT_NAME=stage");
+    for (project, port) in [("shop", 8001), ("stage", 8002), ("test", 8003)] {
+        let add = format!("weft service add {project} --label role={project}-web --port 80 --publish {port}:80");
+        let added = bed.sh("node01", &add);
+        assert!(!added.contains("gets no connections"), "{added}");
         for (client, server) in [("node01", "node02"), ("node02", "node01")] {
             wait_for_text(&bed, client, &format!("curl -sm2 {server}:{port}"), project);
         }
@@ -39,16 +42,22 @@ fn published_ports_and_gateways_serve_projects_with_one_subnet_from_a_host_that_
     }
 
     assert!(bed.ping("node02", "shop-job-1", INTERNET).is_err());
-    bed.sh("node01", "weft gateway add out --to 0.0.0.0/0 --host node01 --label role=job");
-    bed.wait_for_ping("node02", "shop-job-1", INTERNET);
-    bed.wait_for_ping("node02", "stage-job-1", INTERNET);
+    bed.sh(
+        "node01",
+        "for role in own job; do weft gateway add $role --to 0.0.0.0/0 --host node01 --label role=$role; done",
+    );
+    for client in ["shop-job-1", "stage-job-1", "test-job-1"] {
+        bed.wait_for_ping("node02", client, INTERNET);
+    }
     let other = bed.sh("node02", "docker exec stage-web-1 hostname -i");
-    assert!(bed.ping("node02", "shop-job-1", other.trim()).is_err(), "the gateway joins two networks");
+    for client in ["shop-job-1", "test-job-1"] {
+        assert!(bed.ping("node02", client, other.trim()).is_err(), "the gateway joins two networks");
+    }
     assert!(bed.sh("node02", "weft ps stage-web-1").contains(other.trim()));
     bed.sh("node02", "weft trace shop-web-1 shop:80");
     wait_for_text(&bed, "node01", "weft check", "all is well");
 
-    bed.sh("node02", "cd /run/shop; docker compose down; docker compose -p stage down");
+    bed.sh("node02", "cd /run/shop; for name in shop stage test; do docker compose -p $name down; done");
     wait_for_text(&bed, "node01", "weft network list | wc -l", "1");
 }
 
@@ -61,9 +70,9 @@ fn check_names_a_project_that_differs_and_down_leaves_nothing() {
     wait_for_text(&bed, "node01", "weft check", "shop_default of the Compose project shop is not on weft");
     bed.sh(
         "node02",
-        "cd /run/shop; docker compose down; sed -i s/10.6/10.7/ compose.weft.yaml; docker compose up -d web",
+        "cd /run/shop; docker compose down; sed -i s/172.16/172.29/ .weft/shop/networks.yaml; docker compose up -d web",
     );
-    wait_for_text(&bed, "node01", "weft check", "here, but 10.7");
+    wait_for_text(&bed, "node01", "weft check", "here, but 172.29");
     bed.sh("node02", "cd /run/shop; docker compose down");
     wait_for_text(&bed, "node01", "weft check", "all is well");
     eventually("nothing is left", PROPAGATION_TIMEOUT, || {

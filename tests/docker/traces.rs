@@ -6,6 +6,7 @@ use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
+use super::bridges::create_line;
 use super::networks::wait_for_weft_network;
 
 /// A script that lists what weft could leave behind: links, routes, rules, namespaces, sockets, files in `/run` and
@@ -57,6 +58,8 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
         let create = "docker network create -d weft --ipam-driver weft --subnet 10.50.0.0/16 own";
         bed.sh(host, create);
         run("own", "--net=own");
+        bed.sh(host, &create_line("joined", 4));
+        run("joined", "--net=joined");
     });
     bed.wait_for_ping("node01", "runtime", "plain");
     eventually("the kernels carry frames", PROPAGATION_TIMEOUT, || {
@@ -64,8 +67,8 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
         ensure(links.contains("weft-vx"), links)
     });
     bed.on_all(|bed, host| {
-        bed.sh(host, "docker rm -f runtime blue plugin plain own");
-        bed.ok(host, &["docker", "network", "rm", "own"]);
+        bed.sh(host, "docker rm -f runtime blue plugin plain own joined");
+        bed.ok(host, &["docker", "network", "rm", "own", "joined"]);
         bed.ok(host, &["weft", "setup", "docker", "--undo"]);
         bed.ok(host, &["weft", "reset"]);
     });

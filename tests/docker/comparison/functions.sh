@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# The vocabulary of the tables. DRIVER is `bridge` or `weft`, the hosts of a site share the folder SHARED, and SERVERS
-# has Debian's servers.
+# The vocabulary of the tables. DRIVER is `bridge` for the reference, and else `weft` or `weft-bridge`. MAIN is the network
+# of containers that name none. The hosts of a site share the folder SHARED, and SERVERS has Debian's servers.
 
 # This machine's C library comes first, since the probe is built with it.
 ARCH=$(uname -m)-linux-gnu
-export LIBRARIES=/lib/$ARCH:/servers/usr/lib/$ARCH:/servers/lib/$ARCH
+export LIBRARIES=/lib/$ARCH:/servers/usr/lib/$ARCH:/servers/lib/$ARCH:/servers/usr/lib/postfix
 
 # A client of another release refuses some options.
 PATH=$(dirname "$(command -v dockerd)")/../bin:$PATH
@@ -21,15 +21,16 @@ build_probes() {
 # network NAME NUMBER [OPTION...]: a network with a subnet of its own.
 network() {
     local driver=()
-    if [ "$DRIVER" = weft ]; then
-        driver=(-d weft --ipam-driver weft -o "weft.network=$1")
-    fi
+    case $DRIVER in
+    weft) driver=(-d weft --ipam-driver weft -o "weft.network=$1") ;;
+    weft-bridge) driver=(--ipam-driver weft-bridge -o com.docker.network.driver.mtu=1376) ;;
+    esac
     docker network inspect "$1" || docker network create "${driver[@]}" --subnet "10.90.$2.0/24" "${@:3}" "$1"
 }
 
 # run NAME [OPTION...]: a container on NET that runs FIRST, and then answers on port 80 with its name.
 run() {
-    docker run -d --name "$1" --net "${NET:-weft}" --stop-signal KILL "${@:2}" \
+    docker run -d --name "$1" --net "${NET:-$MAIN}" --stop-signal KILL "${@:2}" \
         -v /lib:/lib:ro -v /lib64:/lib64:ro -v "$SHARED:/shared" -v "$SERVERS:/servers:ro" -v "$HERE:/here:ro" \
         -v "$SHARED/nsswitch.conf:/etc/nsswitch.conf" -v "$SHARED/host.conf:/etc/host.conf" \
         -e PATH=/bin:/shared/bin:/servers/usr/bin:/servers/usr/sbin -e LD_LIBRARY_PATH="$LIBRARIES" \
@@ -49,12 +50,19 @@ files() {
     install -D "$HERE/projects/$1.yaml" "$SHARED/shop/compose.yaml"
     cd "$SHARED/shop" || return
 }
-setup() { [ "$DRIVER" = bridge ] || weft setup compose "$@"; }
+setup() {
+    # A file of release 0.4.0 keeps the project on weft's driver.
+    [ "$DRIVER" != weft ] || [ -e compose.weft.yaml ] || echo "# Written by \`weft setup compose\`" >compose.weft.yaml
+    [ "$DRIVER" = bridge ] || weft setup compose "$@"
+}
 compose() { (cd "$SHARED/shop" && docker compose "$@"); }
 up() { compose up -d --no-deps "$@"; }
 
 # replica SERVICE: starts one more container of a service, which on weft is the first of its host.
 replica() { up --scale "$1=$([ "$DRIVER" = bridge ] && echo "$HOST" || echo 1)" "$1"; }
+
+# ask SERVER PORT [PREFIX...]: prints what a name server answers over UDP for a name that the test's servers have.
+ask() { "${@:3}" timeout 3 busybox nslookup -type=a own.test "$1:$2" | grep -o 192.0.2.53; }
 
 # known CONTAINER NAME...: like `look`, but an answer of the outside server counts as none.
 known() { look "$@" | sed s/203.0.113.1/none/; }
@@ -76,6 +84,18 @@ first_words() { docker logs "$1" | grep -q musl && docker logs "$1"; }
 # inside CONTAINER COMMAND...: runs a program of the host in a container's network namespace.
 inside() { nsenter -n -t "$(docker inspect -f '{{.State.Pid}}' "$1")" "${@:2}"; }
 
+# outside COMMAND...: runs a program on a machine beside the host, which is 198.51.100.1 and 2001:db8::1 to it.
+outside() {
+    if [ ! -e /run/netns/outside ]; then
+        ip netns add outside
+        ip link add lan up type veth peer name eth0 netns outside
+        printf 'address add %s dev lan nodad\n' 198.51.100.1/24 2001:db8::1/64 | ip -batch -
+        printf 'address add %s dev eth0 nodad\n' 198.51.100.9/24 2001:db8::9/64 | ip -n outside -batch -
+        ip -n outside link set eth0 up
+    fi 2>/dev/null
+    nsenter --net=/run/netns/outside "$@"
+}
+
 # soon COMMAND...: repeats a command until it succeeds.
 soon() {
     until "$@"; do
@@ -95,5 +115,5 @@ endpoints() {
 
 clear_host() {
     docker ps -aq | xargs -r docker rm -f
-    docker network ls -f type=custom --format '{{.Name}}' | grep -vxE 'weft|docker_gwbridge' | xargs -r docker network rm
+    docker network ls -f type=custom --format '{{.Name}}' | grep -vxE "weft|$MAIN|docker_gwbridge" | xargs -r docker network rm
 }

@@ -8,11 +8,11 @@ use super::table::{Cell, Party, Source, Table, Way};
 
 const MANUAL: &str = include_str!("../../../docs/docker.md");
 
-/// Describes each cell that differs without a reason.
-pub(super) fn unlisted(docker: &Table, weft: &Table, ipv6: WithIpv6) -> Vec<String> {
+/// Describes each cell that differs without a reason. Only the projects `on_driver` have any.
+pub(super) fn unlisted(docker: &Table, weft: &Table, on_driver: Option<WithIpv6>) -> Vec<String> {
     let mut unlisted = Vec::new();
     for (cell, expected) in docker.iter().filter(|(cell, expected)| weft[cell] != **expected) {
-        match reason(cell, docker, weft[cell], ipv6) {
+        match on_driver.and_then(|ipv6| reason(cell, docker, weft[cell], ipv6)) {
             Some(reason) => assert!(MANUAL.contains(reason), "the manual does not say: {reason}"),
             None => unlisted.push(format!("{cell:?}: {expected:?} on Docker's bridge, {:?} on weft", weft[cell])),
         }

@@ -89,11 +89,19 @@ with_bridge_filter() { sysctl -qw net.bridge.bridge-nf-call-ip{,6}tables=1; }
 
 without_proxy() { echo '{"userland-proxy": false}' >/etc/docker/daemon.json; }
 
+# subnet NUMBER: prints one that weft would choose. Where the firewall names other pools, the owner gives one of those.
+subnet() {
+    if grep -qs default-address-pools /etc/docker/daemon.json; then echo "192.168.18$1.0/24"; else echo "172.16.$(($1 * 4)).0/22"; fi
+}
+
 # project DRIVER NAME NUMBER HAS_IPV6: creates the network of a project.
 project() {
     local options=()
     if $4; then options+=(--ipv6 --subnet "fd68:$3::/64"); fi
-    if [ "$1" = weft ]; then options+=(-d weft --ipam-driver weft --subnet "10.68.$3.0/24" -o "weft.project=$2"); fi
+    case $1 in
+    weft) options+=(-d weft --ipam-driver weft --subnet "10.68.$3.0/24" -o "weft.project=$2") ;;
+    weft-bridge) options+=(--ipam-driver weft-bridge --subnet "$(subnet "$3")" -o com.docker.network.driver.mtu=1376) ;;
+    esac
     docker network create "${options[@]}" "$2"
 }
 

@@ -1,7 +1,8 @@
 //! Compares who reaches whom on a hardened host, before and after its containers move from Docker's bridges to weft.
 //!
-//! Docker's bridge gives the expected value of each cell of the [`table`]. weft may differ only as [`differences`] lists,
-//! and none of those lets a client reach a port that Docker's bridge keeps from it.
+//! Docker's bridge gives the expected value of each cell of the [`table`]. A bridge that weft joins may not differ at all.
+//! weft's network driver may differ only as [`differences`] lists, and none of those lets a client reach a port that
+//! Docker's bridge keeps from it.
 
 mod differences;
 mod probes;
@@ -84,13 +85,20 @@ fn compare(hardening: &str) {
 
     bed.sh(HOST, "weft launch && weft invite");
     wait_for_weft_network(&bed, HOST);
-    for (ipv6, expected) in references {
-        let mut probes = start(&bed, "weft", ipv6);
-        eventually(&format!("weft's table is Docker's, with IPv6 for {ipv6:?}"), PROPAGATION_TIMEOUT, || {
-            let unlisted = differences::unlisted(&expected, &probes.measure(), ipv6);
-            ensure(unlisted.is_empty(), unlisted.join("\n"))
-        });
-        run(&bed, HOST, "stop");
+    for driver in ["weft", "weft-bridge"] {
+        for (ipv6, expected) in &references {
+            let mut probes = start(&bed, driver, *ipv6);
+            eventually(
+                &format!("the table of {driver} is Docker's, with IPv6 for {ipv6:?}"),
+                PROPAGATION_TIMEOUT,
+                || {
+                    let unlisted =
+                        differences::unlisted(expected, &probes.measure(), (driver == "weft").then_some(*ipv6));
+                    ensure(unlisted.is_empty(), unlisted.join("\n"))
+                },
+            );
+            run(&bed, HOST, "stop");
+        }
     }
     assert_eq!(bed.sh(HOST, bridge_filters), filtered);
 }
