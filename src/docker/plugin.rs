@@ -75,8 +75,10 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     let path = &config.socket;
     let role = if config.is_for_swarm { Role::Swarm } else { Role::Host };
     // This socket comes first, since a predecessor stops serving both once the other is replaced.
-    let for_bridges = (role == Role::Host).then(|| listen(&socket_for_bridges(path))).transpose()?;
-    let (listener, inode) = listen(path)?;
+    let for_bridges = (role == Role::Host).then(|| listen(&socket_for_bridges(path))).transpose();
+    let for_bridges = for_bridges.with_context(|| format!("cannot make a socket beside {}", path.display()))?;
+    let (listener, inode) =
+        listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
     let router = Client::new(&config.router);
@@ -192,10 +194,6 @@ fn response(answer: PluginResponse) -> Response {
 
 /// Replaces the previous plugin's socket with a root-only one; returns it and its inode number.
 fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
-    replace_socket(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))
-}
-
-fn replace_socket(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
     if fs::symlink_metadata(path).is_ok() && !is_plugin_socket(path) {
         return Err(own_socket::foreign_file_error(path));
     }

@@ -209,7 +209,8 @@ impl Networks {
             let Links { bridge, tap } = local.saved.links.clone()?;
             Some(JoinedBridge {
                 docker: local.saved.docker_bridge.clone()?,
-                own: LinkNames { bridge, tap },
+                own_bridge: bridge,
+                tap,
                 is_routed: local.saved.users.contains_key(ROUTING_USER),
             })
         })

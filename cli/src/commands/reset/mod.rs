@@ -28,6 +28,7 @@ use weft_linux::container::docker_ports;
 use weft_linux::firewall::forward;
 use weft_linux::resolver_address::remove_dns_address;
 use weft_linux::switch::bridge::network_alias_prefix;
+use weft_linux::switch::docker_bridges;
 use weft_linux::switch::{bridge_link, ownership};
 use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::system::files::{self, try_lock};
@@ -262,7 +263,7 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
 /// links that are kept because weft did not create them.
 async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
-    for bridge in docker_ports::joined(&links).await? {
+    for bridge in docker_bridges::joined(&links).await? {
         forward::remove(&bridge);
     }
     let ends = docker_ports::with_own_ports(&links, HOST_PREFIX).await?;

@@ -14,7 +14,6 @@ use weft_api::project::DockerBridge;
 use weft_wire::MacAddr;
 
 use super::interlock::{ADOPTED, PORT_PREFIX};
-use crate::LinkNames;
 use crate::nft::Field::{
     ArpSaddrIp, EtherDaddr, EtherSaddr, Iifgroup, Iifname, L4proto, Mark, Oifgroup, Oifname, Saddr, SaddrType,
 };
@@ -37,8 +36,10 @@ const PRIORITY: i32 = -310;
 pub struct JoinedBridge {
     /// Docker's bridge.
     pub docker: DockerBridge,
-    /// weft's own links for that network.
-    pub own: LinkNames,
+    /// The name of weft's own bridge for that network.
+    pub own_bridge: String,
+    /// The name of the network's TAP.
+    pub tap: String,
     /// True if the table of gateways decides what the host forwards from its own bridge.
     pub is_routed: bool,
 }
@@ -64,11 +65,11 @@ fn close_ports(table: &mut Table, bridges: &[JoinedBridge]) {
     let mut unanswered = Vec::new();
     let mut forward = Vec::new();
     for bridge in bridges {
-        let [_, leg] = leg(&bridge.own.bridge);
+        let [_, leg] = leg(&bridge.own_bridge);
         closed.extend([Iifname, Oifname].map(|end| Rule::new().eq(end, &leg).drop()));
         // This also keeps other hosts from any further port, such as one to the LAN, which would close a loop.
         for (end, other_group, other_name) in [(Iifname, Oifgroup, Oifname), (Oifname, Iifgroup, Iifname)] {
-            let unadopted = Rule::new().ne(other_group, ADOPTED).eq(end, &bridge.own.tap).ne(other_name, &leg);
+            let unadopted = Rule::new().ne(other_group, ADOPTED).eq(end, &bridge.tap).ne(other_name, &leg);
             forward.push(unadopted.is_not(other_name, Test::StartsWith(PORT_PREFIX.to_owned())).drop());
         }
         for subnet in bridge.docker.subnets() {
@@ -94,8 +95,8 @@ fn keep_gateway_local(table: &mut Table, bridges: &[JoinedBridge]) {
     let mut input = vec![Rule::new().eq(Iifgroup, ADOPTED).set_mark_bits(FROM_CONTAINER).accept()];
     let mut output = Vec::new();
     for bridge in bridges {
-        let [own_end, docker_end] = leg(&bridge.own.bridge);
-        for port in [&bridge.own.tap, &docker_end] {
+        let [own_end, docker_end] = leg(&bridge.own_bridge);
+        for port in [&bridge.tap, &docker_end] {
             input.push(Rule::new().eq(Iifname, port).drop());
             output.push(Rule::new().eq(Oifname, port).drop());
         }
@@ -118,7 +119,7 @@ fn limit_routing(table: &mut Table, bridges: &[JoinedBridge], mac: MacAddr) {
     let mut untracked = Vec::new();
     let mut input = Vec::new();
     let mut forward = Vec::new();
-    for JoinedBridge { docker, own, is_routed } in bridges {
+    for JoinedBridge { docker, own_bridge, is_routed, .. } in bridges {
         let from_docker = Rule::new().eq(Iifname, &docker.name);
         // `br_netfilter` would translate the leg's frames on the wrong bridge.
         untracked.extend([EtherSaddr, EtherDaddr].map(|end| from_docker.clone().eq(end, mac).notrack()));
@@ -135,10 +136,10 @@ fn limit_routing(table: &mut Table, bridges: &[JoinedBridge], mac: MacAddr) {
             rules.push(from_docker.clone().clear_mark_bits(FROM_CONTAINER).accept());
         }
 
-        let from_own = Rule::new().eq(Iifname, &own.bridge);
+        let from_own = Rule::new().eq(Iifname, own_bridge);
         input.push(from_own.clone().ne(L4proto, ICMP).ne(L4proto, ICMPV6).ct_new().drop());
         if !is_routed {
-            forward.push(from_own.ne(Oifname, &own.bridge).drop());
+            forward.push(from_own.ne(Oifname, own_bridge).drop());
         }
     }
     table.add_chain("prerouting", Chain::filter(Hook::Prerouting, PRIORITY, untracked));

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fmt, io};
 
-use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::link::{LinkFlags, LinkMessage};
 use tokio::task::spawn_blocking;
 use tracing::debug;
 use weft_api::Cidr;
@@ -20,15 +20,14 @@ use weft_wire::{MacAddr, NetworkKey};
 
 use super::attach::by_engine::mark_as_of_project;
 use super::netns_lookup::locate;
-use super::sandboxes::SandboxAlias;
+use super::sandboxes::{SandboxAlias, is_claimed};
 use crate::firewall::nftables;
 use crate::net::link_cache::LinkCache;
-use crate::net::links::{alias_of, is_kind, link_group_of, mac_of, master_of, name_of, peer_namespace_of, peer_of};
+use crate::net::links::{alias_of, link_group_of, mac_of, master_of, name_of, peer_namespace_of, peer_of};
 use crate::net::netns::{NetNs, run_in, with_netlink};
 use crate::sockets::packet::PacketSender;
-use crate::switch::bridge::network_of_alias;
+use crate::switch::docker_bridges::joined_bridges;
 use crate::switch::fdb::fdb_pin;
-use crate::switch::ownership::is_marked;
 use crate::{Netlink, NetlinkError};
 
 /// The interval at which all links are listed, in case the kernel has not announced a change.
@@ -184,17 +183,6 @@ pub async fn adopted(netlink: &Netlink) -> Result<Vec<DockerPort>, NetlinkError>
     Ok(open.filter_map(|link| DockerPort::of(link, &bridges)).collect())
 }
 
-/// Returns the names of the bridges of Docker that the router has joined.
-///
-/// # Errors
-/// The kernel does not list its links.
-pub async fn joined(netlink: &Netlink) -> Result<BTreeSet<String>, NetlinkError> {
-    let links = netlink.all_links().await?;
-    let bridges = joined_bridges(&Vec::from_iter(&links));
-    let joined = links.iter().filter(|link| bridges.contains_key(&link.header.index));
-    Ok(joined.map(|link| name_of(link).to_owned()).collect())
-}
-
 /// Takes back the adoption of all ports, so that a later router finds them closed.
 ///
 /// # Errors
@@ -222,24 +210,7 @@ pub async fn with_own_ports(netlink: &Netlink, prefix: &str) -> Result<BTreeSet<
     Ok(ports.map(|link| name_of(link).to_owned()).collect())
 }
 
-/// Returns whether a link is a port of Docker's that weft has adopted, or has begun to.
-pub(crate) fn is_claimed(link: &LinkMessage) -> bool {
-    name_of(link).starts_with(DOCKER_PORT_PREFIX)
-        && alias_of(link).and_then(SandboxAlias::parse).is_some_and(|alias| alias.is_of_project)
-}
-
 /// Returns whether a link would be closed as a port of a joined bridge.
 pub(crate) fn is_closed(link: &LinkMessage) -> bool {
     name_of(link).starts_with(DOCKER_PORT_PREFIX) && link_group_of(link) != ADOPTED
-}
-
-/// Returns the network of each bridge of Docker that has the router's leg, by the bridge's index.
-fn joined_bridges(links: &[&LinkMessage]) -> BTreeMap<u32, NetworkKey> {
-    let veths = links.iter().filter(|link| is_kind(link, &InfoKind::Veth));
-    let mut bridges: BTreeMap<_, _> =
-        veths.filter_map(|link| Some((master_of(link)?, network_of_alias(alias_of(link)?)?))).collect();
-    for own in links.iter().filter(|link| is_marked(link)) {
-        bridges.remove(&own.header.index);
-    }
-    bridges
 }

@@ -9,10 +9,11 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use rtnetlink::packet_route::link::LinkMessage;
 use weft_api::Cidr;
+use weft_desired::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_wire::MacAddr;
 
-use crate::container::docker_ports::is_claimed;
 use crate::container::inside::namespace_behind;
 use crate::net::link_cache::LinkCache;
 use crate::net::links::{alias_of, name_of, peer_namespace_of};
@@ -50,6 +51,12 @@ impl SandboxAlias {
             is_local: words.any(|word| word == LOCAL),
         })
     }
+}
+
+/// Returns whether a link is a port of Docker's that weft has adopted, or has begun to.
+pub(crate) fn is_claimed(link: &LinkMessage) -> bool {
+    name_of(link).starts_with(DOCKER_PORT_PREFIX)
+        && alias_of(link).and_then(SandboxAlias::parse).is_some_and(|alias| alias.is_of_project)
 }
 
 impl fmt::Display for SandboxAlias {

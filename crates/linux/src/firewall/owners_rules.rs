@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::{fs, io};
 
 use weft_api::Cidr;
+use weft_desired::tables::gateway_bridge::BRIDGE;
 
 use super::forward::{run, stdout_of};
-use super::gateway_bridge::BRIDGE;
 use super::nftables;
 use super::nftables::operands::{self, Operands};
 
@@ -112,8 +112,9 @@ fn describe(rule: &Operands) -> String {
 mod tests {
     use std::process::Command;
 
+    use weft_desired::tables::gateway_bridge::link_local_subnet;
+
     use super::*;
-    use crate::firewall::gateway_bridge::link_local_subnet;
     use crate::testing::in_namespace;
 
     const NFT: &str = "nft add table inet own; nft add chain inet own in; nft add rule inet own in";

@@ -266,7 +266,7 @@ pub fn network_alias_prefix(bridge: &str) -> String {
 }
 
 /// Returns the network that the alias of a link names, unless that is the default one.
-pub(crate) fn network_of_alias(alias: &str) -> Option<NetworkKey> {
+pub(super) fn network_of_alias(alias: &str) -> Option<NetworkKey> {
     alias.strip_prefix(NETWORK_ALIAS)?.split_once(": ")?.1.parse().ok()
 }
 

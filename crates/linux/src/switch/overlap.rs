@@ -8,7 +8,7 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 use weft_api::Cidr;
 
-use crate::container::docker_ports;
+use super::docker_bridges;
 use crate::net::addresses::{MAIN_TABLE, destination_of, link_of, table_of};
 use crate::net::links::name_of;
 use crate::net::netlink::attribute;
@@ -23,7 +23,7 @@ pub async fn overlapping_routes(netlink: &Netlink, pool: Cidr, bridge: &str) -> 
     // Listing the links of a full host is costly, and most hosts have no such route.
     if !found.is_empty() {
         let joined = netlink.list_links(bridge_link::NEAR_PREFIX).await?;
-        let of_docker = docker_ports::joined(netlink).await?;
+        let of_docker = docker_bridges::joined(netlink).await?;
         found.retain(|route| {
             route
                 .through

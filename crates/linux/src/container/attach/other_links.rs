@@ -4,7 +4,7 @@ use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_desired::OtherLink;
 
 use super::HOST_END_PREFIX;
-use crate::container::docker_ports::is_claimed;
+use crate::container::sandboxes::is_claimed;
 use crate::net::links::{info_of, is_kind, master_of, name_of, peer_namespace_of, peer_of};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};

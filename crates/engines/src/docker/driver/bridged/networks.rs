@@ -10,7 +10,8 @@ use weft_api::Cidr;
 use weft_api::endpoint::{Detach, Owner};
 use weft_api::project::DockerBridge;
 use weft_linux::Netlink;
-use weft_linux::container::docker_ports::{has_gate, joined};
+use weft_linux::container::docker_ports::has_gate;
+use weft_linux::switch::docker_bridges::joined;
 use weft_wire::NetworkKey;
 
 use crate::docker::driver::gateway_bridge::short_id;

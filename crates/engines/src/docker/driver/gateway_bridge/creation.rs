@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tracing::{debug, info};
 use weft_api::Cidr;
 use weft_linux::Netlink;
+use weft_linux::container::gateway_bridge::{BRIDGE, check_kernel};
 use weft_linux::firewall::forward::ip_forwarding::keep_ipv6_routes;
-use weft_linux::firewall::gateway_bridge::{BRIDGE, check_kernel};
 
 use super::plan::{LABEL, Maker, Plan};
 use crate::docker_client::model::Network;

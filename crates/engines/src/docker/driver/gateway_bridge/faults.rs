@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_api::gateway_bridge::{Cause, Fault};
-use weft_linux::firewall::gateway_bridge::BRIDGE;
+use weft_linux::container::gateway_bridge::BRIDGE;
 
 use super::plan::{Maker, Plan};
 use crate::docker_client::model::Network;

@@ -20,7 +20,7 @@ use tracing::{debug, warn};
 use weft_api::Client;
 use weft_api::gateway_bridge::{Cause, Fault};
 use weft_linux::Netlink;
-use weft_linux::firewall::gateway_bridge::{
+use weft_linux::container::gateway_bridge::{
     BRIDGE, Ipv6Limits, Separation, has_tables, link_local_subnet, remove_tables,
 };
 use weft_linux::firewall::owners_rules;

@@ -4,7 +4,7 @@
 //! exactly while such a network leads to the outside with it, since Docker then also makes the host an IPv6 router.
 
 use weft_api::Cidr;
-use weft_linux::firewall::gateway_bridge::{BRIDGE, link_local_subnet};
+use weft_linux::container::gateway_bridge::{BRIDGE, link_local_subnet};
 
 use crate::docker::driver::is_our_driver;
 use crate::docker_client::model::Network;

@@ -15,8 +15,8 @@ use weft_api::Cidr;
 pub use weft_desired::tables::gateway_bridge::{BRIDGE, Ipv6Limits, link_local_subnet};
 use weft_desired::tables::gateway_bridge::{GatewayBridge, SEPARATION};
 
-use super::nftables::{self, Batches, TableWriter};
-use crate::container::sandboxes::SandboxAlias;
+use super::sandboxes::SandboxAlias;
+use crate::firewall::nftables::{self, Batches, TableWriter};
 use crate::net::link_cache::LinkCache;
 use crate::net::links::{alias_of, master_of, name_of, peer_namespace_of};
 use crate::{Netlink, NetlinkError};
