@@ -44,6 +44,19 @@ fn policies_hold_between_hosts_and_towards_the_outside_and_dockers_ports_stay_op
 }
 
 #[test]
+fn wefts_published_ports_obey_ingress_policies_on_the_backends_host_too() {
+    let bed = joined_hosts();
+    serve(&bed, "node01", "web", "");
+    for mode in ["", "--publish-local"] {
+        bed.sh("node01", &format!("weft service add www --label role=web --port 80 --publish 8001:80 {mode}"));
+        isolate(&bed, "web", "ingress: [from: [podSelector: {matchLabels: {weft.outside: \"true\"}}]]");
+        wait_for_text(&bed, "node02", "curl -sm2 node01:8001", "web");
+        isolate(&bed, "web", "");
+        wait_for_text(&bed, "node02", "curl -sm2 node01:8001; echo code $?", "code 28");
+    }
+}
+
+#[test]
 fn a_container_outside_its_hosts_scope_has_no_name() {
     let bed = joined_hosts();
     bed.sh("node01", "weft admin scope node02 test");
