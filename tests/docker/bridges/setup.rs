@@ -42,12 +42,16 @@ fn a_project_of_0_4_0_moves_only_when_asked_and_keeps_its_volumes() {
     within(&bed, HOST, "shop", "docker compose up -d web; docker compose -p stage up -d web");
     wait_for_text(&bed, HOST, "docker exec shop-web-1 timeout 2 wget -qO- db", "rows");
 
+    wait_for_text(&bed, HOST, "curl -s --unix-socket /run/weft/weft.sock weft/project-networks", "stage_default");
     let notes = within(&bed, HOST, "shop", "weft setup compose --move");
     assert!(notes.contains(", in place of 10.68.") && notes.contains("restarts db, web"), "{notes}");
     let stage = "docker inspect -f '{{.State.StartedAt}}' stage-web-1";
     let started = bed.sh(HOST, stage);
     within(&bed, HOST, "shop", "COMPOSE_PROJECT_NAME=stage weft setup compose; docker compose -p stage up -d web");
     assert_eq!(bed.sh(HOST, stage), started);
+
+    let new = within(&bed, HOST, "shop", "COMPOSE_PROJECT_NAME=new weft setup compose");
+    assert!(new.contains("new_default crosses hosts"), "{new}");
 
     let copy =
         format!("cp -r {}/. {}", bed.path(HOST, "/run/shop").display(), bed.path("node02", "/run/shop").display());

@@ -79,9 +79,10 @@ impl Setup {
             Some(Form::SingleFile) => Networks::read(Path::new(FILE))?,
             Some(Form::Folder) | None => Networks::read(&self.folder.fallback())?,
         };
+        // Without a router, nobody knows under which names a folder of release 0.4.0 runs.
         let is_on_driver = self.form == Some(Form::SingleFile)
             || !self.folder.record(&project.name).exists()
-                && (on_driver.is_of_0_4_0() || surroundings.has_on_driver(&project));
+                && (on_driver.is_of_0_4_0() && !surroundings.has_router() || surroundings.has_on_driver(&project));
         if is_on_driver && !moves {
             self.keep_on_driver(caller, &project, &on_driver, &surroundings)
         } else {
@@ -126,7 +127,10 @@ impl Setup {
         on_driver: &Networks,
         surroundings: &Surroundings,
     ) -> CommandResult {
-        let fallback = Networks::on_driver(&project, on_driver, surroundings, !on_driver.is_of_0_4_0())?;
+        // Any change of the fallback would make Compose recreate the networks of the projects that run on it.
+        let is_in_use =
+            on_driver.is_of_0_4_0() && surroundings.may_have_others_on(&project.name, &on_driver.subnets(&project));
+        let fallback = Networks::on_driver(&project, on_driver, surroundings, !is_in_use)?;
         self.edit.write(&self.folder.fallback(), fallback.to_string().as_bytes())?;
         self.folder.prepare(&mut self.edit)?;
         self.hook.add(Form::Folder, &mut self.edit)?;
@@ -143,6 +147,10 @@ impl Setup {
         project.check_kept_in(&merged)?;
 
         caller.print_notes(&project.limitations());
+        if is_in_use {
+            caller.output.note("other projects from this folder stay on weft's network driver until each is moved");
+            caller.print_notes(&project.options_without_effect());
+        }
         caller.print_notes(&surroundings.describe_changes(&merged));
         caller.output.note(&format!(
             "give {}, {FILE} and the folder {} to each host, and start its services with `docker compose up -d`",

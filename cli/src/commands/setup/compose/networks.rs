@@ -74,7 +74,7 @@ impl Networks {
         surroundings: &Surroundings,
         is_fallback: bool,
     ) -> anyhow::Result<Self> {
-        let mut used = earlier.used_beside(project, surroundings);
+        let mut used = [surroundings.routes.clone(), earlier.subnets(project)].concat();
         let mut networks = BTreeMap::new();
         for (name, network) in project.own_networks() {
             let kept = earlier.subnets_of(name);
@@ -98,7 +98,7 @@ impl Networks {
         on_driver: &Self,
         surroundings: &Surroundings,
     ) -> anyhow::Result<Self> {
-        let mut used = earlier.used_beside(project, surroundings);
+        let mut used = [surroundings.routes.clone(), earlier.subnets(project)].concat();
         used.extend(surroundings.networks.iter().flat_map(|network| &network.subnets));
         let mut networks = BTreeMap::new();
         for (name, network) in project.own_networks() {
@@ -140,6 +140,12 @@ impl Networks {
         !self.0.is_empty() && !self.is_fallback()
     }
 
+    /// Returns the subnets of these networks, with those that the project's own files give.
+    pub(super) fn subnets(&self, project: &Project) -> Vec<Cidr> {
+        let given = project.networks.values().flat_map(Network::subnets);
+        given.chain(self.0.values().flat_map(|definition| definition.subnets.clone())).collect()
+    }
+
     fn subnets_of(&self, name: &str) -> Vec<Cidr> {
         self.0.get(name).map(|definition| definition.subnets.clone()).unwrap_or_default()
     }
@@ -149,14 +155,6 @@ impl Networks {
             Carrier::Bridge { mtu, .. } => mtu,
             Carrier::Driver { .. } => None,
         })
-    }
-
-    /// Returns the subnets that a new network of the project must avoid on this host.
-    fn used_beside(&self, project: &Project, surroundings: &Surroundings) -> Vec<Cidr> {
-        let mut used = surroundings.routes.clone();
-        used.extend(project.networks.values().flat_map(Network::subnets));
-        used.extend(self.0.values().flat_map(|definition| &definition.subnets));
-        used
     }
 }
 

@@ -54,6 +54,17 @@ impl Surroundings {
         Ok(found)
     }
 
+    pub(super) const fn has_router(&self) -> bool {
+        self.mtu.is_some()
+    }
+
+    /// Returns whether another project may run on weft's network driver with one of these subnets.
+    pub(super) fn may_have_others_on(&self, project: &str, subnets: &[Cidr]) -> bool {
+        let on_driver = self.networks.iter().filter(|network| network.key.is_some() && !network.is_bridged);
+        let mut taken = on_driver.filter(|network| network.project != project).flat_map(|network| &network.subnets);
+        !self.has_router() || taken.any(|subnet| subnets.contains(subnet))
+    }
+
     /// Returns whether some host runs the project on weft's network driver, where it would be on Docker's bridges.
     pub(super) fn has_on_driver(&self, project: &Project) -> bool {
         let mut networks = project.own_networks().filter(|(_, network)| network.driver != DRIVER);
@@ -75,7 +86,7 @@ impl Surroundings {
     /// Returns whether this host runs weft, and could not create a bridge of this name with this subnet.
     pub(super) fn collides(&self, name: &str, subnet: Cidr) -> bool {
         let is_own = self.existing.get(name).is_some_and(|existing| existing.subnets.contains(&subnet));
-        self.mtu.is_some() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
+        self.has_router() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
     }
 
     /// Describes the subnets of a project that is set up, and what Compose will interrupt to give them to its networks.
