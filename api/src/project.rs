@@ -37,7 +37,7 @@ pub fn project_of(labels: &BTreeMap<String, String>) -> Option<String> {
 #[serde(default)]
 #[non_exhaustive]
 pub struct ProjectNetwork {
-    /// The name of the project.
+    /// The name of the project; empty for a bridge that was created by hand.
     pub project: String,
     /// The name of the Docker network.
     pub name: String,
@@ -71,14 +71,25 @@ pub struct DockerBridge {
     pub reserved: Vec<IpAddr>,
     /// The MTU of the containers' interfaces.
     pub mtu: u16,
-    /// True if Docker lets the containers reach each other, but drops frames with addresses outside their subnets.
-    pub drops_outside_addresses: bool,
+    /// True if Docker drops the frames that have an address outside the subnets.
+    pub is_internal: bool,
+    /// True if Docker drops all frames between the bridge's ports, as with `enable_icc=false`.
+    pub keeps_ports_apart: bool,
 }
 
 impl DockerBridge {
     /// Describes a bridge without addresses.
     pub const fn new(key: NetworkKey, network: String, name: String) -> Self {
-        Self { key, network, name, gateways: Vec::new(), reserved: Vec::new(), mtu: 0, drops_outside_addresses: false }
+        Self {
+            key,
+            network,
+            name,
+            gateways: Vec::new(),
+            reserved: Vec::new(),
+            mtu: 0,
+            is_internal: false,
+            keeps_ports_apart: false,
+        }
     }
 
     /// Returns the subnets of the bridge.

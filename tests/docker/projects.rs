@@ -25,6 +25,7 @@ const TRACES: &str = "ip -br link | cut -d' ' -f1; ip route list table all | gre
 #[test]
 fn published_ports_and_gateways_serve_projects_with_one_subnet_from_a_host_that_runs_neither() {
     let bed = project_hosts();
+    bed.sh("node02", "sysctl -w net.bridge.bridge-nf-call-iptables=1");
     // Only the first name has a record, so the others share the subnets of weft's network driver.
     bed.sh(
         "node02",
@@ -49,6 +50,9 @@ fn published_ports_and_gateways_serve_projects_with_one_subnet_from_a_host_that_
     for client in ["shop-job-1", "stage-job-1", "test-job-1"] {
         bed.wait_for_ping("node02", client, INTERNET);
     }
+    // weft's rule for the gateway of an internal network leaves the owner's rules between its containers in force.
+    let rules = bed.sh("node02", "iptables -S DOCKER-USER | grep -F -- '-i br-'; true");
+    assert!(rules.lines().all(|rule| rule.contains("--mark")), "{rules}");
     let other = bed.sh("node02", "docker exec stage-web-1 hostname -i");
     for client in ["shop-job-1", "test-job-1"] {
         assert!(bed.ping("node02", client, other.trim()).is_err(), "the gateway joins two networks");

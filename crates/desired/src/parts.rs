@@ -41,6 +41,8 @@ pub struct LinkNames {
 pub struct HostFilter {
     /// The bridges of all networks.
     pub bridges: BTreeSet<String>,
+    /// The internal bridges of Docker on which weft's gateways and published ports must get past Docker's rules.
+    pub internal_bridges: BTreeSet<String>,
     /// True if containers have IPv6 addresses.
     pub has_ipv6: bool,
     /// True if pods depend on the packet filter seeing bridged frames, as they do for Kubernetes Services.

@@ -267,6 +267,12 @@ pub(crate) enum Warning {
         "the Compose project {project} has no subnets of its own in its files, so it is not on Docker's bridges: run `weft setup compose --move` with COMPOSE_PROJECT_NAME={project}"
     )]
     ProjectUnrecorded { project: String },
+    #[error("the Docker network {network} {why}: create it with the same options on all hosts")]
+    DockerNetwork { network: String, why: String },
+    #[error(
+        "the network {network} has enable_icc=false, so Docker drops the traffic of weft's gateways and published ports there: remove that option, and keep the containers apart by a policy"
+    )]
+    PortsKeptApart { network: String },
     #[error("{0}")]
     GatewayBridge(gateway_bridge::Fault),
 
@@ -372,7 +378,10 @@ impl Warning {
             Self::PolicyNotUnderstood { .. } => Code::PolicyNotUnderstood,
             Self::PolicyBypass { .. } => Code::PolicyBypass,
             Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
-            Self::ProjectNetwork { .. } => return Diagnosis::refining(Code::RangeDiffers, "project_differs"),
+            Self::PortsKeptApart { .. } => Code::Kernel,
+            Self::ProjectNetwork { .. } | Self::DockerNetwork { .. } => {
+                return Diagnosis::refining(Code::RangeDiffers, "project_differs");
+            }
             Self::ProjectUnrecorded { .. } => return Diagnosis::refining(Code::Other, PROJECT_UNRECORDED),
             Self::GatewayBridge(_) => return Diagnosis::refining(Code::Kernel, "gateway_bridge"),
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,

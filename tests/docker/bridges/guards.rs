@@ -107,6 +107,7 @@ fn a_network_that_cannot_cross_hosts_is_refused_with_the_remedy() {
         ("", "name it with --subnet"),
         ("--subnet 172.16.8.0/22", "overlaps 172.16.8.0/24"),
         ("--subnet 172.16.4.0/22", "-o com.docker.network.driver.mtu=1376"),
+        ("--subnet 172.16.4.0/22 -o weft.fixd=1", "takes only weft.network and weft.fixed"),
         ("--subnet 172.16.4.0/22 -d macvlan -o parent=eth0", "is for Docker's bridge driver"),
     ] {
         let create = format!("docker network create --ipam-driver weft-bridge {options} shop");
@@ -115,6 +116,19 @@ fn a_network_that_cannot_cross_hosts_is_refused_with_the_remedy() {
         let printed = bed.sh("node01", &line);
         assert!(printed.contains(reason), "{options}: {printed}");
     }
+}
+
+#[test]
+fn enable_icc_holds_across_hosts_and_the_check_names_what_it_blocks() {
+    let bed = hosts(2);
+    let create = create_line("shop -o com.docker.network.bridge.enable_icc=false", 4);
+    bed.on_all(|bed, host| drop(bed.sh(host, &create)));
+    let web = serve(&bed, "node01", "web", "-p 8080:80");
+    serve(&bed, "node02", "client", "");
+    wait_for_text(&bed, "node02", "docker exec client timeout 2 wget -qO- 10.77.0.1:8080", "web");
+    assert!(bed.ping("node02", "client", &web).is_err());
+    bed.sh("node01", "weft service add www --label role=web --port 80 --publish 8001:80");
+    wait_for_text(&bed, "node01", "weft check", "the network shop has enable_icc=false");
 }
 
 /// Returns the name of a host's bridge for the network `shop`.

@@ -15,7 +15,8 @@ use weft_wire::MacAddr;
 
 use super::interlock::{ADOPTED, PORT_PREFIX};
 use crate::nft::Field::{
-    ArpSaddrIp, EtherDaddr, EtherSaddr, Iifgroup, Iifname, L4proto, Mark, Oifgroup, Oifname, Saddr, SaddrType,
+    ArpSaddrIp, Daddr, EtherDaddr, EtherSaddr, Iifgroup, Iifname, L4proto, Mark, Oifgroup, Oifname, PacketType, Saddr,
+    SaddrType,
 };
 use crate::nft::protocol::{ICMP, ICMPV6};
 use crate::nft::{Chain, Family, Hook, LOCAL, Rule, Table, TableId, Test};
@@ -26,6 +27,11 @@ pub const TABLES: [TableId; 2] =
 /// The prefix of the names that Docker gives the ports of its bridges.
 pub const DOCKER_PORT_PREFIX: &str = "veth";
 
+/// The bit of the mark of a frame on an internal bridge that one of weft's gateways or published ports carries.
+pub const OUTSIDE_ADDRESS: u32 = 0x8000_0000;
+
+/// The packet types of broadcast and multicast frames.
+const TO_MANY: [u8; 2] = [1, 2];
 /// The bit of the mark of a packet that one of the host's own containers has sent to the host.
 const FROM_CONTAINER: u32 = 0x4000_0000;
 /// The priority of all chains: before connection tracking, the policies and the rules of Docker.
@@ -54,6 +60,7 @@ pub fn tables(bridges: &[JoinedBridge], mac: MacAddr) -> [Table; 2] {
     let [mut frames, mut packets] = TABLES.map(Table::new);
     close_ports(&mut frames, bridges);
     keep_gateway_local(&mut frames, bridges);
+    mark_outside_addresses(&mut frames, bridges);
     limit_routing(&mut packets, bridges, mac);
     [frames, packets]
 }
@@ -112,6 +119,21 @@ fn keep_gateway_local(table: &mut Table, bridges: &[JoinedBridge]) {
     }
     table.add_chain("input", Chain::filter(Hook::Input, PRIORITY, input));
     table.add_chain("output", Chain::filter(Hook::Output, PRIORITY, output));
+}
+
+/// Marks the frames between a container on an internal bridge and an outside address, while Docker's rules see them.
+fn mark_outside_addresses(table: &mut Table, bridges: &[JoinedBridge]) {
+    let mut marks = Vec::new();
+    for subnet in bridges.iter().filter(|bridge| bridge.docker.is_internal).flat_map(|bridge| bridge.docker.subnets()) {
+        let outward = Rule::new().in_subnet(Saddr, subnet).not_in_subnet(Daddr, subnet).ne(Oifgroup, ADOPTED);
+        let inward = Rule::new().in_subnet(Daddr, subnet).not_in_subnet(Saddr, subnet).ne(Iifgroup, ADOPTED);
+        marks.extend([outward, inward].map(|rule| rule.none_of(PacketType, TO_MANY).set_mark_bits(OUTSIDE_ADDRESS)));
+    }
+    if !marks.is_empty() {
+        table.add_chain("mark_outside", Chain::filter(Hook::Forward, PRIORITY, marks));
+        let unmark = Rule::new().clear_mark_bits(OUTSIDE_ADDRESS);
+        table.add_chain("unmark_outside", Chain::filter(Hook::Forward, -PRIORITY, [unmark]));
+    }
 }
 
 /// Lets the host serve only adopted containers on Docker's bridge, and only weft's own flows on its own.

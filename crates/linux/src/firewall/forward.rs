@@ -106,6 +106,16 @@ pub fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError
     combine_results(nft::accept(bridge, &all_classes, &handled_by_iptables), result)
 }
 
+/// Lets the frames that weft has marked for their outside addresses cross an internal bridge of Docker's. The operator's
+/// rules go on deciding between its containers.
+///
+/// # Errors
+/// A tool refuses the rule.
+pub(crate) fn accept_outside_addresses(bridge: &str) -> Result<Forwarding, ForwardError> {
+    let filters = xtables::all().into_iter().filter(|filter| filter.family.is_filtered() && filter.is_in_use());
+    filters.map(|filter| filter.accept_outside_addresses(bridge)).fold(Ok(Forwarding::NotFiltered), combine_results)
+}
+
 /// Returns the classes of traffic that a filter for these IP versions must accept.
 fn required_classes(families: &[Family], is_exposed: bool) -> Vec<Traffic> {
     let mut classes = Vec::new();
@@ -121,6 +131,9 @@ fn required_classes(families: &[Family], is_exposed: bool) -> Vec<Traffic> {
 /// Removes weft's accept rules for a bridge. Does nothing if there are none.
 pub fn remove(bridge: &str) {
     remove_rules(bridge, &Traffic::ALL);
+    for filter in xtables::all() {
+        filter.remove_outside_addresses(bridge);
+    }
 }
 
 /// Removes the accept rules for a bridge that only an exposed host needs.

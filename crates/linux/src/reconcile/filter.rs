@@ -52,6 +52,9 @@ impl Reconcile for Filter {
         for removed in previous.bridges.difference(&spec.bridges) {
             forward::remove(removed);
         }
+        for removed in previous.internal_bridges.difference(&spec.internal_bridges) {
+            forward::remove(removed);
+        }
         for new in spec.bridges.difference(&previous.bridges) {
             forward::remove_duplicates(new);
         }
@@ -86,6 +89,7 @@ impl Reconcile for Filter {
             }
             results.push(forward::accept(bridge, is_exposed));
         }
+        results.extend(spec.internal_bridges.iter().map(|bridge| forward::accept_outside_addresses(bridge)));
         results.push(self.block_router_advertisements(spec));
         if spec.has_ipv6 {
             results.push(forward::check_reverse_path(&spec.bridges));

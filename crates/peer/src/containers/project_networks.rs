@@ -71,6 +71,9 @@ impl ProjectNetworks {
             let ((host, _), other) = namesakes.find(|(_, other)| describe(other) != describe(own))?;
             format!("is {} here, but {} on {}", describe(own), describe(other), mesh.nickname(*host))
         };
+        if own.project.is_empty() {
+            return Some(Warning::DockerNetwork { network: own.name.clone(), why });
+        }
         Some(Warning::ProjectNetwork { project: own.project.clone(), network: own.name.clone(), why })
     }
 }

@@ -67,11 +67,11 @@ impl Sources<'_> {
         let selectors = &self.derived.selectors;
         let leads_outside =
             !selectors.gateways.is_empty() || selectors.services.iter().any(|service| service.options().publish_local);
-        let internal =
-            self.networks.docker_bridges().filter(|bridge| leads_outside && bridge.docker.drops_outside_addresses);
-        let own = self.networks.up().map(|(.., bridge)| bridge.to_owned());
+        let joined = self.networks.docker_bridges().map(|bridge| bridge.docker);
+        let internal = joined.filter(|bridge| leads_outside && bridge.is_internal && !bridge.keeps_ports_apart);
         desired.filter.set(HostFilter {
-            bridges: own.chain(internal.map(|bridge| bridge.docker.name)).collect(),
+            bridges: self.networks.up().map(|(.., bridge)| bridge.to_owned()).collect(),
+            internal_bridges: internal.map(|bridge| bridge.name).collect(),
             has_ipv6: ranges.iter().any(|range| range.addr().is_ipv6()),
             needs_bridge_netfilter: self.cluster.is_node() && self.containers.local().next().is_some(),
             exposed,

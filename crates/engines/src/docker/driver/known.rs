@@ -58,7 +58,7 @@ pub(super) async fn report_projects(docker: &Docker, router: &Client) -> anyhow:
     let mut reports = Vec::new();
     for network in docker.networks(|_| true).await?.into_iter().filter(|network| network.scope != "swarm") {
         let project = network.options.get(PROJECT_OPTION).cloned().or_else(|| project_of(&network.labels));
-        let Some(project) = project.or_else(|| is_bridged(&network).then(|| network.name.clone())) else {
+        let Some(project) = project.or_else(|| is_bridged(&network).then(String::new)) else {
             continue;
         };
         let mut report = ProjectNetwork::default();

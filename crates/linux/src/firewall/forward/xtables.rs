@@ -6,6 +6,7 @@ use std::fs;
 use std::process::Output;
 
 use weft_desired::nft::{self, TableId};
+use weft_desired::tables::docker_bridges::OUTSIDE_ADDRESS;
 
 use super::placement::{Role, valid_positions};
 use super::{COMMENT, ForwardError, Forwarding, Traffic, run, stdout_of, tool_error};
@@ -144,6 +145,25 @@ impl Filter {
         Ok(result)
     }
 
+    /// Adds the rule for marked frames with outside addresses, if Docker uses this filter.
+    pub(super) fn accept_outside_addresses(&self, bridge: &str) -> Result<Forwarding, ForwardError> {
+        let rule = rule_for_outside_addresses(bridge);
+        if self.run(&["-C", DOCKER_USER], &rule)?.status.success() {
+            return Ok(Forwarding::Accepted);
+        }
+        if !self.run(&["-C", FORWARD, "-j", DOCKER_USER], &[])?.status.success() {
+            return Ok(Forwarding::NotFiltered);
+        }
+        self.run_checked(&["-I", DOCKER_USER], &rule).map(|_| Forwarding::NowAccepted)
+    }
+
+    /// Removes the rule of [`Self::accept_outside_addresses`].
+    pub(super) fn remove_outside_addresses(&self, bridge: &str) {
+        if self.is_in_use() {
+            self.delete_all(DOCKER_USER, &rule_for_outside_addresses(bridge));
+        }
+    }
+
     /// Adds the rules for routed traffic to `FORWARD`, or moves them behind rules that the operator has appended.
     fn accept_routed(&self, bridge: &str, forward: &[String]) -> Result<Forwarding, ForwardError> {
         let mut table = Vec::new();
@@ -258,6 +278,14 @@ fn rule(bridge: &str, class: Traffic) -> Vec<String> {
         Traffic::Replies => format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED"),
         Traffic::Translated => format!("-o {bridge} -m conntrack --ctstate DNAT"),
     };
+    accepting(&matches)
+}
+
+fn rule_for_outside_addresses(bridge: &str) -> Vec<String> {
+    accepting(&format!("-i {bridge} -o {bridge} -m mark --mark {OUTSIDE_ADDRESS:#x}/{OUTSIDE_ADDRESS:#x}"))
+}
+
+fn accepting(matches: &str) -> Vec<String> {
     let rule = format!("{matches} -m comment --comment {COMMENT} -j ACCEPT");
     rule.split(' ').map(str::to_owned).collect()
 }

@@ -136,6 +136,12 @@ fn describe(network: &Network, older: &[DockerBridge]) -> Result<DockerBridge, P
     if network.driver != "bridge" {
         return Err(PluginError::NoBridgeDriver(network.driver.clone()));
     }
+    let known = [NETWORK_OPTION, FIXED_OPTION];
+    if let Some(name) = network.options.keys().find(|name| name.starts_with("weft.") && !known.contains(&name.as_str()))
+    {
+        let wanted = "left out: Docker's bridge takes only weft.network and weft.fixed";
+        return Err(PluginError::Option { name: name.clone(), wanted });
+    }
     let key = key_of(network)?;
     let option = |name: &str| network.options.get(name).map(String::as_str).filter(|value| !value.is_empty());
     if option(NETWORK_OPTION) == Some("default") || older.iter().any(|bridge| bridge.key == key) {
@@ -151,7 +157,8 @@ fn describe(network: &Network, older: &[DockerBridge]) -> Result<DockerBridge, P
     bridge.reserved.extend(option(FIXED_OPTION).unwrap_or_default().split(',').flat_map(str::parse::<IpAddr>));
     bridge.mtu = option(MTU_OPTION).and_then(|mtu| mtu.parse().ok()).filter(|mtu| *mtu > 0).unwrap_or(DOCKER_MTU);
     let has_icc = option("com.docker.network.bridge.enable_icc").is_none_or(|value| value.starts_with(['t', 'T', '1']));
-    bridge.drops_outside_addresses = network.internal && has_icc;
+    bridge.keeps_ports_apart = !has_icc;
+    bridge.is_internal = network.internal;
     Ok(bridge)
 }
 
