@@ -51,7 +51,8 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     in_parallel(&machines, |machine| machine.sh(&format!("{TRACES} >before\n{FIREWALL}\n{PROJECT}")))?;
     let [first, second] = &machines;
     first.sh("cd shop; docker compose up -d db")?;
-    second.sh(&format!("{SINGLE}; cd shop; docker compose up -d --no-deps web"))?;
+    second.sh("cd shop; docker compose up -d --no-deps web")?;
+    second.sh(SINGLE)?;
     first.wait("db reaches web", START_TIMEOUT, "docker exec shop-db-1 busybox wget -qO- web")?;
     first.sh(POLICY)?;
     check(&machines)?;
