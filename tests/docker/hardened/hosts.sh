@@ -107,7 +107,7 @@ project() {
 
 # container NAME NUMBER NETWORK
 container() {
-    docker run -d --name "$1" --net "$3" --publish={"$2080:80","$2081:81","127.0.0.1:$2082:82"}/{tcp,udp} \
+    docker run -d --name "$1" --net "$3" --publish={"${2}080:80","${2}081:81","127.0.0.1:${2}082:82"}/{tcp,udp} \
         busybox sleep infinity
 }
 
