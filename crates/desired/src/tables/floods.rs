@@ -39,9 +39,9 @@ pub fn table<'a>(ports: impl IntoIterator<Item = (&'a str, &'a BTreeSet<MacAddr>
     let link_local =
         [to_ipv4_groups(24), to_ipv6_groups(0xff02, 16), to_ipv6_groups(0xff12, 16), to_ipv6_groups(0xff32, 16)];
     let broadcast = Rule::new().eq(EtherDaddr, MacAddr::from_bytes([0xff; 6]));
-    let storms = link_local.iter().cloned().chain([broadcast]).map(|rule| rule.goto("limit"));
+    let storms = link_local.iter().cloned().chain([broadcast]).map(|rule| rule.goto("limit_senders"));
     let limits = from_container().map(|rule| rule.over_rate([Iifname], "senders", MAX_FLOODS_PER_SECOND).drop());
-    table.add_chain("limit", Chain::new(limits));
+    table.add_chain("limit_senders", Chain::new(limits));
     table.add_chain("storms", Chain::filter(Hook::Prerouting, -300, storms));
 
     let unwanted = Rule::new().in_set([Oifname], "selective").not_in_set([Oifname, EtherDaddr], "listeners").drop();
