@@ -20,6 +20,11 @@ use crate::{
 /// The router's default socket; root only.
 pub const DEFAULT_SOCKET: &str = "/run/weft/weft.sock";
 
+/// Returns the file that says why the service could not start a router on this control socket.
+pub fn failure_beside(socket: &std::path::Path) -> std::path::PathBuf {
+    socket.with_extension("failure")
+}
+
 /// `GET`: [`Report`].
 pub const STATUS: &str = "/status";
 /// `GET`: Prometheus text.
@@ -107,6 +112,8 @@ pub const PROJECT_NETWORKS: &str = "/project-networks";
 pub const DOCKER_BRIDGES: &str = "/docker-bridges";
 /// `PUT`: a list of [`Fault`](crate::gateway_bridge::Fault).
 pub const GATEWAY_BRIDGE_FAULTS: &str = "/gateway-bridge/faults";
+/// `PUT`: a list of [`ContainerFault`](crate::container_fault::ContainerFault).
+pub const CONTAINER_FAULTS: &str = "/container-faults";
 /// `PUT` with [`SetLabels`]: [`FormerLabels`], when the container's policies are in force.
 pub const LABELS: &str = "/labels/{container}";
 /// `GET`: [`Gateways`].

@@ -5,6 +5,7 @@ mod older_router;
 use hyper::Method;
 
 use super::{Called, Client, default_if_unsupported};
+use crate::container_fault::ContainerFault;
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
 use crate::project::{DockerBridge, ProjectNetwork};
 use crate::{ContainerId, gateway_bridge, routes};
@@ -61,6 +62,11 @@ impl Client {
     /// Reports the faults of Docker's gateway bridge, which the router shows as warnings.
     pub async fn set_gateway_bridge_faults(&self, faults: &[gateway_bridge::Fault]) -> Called<()> {
         default_if_unsupported(self.send(Method::PUT, routes::GATEWAY_BRIDGE_FAULTS, Some(&faults)).await)
+    }
+
+    /// Reports the settings that Docker's containers lack, which the router shows as warnings.
+    pub async fn set_container_faults(&self, faults: &[ContainerFault]) -> Called<()> {
+        default_if_unsupported(self.send(Method::PUT, routes::CONTAINER_FAULTS, Some(&faults)).await)
     }
 
     /// Returns the records of this host's containers.

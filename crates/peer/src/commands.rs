@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tracing::info;
+use weft_api::container_fault::ContainerFault;
 use weft_api::gateway::Gateway as GatewaySpec;
 use weft_api::inspection::Inspect;
 use weft_api::project::ProjectNetwork;
@@ -56,6 +57,15 @@ impl Peer {
         self.warnings.lasting.retain(|old| !matches!(old, Warning::GatewayBridge(fault) if !faults.contains(fault)));
         for fault in faults.into_iter().take(MAX_NAMED) {
             self.warnings.add(Warning::GatewayBridge(fault));
+        }
+        Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
+    /// Replaces the warnings about the settings that Docker's containers lack.
+    pub fn set_container_faults(&mut self, faults: Vec<ContainerFault>) -> Outcome<()> {
+        self.warnings.lasting.retain(|old| !matches!(old, Warning::Container(fault) if !faults.contains(fault)));
+        for fault in faults.into_iter().take(MAX_NAMED) {
+            self.warnings.add(Warning::Container(fault));
         }
         Ok(self.reply(Save::No, Enforce::No).with(()))
     }

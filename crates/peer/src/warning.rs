@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use thiserror::Error;
 use weft_api::codes::{Code, Diagnosis};
+use weft_api::container_fault::ContainerFault;
 use weft_api::gateway_bridge;
 use weft_api::report::OPEN_WARNING;
 use weft_gossip::Kind;
@@ -275,6 +276,8 @@ pub(crate) enum Warning {
     PortsKeptApart { network: String },
     #[error("{0}")]
     GatewayBridge(gateway_bridge::Fault),
+    #[error("{0}")]
+    Container(ContainerFault),
 
     // Kubernetes
     #[error(
@@ -384,6 +387,7 @@ impl Warning {
             }
             Self::ProjectUnrecorded { .. } => return Diagnosis::refining(Code::Other, PROJECT_UNRECORDED),
             Self::GatewayBridge(_) => return Diagnosis::refining(Code::Kernel, "gateway_bridge"),
+            Self::Container(_) => return Diagnosis::refining(Code::Kernel, "container_setting"),
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,
             Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,
             Self::KubernetesSilent { .. } => Code::KubernetesSilent,

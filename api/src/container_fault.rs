@@ -1,0 +1,50 @@
+//! The settings inside Docker's containers that the plugin cannot restore, which the router shows as warnings.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A setting that a container lacks. `PUT /container-faults` takes a list of all.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ContainerFault {
+    /// The container's name.
+    pub container: String,
+    /// The setting that it lacks.
+    pub setting: Setting,
+    /// The error of the last attempt to restore the setting.
+    pub why: String,
+}
+
+/// A thing that the plugin sets inside a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Setting {
+    /// The container's address on a project network is that of its default route and of its published ports.
+    OwnAddress,
+    /// The container's `/etc/hosts` gives its host name an IPv4 address.
+    OwnName,
+}
+
+impl ContainerFault {
+    /// Creates a fault from its fields.
+    pub const fn new(container: String, setting: Setting, why: String) -> Self {
+        Self { container, setting, why }
+    }
+}
+
+/// Formats a warning, which ends with its remedy.
+impl fmt::Display for ContainerFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { container, setting, why } = self;
+        let effect = match setting {
+            Setting::OwnAddress => "does not have its published ports and its default route at its address on weft",
+            Setting::OwnName => "has no IPv4 address for its host name in /etc/hosts",
+        };
+        write!(
+            f,
+            "the container {container} {effect}, which weft cannot restore ({why}): run `docker restart {container}`"
+        )
+    }
+}
