@@ -93,7 +93,7 @@ async fn all(client: &Client) -> anyhow::Result<Vec<ListedInterface>> {
     };
     match Docker::open().await {
         Ok(docker) => list_with_records(&records, Some(&docker)).await,
-        Err(DockerError::Absent { .. }) => list_with_records(&records, None).await,
+        Err(DockerError::Absent { .. } | DockerError::Stopped) => list_with_records(&records, None).await,
         Err(error) => Err(error.into()),
     }
 }

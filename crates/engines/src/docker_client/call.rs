@@ -114,6 +114,7 @@ impl Call<'_> {
     async fn response_body(&self) -> Result<Bytes, DaemonError> {
         let whole = async {
             let request = self.request()?;
+            self.daemon.ensure_started()?;
             exchange(self.daemon.connect().await?, request, MAX_RESPONSE_SIZE)
                 .await
                 .map_err(|error| self.read_error(error))
@@ -127,6 +128,7 @@ impl Call<'_> {
 
     /// Sends the request and returns the response body as a stream. An error status becomes an error.
     async fn open_stream(&self) -> Result<Incoming, DaemonError> {
+        self.daemon.ensure_started()?;
         let response = self.daemon.send(self.request()?.map(full)).await?;
         let status = response.status();
         if is_accepted(status) {

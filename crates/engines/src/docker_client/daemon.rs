@@ -14,6 +14,8 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::UnixStream;
 
+use super::process;
+
 /// An HTTP body, either built locally or forwarded by the proxy.
 pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
 
@@ -50,6 +52,14 @@ impl DaemonError {
 }
 
 impl Daemon {
+    /// Fails if a connection would start a dockerd that is stopped. Only the calls of Docker's own clients may do that.
+    pub(super) fn ensure_started(&self) -> Result<(), DaemonError> {
+        if process::would_start_dockerd(&self.0) {
+            return Err(DaemonError::Failed(connect_error_message(self, &ErrorKind::ConnectionRefused.into())));
+        }
+        Ok(())
+    }
+
     /// Opens a connection.
     pub(crate) async fn connect(&self) -> Result<UnixStream, DaemonError> {
         UnixStream::connect(&self.0).await.map_err(|error| DaemonError::Failed(connect_error_message(self, &error)))

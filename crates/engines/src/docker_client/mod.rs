@@ -7,6 +7,7 @@ mod call;
 mod daemon;
 pub(crate) mod model;
 mod names;
+mod process;
 pub(crate) mod swarm;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,10 +123,15 @@ pub struct ListedContainer {
 }
 
 impl ListedContainer {
+    /// Returns the container's name without the slash in front.
+    pub(crate) fn short_name(&self) -> &str {
+        self.name.trim_start_matches('/')
+    }
+
     /// Returns whether this container shares the network namespace of `owner`.
     pub(crate) fn is_behind(&self, owner: &Self) -> bool {
         let named = self.namespace_owner.as_deref();
-        named.is_some_and(|named| named == owner.id.as_str() || named == owner.name.trim_start_matches('/'))
+        named.is_some_and(|named| named == owner.id.as_str() || named == owner.short_name())
     }
 }
 
@@ -161,6 +167,8 @@ pub struct Endpoint {
     pub mac: Option<MacAddr>,
     /// The endpoint's IPv4 and IPv6 addresses.
     pub addresses: Vec<IpAddr>,
+    /// The addresses that the container asks for by number.
+    pub fixed: Vec<IpAddr>,
 }
 
 /// An event from Docker.
@@ -189,6 +197,9 @@ pub enum DockerError {
         /// The path at which the socket was expected.
         socket: PathBuf,
     },
+    /// dockerd is stopped, and systemd would start it for a caller.
+    #[error("dockerd is stopped, and weft does not start it: run `systemctl start docker`")]
+    Stopped,
     /// `DOCKER_HOST` names something other than a local Unix socket.
     #[error("DOCKER_HOST={0} is not a unix socket (unix:///PATH): containers can be attached on their own host only")]
     Remote(String),
@@ -243,10 +254,18 @@ impl Docker {
             let socket = socket.to_owned();
             return Err(DockerError::Absent { socket });
         }
+        if process::would_start_dockerd(socket) {
+            return Err(DockerError::Stopped);
+        }
         let docker = Self { daemon: socket.into() };
         // The socket may exist without a daemon listening on it.
         docker.get("/version").run().await?;
         Ok(docker)
+    }
+
+    /// Returns the id of the daemon's process, if that is visible.
+    pub(crate) fn process(&self) -> Option<u32> {
+        process::dockerd_at(&self.daemon.0)
     }
 
     /// Returns whether the daemon accepts new calls; while shutting down it only finishes existing ones.
@@ -446,6 +465,25 @@ impl Docker {
         Ok(())
     }
 
+    /// Removes the local networks whose driver matches and that no container needs. Returns the drivers of the others.
+    pub async fn remove_unused_networks(&self, driver: impl Fn(&str) -> bool) -> Result<BTreeSet<String>, DockerError> {
+        let mut needed = BTreeSet::new();
+        for network in self.networks_with(|network| driver(network.carrier()) && network.scope != "swarm").await? {
+            if self.is_network_used(&network.id).await? {
+                needed.insert(network.carrier().to_owned());
+            } else {
+                self.remove_network(&network.id).await?;
+            }
+        }
+        Ok(needed)
+    }
+
+    /// Returns the Compose projects that have a network whose driver matches.
+    pub async fn projects_on(&self, driver: impl Fn(&str) -> bool) -> Result<BTreeSet<String>, DockerError> {
+        let networks = self.networks_with(|network| driver(network.carrier())).await?;
+        Ok(networks.iter().filter_map(|network| project_of(&network.labels)).collect())
+    }
+
     /// Moves stopped containers from a deleted network of this name to the new one, and returns their names. Docker
     /// refers to networks by id, so they would otherwise fail to start.
     pub async fn reconnect(&self, name: &str, id: &str) -> Result<Vec<String>, DockerError> {
@@ -530,25 +568,33 @@ impl Docker {
         Ok(self.delete(&path).run().await?)
     }
 
-    /// Returns the ids and names of containers that should restart but that Docker failed to start because of weft.
-    /// `network` names Docker's weft network. Containers that never ran or were stopped have no such error.
+    /// Returns the ids and names of containers that should restart but that Docker failed to start because of weft, in
+    /// the order in which to start them. `network` names Docker's weft network. Containers that never ran or were
+    /// stopped have no such error.
     ///
     /// Docker tries only once, whatever the restart policy: the policy applies only after a successful start.
     pub async fn failed_restarts(&self, network: &str) -> Result<Vec<(String, String)>, DockerError> {
-        let mut found = Vec::new();
-        for summary in self.list("status", "exited").await? {
+        let mut found: Vec<(String, String)> = Vec::new();
+        let mut others = Vec::new();
+        // Docker lists the newest first, and a container is usually younger than those that it needs.
+        for summary in self.list("status", "exited").await?.into_iter().rev() {
             // A container that Docker failed to start never has exit code 0.
-            if summary.status.contains("(0)") {
-                continue;
-            }
-            let Some(id) = summary.id else {
+            let Some(id) = summary.id.filter(|_| !summary.status.contains("(0)")) else {
                 continue;
             };
-            let details = self.details(&id).find().await?;
-            if let Some(details) = details.filter(|found| is_failed_restart(found, network)) {
-                found.push((id, details.name.trim_start_matches('/').to_owned()));
+            let Some(details) = self.details(&id).find().await?.filter(should_restart) else {
+                continue;
+            };
+            let container = (id, details.name.trim_start_matches('/').to_owned());
+            if has_failed_by_weft(&details, network) {
+                found.push(container);
+            } else {
+                others.extend(details.state.map(|state| (container, state.error)));
             }
         }
+        // A container that shares a namespace of one of these has failed with it.
+        others.retain(|(_, error)| error.contains("running") && found.iter().any(|owner| is_named_in(error, owner)));
+        found.extend(others.into_iter().map(|(container, _)| container));
         Ok(found)
     }
 
@@ -690,6 +736,10 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         .map(|(network, settings)| Endpoint {
             network,
             priority: settings.gateway_priority.as_i64().unwrap_or(0),
+            fixed: ["IPv4Address", "IPv6Address"]
+                .iter()
+                .filter_map(|family| settings.ipam_config[family].as_str()?.parse().ok())
+                .collect(),
             id: settings.endpoint_id,
             mac: settings.mac.parse().ok(),
             addresses: [settings.ipv4, settings.ipv6].into_iter().filter_map(|addr| addr.parse().ok()).collect(),
@@ -816,7 +866,7 @@ const WRAPPED_ERROR_SEPARATOR: &str = ": ";
 /// The prefix of Go's zero timestamp, which Docker reports for something that has never happened.
 const ZERO_TIMESTAMP_PREFIX: &str = "0001-01-01";
 /// The restart policies by which Docker starts a container again.
-const RESTARTING_POLICIES: [&str; 3] = ["always", "unless-stopped", "on-failure"];
+pub(crate) const RESTARTING_POLICIES: [&str; 3] = ["always", "unless-stopped", "on-failure"];
 
 impl DockerError {
     /// Returns whether Docker itself refused, and will again, as opposed to weft's plugin, which may be waiting for the
@@ -836,19 +886,24 @@ fn is_missing_plugin_error(message: &str) -> bool {
     MISSING_PLUGIN_ERRORS.iter().any(|text| message.contains(text))
 }
 
-/// Returns whether a container should restart but Docker failed to start it because of weft, see [`Docker::failed_restarts`].
-fn is_failed_restart(found: &ContainerDetails, network: &str) -> bool {
-    let Some(state) = &found.state else {
-        return false;
-    };
-    let error = &state.error;
+/// Returns whether a container has run before, and has a policy by which Docker starts it again.
+fn should_restart(found: &ContainerDetails) -> bool {
+    let started_at = found.state.as_ref().map_or("", |state| &state.started_at);
+    let has_run = !started_at.is_empty() && !started_at.starts_with(ZERO_TIMESTAMP_PREFIX);
+    has_run && RESTARTING_POLICIES.contains(&found.host_config.restart_policy.name.as_str())
+}
+
+/// Returns whether a container's last start has failed because of weft, whose Docker network has this name.
+fn has_failed_by_weft(found: &ContainerDetails, network: &str) -> bool {
+    let error = found.state.as_ref().map_or("", |state| &state.error);
     let is_on_weft_network = found.network_settings.networks.contains_key(network);
     let network_was_gone = error.starts_with("network ") && error.ends_with(" not found");
-    let is_caused_by_weft =
-        (is_on_weft_network && network_was_gone) || error.contains(WEFT_ERROR_PREFIX) || is_missing_plugin_error(error);
-    let has_run = !state.started_at.is_empty() && !state.started_at.starts_with(ZERO_TIMESTAMP_PREFIX);
-    let should_restart = RESTARTING_POLICIES.contains(&found.host_config.restart_policy.name.as_str());
-    is_caused_by_weft && has_run && should_restart
+    (is_on_weft_network && network_was_gone) || error.contains(WEFT_ERROR_PREFIX) || is_missing_plugin_error(error)
+}
+
+/// Returns whether one of Docker's errors has a container's id or name among its words.
+fn is_named_in(error: &str, (id, name): &(String, String)) -> bool {
+    error.split([' ', ':', '/']).any(|word| word == id || word == name)
 }
 
 /// The state and start-up settings of a Docker container, such as Weave Net's router.

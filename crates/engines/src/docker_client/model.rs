@@ -64,6 +64,7 @@ objects! {
 
     struct State {
         running: bool = "Running",
+        restarting: bool = "Restarting",
         paused: bool = "Paused",
         pid: i64 = "Pid",
         error: String = "Error",
