@@ -1,8 +1,8 @@
 //! `weft plugin`: the Docker network plugin's socket, in a process of its own.
 //!
 //! The plugin is separate from the router because dockerd waits indefinitely for this socket's owner, and for seconds at
-//! startup if there is none. So the plugin outlives the router, to report that it has stopped, and has no state to
-//! lose. The router starts it, and restarts it if it dies.
+//! startup if there is none. So the plugin outlives the router, to report that it has stopped, and keeps no
+//! state of its own. The router starts it, and restarts it if it dies.
 //!
 //! The newest plugin owns the socket: it takes over the path atomically, and the previous one exits when it notices. So
 //! there is never a moment without a plugin, and deleting the socket stops it.
@@ -32,11 +32,12 @@ use weft_api::Client;
 use weft_api::types::LogLevel;
 use weft_engines::docker::driver::{self, Plugin, PluginResponse, Role};
 use weft_engines::docker::proxy::own_socket;
-use weft_engines::docker::watch;
+use weft_engines::docker::{absent_plugin, watch};
 use weft_linux::container::docker_queries::EarlyRedirects;
 use weft_linux::system::process::raise_file_limit;
 use weft_linux::system::{executor, files, priority};
 use weft_settings::parse::log_level_name;
+use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 use weft_settings::{Settings, weave};
 
 use super::names::{Ending, Forwarder};
@@ -50,6 +51,8 @@ use crate::process::supervisor::{FirstStart, Restart, Supervisor};
 pub struct PluginConfig {
     /// The router's control socket.
     pub router: PathBuf,
+    /// The router's state directory.
+    pub state_dir: PathBuf,
     /// The socket at which dockerd looks for the plugin.
     pub socket: PathBuf,
     /// Whether the plugin creates its Docker network, and again if that is removed.
@@ -81,10 +84,14 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
         listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
+    if let Err(error) = absent_plugin::remove_all() {
+        warn!(%error, "Docker will not wait for a plugin that starts late");
+    }
     let router = Client::new(&config.router);
     let network = docker_network(weave::is_called_as_weave());
     let early = Arc::new(EarlyRedirects::default());
     let plugin = Plugin::new(router.patient(), role);
+    let plugin = if role == Role::Host { plugin.with_address_book(&config.state_dir) } else { plugin };
     let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(Arc::clone(&early)) } else { plugin });
     // Once-per-host work is left to the host's own plugin.
     let mut forwarder = None;
@@ -94,9 +101,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
             raise_file_limit().context("cannot raise the limit of open files")?;
             forwarder = Some(Forwarder::start(router.clone(), local_names, early)?);
         }
-        let maintained = config.maintains_network.then_some(network);
-        tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), maintained, sender));
-        tokio::spawn(watch::retry_failed_starts(router, network));
+        tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, sender));
         tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
         start_adopting(Arc::clone(&plugin))?;
     }
@@ -160,11 +165,11 @@ pub fn socket_for_bridges(socket: &Path) -> PathBuf {
 
 /// The id of the process that calls the plugin, if it is visible.
 #[derive(Clone)]
-struct Caller(Option<i32>);
+struct Caller(Option<u32>);
 
 impl Connected<IncomingStream<'_, UnixListener>> for Caller {
     fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Self {
-        Self(stream.io().peer_cred().ok().and_then(|caller| caller.pid()).filter(|pid| *pid > 0))
+        Self(stream.io().peer_cred().ok().and_then(|caller| caller.pid()?.try_into().ok()).filter(|pid| *pid > 0))
     }
 }
 
@@ -273,12 +278,14 @@ pub(crate) fn is_docker_installed() -> bool {
 /// Starts the plugin as a process that outlives us, as soon as there is Docker, and again when it ends.
 pub(crate) fn keep_running(router: PathBuf, settings: &Settings) -> FirstStart {
     let plugin_socket = settings.plugin_socket.clone();
+    let state_dir = settings.state_dir.clone();
     let level = settings.log_level;
     let no_docker_names = settings.no_docker_names;
     let uses_weave_names = weave::uses_weave_names(settings.bridge.as_str());
     let docker = settings.docker_socket.clone().filter(|socket| overrules_docker_host(socket));
     SUPERVISOR.spawn("weft-plugin", is_docker_installed, move || {
         let mut command = program(&router, &plugin_socket, level);
+        command.arg("--state-dir").arg(&state_dir);
         if no_docker_names {
             command.arg("--no-docker-names");
         }
@@ -290,6 +297,24 @@ pub(crate) fn keep_running(router: PathBuf, settings: &Settings) -> FirstStart {
         }
         spawn(command)
     })
+}
+
+/// Starts a plugin for a router that cannot start, unless one runs. dockerd then gets a refusal with the cause at once,
+/// where it would wait for each network and container. The settings may be unreadable, so it has the default ones.
+pub fn start_without_router(router: &Path) -> io::Result<()> {
+    let socket = std::env::var_os("WEFT_PLUGIN_SOCKET").map_or_else(|| DEFAULT_PLUGIN_SOCKET.into(), PathBuf::from);
+    let state_dir = std::env::var_os("WEFT_STATE_DIR").map_or_else(|| DEFAULT_STATE_DIR.into(), PathBuf::from);
+    let has_served_docker = state_dir.join(driver::ADDRESS_BOOK_FILE).exists();
+    if !has_served_docker || UnixStream::connect(&socket).is_ok() {
+        return Ok(());
+    }
+    let mut command = program(router, &socket, LogLevel::Warning);
+    command.args(["--no-docker-network", "--no-docker-names", "--state-dir"]).arg(state_dir);
+    // These variables may be what is wrong.
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"WEFT_")) {
+        command.env_remove(name);
+    }
+    spawn(command).map(drop)
 }
 
 /// Returns whether the plugin is to use this Docker socket rather than the `DOCKER_HOST` that it inherits. It is if

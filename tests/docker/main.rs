@@ -34,6 +34,8 @@ mod overhead;
 mod plain;
 mod policies;
 mod projects;
+mod reboots;
+mod restoration;
 mod routers;
 mod runtime;
 mod services;

@@ -6,7 +6,7 @@ use clap::Args;
 use clap::builder::FalseyValueParser;
 use weft_api::types::LogLevel;
 use weft_daemon::docker::plugin::{self, PluginConfig};
-use weft_settings::paths::DEFAULT_PLUGIN_SOCKET;
+use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 
 use crate::{GlobalArgs, flags};
 
@@ -21,6 +21,9 @@ pub(crate) struct PluginArgs {
     /// Socket at which dockerd finds the plugin; its file name is the driver's name
     #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = flags::socket())]
     plugin_socket: PathBuf,
+    /// The router's state directory, in which the plugin notes the addresses of containers
+    #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
+    state_dir: PathBuf,
     /// Do not create or maintain the Docker network `weft`
     #[arg(long, env = "WEFT_NO_DOCKER_NETWORK", value_parser = FalseyValueParser::new())]
     no_docker_network: bool,
@@ -38,6 +41,7 @@ pub(crate) struct PluginArgs {
 pub(crate) fn run(global: &GlobalArgs, args: PluginArgs) -> anyhow::Result<()> {
     plugin::run(&PluginConfig {
         router: global.socket.clone(),
+        state_dir: args.state_dir,
         socket: args.plugin_socket,
         maintains_network: !args.no_docker_network,
         forwards_names: !args.no_docker_names,

@@ -5,6 +5,7 @@
 //! created through it. [`setup`] writes dockerd's configuration, [`watch`] follows Docker's events, and [`adopt`] takes
 //! over what Weave Net attached. All of them call dockerd through [`crate::docker_client`].
 
+pub mod absent_plugin;
 pub mod adopt;
 pub mod driver;
 pub mod managed;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
+use super::dockerd::Dockerd;
 use super::pool::AddressSpace;
 use super::swarm;
 use super::{Plugin, PluginError, PluginResponse, READY};
@@ -14,7 +15,7 @@ use super::{Plugin, PluginError, PluginResponse, READY};
 impl Plugin {
     /// Handles one request from dockerd. `path` is the URL's path, such as `/NetworkDriver.Join`; `body` is JSON or
     /// empty. `caller` is the id of the calling process, if that is visible.
-    pub async fn answer(&self, path: &str, body: &[u8], caller: Option<i32>) -> PluginResponse {
+    pub async fn answer(&self, path: &str, body: &[u8], caller: Option<u32>) -> PluginResponse {
         let call = path.trim_start_matches('/');
         self.respond(call, self.dispatch(call, body, caller)).await
     }
@@ -55,11 +56,13 @@ impl Plugin {
         &self,
         call: &str,
         body: &[u8],
-        caller: Option<i32>,
+        caller: Option<u32>,
     ) -> Result<Option<Value>, PluginError> {
         match call {
             "IpamDriver.ReleasePool" => self.release_pool(&parse_body(body)?),
-            "IpamDriver.ReleaseAddress" => self.release_address(parse_body(body)?).await?,
+            "IpamDriver.ReleaseAddress" => {
+                self.release_address(parse_body(body)?, caller.and_then(Dockerd::of).as_ref()).await?
+            }
             "NetworkDriver.CreateNetwork" => self.create_network(parse_body(body)?).await?,
             "NetworkDriver.DeleteNetwork" => self.delete_network(&parse_body(body)?).await?,
             "NetworkDriver.Leave" | "NetworkDriver.DeleteEndpoint" => {
@@ -78,7 +81,7 @@ impl Plugin {
     }
 
     /// Runs a call whose response carries data. Returns `None` for an unknown call.
-    async fn dispatch_query(&self, call: &str, body: &[u8], caller: Option<i32>) -> Result<Option<Value>, PluginError> {
+    async fn dispatch_query(&self, call: &str, body: &[u8], caller: Option<u32>) -> Result<Option<Value>, PluginError> {
         Ok(Some(match call {
             "Plugin.Activate" => json!({ "Implements": ["NetworkDriver", "IpamDriver"] }),
             "NetworkDriver.GetCapabilities" => {
@@ -92,7 +95,9 @@ impl Plugin {
                 "GlobalDefaultAddressSpace": AddressSpace::Global.label(),
             }),
             "IpamDriver.RequestPool" => self.request_pool(parse_body(body)?).await?,
-            "IpamDriver.RequestAddress" => self.request_address(parse_body(body)?).await?,
+            "IpamDriver.RequestAddress" => {
+                self.request_address(parse_body(body)?, caller.and_then(Dockerd::of).as_ref()).await?
+            }
             "NetworkDriver.AllocateNetwork" => swarm::allocate_network(parse_body(body)?),
             "NetworkDriver.CreateEndpoint" => self.create_endpoint(&parse_body(body)?).await?,
             "NetworkDriver.Join" => self.join(&parse_body(body)?).await?,

@@ -11,20 +11,20 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::info;
 use weft_api::endpoint::{AddressSpec, Attach, Detach, Owner};
 use weft_api::{CallError, Called, Cidr, Client, ContainerId};
 use weft_wire::NetworkKey;
 
+use super::choice::{Candidate, Origin};
+use super::dockerd::Dockerd;
 use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
-use super::{Leases, Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock};
+use super::{Leases, Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock, own_name};
 
 /// The time for which a requested pool is assumed to belong to a network being created. dockerd needs far less.
 const NETWORK_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The part of a call's time limit that is left for reporting that no address could be allocated.
-const ALLOCATION_TIMEOUT_MARGIN: Duration = Duration::from_millis(250);
 /// The interval between checks of whether dockerd has finished creating another network with the same subnet.
 const PENDING_POOL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -48,7 +48,11 @@ impl Plugin {
         }
     }
 
-    pub(super) async fn request_address(&self, request: RequestAddress) -> Result<Value, PluginError> {
+    pub(super) async fn request_address(
+        &self,
+        request: RequestAddress,
+        dockerd: Option<&Dockerd>,
+    ) -> Result<Value, PluginError> {
         let pool: Pool = request.pool_id.parse()?;
         let is_gateway = request.is_gateway();
         let wanted = parse_address(&request.address)?;
@@ -65,25 +69,28 @@ impl Plugin {
                     || pool.space == AddressSpace::Global
                     || self.has_pending_pool(|pending| *pending == pool);
                 self.claim(&pool, addr, shared).await?;
-                lock(&self.released).handle_assigned(addr, None);
+                self.handle_assigned(addr, request.container().map(Candidate::named), true);
                 addr
             }
-            None => {
-                let addr = self.allocate(&pool, request.container()).await?;
-                lock(&self.released).handle_assigned(addr, request.container());
-                addr
-            }
+            None => self.allocate(&pool, Origin { container: request.container(), network: None, dockerd }).await?,
         };
         Ok(json!({ "Address": pool.with_prefix(addr), "Data": {} }))
     }
 
-    pub(super) async fn release_address(&self, request: RequestAddress) -> Result<(), PluginError> {
+    pub(super) async fn release_address(
+        &self,
+        request: RequestAddress,
+        dockerd: Option<&Dockerd>,
+    ) -> Result<(), PluginError> {
         let pool: Pool = request.pool_id.parse()?;
         let Some(addr) = parse_address(&request.address)? else {
             return Ok(());
         };
         if addr == pool.subnet.addr() || self.is_held_by_manager(&pool) {
             return Ok(());
+        }
+        if let (Some(dockerd), IpAddr::V4(addr)) = (dockerd, addr) {
+            own_name::remove(dockerd, addr);
         }
         let _scan_guard = self.reserved_addresses.scan_lock.lock().await;
         if let Some(leases) = self.leases(&pool) {
@@ -103,45 +110,6 @@ impl Plugin {
         Ok(())
     }
 
-    /// Allocates and leases an address. One that is leased already stays held, since the router had lost track of it.
-    pub(super) async fn allocate(&self, pool: &Pool, container: Option<&str>) -> Result<IpAddr, PluginError> {
-        loop {
-            let addr = self.hold_free_address(pool, container).await?;
-            if self.leases(pool).map_or(Ok(true), |leases| leases.take(addr)).map_err(PluginError::Lease)? {
-                return Ok(addr);
-            }
-        }
-    }
-
-    /// Holds any free address of a pool. The pool is declared with each address rather than when Docker requests
-    /// it, because dockerd also does that at startup, when the router may be down.
-    async fn hold_free_address(&self, pool: &Pool, container: Option<&str>) -> Result<IpAddr, PluginError> {
-        let router = self.router().await?;
-        let holder = pool.allocation_id(&new_holder(owner(pool, false))?)?;
-        self.reserved_addresses.mark_in_flight(&holder);
-        let limit = self.time_limit.saturating_sub(ALLOCATION_TIMEOUT_MARGIN);
-        let allocated = async {
-            router.add_pool(pool.subnet).await?;
-            if let Some(addr) = self.reclaim(pool, None).await? {
-                return Ok::<_, PluginError>(Some(addr));
-            }
-            let released = lock(&self.released).take(pool, container, Instant::now());
-            if let Some(addr) = released {
-                match reserve_within(router, &holder, Cidr::of(addr, pool.range.prefix()), limit / 2).await {
-                    Ok(()) => return Ok(Some(addr)),
-                    Err(error) => info!(%addr, %error, "a released address cannot be used again"),
-                }
-            }
-            Ok(reserve(router, &holder, AddressSpec::Subnet(pool.range)).await?)
-        };
-        if let Some(addr) = timeout(limit, allocated).await.unwrap_or(Ok(None))? {
-            return Ok(addr);
-        }
-        // The router cancels the request, unless it has just answered; then the address stays held and can be reused.
-        self.reserved_addresses.request_scan();
-        Err(PluginError::NoAddress { range: pool.range.to_string(), limit })
-    }
-
     /// Claims a specific address. A `shared` address is reserved on every host of the network, so it is no error if
     /// another host already holds it.
     pub(super) async fn claim(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
@@ -155,7 +123,7 @@ impl Plugin {
         let holder = new_holder(owner(pool, shared))?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
         router.add_pool(pool.subnet).await?;
-        if !shared && self.reclaim(pool, Some(addr)).await?.is_some() {
+        if !shared && self.reclaim(|_, kept| (kept == addr).then_some(())).await?.is_some() {
             return Ok(());
         }
         self.reserved_addresses.mark_in_flight(&holder);
@@ -171,7 +139,7 @@ impl Plugin {
     }
 
     /// Returns the leases for a pool's addresses; `None` for those of a swarm, which belong to no single host.
-    fn leases(&self, pool: &Pool) -> Option<Leases> {
+    pub(super) fn leases(&self, pool: &Pool) -> Option<Leases> {
         (self.role == Role::Host && pool.space == AddressSpace::Local).then(|| Leases::of(&self.router))
     }
 
@@ -245,7 +213,7 @@ pub(super) fn parse_pool(request: &RequestPool, subnet: Cidr) -> Result<Pool, Pl
 }
 
 /// Returns the owner of the router's record for an address of this pool.
-const fn owner(pool: &Pool, shared: bool) -> Owner {
+pub(super) const fn owner(pool: &Pool, shared: bool) -> Owner {
     match pool.space {
         AddressSpace::Global => Owner::SwarmAddress,
         AddressSpace::Local if shared => Owner::DockerReserved,

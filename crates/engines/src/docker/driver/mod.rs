@@ -18,10 +18,13 @@
 //!
 //! Nothing here may query Docker about the container that a call is for: it would deadlock.
 
+mod address_book;
 mod adopt;
 mod bridged;
 mod call;
+mod choice;
 mod docker_network;
+mod dockerd;
 mod gateway_bridge;
 mod ipam;
 mod known;
@@ -35,6 +38,7 @@ mod pool;
 mod protocol;
 mod released;
 mod reserved_addresses;
+mod restoration;
 mod swarm;
 mod upkeep;
 
@@ -52,20 +56,23 @@ use weft_linux::NetlinkError;
 use crate::calls::hint;
 use crate::docker_client::model::Network;
 
+pub use address_book::ADDRESS_BOOK_FILE;
+use address_book::BookFile;
 pub(crate) use adopt::adopt_endpoint;
 use bridged::Bridged;
 pub(crate) use bridged::register_endpoints;
 pub use bridged::{BRIDGE_IPAM, BRIDGE_SUFFIX, FIXED_OPTION, SUBNET_PREFIX, SUBNET_RANGES};
+use choice::Candidate;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
 use gateway_bridge::GatewayBridge;
 pub use leases::Leases;
 pub use link::host_end;
 pub use network_options::{FALLBACK_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
-use own_name::MendedEntry;
 use pool::Pool;
 use released::ReleasedAddresses;
 use reserved_addresses::ReservedAddresses;
 pub(crate) use reserved_addresses::addresses_in_use;
+pub(crate) use restoration::Containers;
 pub use swarm::Role;
 use upkeep::NetworkChecks;
 pub use upkeep::READY;
@@ -98,7 +105,7 @@ pub(crate) fn is_bridged(network: &Network) -> bool {
     network.ipam.driver.strip_suffix(BRIDGE_SUFFIX).is_some_and(is_our_driver)
 }
 
-/// Docker's network and IPAM plugin. It keeps no state that must survive a crash.
+/// Docker's network and IPAM plugin. All that must survive its crash is in files, the kernel or the router.
 #[derive(Debug)]
 pub struct Plugin {
     router: Client,
@@ -111,8 +118,9 @@ pub struct Plugin {
     pending_pools: Mutex<BTreeMap<String, Instant>>,
     reserved_addresses: ReservedAddresses,
     released: Mutex<ReleasedAddresses>,
-    /// The entries in `/etc/hosts` that have been mended, by their endpoints' ids, or on Docker's bridges by address.
-    mended: Mutex<BTreeMap<String, MendedEntry>>,
+    address_book: Option<Arc<BookFile>>,
+    /// The container that the watch is starting.
+    started_by_us: Mutex<Option<Candidate>>,
     checks: NetworkChecks,
     gateway_bridge: GatewayBridge,
     bridged: Bridged,
@@ -140,6 +148,10 @@ pub(crate) enum PluginError {
     RouterUnresponsive(Duration),
     #[error("weft: there was no address in {range} within {limit:?}: `weft network ranges` says why")]
     NoAddress { range: String, limit: Duration },
+    #[error(
+        "weft: this Docker does not say which of the starting containers asks for an address, so weft starts them one by one in a moment, each at the address that it had"
+    )]
+    AmbiguousStart,
     #[error("weft: {0}{hint}", hint = hint(.0))]
     Router(#[from] CallError),
     #[error("weft: {0}")]
@@ -257,11 +269,19 @@ impl Plugin {
             pending_pools: Mutex::default(),
             reserved_addresses: ReservedAddresses::default(),
             released: Mutex::default(),
-            mended: Mutex::default(),
+            address_book: None,
+            started_by_us: Mutex::default(),
             checks: NetworkChecks::default(),
             gateway_bridge: GatewayBridge::default(),
             bridged: Bridged::default(),
         }
+    }
+
+    /// Makes the plugin remember the addresses of containers, in the router's state directory.
+    #[must_use]
+    pub fn with_address_book(mut self, state_dir: &Path) -> Self {
+        self.address_book = Some(Arc::new(BookFile::new(state_dir)));
+        self
     }
 
     /// Keeps the containers on Docker's gateway bridge apart, for the life of the process.

@@ -15,11 +15,12 @@ use weft_linux::container::attach::{InterfaceView, inspect};
 use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
+use super::dockerd::Dockerd;
 use super::link::{VethPair, announce};
 use super::network_options::{NetworkOptions, check_endpoint_options, project_user, user};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
-use super::{Plugin, PluginError, Role, gateway_bridge, own_address};
+use super::{Plugin, PluginError, Role, gateway_bridge, own_address, own_name};
 use crate::attach::{IFNAME, addresses_of, is_ifname};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
@@ -166,11 +167,13 @@ impl Plugin {
     }
 
     /// Handles `EndpointOperInfo`, from Docker 28 on the last call before a container's first process starts.
-    pub(super) async fn finish_join(&self, request: &EndpointRequest, dockerd: Option<i32>) -> Result<(), PluginError> {
+    pub(super) async fn finish_join(&self, request: &EndpointRequest, dockerd: Option<u32>) -> Result<(), PluginError> {
         let Some(sandbox) = VethPair::of(&request.endpoint)?.sandbox().await? else {
             return Ok(());
         };
-        self.mend_entry(request.endpoint.clone(), &sandbox.alias.addresses, dockerd);
+        if let Some((dockerd, first)) = dockerd.and_then(Dockerd::of).zip(sandbox.alias.addresses.first()) {
+            own_name::mend(&dockerd, first.addr());
+        }
         if sandbox.alias.is_of_project {
             own_address::adopt_address(sandbox).await?;
         }
@@ -180,11 +183,12 @@ impl Plugin {
     /// Handles both `Leave` and `DeleteEndpoint`: whichever comes first deletes the interface.
     pub(super) async fn remove_endpoint(&self, request: &EndpointRequest) -> Result<(), PluginError> {
         let veth = VethPair::of(&request.endpoint)?;
+        let leaving = own_address::CHANGING.lock().await;
         if let Some(sandbox) = veth.sandbox().await?.filter(|sandbox| sandbox.alias.is_of_project) {
             own_address::give_up_address(sandbox).await;
         }
         veth.remove().await?;
-        self.remove_mended_entry(&request.endpoint);
+        drop(leaving);
         let holder = holder(&request.endpoint)?;
         let detached = async { Ok::<_, PluginError>(self.router().await?.detach(&holder, &Detach::All).await?) };
         if let Err(error) = detached.await {

@@ -1,8 +1,8 @@
-//! Chooses the address that a container gets back when it starts again.
+//! The addresses that containers have released under the running dockerd, for a request whose origin is in doubt.
 //!
-//! Before version 29, dockerd does not say which container asks. Its own bridge gives out the lowest free address, so
-//! containers get theirs back if they start in the order in which they first did. The same rule applies here to the
-//! addresses that this host's containers have released. Those are free meanwhile, and the router gives them out last.
+//! Docker's own bridge gives out the lowest free address, so containers get theirs back if they start in the order in
+//! which they first did. The same rule applies here. These addresses are free meanwhile, and the router gives them out
+//! last.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,23 +21,19 @@ const MAX_ADDRESSES: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct ReleasedAddresses {
     released: BTreeMap<IpAddr, Release>,
-    /// The names of the containers that hold addresses, where dockerd has given them.
-    holders: BTreeMap<IpAddr, String>,
 }
 
 #[derive(Debug)]
 struct Release {
     /// The tag of the network's pool; `None` once that network is removed, as by `docker compose down`.
     pool: Option<u32>,
-    container: Option<String>,
     at: Instant,
 }
 
 impl ReleasedAddresses {
-    /// Records which container has been given an address.
-    pub(super) fn handle_assigned(&mut self, addr: IpAddr, container: Option<&str>) {
+    /// Records that an address is in use again.
+    pub(super) fn handle_assigned(&mut self, addr: IpAddr) {
         self.released.remove(&addr);
-        self.holders.extend(container.map(|name| (addr, name.to_owned())));
     }
 
     /// Records that a container has released an address that it had not asked for by number.
@@ -45,7 +41,7 @@ impl ReleasedAddresses {
         if self.released.len() >= MAX_ADDRESSES {
             self.released.pop_last();
         }
-        self.released.insert(addr, Release { pool: Some(pool.tag), container: self.holders.remove(&addr), at: now });
+        self.released.insert(addr, Release { pool: Some(pool.tag), at: now });
     }
 
     /// Leaves the addresses of a removed network to the next one with its subnet.
@@ -55,21 +51,26 @@ impl ReleasedAddresses {
         }
     }
 
-    /// Takes the address that a starting container has most likely had.
+    /// Takes the address that a starting container has most likely had, among those with the lowest `rank`.
     ///
     /// A restart passes over addresses that have long been free: on a network that projects share, those are the
     /// addresses of containers that would be on other bridges.
-    pub(super) fn take(&mut self, pool: &Pool, container: Option<&str>, now: Instant) -> Option<IpAddr> {
+    pub(super) fn take<R: Ord>(
+        &mut self,
+        pool: &Pool,
+        rank: impl Fn(IpAddr) -> Option<R>,
+        now: Instant,
+    ) -> Option<IpAddr> {
         let candidates = self
             .released
             .iter()
             .filter(|(addr, release)| pool.range.contains(**addr) && release.pool.is_none_or(|tag| tag == pool.tag));
         let is_restart = candidates.clone().any(|(_, release)| now < release.at + RESTART_GAP);
-        let (&addr, _) = candidates.min_by_key(|(addr, release)| {
-            let is_own = container.is_some() && release.container.as_deref() == container;
+        let ranked = candidates.filter_map(|(addr, release)| {
             let is_passed_over = is_restart && release.at + RESTART_DURATION < now;
-            (!is_own, release.pool.is_none(), is_passed_over, **addr)
-        })?;
+            Some((rank(*addr)?, release.pool.is_none(), is_passed_over, *addr))
+        });
+        let (.., addr) = ranked.min()?;
         self.released.remove(&addr);
         Some(addr)
     }
@@ -80,15 +81,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_address_comes_first_unless_the_container_is_named() {
+    fn the_lowest_address_of_the_lowest_rank_comes_first() {
         let now = Instant::now();
         let mut addresses = ReleasedAddresses::default();
-        addresses.handle_assigned(addr(3), Some("db"));
-        for last in [1, 3, 2] {
+        for last in [1, 4, 3, 2] {
             addresses.handle_released(&pool(7), addr(last), now);
         }
-        let taken = [Some("db"), None, Some("new"), None].map(|name| addresses.take(&pool(7), name, now));
-        assert_eq!(taken, [Some(addr(3)), Some(addr(1)), Some(addr(2)), None]);
+        let rank = |found| (found != addr(1)).then_some(found != addr(4));
+        let taken = [(); 4].map(|()| addresses.take(&pool(7), rank, now));
+        assert_eq!(taken, [Some(addr(4)), Some(addr(2)), Some(addr(3)), None]);
     }
 
     #[test]
@@ -99,7 +100,7 @@ mod tests {
             let mut addresses = ReleasedAddresses::default();
             addresses.handle_released(&pool(7), addr(1), start);
             addresses.handle_released(&pool(7), addr(2), stop);
-            assert_eq!(addresses.take(&pool(7), None, request), Some(addr(expected)));
+            assert_eq!(addresses.take(&pool(7), |_| Some(()), request), Some(addr(expected)));
         }
     }
 
@@ -108,9 +109,9 @@ mod tests {
         let now = Instant::now();
         let mut addresses = ReleasedAddresses::default();
         addresses.handle_released(&pool(7), addr(1), now);
-        assert_eq!(addresses.take(&pool(8), None, now), None);
+        assert_eq!(addresses.take(&pool(8), |_| Some(()), now), None);
         addresses.handle_pool_removed(&pool(7));
-        assert_eq!(addresses.take(&pool(8), None, now), Some(addr(1)));
+        assert_eq!(addresses.take(&pool(8), |_| Some(()), now), Some(addr(1)));
     }
 
     fn pool(tag: u32) -> Pool {

@@ -3,9 +3,7 @@
 //! dockerd releases every address when it stops, and at startup after a crash or power loss; it then requests new ones
 //! for the containers it restarts. If hosts come up one by one, none may be available yet, since a lone router
 //! allocates nothing new. So an address released while dockerd is not serving its API, or while no other is available,
-//! stays held and is reused first.
-//!
-//! dockerd does not say which container a request is for. As on Docker's bridge, the lowest address comes first.
+//! stays held. `choice` decides who gets it.
 //!
 //! The router frees an address that nobody reclaims, once Docker has reported it unused for a minute.
 
@@ -15,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
+use tokio::time::timeout;
 use tracing::info;
 use weft_api::endpoint::{AddressSpec, Owner};
 use weft_api::{CallError, Client, ContainerId};
@@ -23,12 +23,14 @@ use weft_linux::container::docker_ports;
 
 use super::ipam::reserve;
 use super::link::addresses_of_ports;
-use super::pool::Pool;
-use super::{Leases, Plugin, PluginError, lock};
+use super::{Leases, Plugin, PluginError};
 use crate::docker_client::Docker;
 
 /// The time for which an address stays set aside for the request that got it. dockerd creates the interface far sooner.
 const IN_FLIGHT_LIFETIME: Duration = Duration::from_secs(30);
+
+/// The time without an answer after which Docker is taken to be starting its containers.
+pub(super) const STARTING_SILENCE: Duration = Duration::from_secs(2);
 
 /// The last known state of the Docker daemon.
 #[derive(Debug, Clone, Default)]
@@ -36,8 +38,10 @@ pub(super) enum DockerStatus {
     /// Docker is not being monitored.
     #[default]
     Unknown,
-    /// Docker is not serving its API: it is down, or starting its containers.
+    /// Docker is not serving its API.
     Unavailable,
+    /// Docker accepts connections and does not answer, as while it starts its containers.
+    Starting,
     /// Docker was up at the last check, but may be stopping.
     Running(Arc<Docker>),
 }
@@ -45,7 +49,7 @@ pub(super) enum DockerStatus {
 /// The plugin's state for reusing the addresses that are kept for restarting containers.
 #[derive(Debug, Default)]
 pub(super) struct ReservedAddresses {
-    docker_status: Mutex<DockerStatus>,
+    docker_status: watch::Sender<DockerStatus>,
     /// True if the router may hold addresses that no interface has.
     needs_scan: AtomicBool,
     /// The records whose address is about to get an interface or be freed, with the time at which each was marked.
@@ -61,25 +65,23 @@ impl ReservedAddresses {
         if matches!(status, DockerStatus::Unavailable) {
             self.request_scan();
         }
-        if let Ok(mut docker_status) = self.docker_status.lock() {
-            *docker_status = status;
-        }
+        self.docker_status.send_replace(status);
     }
 
     /// Returns the Docker daemon, if it was up at the last check.
     pub(super) fn running_docker(&self) -> Option<Arc<Docker>> {
-        match &*lock(&self.docker_status) {
+        match &*self.docker_status.borrow() {
             DockerStatus::Running(docker) => Some(Arc::clone(docker)),
-            DockerStatus::Unknown | DockerStatus::Unavailable => None,
+            DockerStatus::Unknown | DockerStatus::Unavailable | DockerStatus::Starting => None,
         }
     }
 
     /// Returns whether Docker is shutting down, or is still starting its containers.
     async fn is_docker_unavailable(&self) -> bool {
-        let docker_status = self.docker_status.lock().map(|docker_status| docker_status.clone());
-        match docker_status.unwrap_or_default() {
+        let docker_status = self.docker_status.borrow().clone();
+        match docker_status {
             DockerStatus::Unknown => false,
-            DockerStatus::Unavailable => true,
+            DockerStatus::Unavailable | DockerStatus::Starting => true,
             DockerStatus::Running(docker) => !docker.is_open().await,
         }
     }
@@ -110,6 +112,15 @@ impl ReservedAddresses {
 }
 
 impl Plugin {
+    /// Returns whether dockerd is starting its containers, and so serves no client yet.
+    pub(super) async fn is_docker_starting(&self) -> bool {
+        let mut status = self.reserved_addresses.docker_status.subscribe();
+        // This ends the watch's pause between two attempts to reach Docker.
+        self.checks.request();
+        let found = status.wait_for(|status| !matches!(status, DockerStatus::Unavailable));
+        matches!(timeout(STARTING_SILENCE * 3 / 2, found).await, Ok(Ok(status)) if matches!(*status, DockerStatus::Starting))
+    }
+
     /// Decides whether an address that dockerd releases stays held for a restarting container, and returns true if so.
     pub(super) async fn keep_if_needed(
         &self,
@@ -132,8 +143,12 @@ impl Plugin {
         Ok(kept)
     }
 
-    /// Reuses a kept address of the pool: the `wanted` one, or any if none is specified.
-    pub(super) async fn reclaim(&self, pool: &Pool, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, PluginError> {
+    /// Reuses the kept address with the lowest rank. `rank` gets the id of the address's record too, and returns `None`
+    /// for an address that does not fit.
+    pub(super) async fn reclaim<R: Ord>(
+        &self,
+        rank: impl Fn(&ContainerId, IpAddr) -> Option<R>,
+    ) -> Result<Option<IpAddr>, PluginError> {
         let _scan_guard = self.reserved_addresses.scan_lock.lock().await;
         if !self.reserved_addresses.needs_scan.swap(false, Ordering::Relaxed) {
             return Ok(None);
@@ -148,13 +163,12 @@ impl Plugin {
             .filter(|(_, cidr)| !used.contains(&cidr.addr()))
             .collect();
 
-        unused.sort_by_key(|(holder, cidr)| (!pool.has_allocated(holder), *cidr));
+        unused.sort_by_key(|(holder, cidr)| (rank(holder, cidr.addr()), *cidr));
         for (holder, cidr) in unused {
             // There may be more such addresses.
             self.reserved_addresses.request_scan();
             let addr = cidr.addr();
-            let fits = wanted.map_or(pool.range.contains(addr), |wanted| wanted == addr);
-            if !fits || !self.reserved_addresses.mark_in_flight(holder) {
+            if rank(holder, addr).is_none() || !self.reserved_addresses.mark_in_flight(holder) {
                 continue;
             }
             // The record already holds the address, so this does not wait. It is refused if another host has it now.

@@ -5,6 +5,7 @@
 //! since each check reconciles the state.
 
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,9 +15,11 @@ use tracing::{debug, info};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
 use weft_api::{Client, ContainerId};
 
+use super::choice::Candidate;
 use super::docker_network::{is_transient, reconcile_network};
-use super::reserved_addresses::DockerStatus;
-use super::{Leases, Plugin, is_our_driver, known};
+use super::released::ReleasedAddresses;
+use super::reserved_addresses::{DockerStatus, STARTING_SILENCE};
+use super::{Containers, Leases, Plugin, is_our_driver, known, lock};
 use crate::docker_client::{Docker, DockerError};
 
 /// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created.
@@ -87,22 +90,51 @@ impl<'a> Upkeep<'a> {
         }
     }
 
-    /// Records that Docker is not serving its API: it is down, or starting its containers.
-    pub(crate) fn handle_docker_away(self) {
-        self.plugin.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+    /// Handles each list of Docker's containers that the watch has read. Never returns.
+    pub(crate) async fn restore_containers(self, docker: &Docker, lists: watch::Receiver<Containers>) -> anyhow::Error {
+        self.plugin.restore_forever(docker, lists).await
     }
 
-    /// Waits before the next attempt to reach Docker. If Docker is absent or remote, releases the callers of [`READY`].
+    /// Starts a container, and lets the plugin know whose requests to expect.
+    pub(crate) async fn start(self, docker: &Docker, id: &str, name: &str) -> Result<(), DockerError> {
+        *lock(&self.plugin.started_by_us) = Some(Candidate::named(name));
+        let started = docker.start(id).await;
+        *lock(&self.plugin.started_by_us) = None;
+        started
+    }
+
+    /// Opens Docker. A dockerd that is starting its containers answers only afterwards.
+    pub(crate) async fn open_docker(self) -> Result<Arc<Docker>, DockerError> {
+        let mut opening = pin!(Docker::open());
+        let opened = timeout(STARTING_SILENCE, &mut opening).await;
+        let docker = Arc::new(match opened {
+            Ok(opened) => opened?,
+            Err(_) => {
+                self.plugin.reserved_addresses.set_docker_status(DockerStatus::Starting);
+                opening.await?
+            }
+        });
+        self.plugin.reserved_addresses.set_docker_status(DockerStatus::Running(Arc::clone(&docker)));
+        Ok(docker)
+    }
+
+    /// Records that Docker is not serving its API. No guess at a container's address outlasts a dockerd.
+    pub(crate) fn handle_docker_away(self) {
+        self.plugin.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        *lock(&self.plugin.released) = ReleasedAddresses::default();
+        *lock(&self.plugin.started_by_us) = None;
+    }
+
+    /// Waits before the next attempt to reach Docker. If Docker is absent, stopped or remote, releases the callers of [`READY`].
     pub(crate) async fn wait_for_docker(self, error: &anyhow::Error) {
-        if let Some(DockerError::Absent { .. } | DockerError::Remote(_)) = error.downcast_ref() {
+        if let Some(DockerError::Absent { .. } | DockerError::Stopped | DockerError::Remote(_)) = error.downcast_ref() {
             self.plugin.checks.finished.send_modify(|count| *count += 1);
         }
         let _ = timeout(DOCKER_RETRY_DELAY, self.plugin.checks.requested.notified()).await;
     }
 
     /// Checks Docker's networks at once, on request and periodically. Never returns.
-    pub(crate) async fn reconcile_forever(self, docker: &Arc<Docker>) -> anyhow::Error {
-        self.plugin.reserved_addresses.set_docker_status(DockerStatus::Running(Arc::clone(docker)));
+    pub(crate) async fn reconcile_forever(self, docker: &Docker) -> anyhow::Error {
         let mut last_logged = String::new();
         let mut next_report = Instant::now();
         loop {

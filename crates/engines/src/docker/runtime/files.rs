@@ -38,7 +38,7 @@ pub(super) fn change(
 
 /// The size limit of a container's `hosts` or `resolv.conf`, in bytes. A `hosts` file that blocks advertisers has
 /// several MiB.
-const MAX_FILE_SIZE: u64 = 16 << 20;
+pub(crate) const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// Rewrites a mounted file in place if `change` returns a new text. Refuses symbolic and hard links.
 pub(crate) fn rewrite(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> io::Result<()> {

@@ -16,8 +16,8 @@ use serde::Deserialize;
 use super::bundle::Bundle;
 use super::files::{HOSTS, RESOLV_CONF};
 use super::hosts::own_names;
-use crate::docker_client::model::{Config, EndpointSettings, HostConfig};
-use crate::docker_client::{NameSources, aliases_at};
+use crate::docker_client::model::{Config, EndpointSettings, HostConfig, State};
+use crate::docker_client::{NameSources, RESTARTING_POLICIES, aliases_at};
 use crate::{DockerNames, read_json};
 
 /// A container's settings, read from dockerd's files.
@@ -25,11 +25,15 @@ use crate::{DockerNames, read_json};
 pub(crate) struct Record {
     /// dockerd's directory for the container.
     pub(super) folder: PathBuf,
-    pub(super) names: DockerNames,
+    pub(crate) names: DockerNames,
     /// The container's own names for `/etc/hosts`; empty if the user mapped one of them with `--add-host`.
     pub(super) own_names: Vec<String>,
     /// The container's networks, except Docker's built-in ones.
     pub(crate) networks: Vec<DockerNetwork>,
+    /// True if the container runs, rather than being stopped or about to start.
+    pub(crate) is_running: bool,
+    /// True if the container has a policy by which Docker starts it again.
+    pub(crate) restarts: bool,
     /// True if Docker removes the container when it exits (`--rm`).
     pub(super) auto_remove: bool,
     /// True if the user chose name servers (`--dns`).
@@ -91,6 +95,8 @@ impl Record {
             own_names,
             networks,
             names: sources.names(),
+            is_running: stored.state.running && !stored.state.restarting,
+            restarts: RESTARTING_POLICIES.contains(&host.restart_policy.name.as_str()),
             auto_remove: host.auto_remove,
             has_custom_dns: !host.dns.is_empty(),
             has_custom_search: !host.dns_search.is_empty(),
@@ -118,6 +124,8 @@ fn networks(endpoints: &BTreeMap<String, Option<EndpointSettings>>, mode: &str) 
 struct StoredContainer {
     name: String,
     config: Config,
+    #[serde(default)]
+    state: State,
     network_settings: Option<NetworkSettings>,
 }
 
@@ -187,6 +195,8 @@ mod tests {
                     .into(),
                 labels: BTreeMap::from([(SERVICE.to_owned(), "app".to_owned())]),
             },
+            is_running: false,
+            restarts: false,
             auto_remove: true,
             has_custom_dns: false,
             has_custom_search: true,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_linux::container::docker_ports::DockerPort;
 
 use crate::DockerNames;
-use crate::docker::driver::{PROJECT_OPTION, host_end, is_bridged};
+use crate::docker::driver::{Containers, PROJECT_OPTION, host_end, is_bridged};
 use crate::docker_client::model::Network;
 use crate::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
 
@@ -111,6 +111,14 @@ impl Inventory {
     /// Returns a container's endpoints on the plugin's networks.
     pub(super) fn plugin_endpoints<'a>(&self, container: &'a ListedContainer) -> impl Iterator<Item = &'a Endpoint> {
         container.endpoints.iter().filter(|endpoint| self.is_of_plugin(endpoint))
+    }
+
+    /// Pairs each container with the endpoints on the plugin's networks that it has while it runs.
+    pub(super) fn with_plugin_endpoints(&self, containers: &[ListedContainer]) -> Containers {
+        let paired = containers.iter().map(|container| {
+            (container.clone(), self.plugin_endpoints(container).filter(|_| container.running).cloned().collect())
+        });
+        paired.collect()
     }
 
     /// Returns whether an endpoint's network does not lead to the outside.

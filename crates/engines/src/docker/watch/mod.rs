@@ -21,7 +21,7 @@ use weft_api::{Client, ContainerId};
 use weft_linux::Netlink;
 use weft_linux::container::docker_ports;
 
-use super::driver::{Plugin, Upkeep, addresses_in_use, needed, register_endpoints};
+use super::driver::{Containers, Plugin, Upkeep, addresses_in_use, needed, register_endpoints};
 use crate::attach::HOST_PREFIX;
 use crate::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
 
@@ -34,29 +34,30 @@ mod naming;
 mod reattach;
 mod restarts;
 
-pub use failed_starts::retry_failed_starts;
 use inventory::Inventory;
 use labels::Labelling;
 pub use local_names::{LocalClient, LocalNames};
 use naming::Naming;
 use reattach::attach_again;
 
-/// Watches Docker for the life of the process, and waits for it while it is not running. If a name is given, Docker
-/// gets a weft network of that name. `local_names` is kept up to date.
+/// Watches Docker for the life of the process, and waits for it while it is not running. `network` is the name of
+/// weft's Docker network, which is created if the plugin `maintains_network`. `local_names` is kept up to date.
 pub async fn watch(
     plugin: Arc<Plugin>,
     router: Client,
-    docker_network: Option<&'static str>,
+    network: &'static str,
+    maintains_network: bool,
     local_names: watch::Sender<LocalNames>,
 ) {
-    let upkeep = Upkeep { plugin: &plugin, docker_network };
-    let mut watch = Watch::new(router);
+    let upkeep = Upkeep { plugin: &plugin, docker_network: maintains_network.then_some(network) };
+    let mut watch = Watch::new(router.clone());
+    let lists = watch.lists.subscribe();
     watch.local_names = local_names;
     let wakeup = Arc::clone(&watch.wakeup);
     let mut last_logged = String::new();
     upkeep.handle_docker_away();
     loop {
-        let error = match Docker::open().await.map(Arc::new) {
+        let error = match upkeep.open_docker().await {
             Ok(docker) => tokio::select! {
                 error = watch.until_events_end(
                     &docker,
@@ -65,6 +66,8 @@ pub async fn watch(
                 ) => error,
                 never = upkeep.signal_adoptions(&wakeup) => never,
                 never = upkeep.follow_containers(&docker) => never,
+                never = upkeep.restore_containers(&docker, lists.clone()) => never,
+                never = failed_starts::retry_forever(upkeep, &router, &docker, network) => never,
                 never = upkeep.reconcile_forever(&docker) => never,
             },
             Err(error) => error.into(),
@@ -122,6 +125,8 @@ struct Watch {
     inventory: Inventory,
     /// The channel to the forwarder of containers' queries.
     local_names: watch::Sender<LocalNames>,
+    /// The channel to the plugin, for each list of containers.
+    lists: watch::Sender<Containers>,
     events: Arc<Mutex<RecentEvents>>,
     /// The request for a check. Any number of them during a check cause one more.
     wakeup: Arc<Notify>,
@@ -135,6 +140,7 @@ impl Watch {
             labelling: Labelling::default(),
             inventory: Inventory::default(),
             local_names: watch::Sender::default(),
+            lists: watch::Sender::default(),
             events: Arc::default(),
             wakeup: Arc::default(),
         }
@@ -223,6 +229,7 @@ impl Watch {
         self.labelling.reconcile(&self.router, &records, &self.inventory).await;
         // This releases a new container's first queries, whose answers depend on its labels.
         self.local_names.send_replace(LocalNames::new(&self.inventory));
+        self.lists.send_replace(self.inventory.with_plugin_endpoints(&containers));
         self.naming.reconcile(&self.router, &records, &containers, &self.inventory).await?;
 
         let synced =

@@ -302,13 +302,15 @@ async fn a_container_that_failed_to_start_because_of_weft_is_retried_with_backof
         docker.contents().containers.insert(id, container);
     }
     let api = docker.open().await;
+    let plugin = Plugin::new(Client::new("/nonexistent"), crate::docker::driver::Role::Host);
+    let upkeep = Upkeep { plugin: &plugin, docker_network: None };
     let mut tries = BTreeMap::new();
     docker.contents().refuse_start = true;
     for _ in 0..3 {
-        failed_starts::start(&api, &mut tries, "weft").await.unwrap();
+        failed_starts::start(upkeep, &api, &mut tries, "weft", false).await.unwrap();
         assert_eq!(docker.contents().started, ["always"], "not again at once");
     }
     docker.contents().refuse_start = false;
-    failed_starts::start(&api, &mut BTreeMap::new(), "weft").await.unwrap();
+    failed_starts::start(upkeep, &api, &mut BTreeMap::new(), "weft", false).await.unwrap();
     assert_eq!(docker.contents().started, ["always", "always"]);
 }

@@ -17,7 +17,7 @@ use weft_linux::Netlink;
 use weft_linux::container::docker_ports::{DockerPort, NewPorts};
 
 use crate::docker::driver::ipam::{new_holder, reserve_within};
-use crate::docker::driver::{ANSWER_TIMEOUT, Plugin, network};
+use crate::docker::driver::{ANSWER_TIMEOUT, Plugin, network, own_name};
 
 /// The interval at which ports are looked for if the kernel announces no change.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -62,8 +62,8 @@ impl Plugin {
 
     async fn adopt(&self, links: &Netlink, port: &DockerPort) -> anyhow::Result<()> {
         let (mac, addresses) = port.read().await?;
-        if let Some(first) = addresses.first() {
-            self.mend_entry(first.addr().to_string(), &addresses, self.bridged.dockerd());
+        if let Some((dockerd, first)) = self.bridged.dockerd().zip(addresses.first()) {
+            own_name::mend(&dockerd, first.addr());
         }
         let (holder, request) = network::record(&port.name, port.network.clone(), mac, &port.name, &addresses)?;
         timeout(ANSWER_TIMEOUT, self.router.attach(&holder, &request)).await??;

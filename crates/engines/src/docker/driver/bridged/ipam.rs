@@ -12,14 +12,15 @@ use weft_linux::Netlink;
 use super::networks::default_gateway;
 use super::{SUBNET_PREFIX, subnet_ranges};
 use crate::docker::driver::call::parse_body;
+use crate::docker::driver::choice::{Candidate, Origin};
 use crate::docker::driver::ipam::{parse_address, parse_pool};
 use crate::docker::driver::pool::Pool;
 use crate::docker::driver::protocol::{RequestAddress, RequestPool};
-use crate::docker::driver::{Leases, Plugin, PluginError, PluginResponse, lock};
+use crate::docker::driver::{Leases, Plugin, PluginError, PluginResponse};
 
 impl Plugin {
     /// Handles one request to the driver [`super::BRIDGE_IPAM`], as [`Plugin::answer`] does for the others.
-    pub async fn answer_for_bridges(&self, path: &str, body: &[u8], caller: Option<i32>) -> PluginResponse {
+    pub async fn answer_for_bridges(&self, path: &str, body: &[u8], caller: Option<u32>) -> PluginResponse {
         let call = path.trim_start_matches('/');
         self.bridged.dockerd.store(caller.unwrap_or(0), Ordering::Relaxed);
         self.respond(call, async {
@@ -29,7 +30,6 @@ impl Plugin {
                 "IpamDriver.GetCapabilities" => json!({ "RequiresMACAddress": true, "RequiresRequestReplay": false }),
                 "IpamDriver.RequestPool" => self.request_bridge_pool(&parse_body(body)?).await?,
                 "IpamDriver.RequestAddress" => self.request_bridge_address(&parse_body(body)?).await?,
-                "IpamDriver.ReleaseAddress" => self.release_bridge_address(parse_body(body)?).await?,
                 _ => return self.dispatch(call, body, caller).await,
             }))
         })
@@ -57,9 +57,7 @@ impl Plugin {
             return Err(PluginError::OutsideSubnet { addr, pool: Box::new(pool) });
         }
         let addr = if request.has_mac() {
-            let addr = self.obtain(&pool, wanted, request.container()).await?;
-            lock(&self.released).handle_assigned(addr, request.container().filter(|_| wanted.is_none()));
-            addr
+            self.obtain(&pool, wanted, request.container()).await?
         } else {
             wanted.unwrap_or_else(|| default_gateway(pool.subnet, pool.range))
         };
@@ -77,13 +75,21 @@ impl Plugin {
         if bridge.mtu > default.mtu {
             return Err(PluginError::BridgeMtu { asked: bridge.mtu, ours: default.mtu });
         }
-        if let Some(dockerd) = self.bridged.dockerd().filter(|_| default.dns.is_some()) {
+        let dockerd = self.bridged.dockerd();
+        if let Some(dockerd) = dockerd.clone().filter(|_| default.dns.is_some()) {
             self.redirect_starting(dockerd, bridge.network.clone()).await;
         }
         match wanted {
             Some(addr) if bridge.is_gateway(addr) => Err(PluginError::GatewayAddress(addr)),
-            Some(addr) => self.claim(pool, addr, false).await.map(|()| addr),
-            None => self.allocate_unreserved(pool, &bridge, container).await,
+            Some(addr) => {
+                self.claim(pool, addr, false).await?;
+                self.handle_assigned(addr, container.map(Candidate::named), true);
+                Ok(addr)
+            }
+            None => {
+                let origin = Origin { container, network: Some(&bridge.network), dockerd: dockerd.as_ref() };
+                self.allocate_unreserved(pool, &bridge, origin).await
+            }
         }
     }
 
@@ -92,11 +98,11 @@ impl Plugin {
         &self,
         pool: &Pool,
         bridge: &DockerBridge,
-        container: Option<&str>,
+        origin: Origin<'_>,
     ) -> Result<IpAddr, PluginError> {
         let mut passed_over = Vec::new();
         let allocated = loop {
-            match self.allocate(pool, container).await {
+            match self.allocate(pool, origin).await {
                 Ok(addr) if bridge.is_gateway(addr) || bridge.reserved.contains(&addr) => passed_over.push(addr),
                 allocated => break allocated,
             }
@@ -109,13 +115,5 @@ impl Plugin {
             self.checks.request();
         }
         allocated
-    }
-
-    async fn release_bridge_address(&self, request: RequestAddress) -> Result<Value, PluginError> {
-        if let Some(addr) = parse_address(&request.address)? {
-            self.remove_mended_entry(&addr.to_string());
-        }
-        self.release_address(request).await?;
-        Ok(json!({}))
     }
 }

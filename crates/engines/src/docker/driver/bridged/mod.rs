@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   RequestAddress     the router has joined the bridge, whose new ports are closed        `networks`, `ipam`
-//!                      from Docker 28 on, the container's queries are redirected           `starting`
+//!                      from Docker 28 on, the container's queries are redirected           `first_queries`
 //!   the port appears   the router gets its record, and the port opens                      `adoption`
 //!   the start event    the record gets Docker's id, and with it labels and names           `crate::docker::watch`
 //! ```
@@ -13,16 +13,17 @@
 //! local.
 
 mod adoption;
+mod first_queries;
 mod ipam;
 mod networks;
-mod starting;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::sync::{Mutex, Notify};
 use weft_linux::container::docker_queries::EarlyRedirects;
 
+use super::dockerd::Dockerd;
 pub(crate) use adoption::register_endpoints;
 pub use networks::{FIXED_OPTION, SUBNET_PREFIX, SUBNET_RANGES};
 pub(super) use networks::{key_of, subnet_ranges};
@@ -38,7 +39,7 @@ pub(super) struct Bridged {
     /// A lock that keeps an older list of Docker's bridges from overtaking a newer one.
     reporting: Mutex<()>,
     /// The id of the process that has last asked for an address; 0 if it is not visible.
-    dockerd: AtomicI32,
+    dockerd: AtomicU32,
     /// The place for the redirections of starting containers' queries; `None` if nobody would answer those.
     early_redirects: Option<Arc<EarlyRedirects>>,
     /// The signal that a port has been adopted.
@@ -46,7 +47,7 @@ pub(super) struct Bridged {
 }
 
 impl Bridged {
-    fn dockerd(&self) -> Option<i32> {
-        Some(self.dockerd.load(Ordering::Relaxed)).filter(|pid| *pid > 0)
+    fn dockerd(&self) -> Option<Dockerd> {
+        Dockerd::of(self.dockerd.load(Ordering::Relaxed))
     }
 }

@@ -84,7 +84,7 @@ impl Users {
 
     /// Returns the steps that replace the bridge. weft removes it by itself if the replacement `is_automatic`.
     fn replacement(&self, is_automatic: bool) -> String {
-        let names = Vec::from_iter(self.containers.iter().map(name)).join(" ");
+        let names = Vec::from_iter(self.containers.iter().map(ListedContainer::short_name)).join(" ");
         let mut commands = Vec::new();
         if !is_automatic {
             commands.push(format!("docker network rm {BRIDGE}"));
@@ -111,12 +111,10 @@ fn name_ports<'a>(containers: impl Iterator<Item = &'a ListedContainer>, is_want
     let mut ports = BTreeSet::new();
     for container in containers {
         let wanted = container.ports.iter().filter(|port| is_wanted(port.address.ip()));
-        ports.extend(wanted.map(|PublishedPort { address, protocol }| (address.port(), *protocol, name(container))));
+        ports.extend(
+            wanted.map(|PublishedPort { address, protocol }| (address.port(), *protocol, container.short_name())),
+        );
     }
     let named = ports.iter().take(MAX_NAMED_PORTS).map(|(port, protocol, name)| format!("{port}/{protocol} of {name}"));
     named.chain((ports.len() > MAX_NAMED_PORTS).then(|| "and more that `docker ps` shows".to_owned())).collect()
-}
-
-fn name(container: &ListedContainer) -> &str {
-    container.name.trim_start_matches('/')
 }

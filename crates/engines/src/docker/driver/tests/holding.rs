@@ -232,3 +232,57 @@ fn restarting_containers_reuse_their_addresses_when_allocation_is_fenced() {
         assert_eq!(router.held().len(), 2);
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn containers_that_docker_names_get_their_own_addresses_after_a_reboot_in_any_order() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let state = TempDir::new().unwrap();
+        let boot = || Dockerd(Dockerd::of(&router).0.with_address_book(state.path()));
+        let request = async |dockerd: &Dockerd, pool: &str, name: &str| {
+            let body =
+                json!({ "PoolID": pool, "Address": "", "Options": { "com.docker.network.endpoint.name": name } });
+            let given = dockerd.ok("IpamDriver.RequestAddress", body).await["Address"].as_str().unwrap().to_owned();
+            let noted = async {
+                while BookFile::new(state.path()).read().get(cidr(&given).addr()).is_none() {
+                    tokio::task::yield_now().await;
+                }
+            };
+            timeout(ANSWER_TIMEOUT, noted).await.unwrap();
+            given
+        };
+        let dockerd = boot();
+        let pool = dockerd.network().await;
+        let mut before = BTreeMap::new();
+        for name in ["api", "admin", "db"] {
+            before.insert(name, request(&dockerd, &pool, name).await);
+        }
+
+        let dockerd = boot();
+        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        for address in before.values() {
+            dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, without_prefix(address))).await;
+        }
+        let of_newcomer = request(&dockerd, &pool, "new").await;
+        assert!(before.values().all(|address| *address != of_newcomer), "{of_newcomer}");
+        for name in ["db", "api", "admin"] {
+            assert_eq!(request(&dockerd, &pool, name).await, before[name]);
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_kept_address_that_was_asked_for_by_number_goes_to_no_other_container() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let dockerd = Dockerd::of(&router);
+        let pool = dockerd.network().await;
+        let fixed = dockerd.address(&pool, "10.32.7.7").await;
+        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.7.7")).await;
+        assert_ne!(dockerd.address(&pool, "").await, fixed);
+        assert_eq!(dockerd.address(&pool, "10.32.7.7").await, fixed);
+    });
+}

@@ -1,0 +1,117 @@
+//! Follows Docker's list of containers: notes their addresses in the book, and restores what the plugin has set in them.
+//!
+//! The plugin sets both things while a container starts. A plugin that is being replaced may not get that far, and a
+//! container may undo them, so they are checked whenever Docker lists the container differently, and periodically.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+use tracing::{debug, warn};
+use weft_api::container_fault::{ContainerFault, Setting};
+
+use super::address_book::Entry;
+use super::dockerd::Dockerd;
+use super::{Plugin, own_address, own_name};
+use crate::docker_client::{Docker, Endpoint, ListedContainer};
+
+/// The time after which a container is checked again, though nothing has changed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause before a container with a fault is checked again.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// All of Docker's containers, each with its endpoints on weft.
+pub(crate) type Containers = BTreeMap<ListedContainer, Vec<Endpoint>>;
+
+/// The last check of a container.
+struct Check {
+    at: Instant,
+    has_failed: bool,
+}
+
+impl Plugin {
+    /// Handles each new list of containers. Never returns.
+    pub(super) async fn restore_forever(
+        &self,
+        docker: &Docker,
+        mut lists: watch::Receiver<Containers>,
+    ) -> anyhow::Error {
+        let mut checks: BTreeMap<ListedContainer, Check> = BTreeMap::new();
+        // The present list may be that of an earlier dockerd.
+        lists.mark_unchanged();
+        let _ = lists.changed().await;
+        loop {
+            let containers = lists.borrow_and_update().clone();
+            self.note_addresses(&containers).await;
+
+            checks.retain(|container, _| containers.contains_key(container));
+            let dockerd = docker.process().and_then(Dockerd::of);
+            let mut lasting = Vec::new();
+            for (container, endpoints) in containers {
+                let last = checks.get(&container);
+                let has_failed = last.is_some_and(|last| last.has_failed);
+                if has_failed || last.is_none_or(|last| last.at.elapsed() >= CHECK_INTERVAL) {
+                    let faults = restore(&container, &endpoints, dockerd.as_ref()).await;
+                    checks.insert(container, Check { at: Instant::now(), has_failed: !faults.is_empty() });
+                    // A container that is just ending fails once.
+                    lasting.extend(faults.into_iter().filter(|_| has_failed));
+                }
+            }
+            if let Err(error) = self.router.set_container_faults(&lasting).await {
+                debug!(%error, "the faults of containers cannot be reported");
+            }
+            let pause = if checks.values().any(|check| check.has_failed) { RETRY_DELAY } else { CHECK_INTERVAL };
+            let _ = timeout(pause, lists.changed()).await;
+        }
+    }
+
+    async fn note_addresses(&self, containers: &Containers) {
+        let Some(file) = self.address_book.as_ref().map(Arc::clone) else {
+            return;
+        };
+        let containers = containers.clone();
+        let noted = spawn_blocking(move || {
+            file.update(|book| {
+                book.follow(&containers.keys().map(|found| (found.id.as_str(), found.short_name())).collect());
+                book.record(containers.iter().flat_map(|(found, endpoints)| entries(found, endpoints)).collect());
+            })
+        });
+        if let Ok(Err(error)) = noted.await {
+            warn!(%error, "the addresses of Docker's containers cannot be noted, and may change at the next boot");
+        }
+    }
+}
+
+fn entries(container: &ListedContainer, endpoints: &[Endpoint]) -> Vec<Entry> {
+    let addresses = endpoints.iter().flat_map(|end| end.addresses.iter().map(|addr| (*addr, end.fixed.contains(addr))));
+    let entries = addresses.map(|(addr, is_fixed)| Entry {
+        addr,
+        name: container.short_name().to_owned(),
+        id: Some(container.id.to_string()),
+        is_fixed,
+    });
+    entries.collect()
+}
+
+/// Restores the settings of one container, and returns those that it lacks even so.
+async fn restore(
+    container: &ListedContainer,
+    endpoints: &[Endpoint],
+    dockerd: Option<&Dockerd>,
+) -> Vec<ContainerFault> {
+    let mut failures = BTreeMap::new();
+    for endpoint in endpoints {
+        if let Err(error) = own_address::restore(&endpoint.id).await {
+            failures.insert(Setting::OwnAddress, format!("{error:#}"));
+        }
+        let mended = dockerd.map(|dockerd| own_name::restore(dockerd, container.id.as_str(), &endpoint.addresses));
+        if let Some(Err(error)) = mended {
+            failures.insert(Setting::OwnName, error.to_string());
+        }
+    }
+    let name = container.short_name();
+    failures.into_iter().map(|(setting, why)| ContainerFault::new(name.to_owned(), setting, why)).collect()
+}

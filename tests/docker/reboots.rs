@@ -1,0 +1,96 @@
+//! One host restarts, and the others do not: each container comes back at the address that it had.
+
+use std::fs;
+
+use support::bed::{Bed, COMMAND_TIMEOUT};
+use support::programs::tool;
+use support::{ensure, eventually};
+
+use super::bridges::create_line;
+use super::names::{hosts, wait_for_addresses};
+
+/// The host that restarts.
+const HOST: &str = "node02";
+const BACKENDS: [&str; 5] = ["api", "admin", "db", "cache", "queue"];
+
+#[test]
+fn nginx_reaches_the_right_one_of_five_backends_after_each_of_ten_reboots() {
+    reboot_behind_nginx(10);
+}
+
+#[test]
+fn nginx_reaches_the_right_one_of_five_backends_after_a_reboot_and_a_power_cut() {
+    reboot_behind_nginx(2);
+}
+
+#[test]
+fn containers_that_a_user_starts_together_after_a_reboot_never_swap_their_addresses() {
+    let mut bed = hosts(2);
+    let names = BACKENDS.join(" ");
+    bed.sh(HOST, &format!("for name in {names}; do docker run -d --name $name --net weft busybox sleep 9999; done"));
+    let list = format!("docker inspect -f '{{{{.NetworkSettings.Networks.weft.IPAddress}}}}' {names}");
+    BACKENDS.iter().for_each(|name| drop(wait_for_addresses(&bed, HOST, name, 1)));
+    let before = bed.sh(HOST, &list);
+
+    power_cycle(&mut bed);
+    bed.sh(HOST, &format!("docker start queue; echo {names} | xargs -n 1 -P 5 docker start"));
+    let after = bed.sh(HOST, &list);
+    assert_eq!(after.lines().last(), before.lines().last(), "one that starts alone has its own");
+    for (old, new) in before.lines().zip(after.lines()) {
+        assert!(new == old || before.lines().all(|other| other != new), "{before}\n{after}");
+    }
+}
+
+fn reboot_behind_nginx(reboots: usize) {
+    let mut bed = hosts(2);
+    bed.on_all(|bed, host| drop(bed.sh(host, &create_line("shop", 4))));
+    let run = "docker run -d --restart unless-stopped --stop-signal KILL";
+    for name in BACKENDS {
+        let serve = format!("sh -c 'echo {name} >/tmp/index.html; exec httpd -f -h /tmp'");
+        bed.sh(HOST, &format!("{run} --name {name} --net shop busybox {serve}"));
+        wait_for_addresses(&bed, "node01", name, 1);
+    }
+    bed.sh(HOST, &format!("{run} --name guest --net container:api busybox sleep 9999"));
+    start_nginx(&bed);
+
+    for boot in 0..=reboots {
+        eventually(&format!("nginx reaches all after boot {boot}"), COMMAND_TIMEOUT, || {
+            for name in BACKENDS {
+                let got = bed.on("node01", &["curl", "-fsm2", &format!("http://127.0.0.1:8080/{name}/")]);
+                assert!(got.code != Some(0) || got.stdout.trim() == name, "{name} has the pages of {}", got.stdout);
+                ensure(got.code == Some(0), format!("{name}: {got:?}"))?;
+            }
+            ensure(bed.on(HOST, &["docker", "exec", "guest", "true"]).code == Some(0), "the guest is not back")
+        });
+        if boot < reboots {
+            if boot % 2 == 0 {
+                bed.stop_docker(HOST);
+                bed.sh(HOST, "weft stop");
+            }
+            power_cycle(&mut bed);
+        }
+    }
+}
+
+/// Starts nginx on the first host. It resolves the backends once, and serves each below its name.
+fn start_nginx(bed: &Bed) {
+    let locations = BACKENDS.map(|name| format!("location /{name}/ {{ proxy_pass http://{name}/; }}")).concat();
+    let settings = include_str!("comparison/nginx.conf").replace("location / {", &format!("{locations} location / {{"));
+    fs::write(bed.path("node01", "/run/nginx.conf"), settings.replace("http://app", "http://api")).unwrap();
+    let libraries = format!("/servers/usr/lib/{0}-linux-gnu:/servers/lib/{0}-linux-gnu", std::env::consts::ARCH);
+    let mounts = format!("-v /lib:/lib:ro -v /lib64:/lib64:ro -v {}:/servers:ro", tool("WEFT_TEST_SERVERS").display());
+    bed.sh(
+        "node01",
+        &format!(
+            "docker run -d --net shop -p 8080:80 {mounts} -v /run/nginx.conf:/nginx.conf \
+             -e LD_LIBRARY_PATH=/lib/$(uname -m)-linux-gnu:{libraries} busybox /servers/usr/sbin/nginx -e stderr -c /nginx.conf"
+        ),
+    );
+}
+
+fn power_cycle(bed: &mut Bed) {
+    bed.power_off(HOST);
+    bed.power_on(HOST);
+    bed.sh(HOST, "weft launch");
+    bed.start_docker_within(HOST, COMMAND_TIMEOUT);
+}
