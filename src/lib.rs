@@ -32,3 +32,4 @@ pub mod startup;
 pub mod state;
 
 pub use http::frontend::{Frontend, Watch};
+pub use log::error_priority;

@@ -346,6 +346,7 @@ impl Client {
                 Err(CallError::Broken { .. }) if retries > 0 => retries -= 1,
                 Err(error @ CallError::NotRunning { .. }) => {
                     if !waits_for_router
+                        || routes::failure_beside(&self.socket).exists()
                         || absent_since.get_or_insert_with(Instant::now).elapsed() > ROUTER_ABSENCE_TIMEOUT
                     {
                         self.record_absence();

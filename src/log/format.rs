@@ -63,6 +63,11 @@ impl Format {
     }
 }
 
+/// Returns the prefix that makes a line on standard error an error in systemd's journal. It is empty elsewhere.
+pub fn error_priority() -> &'static str {
+    Format::of_stderr(false).priority(Level::ERROR)
+}
+
 /// Returns the file that standard error writes to, with its metadata.
 pub(crate) fn stderr() -> io::Result<(File, Metadata)> {
     let file = File::from(io::stderr().as_fd().try_clone_to_owned()?);

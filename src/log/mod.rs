@@ -23,6 +23,7 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use self::format::Format;
+pub use self::format::error_priority;
 pub(crate) use self::format::{is_journal, stderr};
 pub(crate) use self::setup::{begin, begin_on_stderr, pass_format_on, set_level};
 

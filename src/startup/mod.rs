@@ -379,6 +379,7 @@ fn announce(launch: &Launch<'_>, config: &Config) {
     if let Err(error) = launched.save(&config.host.state_dir) {
         warn!(%error, "cannot save the launch settings for the next run");
     }
+    let _ = std::fs::remove_file(weft_api::routes::failure_beside(socket));
     let first_starts = [start_plugin(settings, socket), proxy::keep_running(socket, settings)];
     let docker = DockerSockets::expected(settings, socket);
     tokio::spawn(async move {

@@ -1,22 +1,20 @@
 //! Errors of API calls, worded for the user.
 
 use std::io::Error as IoError;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thiserror::Error;
 
 use super::{MAX_RESPONSE_BYTES, UNKNOWN_CALL_STATUS};
+use crate::routes::failure_beside;
 use crate::types::Refusal;
 
 /// The error of a failed API call.
 #[derive(Debug, Error)]
 pub enum CallError {
     /// The socket does not exist, or nothing listens on it.
-    #[error(
-        "weft is not running (no router answers on {}): start it with `weft launch`, or with `systemctl start weft` if it is a service",
-        socket.display()
-    )]
+    #[error("weft is not running (no router answers on {}): {}", socket.display(), remedy_for_absence(socket))]
     NotRunning {
         /// The socket tried.
         socket: PathBuf,
@@ -71,6 +69,13 @@ pub enum CallError {
         /// The router's error message and hint.
         refusal: Refusal,
     },
+}
+
+fn remedy_for_absence(socket: &Path) -> String {
+    match std::fs::read_to_string(failure_beside(socket)) {
+        Ok(cause) => format!("its service has failed: {cause}. Mend that, and run `systemctl restart weft`"),
+        Err(_) => "start it with `weft launch`, or with `systemctl start weft` if it is a service".to_owned(),
+    }
 }
 
 impl CallError {

@@ -57,6 +57,12 @@ pub(crate) fn apply(words: &[OsString], definition: fn() -> clap::Command) -> an
     Err(error).with_context(|| format!("cannot start with the variables of {name}"))
 }
 
+/// Returns whether this command line is the service's `weft launch`, before or after it has applied its file.
+pub(crate) fn is_launch_of_service(words: &[OsString]) -> bool {
+    let has_applied_file = words.get(1).is_some_and(|command| command == "launch") && env::var_os(SOURCES).is_some();
+    has_applied_file || env_file_and_arguments(words).is_some()
+}
+
 /// Returns the environment file that applies to this command line, if any, and the other arguments of `launch`.
 fn env_file_and_arguments(words: &[OsString]) -> Option<(PathBuf, &[OsString])> {
     let [_, command, arguments @ ..] = words else {

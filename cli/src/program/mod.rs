@@ -1,10 +1,12 @@
 //! The whole program: the list of its commands, and `main`, which dispatches them and returns the exit code.
 
 mod completion;
+mod failed_service;
 mod help;
 mod other_names;
 
 use std::ffi::OsString;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -95,7 +97,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
         return code;
     }
     if let Err(error) = env_file::apply(&words, Weft::command) {
-        Output::new(wants_json()).error(&with_causes(&error), None);
+        fail(wants_json(), &with_causes(&error));
         return exit::ERROR.into();
     }
 
@@ -131,8 +133,20 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
     };
     let text = variables.with_origins(&with_causes(&error));
     let text = EnvFileRecord::inherited().locate(&text).unwrap_or(text);
-    Output::new(global.json).error(&text, None);
+    fail(global.json, &text);
     ExitCode::from(if error.is::<AlreadyRunning>() { exit::ALREADY_RUNNING } else { exit::ERROR })
+}
+
+/// Prints the error with which the program ends.
+fn fail(json: bool, text: &str) {
+    eprint_priority();
+    Output::new(json).error(text, None);
+    failed_service::record(text);
+}
+
+/// Marks the next line as an error for systemd's journal, if standard error leads there.
+fn eprint_priority() {
+    let _ = io::stderr().write_all(weft_daemon::error_priority().as_bytes());
 }
 
 /// Returns whether `--json` is among arguments that cannot be parsed.
@@ -146,11 +160,13 @@ fn exit_with_usage(error: &clap::Error) -> ! {
         error.exit();
     }
     if let Some(located) = EnvFileRecord::inherited().locate(&summary(error)) {
-        Output::new(wants_json()).error(&located, None);
+        fail(wants_json(), &located);
         std::process::exit(error.exit_code());
     }
     Output::new(wants_json()).error_as_json(&summary(error), None);
+    eprint_priority();
     let _ = error.print();
+    failed_service::record(&summary(error));
     // Weave Net scripts expect a single exit code for all errors.
     std::process::exit(if is_called_as_weave() { exit::ERROR.into() } else { error.exit_code() })
 }
