@@ -25,6 +25,7 @@ if [ "$1" = 0 ]; then
     # Containers that were made with weft's runtime go on with runc alone, by a script that stays.
     /usr/bin/weft setup docker --uninstall || :
     systemctl disable --now weft || :
+    /usr/bin/weft uninstall --package || :
 fi
 
 %postun

@@ -9,6 +9,7 @@ use weft_daemon::docker::plugin;
 use weft_engines::docker::driver::{is_our_driver, remove_docker_network};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker_client::{Docker, DockerError};
+use weft_settings::weave::uses_weave_names;
 
 /// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
 /// is Docker's own socket.
@@ -27,8 +28,7 @@ pub(super) async fn remove_plugin(
         return Ok(vec![format!("{socket} stays: it is not the socket of weft's plugin")]);
     }
 
-    let weave = weft_settings::weave::uses_weave_names(bridge);
-    let network = plugin::docker_network(weave);
+    let network = plugin::docker_network(uses_weave_names(bridge));
     let mut notes = Vec::new();
     match docker {
         Ok(docker) => {
@@ -38,16 +38,20 @@ pub(super) async fn remove_plugin(
         }
         Err(error) => notes.push(not_removed(network, &error.to_string())),
     }
+    stop_plugin(socket, bridge)?;
+    Ok(notes)
+}
 
-    for driver in plugin::drivers(weave) {
+/// Stops the plugin by deleting its sockets.
+pub(in crate::commands) fn stop_plugin(socket: &Path, bridge: &str) -> anyhow::Result<()> {
+    for driver in plugin::drivers(uses_weave_names(bridge)) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
             let _ = fs::remove_file(link);
         }
     }
     own_socket::remove(socket)?;
-    own_socket::remove(&plugin::socket_for_bridges(socket))?;
-    Ok(notes)
+    own_socket::remove(&plugin::socket_for_bridges(socket))
 }
 
 fn not_removed(network: &str, why: &str) -> String {

@@ -16,11 +16,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use weft_api::{CallError, Client, ContainerId};
+use weft_api::{CallError, Client, ContainerId, routes};
 use weft_daemon::process::stop::wait_until_stopped;
 use weft_engines::attach::HOST_PREFIX;
 use weft_engines::attach::list::list;
-use weft_engines::docker::driver::Leases;
+use weft_engines::docker::driver::{ADDRESS_BOOK_FILE, Leases};
 use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
 use weft_engines::docker::runtime::late;
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
@@ -43,6 +43,7 @@ use crate::flags::socket;
 use crate::output::joined;
 use certificate::Membership;
 use docker::remove_plugin;
+pub(super) use docker::stop_plugin;
 
 /// Leave the network and delete this host's state
 ///
@@ -140,6 +141,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     notes.extend(forget_joined(client.socket()).await?);
     // Remove the socket that a killed router left behind. This fails if the file is not ours.
     let _ = own_socket::remove(client.socket());
+    files::remove_if_present(&routes::failure_beside(client.socket()))?;
 
     let lock = lock(&args.state_dir).await?;
     let proxy = socket_beside(client.socket());
@@ -261,7 +263,7 @@ async fn forget_joined(socket: &Path) -> anyhow::Result<Option<String>> {
 /// Deletes the bridge, its TAP, the VXLAN and its guard, the host's ends of container interfaces (and so the
 /// containers' ends), and the rules for the resolver, for an exposed host and in the host's packet filter. Reports the
 /// links that are kept because weft did not create them.
-async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
+pub(super) async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let links = Netlink::new()?;
     for bridge in docker_bridges::joined(&links).await? {
         forward::remove(&bridge);
@@ -363,9 +365,9 @@ const STATE_FILES: [&str; 8] = [
     "launched.json",
     "history.json",
 ];
-/// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, and the
-/// current and previous log of a background router.
-const STATE_FILE_PREFIXES: [&str; 3] = [".state", "before-edit-", "weft.log"];
+/// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, the
+/// current and previous log of a background router, and the plugin's book of addresses.
+const STATE_FILE_PREFIXES: [&str; 4] = [".state", "before-edit-", "weft.log", ADDRESS_BOOK_FILE];
 
 #[cfg(test)]
 mod tests {

@@ -3,6 +3,8 @@
 //! Engines need weft's drivers to let go of its networks, so those go first, then the setups, then all that
 //! `weft reset` removes, and the program last. A run that fails half way can be repeated.
 
+mod package;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::{env, fs, io};
@@ -11,7 +13,8 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use weft_api::{CallError, Client, ContainerId, routes};
 use weft_engines::attach::list::list;
-use weft_engines::docker::driver::is_our_driver;
+use weft_engines::docker::absent_plugin;
+use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER, is_our_driver};
 use weft_engines::docker::proxy::{Daemon, socket_beside};
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_engines::docker_client::Docker;
@@ -21,6 +24,7 @@ use super::env::{DOCKER_SOCKET, docker_socket};
 use super::reset::{self, ResetArgs};
 use super::setup::{self, SetupCommand, record};
 use crate::caller::{Caller, CommandResult};
+use crate::output::joined;
 use crate::service;
 
 /// The directory in which Docker keeps its networks.
@@ -44,9 +48,15 @@ Example:
 pub struct UninstallArgs {
     #[command(flatten)]
     reset: ResetArgs,
+    /// Keep the host's state and its containers, as a package does before its program is deleted
+    #[arg(long, hide = true)]
+    package: bool,
 }
 
-pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &UninstallArgs) -> CommandResult {
+pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args, package }: &UninstallArgs) -> CommandResult {
+    if *package {
+        return package::run(caller, args).await;
+    }
     if let Err(CallError::NotRunning { .. }) = caller.client.network().await {
         reset::ensure_nothing_to_hand_over(args)?;
     }
@@ -65,6 +75,7 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
 
     let podman_networks = if is_real_host { podman::networks() } else { Ok(Vec::new()) };
     let podman_networks = tolerate(caller, args.force, podman_networks)?.unwrap_or_default();
+    caller.print_notes(&Vec::from_iter(project_advice(docker.as_ref()).await));
     if !args.force {
         let dependents = dependents(caller, docker.as_ref(), &podman_networks).await?;
         caller.print_notes(&dependents);
@@ -79,6 +90,13 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
     if let Some(docker) = &docker {
         let removed = docker.remove_networks(is_our_driver).await;
         tolerate(caller, args.force, removed.map_err(Into::into))?;
+    }
+    if is_real_host {
+        tolerate(caller, args.force, absent_plugin::remove_all().map_err(Into::into))?;
+        if docker.is_none() {
+            let described = describe_absent(caller, possible_drivers());
+            tolerate(caller, args.force, described)?;
+        }
     }
     for network in &podman_networks {
         tolerate(caller, args.force, network.remove())?;
@@ -140,6 +158,33 @@ async fn dependents(
     groups.push(("attached now".to_owned(), others));
     groups.retain(|(_, containers)| !containers.is_empty());
     Ok(groups.iter().map(|(group, containers)| format!("{group}: {}", containers.join(", "))).collect())
+}
+
+/// Returns the drivers that the networks of a Docker may need which does not answer.
+fn possible_drivers() -> BTreeSet<String> {
+    let drivers = [DRIVER, BRIDGE_IPAM].map(str::to_owned);
+    drivers.into_iter().filter(|_| Path::new(DOCKER_NETWORKS).exists()).collect()
+}
+
+/// Keeps Docker from waiting for the drivers of the networks that stay.
+fn describe_absent(caller: &mut Caller, drivers: BTreeSet<String>) -> CommandResult {
+    let files = drivers.iter().map(|name| absent_plugin::describe(name)).collect::<Result<Vec<_>, _>>()?;
+    if !files.is_empty() {
+        let files = joined(files.iter().map(|file| file.display()), " and ");
+        caller.output.note(&format!(
+            "Docker may keep networks of weft's, so {files} will tell it not to wait for them. To remove those networks, install weft again, and run `weft uninstall --force` while Docker runs"
+        ));
+    }
+    Ok(())
+}
+
+/// Says how the Compose projects of this host get off weft, if there are any.
+async fn project_advice(docker: Option<&Docker>) -> Option<String> {
+    let projects = docker?.projects_on(is_our_driver).await.ok().filter(|projects| !projects.is_empty())?;
+    Some(format!(
+        "the files of these Compose projects need weft: {}. Run `weft setup compose --undo` in their folders while the program is installed; this or any other host's will do",
+        joined(projects, ", ")
+    ))
 }
 
 /// Returns the attached containers that have none of these names.

@@ -1,0 +1,49 @@
+//! `weft uninstall --package`: what a package does before its program is deleted.
+//!
+//! The host keeps its place in the network, for a later installation, and so do its containers. All else goes, and Docker
+//! is left so that it never waits for weft.
+
+use weft_api::CallError;
+use weft_daemon::process::stop::wait_until_stopped;
+use weft_engines::docker::driver::{DRIVER, is_our_driver, remove_docker_network};
+use weft_engines::docker::proxy::{place, socket_beside};
+use weft_engines::docker_client::Docker;
+
+use super::super::env::docker_socket;
+use super::super::reset::{self, ResetArgs};
+use super::{dependents, describe_absent, possible_drivers, project_advice};
+use crate::caller::{Caller, CommandResult};
+
+pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> CommandResult {
+    let proxy = socket_beside(caller.client.socket());
+    let socket = docker_socket(&proxy)?;
+    let docker = Docker::open_at(&socket).await.ok();
+    let dependents = dependents(caller, docker.as_ref(), &[]).await?;
+    let advice = project_advice(docker.as_ref()).await;
+
+    // The plugin creates the network `weft` again for as long as a router runs.
+    match caller.client.stop().await {
+        Ok(()) => wait_until_stopped(&caller.client).await?,
+        Err(CallError::NotRunning { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let needed_drivers = match &docker {
+        Some(docker) => docker.remove_unused_networks(is_our_driver).await?,
+        None => possible_drivers(),
+    };
+    let is_unneeded = dependents.is_empty() && needed_drivers.is_empty();
+    if is_unneeded {
+        remove_docker_network(DRIVER, &socket).await?;
+        let notes = reset::remove_links(args).await?;
+        caller.print_notes(&notes);
+    }
+    reset::stop_plugin(&args.plugin_socket, args.bridge.as_str())?;
+    place::remove_proxy(&proxy);
+
+    if !dependents.is_empty() {
+        caller.print_notes(&dependents);
+        caller.output.note("these containers lose the other hosts, and may not start again until weft is installed");
+    }
+    caller.print_notes(&Vec::from_iter(advice));
+    describe_absent(caller, needed_drivers)
+}
