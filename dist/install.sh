@@ -84,6 +84,8 @@ main() {
     PATH=/usr/local/bin:$PATH
     if [ $# -gt 0 ]; then
         weft "$@" </dev/null
+    elif weft report >/dev/null 2>&1; then
+        echo "weft: version $VERSION is installed, and this host stays in its network. Nothing is left to do." >&2
     else
         echo "weft: version $VERSION is installed. Run \`weft launch\` on the first host, and \`weft invite\` there for each other one." >&2
     fi
