@@ -43,7 +43,8 @@ const PYTHON_FOLDERS: [&str; 4] = ["tests/bench", "tests/docker", "tests/edge", 
 /// Lints the shell scripts, the workflows and the Python scripts.
 fn lint_scripts() -> Result<(), String> {
     install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3"), ("/usr/bin/mypy", "mypy")])?;
-    let shell = "shellcheck --severity=warning .ci/run dist/install.sh dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
+    let shell = "shellcheck --severity=warning .ci/run dist/install.sh dist/debian/p* tests/*/*.sh tests/docker/*/*.sh \
+        tests/chaos/*/*.sh crates/xtask/src/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
     let actionlint = conda::programs("actionlint", &["actionlint"])?.join("actionlint");
     Step::new("workflows", actionlint).run()?;

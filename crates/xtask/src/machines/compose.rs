@@ -1,11 +1,12 @@
 //! A Compose project on two machines with ufw comes back after both have rebooted, and leaves nothing when it is taken down.
+//! The machine with the published ports has its own kernel.
 
 use std::path::Path;
 use std::time::Duration;
 
 use super::first_host::{install, power_on, run_commands};
 use super::image;
-use super::machine::{Clock, Lan, Machine};
+use super::machine::{Kernel, Lan, Machine};
 use crate::{engines, in_parallel};
 
 /// The time that an emulated machine may take to start Docker and its containers.
@@ -45,7 +46,7 @@ weft report --json | grep -c '\"docker[:-]' || true; } | sort";
 pub(super) fn run(program: &Path) -> Result<(), String> {
     image::build_missing(&["trixie"])?;
     let lan = Lan::new()?;
-    let mut machines = [power_on(&lan, 1)?, power_on(&lan, 2)?];
+    let mut machines = [power_on(&lan, 1, Kernel::Shared)?, power_on(&lan, 2, Kernel::Own)?];
     in_parallel(&machines, |machine| install(machine, program))?;
     prepare(&machines)?;
     in_parallel(&machines, |machine| machine.sh(&format!("{TRACES} >before\n{FIREWALL}\n{PROJECT}")))?;
@@ -59,7 +60,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     println!("== the project runs on both machines, and its closed ports are closed");
 
     machines.iter_mut().try_for_each(Machine::shut_down)?;
-    machines.iter_mut().try_for_each(|machine| machine.power_on(Clock::Host))?;
+    machines.iter_mut().try_for_each(Machine::power_on)?;
     in_parallel(&machines, Machine::wait_until_up)?;
     check(&machines)?;
     println!("== it is back after both have rebooted");

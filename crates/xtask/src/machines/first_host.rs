@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::image;
-use super::machine::{Clock, Lan, Machine};
+use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
 use crate::in_parallel;
 
@@ -18,7 +18,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     let lan = Lan::new()?;
     let manual = Manual::read()?;
 
-    let mut machines = (1..=3).map(|number| power_on(&lan, number)).collect::<Result<Vec<_>, _>>()?;
+    let mut machines = (1..=3).map(|number| power_on(&lan, number, Kernel::Shared)).collect::<Result<Vec<_>, _>>()?;
     in_parallel(&machines, |machine| install(machine, program))?;
 
     run_commands(&machines, manual.commands("host1# weft launch")?)?;
@@ -27,14 +27,14 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     println!("== three hosts run as services, and reach each other");
 
     machines.remove(0);
-    machines.insert(0, power_on(&lan, 1)?);
+    machines.insert(0, power_on(&lan, 1, Kernel::Shared)?);
     install(&machines[0], program)?;
     run_commands(&machines, manual.commands("host2# weft host revoke host1")?)?;
     check(&machines)?;
     println!("== the first host is lost, and replaced");
 
     machines[2].shut_down()?;
-    machines[2].power_on(Clock::Host)?;
+    machines[2].power_on()?;
     machines[2].wait_until_up()?;
     check(&machines)?;
     println!("== a host has booted since");
@@ -50,9 +50,9 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
 }
 
 /// Starts a new Debian 13 machine.
-pub(super) fn power_on(lan: &Lan, number: usize) -> Result<Machine<'_>, String> {
-    let mut machine = Machine::new(lan, number, SUITE)?;
-    machine.power_on(Clock::Host)?;
+pub(super) fn power_on(lan: &Lan, number: usize, kernel: Kernel) -> Result<Machine<'_>, String> {
+    let mut machine = Machine::new(lan, number, SUITE, kernel)?;
+    machine.power_on()?;
     Ok(machine)
 }
 
@@ -89,8 +89,6 @@ fn check(machines: &[Machine<'_>]) -> Result<(), String> {
             JOIN_TIMEOUT,
             "systemctl is-enabled weft; systemctl is-active weft; weft status",
         )?;
-        // On three emulated machines at once, the packet filter may take longer than the router waits for it.
-        machine.wait("the host has an address", JOIN_TIMEOUT, "weft attach --host")?;
         machine.sh("weft attach --host")
     })?;
     let pings = format!("for to in {}; do ping -c 1 -W 3 $to; done", addresses.join(" "));

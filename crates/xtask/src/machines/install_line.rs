@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::machine::{Clock, Lan, Machine};
+use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
 use super::{IMPORT_BUSYBOX, image, recipes};
 use crate::capture::stdout_of;
@@ -30,9 +30,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 pub(super) fn run(program: &Path) -> Result<(), String> {
     image::build_missing(&[SUITE])?;
     let lan = Lan::new()?;
-    let mut machines = [Machine::new(&lan, 1, SUITE)?, Machine::new(&lan, 2, SUITE)?];
+    let mut machines = [Machine::new(&lan, 1, SUITE, Kernel::Own)?, Machine::new(&lan, 2, SUITE, Kernel::Own)?];
     for machine in &mut machines {
-        machine.power_on(Clock::Host)?;
+        machine.power_on()?;
     }
     let file = lan.folder.join("weft");
     stdout_of(Command::new("strip").arg("-o").arg(&file).arg(program))?;

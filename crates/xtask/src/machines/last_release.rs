@@ -6,7 +6,7 @@ use std::path::Path;
 use super::compose::{START_TIMEOUT, prepare};
 use super::first_host::power_on;
 use super::image;
-use super::machine::{Lan, Machine};
+use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
 use crate::in_parallel;
 use crate::release::{Platform, Program, package};
@@ -41,7 +41,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     let old = package::last_deb()?;
     let new = package::deb(&Program { platform: Platform::host()?, file: program.to_owned() })?;
     let lan = Lan::new()?;
-    let machines = [power_on(&lan, 1)?, power_on(&lan, 2)?];
+    let machines = [power_on(&lan, 1, Kernel::Shared)?, power_on(&lan, 2, Kernel::Shared)?];
     in_parallel(&machines, |machine| {
         machine.wait_until_up()?;
         machine.upload(&old, "weft_old.deb")?;

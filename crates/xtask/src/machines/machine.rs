@@ -1,7 +1,7 @@
-//! One emulated machine: starting it, running commands on it, and cutting its power.
+//! One machine: starting it, running commands on it, and cutting its power.
 //!
-//! The processor is emulated, some ten times slower than the host, so that it runs anywhere. All machines are on
-//! one switch in a network namespace of their own, without a route to the outside.
+//! A machine with a kernel of its own has an emulated processor, some ten times slower than the host, so that it runs
+//! anywhere. All machines are on one switch in a network namespace of their own, without a route to the outside.
 
 use std::fs;
 use std::io::Write;
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use super::image::{self, Image, address, mac};
+use super::namespaces::Namespaces;
 use crate::capture::stdout_of;
 use crate::{command_line, failed_at};
 
@@ -62,24 +63,28 @@ impl Drop for Lan {
 fn remove_leftovers() {
     let namespaces = stdout_of(Command::new("ip").args(["netns", "list"])).unwrap_or_default();
     for name in namespaces.split_whitespace() {
-        if name.strip_prefix(NAMESPACE_PREFIX).is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
+        let pid = name.strip_prefix(NAMESPACE_PREFIX).and_then(|rest| rest.split('-').next());
+        if pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
             let _ = stdout_of(Command::new("ip").args(["netns", "del", name]));
             let _ = fs::remove_dir_all(std::env::temp_dir().join(name));
         }
     }
 }
 
-/// The source of a machine's time.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Clock {
-    /// The host's clock, which all such machines share.
-    Host,
-    /// The count of executed instructions, at one per nanosecond. The guest sees one processor of 1 GHz, however slow
+/// The kernel that a machine runs on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kernel {
+    /// That of this machine, in namespaces.
+    Shared,
+    /// That of its Debian release, with the host's clock.
+    Own,
+    /// Its own, whose clock counts executed instructions, at one per nanosecond.
+    /// The guest sees one processor of 1 GHz, however slow
     /// the emulation and however busy the host, and so bears a load that it could not bear in real time.
-    Instructions,
+    OwnWithCountingClock,
 }
 
-/// An emulated machine with its own disk, running or not. It is powered off on drop.
+/// A machine with its own disk, running or not. It is powered off on drop.
 #[derive(Debug)]
 pub(super) struct Machine<'a> {
     lan: &'a Lan,
@@ -90,12 +95,15 @@ pub(super) struct Machine<'a> {
     pub(super) address: String,
     image: Image,
     key: PathBuf,
+    kernel: Kernel,
     process: Option<Child>,
+    /// The surroundings of a machine that runs on the shared kernel.
+    namespaces: Option<Namespaces>,
 }
 
 impl<'a> Machine<'a> {
     /// Creates a machine with a copy of the disk of a Debian release, without starting it.
-    pub(super) fn new(lan: &'a Lan, number: usize, suite: &str) -> Result<Self, String> {
+    pub(super) fn new(lan: &'a Lan, number: usize, suite: &str, kernel: Kernel) -> Result<Self, String> {
         let image = image::image(suite)?;
         let machine = Self {
             lan,
@@ -105,7 +113,9 @@ impl<'a> Machine<'a> {
             address: address(number),
             image,
             key: image::key()?,
+            kernel,
             process: None,
+            namespaces: None,
         };
         let mut copy = Command::new("cp");
         copy.args(["--sparse=always", "--reflink=auto"]);
@@ -118,12 +128,34 @@ impl<'a> Machine<'a> {
     }
 
     /// Starts the machine with its disk as it was left. The machine is killed when the calling thread ends.
-    pub(super) fn power_on(&mut self, clock: Clock) -> Result<(), String> {
+    pub(super) fn power_on(&mut self) -> Result<(), String> {
+        self.address = address(self.number);
+        // An earlier boot may have left its port behind.
+        let _ = stdout_of(&mut self.lan.command(&format!("ip link del {}", self.name)));
+        let mut machine =
+            if self.kernel == Kernel::Shared { self.prepare_namespaces()? } else { self.prepare_emulator()? };
+        let process = machine.stdin(Stdio::null()).spawn().map_err(|e| format!("{}: {e}", command_line(&machine)))?;
+        self.process = Some(process);
+        Ok(())
+    }
+
+    /// Connects new namespaces to the switch, and returns the command that boots in them.
+    fn prepare_namespaces(&mut self) -> Result<Command, String> {
+        let name = &self.name;
+        let namespaces = Namespaces::new(format!("{}-{name}", self.lan.namespace))?;
+        let peer = format!("name eth0 address {} netns {}", mac(self.number), namespaces.name());
+        stdout_of(&mut self.lan.command(&format!("ip link add {name} up master lan type veth peer {peer}")))?;
+        let mut machine = namespaces.boot(name, &self.file("disk"), &self.file("root"));
+        let console = self.file("console");
+        machine.stdout(Stdio::null()).stderr(fs::File::create(&console).map_err(failed_at(&console))?);
+        self.namespaces = Some(namespaces);
+        Ok(machine)
+    }
+
+    /// Connects a TAP device to the switch, and returns the command that emulates the machine.
+    fn prepare_emulator(&self) -> Result<Command, String> {
         let name = &self.name;
         let number = self.number;
-        self.address = address(number);
-        // An earlier boot may have left its TAP device behind.
-        let _ = stdout_of(&mut self.lan.command(&format!("ip link del {name}")));
         for line in [format!("ip tuntap add {name} mode tap"), format!("ip link set {name} master lan up")] {
             stdout_of(&mut self.lan.command(&line))?;
         }
@@ -131,10 +163,7 @@ impl<'a> Machine<'a> {
         let disk = self.file("disk");
         let console = self.file("console");
         let mac = mac(number);
-        let clock_options = match clock {
-            Clock::Host => "",
-            Clock::Instructions => "-icount shift=0",
-        };
+        let clock_options = if self.kernel == Kernel::OwnWithCountingClock { "-icount shift=0" } else { "" };
         let mut machine = self.lan.command(&format!(
             "setpriv --pdeathsig KILL qemu-system-x86_64 {PROCESSOR} {clock_options} -m 1024 -display none \
              -uuid 00000000-0000-4000-8000-0000000000{number:02} \
@@ -146,11 +175,8 @@ impl<'a> Machine<'a> {
             self.image.initrd.display(),
         ));
         machine.args(["-append", &format!("{KERNEL_ARGUMENTS} systemd.hostname={name}")]);
-        machine.stdin(Stdio::null()).stdout(Stdio::null());
-
-        let process = machine.spawn().map_err(|e| format!("{}: {e}", command_line(&machine)))?;
-        self.process = Some(process);
-        Ok(())
+        machine.stdout(Stdio::null());
+        Ok(machine)
     }
 
     /// Waits until the machine accepts commands by ssh.
@@ -167,7 +193,7 @@ impl<'a> Machine<'a> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         self.process
             .as_ref()
-            .is_some_and(|qemu| matches!(waitid(WaitId::Pid(Pid::from_child(qemu)), options), Ok(None)))
+            .is_some_and(|process| matches!(waitid(WaitId::Pid(Pid::from_child(process)), options), Ok(None)))
     }
 
     /// Kills the machine, as a power failure would.
@@ -176,6 +202,7 @@ impl<'a> Machine<'a> {
             let _ = process.kill();
             let _ = process.wait();
         }
+        self.namespaces = None;
         self.forget_connection();
     }
 
@@ -289,7 +316,7 @@ impl<'a> Machine<'a> {
         loop {
             match self.sh(script) {
                 Ok(_) => return Ok(()),
-                Err(_) if !self.is_running() => return Err(self.error(&format!("QEMU has exited before {what}"))),
+                Err(_) if !self.is_running() => return Err(self.error(&format!("it has stopped before {what}"))),
                 Err(why) if started.elapsed() > timeout => {
                     let seconds = timeout.as_secs();
                     return Err(format!("{}: not within {seconds} s: {what}; at last: {why}", self.name));

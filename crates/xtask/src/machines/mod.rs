@@ -1,6 +1,8 @@
 //! `cargo xtask machines`: the manual to the letter on whole machines of several Debian releases in one network,
 //! each with its own kernel, systemd, Docker, AppArmor and firewall; and then what happens to machines.
 //!
+//! A scenario that needs no kernel of its own boots the same disks in namespaces.
+//!
 //! After each step every container must run and reach every other one by name, and a stream between two hosts
 //! must have at least a fortieth of what the machines reach without weft: an emulated processor seals slowly. In the
 //! short form, which uses the unoptimised test build, a quarter of that is enough.
@@ -16,7 +18,9 @@ mod last_release;
 mod machine;
 mod manual;
 mod names;
+mod namespaces;
 mod options;
+mod owner;
 mod packaging;
 mod recipes;
 mod stream;
@@ -29,7 +33,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use self::machine::{Clock, Lan, Machine};
+use self::machine::{Kernel, Lan, Machine};
 use self::manual::Manual;
 pub(crate) use self::options::Options;
 use self::stream::rate;
@@ -50,12 +54,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     if let Some(count) = options.upgrades {
         return upgrades::run(count.get());
     }
-    if let Some(count) = options.names {
-        // The containers of this test take hours with an unoptimised program on an emulated processor.
-        return run_on_single_machine(|machine| names::run(machine, count.get()), &static_program()?.file);
-    }
     if options.tests {
-        return run_on_single_machine(fresh_boot::run, &suite::program()?);
+        return run_on_single_machine(Kernel::Own, fresh_boot::run, &suite::program()?);
     }
     let (program, min_share) = if let Some(other) = std::env::var_os("WEFT_TEST_ROUTER") {
         (other.into(), MIN_THROUGHPUT_SHARE / 4.0)
@@ -66,9 +66,13 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         (static_program()?.file, MIN_THROUGHPUT_SHARE)
     };
     match options {
-        Options { defaults: true, .. } => run_on_single_machine(defaults::run, &program),
-        Options { edge: true, .. } => run_on_single_machine(edge::run, &program),
-        Options { stock: true, .. } => run_on_single_machine(edge::run_stock, &program),
+        Options { defaults: true, .. } => run_on_single_machine(Kernel::Shared, defaults::run, &program),
+        Options { edge: true, .. } => run_on_single_machine(Kernel::Own, edge::run, &program),
+        Options { stock: true, .. } => run_on_single_machine(Kernel::Own, edge::run_stock, &program),
+        Options { names: Some(count), .. } => {
+            run_on_single_machine(Kernel::Shared, |machine| names::run(machine, count.get()), &program)
+        }
+        Options { owner: true, .. } => owner::run(&program),
         Options { first_host: true, .. } => first_host::run(&program),
         Options { install: true, .. } => install_line::run(&program),
         Options { compose: true, .. } => compose::run(&program),
@@ -107,11 +111,15 @@ fn run_steps(steps: &[&Step], mut site: Site<'_>, holds_after_failure: bool) -> 
 }
 
 /// Runs a test on a new Debian 13 machine that has only the program `weft`.
-fn run_on_single_machine(test: impl FnOnce(&Machine<'_>) -> Result<(), String>, program: &Path) -> Result<(), String> {
+fn run_on_single_machine(
+    kernel: Kernel,
+    test: impl FnOnce(&Machine<'_>) -> Result<(), String>,
+    program: &Path,
+) -> Result<(), String> {
     image::build_missing(&["trixie"])?;
     let lan = Lan::new()?;
-    let mut machine = Machine::new(&lan, 1, "trixie")?;
-    machine.power_on(Clock::Host)?;
+    let mut machine = Machine::new(&lan, 1, "trixie", kernel)?;
+    machine.power_on()?;
 
     machine.wait_until_up()?;
     machine.upload_stripped(program, "/usr/local/bin/weft")?;
@@ -174,7 +182,7 @@ struct Site<'a> {
 impl<'a> Site<'a> {
     fn new(lan: &'a Lan, suites: &[&str], weft: &Path, min_share: f64) -> Result<Self, String> {
         image::build_missing(suites)?;
-        let machines = suites.iter().enumerate().map(|(index, suite)| Machine::new(lan, index + 1, suite));
+        let machines = suites.iter().enumerate().map(|(index, suite)| Machine::new(lan, index + 1, suite, Kernel::Own));
         let mut site = Self {
             machines: machines.collect::<Result<_, _>>()?,
             manual: Manual::read()?,
@@ -221,7 +229,7 @@ impl<'a> Site<'a> {
     /// Powers on some machines, and waits until they accept commands.
     fn start(&mut self, indices: Range<usize>) -> Result<(), String> {
         for machine in &mut self.machines[indices.clone()] {
-            machine.power_on(Clock::Host)?;
+            machine.power_on()?;
         }
         self.machines[indices].iter().try_for_each(Machine::wait_until_up)
     }

@@ -29,7 +29,7 @@ pub(crate) struct Options {
     /// Try bridged bystanders and a crowded service, with the kernel's defaults and Docker 28
     #[arg(long, group = "test")]
     pub(super) stock: bool,
-    /// Try the first queries of N containers with systemd-resolved, which take up to a minute each
+    /// Try the first queries of N containers with systemd-resolved
     #[arg(long, group = "test", value_name = "N")]
     pub(super) names: Option<NonZeroUsize>,
     /// Reboot two machines that run ufw and a Compose project
@@ -38,6 +38,9 @@ pub(crate) struct Options {
     /// Upgrade two machines with a Compose project from the last release's package, and go back
     #[arg(long, group = "test")]
     pub(super) last_release: bool,
+    /// Stop Docker, break the service and remove the package, and see that Docker neither starts nor waits
+    #[arg(long, group = "test")]
+    pub(super) owner: bool,
     /// Lose and replace the first of three hosts
     #[arg(long, group = "test")]
     pub(super) first_host: bool,

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::machine::{Clock, Lan, Machine};
+use super::machine::{Kernel, Lan, Machine};
 use crate::capture::stdout_of;
 use crate::release::package;
 use crate::{failed_at, project_root, static_program, test_list, write_file};
@@ -15,8 +15,8 @@ pub(super) fn run(count: usize) -> Result<(), String> {
     let package = package::deb(&static_program()?)?;
     let helper = test_list::build_program("netns")?.path;
     let lan = Lan::new()?;
-    let mut machine = Machine::new(&lan, 1, "trixie")?;
-    machine.power_on(Clock::Instructions)?;
+    let mut machine = Machine::new(&lan, 1, "trixie", Kernel::OwnWithCountingClock)?;
+    machine.power_on()?;
     let folder = lan.folder.join("upgrades");
     let packages = later_versions(&package, count, &folder)?;
     stdout_of(Command::new("strip").arg("-o").arg(folder.join("netns")).arg(helper))?;
