@@ -7,6 +7,8 @@
 //! namespaces, links, firewall rules, file descriptors or memory. Then one host is overloaded for a minute,
 //! from all sides at once ([`overload`]).
 //!
+//! `cargo xtask chaos histories` does the like with Docker: see [`histories`].
+//!
 //! The choice of faults comes from a seed; how long things take does not, since all of it is real.
 //!
 //! Invariant: the last line counts faults and checks; success means that every check held and that
@@ -23,6 +25,7 @@
 
 mod census;
 mod faults;
+mod histories;
 mod matrix;
 mod overload;
 
@@ -30,6 +33,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::Parser;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use support::lab::Lab;
@@ -45,6 +49,7 @@ const MAX_FAULT_MILLIS: u64 = 8_000;
 
 const USAGE: &str = "\
 cargo xtask chaos [--minutes M] [--seed S]
+cargo xtask chaos [--docker RELEASE] histories --help
 
   --minutes M   how long (10 unless told otherwise)
   --seed S      which faults, in which order
@@ -65,6 +70,9 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let args: Vec<String> = std::env::args().skip(1).collect();
+    if args.first().is_some_and(|word| word == "histories") {
+        return histories::run(&histories::Options::parse_from(args));
+    }
     let Some((minutes, seed)) = parse(&args) else {
         eprint!("{USAGE}");
         return ExitCode::from(2);

@@ -110,9 +110,17 @@ fn own_program() -> Result<PathBuf, String> {
 }
 
 /// Runs real routers under random faults, see `tests/chaos/main.rs`.
-fn chaos(options: &[String]) -> Result<(), String> {
+fn chaos(docker: Option<&str>, options: &[String]) -> Result<(), String> {
     prepare_for_namespaces()?;
-    let step = cargo("chaos", "test --workspace --quiet --locked --test chaos --");
+    let mut step = cargo("chaos", "test --workspace --quiet --locked --test chaos --");
+    if options.first().is_some_and(|word| word == "histories") {
+        docker::prepare_for_docker()?;
+        step = step.env(released::VARIABLE, released::up_to_the_last()?);
+        step = step.env("WEFT_TEST_CONDA", engines::nomad_and_compose()?);
+    }
+    if let Some(release) = docker {
+        step = step.env("WEFT_TEST_DOCKER", docker::docker_release(release)?);
+    }
     step.args(options).run_untimed()
 }
 

@@ -50,7 +50,10 @@ pub(crate) enum Task {
     },
     /// Break real routers in namespaces at random (root)
     Chaos {
-        /// `--minutes M` and `--seed S`
+        /// For `histories`, use Docker 20, 26 or 28 instead of this machine's
+        #[arg(long, value_name = "RELEASE")]
+        docker: Option<String>,
+        /// `--minutes M` and `--seed S`; or `histories`, on hosts with Docker, and its options
         #[arg(allow_hyphen_values = true)]
         options: Vec<String>,
     },
@@ -103,7 +106,7 @@ impl Task {
             Self::Machines(options) => machines::run(&options),
             Self::Sim { optimised: true, options } => optimised_sim(&options),
             Self::Sim { optimised: false, options } => sim(&options),
-            Self::Chaos { options } => chaos(&options),
+            Self::Chaos { docker, options } => chaos(docker.as_deref(), &options),
             Self::Page => page(),
             Self::DockerBench => docker::bench(),
             Self::Scale { peers } => scale(&peers),

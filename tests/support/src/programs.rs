@@ -18,7 +18,7 @@ pub fn built() -> &'static str {
 
 /// Returns the weft that test hosts run: the built one, unless `WEFT_TEST_ROUTER` names another. This shows whether a
 /// test fails with a release that had the fault.
-pub(crate) fn on_hosts() -> String {
+pub fn on_hosts() -> String {
     env::var("WEFT_TEST_ROUTER").unwrap_or_else(|_| built().to_owned())
 }
 

@@ -181,6 +181,11 @@ impl Bed {
         self.host(host).first_pid
     }
 
+    /// Returns the id of a process in the LAN's network namespace.
+    pub fn lan_pid(&self) -> u32 {
+        self.lan.id()
+    }
+
     /// Launches a router on the first host, and lets the others join by invitation. `args` are for all routers.
     #[track_caller]
     pub fn launch(&self, args: &[&str]) {
