@@ -41,6 +41,19 @@ fn containers_that_a_user_starts_together_after_a_reboot_never_swap_their_addres
     }
 }
 
+#[test]
+fn a_container_on_dockers_bridge_has_its_address_again_after_a_crash_of_dockerd() {
+    let bed = hosts(2);
+    bed.sh(HOST, &create_line("shop", 4));
+    bed.sh(HOST, "docker run -d --name api --net shop --restart always --stop-signal KILL busybox sleep 9999");
+    let before = wait_for_addresses(&bed, HOST, "api", 1).concat();
+    bed.sh(HOST, "docker exec api nslookup -type=a api; kill -9 $(cat /run/docker.pid)");
+    bed.start_docker_within(HOST, COMMAND_TIMEOUT);
+    assert_eq!(bed.sh(HOST, "docker inspect -f '{{.NetworkSettings.Networks.shop.IPAddress}}' api").trim(), before);
+    bed.wait_for_ping(HOST, "api", "172.16.4.1");
+    assert_eq!(bed.sh(HOST, "ip -o link show group 6783").lines().count(), 1);
+}
+
 fn reboot_behind_nginx(reboots: usize) {
     let mut bed = hosts(2);
     bed.on_all(|bed, host| drop(bed.sh(host, &create_line("shop", 4))));

@@ -8,6 +8,7 @@ use weft_api::Cidr;
 use weft_api::endpoint::Detach;
 use weft_api::project::DockerBridge;
 use weft_linux::Netlink;
+use weft_linux::container::docker_ports;
 
 use super::networks::default_gateway;
 use super::{SUBNET_PREFIX, subnet_ranges};
@@ -30,6 +31,10 @@ impl Plugin {
                 "IpamDriver.GetCapabilities" => json!({ "RequiresMACAddress": true, "RequiresRequestReplay": false }),
                 "IpamDriver.RequestPool" => self.request_bridge_pool(&parse_body(body)?).await?,
                 "IpamDriver.RequestAddress" => self.request_bridge_address(&parse_body(body)?).await?,
+                "IpamDriver.ReleaseAddress" => {
+                    remove_orphaned_port(&parse_body(body)?).await?;
+                    return self.dispatch(call, body, caller).await;
+                }
                 _ => return self.dispatch(call, body, caller).await,
             }))
         })
@@ -116,4 +121,17 @@ impl Plugin {
         }
         allocated
     }
+}
+
+/// Deletes a port that still has an address which Docker releases. After a crash, dockerd counts on the port ending with
+/// its namespace, which weft's sockets keep for as long as the port exists.
+async fn remove_orphaned_port(released: &RequestAddress) -> Result<(), PluginError> {
+    let addr = parse_address(&released.address)?;
+    let links = Netlink::new()?;
+    for port in docker_ports::adopted(&links).await? {
+        if port.alias.addresses.iter().any(|cidr| Some(cidr.addr()) == addr) {
+            links.del_link(&port.name).await?;
+        }
+    }
+    Ok(())
 }
