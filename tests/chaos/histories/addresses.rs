@@ -3,15 +3,20 @@
 //! A container keeps its address for as long as it belongs to the network. The manual makes one exception, for containers
 //! that a user starts at the same time: they may swap their addresses, and after a restart of dockerd get new ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::container::Container;
 use super::model::{Complaint, LOCAL_NETWORK};
 
-/// The known addresses, by the container's id and the network.
+/// The addresses that clients know.
 #[derive(Debug, Default)]
-pub(super) struct KeptAddresses(BTreeMap<(String, String), Kept>);
+pub(super) struct KeptAddresses {
+    /// The addresses, by the container's id and the network.
+    known: BTreeMap<(String, String), Kept>,
+    /// The ids of the containers that were started together, and that no client has resolved since.
+    unresolved: BTreeSet<String>,
+}
 
 #[derive(Debug)]
 struct Kept {
@@ -32,20 +37,26 @@ impl KeptAddresses {
     /// Records that a user starts these containers at the same time.
     pub(super) fn handle_joint_start<'a>(&mut self, containers: impl Iterator<Item = &'a Container>) {
         for container in containers {
-            self.0.retain(|(id, _), kept| *id != container.id || kept.is_of_earlier_dockerd);
+            self.known.retain(|(id, _), kept| *id != container.id || kept.is_of_earlier_dockerd);
             self.of(container).for_each(|kept| kept.may_move = true);
+            self.unresolved.insert(container.id.clone());
         }
+    }
+
+    /// Records that clients have resolved the names of all containers.
+    pub(super) fn handle_resolved(&mut self) {
+        self.unresolved.clear();
     }
 
     /// Compares the known addresses with those of now, and then takes these.
     pub(super) fn update(&mut self, containers: &[&Container]) -> Vec<Complaint> {
-        self.0.retain(|(id, network), _| containers.iter().any(|found| found.id == *id && found.is_on(network)));
+        self.known.retain(|(id, network), _| containers.iter().any(|found| found.id == *id && found.is_on(network)));
         let mut complaints = Vec::new();
         let mut current = Vec::new();
         for container in containers {
             for (network, addr) in container.addresses().filter(|(network, _)| *network != LOCAL_NETWORK) {
                 let name = &container.name;
-                for ((id, _), kept) in self.0.iter().filter(|((_, on), _)| on == network) {
+                for ((id, _), kept) in self.known.iter().filter(|((_, on), _)| on == network) {
                     if *id == container.id && kept.addr != addr && !kept.may_move {
                         complaints.push(Complaint::new("moved", format!("{name} had {}, and has {addr}", kept.addr)));
                     } else if *id != container.id && kept.addr == addr {
@@ -56,11 +67,16 @@ impl KeptAddresses {
                 current.push(((container.id.clone(), network.to_owned()), kept));
             }
         }
-        self.0.extend(current);
+        for (key, kept) in current {
+            self.known.remove(&key);
+            if !self.unresolved.contains(&key.0) {
+                self.known.insert(key, kept);
+            }
+        }
         complaints
     }
 
     fn of(&mut self, container: &Container) -> impl Iterator<Item = &mut Kept> {
-        self.0.iter_mut().filter(|((id, _), _)| *id == container.id).map(|(_, kept)| kept)
+        self.known.iter_mut().filter(|((id, _), _)| *id == container.id).map(|(_, kept)| kept)
     }
 }

@@ -252,7 +252,12 @@ impl Player<'_> {
         }
         match outcomes.into_iter().find(|outcome| outcome.code != Some(0)) {
             Some(failed) => vec![Complaint::new("refused", failed.stderr)],
-            None => self.settle(<[Complaint]>::is_empty),
+            None => {
+                let mut complaints = self.settle(<[Complaint]>::is_empty);
+                self.kept.handle_resolved();
+                complaints.extend(self.look());
+                complaints
+            }
         }
     }
 
