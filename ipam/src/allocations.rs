@@ -116,6 +116,14 @@ impl Allocations {
         true
     }
 
+    /// Counts an unused address of the pool as freed just now.
+    pub(crate) fn give_out_last(&mut self, addr: Addr) {
+        if self.pool.contains(addr) && !self.used.contains_key(&addr) {
+            self.freed.remove(addr);
+            self.freed.push(addr);
+        }
+    }
+
     /// Drops all holdings in the pool.
     pub(crate) fn clear(&mut self) {
         let used = std::mem::take(&mut self.used);

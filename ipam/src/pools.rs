@@ -232,6 +232,13 @@ impl Pools {
         }
     }
 
+    /// Gives an address out only after all others, as if it had just been freed. The order of freed addresses is not saved.
+    pub fn give_out_last(&mut self, addr: Addr) {
+        for allocator in self.allocators.values_mut() {
+            allocator.replica.allocations.give_out_last(addr);
+        }
+    }
+
     /// Frees all addresses of a container and cancels its requests. Returns the addresses with their prefix lengths, in
     /// order.
     pub fn free_all(&mut self, container: &ContainerId, now: Instant) -> Vec<(Addr, u8)> {

@@ -366,6 +366,14 @@ impl Peer {
         Ok(self.reply_when_saved(api::Pool { pool: convert::api_cidr(&pool) }))
     }
 
+    /// Gives these addresses out last, in this order, because stopped containers may come back for them.
+    pub fn set_former_addresses(&mut self, addresses: Vec<std::net::IpAddr>) -> Outcome<()> {
+        for addr in addresses {
+            self.mesh.ipam.give_out_last(addr.into());
+        }
+        Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
     /// Removes a pool on all hosts.
     pub fn remove_pool(&mut self, pool: Cidr, now: Now) -> Outcome<()> {
         let pool = convert::subnet(pool)?;
