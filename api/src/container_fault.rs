@@ -16,11 +16,13 @@ pub struct ContainerFault {
     pub why: String,
 }
 
-/// A thing that the plugin sets inside a container.
+/// A thing that the plugin gives a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Setting {
+    /// The container has an address on each of its networks, without which it does not start.
+    Address,
     /// The container's address on a project network is that of its default route and of its published ports.
     OwnAddress,
     /// The container's `/etc/hosts` gives its host name an IPv4 address.
@@ -39,6 +41,9 @@ impl fmt::Display for ContainerFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { container, setting, why } = self;
         let effect = match setting {
+            Setting::Address => {
+                return write!(f, "the container {container} has a restart policy, and does not start: {why}");
+            }
             Setting::OwnAddress => "does not have its published ports and its default route at its address on weft",
             Setting::OwnName => "has no IPv4 address for its host name in /etc/hosts",
         };

@@ -8,6 +8,7 @@ use support::{ensure, eventually};
 
 use super::bridges::create_line;
 use super::names::{hosts, wait_for_addresses};
+use super::networks::wait_for_weft_network;
 
 /// The host that restarts.
 const HOST: &str = "node02";
@@ -52,6 +53,78 @@ fn a_container_on_dockers_bridge_has_its_address_again_after_a_crash_of_dockerd(
     assert_eq!(bed.sh(HOST, "docker inspect -f '{{.NetworkSettings.Networks.shop.IPAddress}}' api").trim(), before);
     bed.wait_for_ping(HOST, "api", "172.16.4.1");
     assert_eq!(bed.sh(HOST, "ip -o link show group 6783").lines().count(), 1);
+}
+
+#[test]
+fn containers_of_every_kind_run_at_their_addresses_as_soon_as_docker_answers() {
+    let mut bed = hosts(2);
+    bed.sh(HOST, &format!("{} --ipv6 --subnet fd57:6::/64; docker network create plain", create_line("dual", 4)));
+    for network in ["dual", "dual --ip 172.16.5.50", "dual", "weft", "weft", "weft", "plain", "plain"] {
+        bed.sh(HOST, &format!("docker run -d --restart always --stop-signal KILL --net {network} busybox sleep 9999"));
+    }
+    let list = "docker inspect -f '{{.Name}} {{.State.Status}} {{range $name, $end := .NetworkSettings.Networks}}\
+        {{if ne $name \"plain\"}}{{$end.IPAddress}} {{$end.GlobalIPv6Address}}{{end}}{{end}}' $(docker ps -aq)";
+    let before = bed.sh(HOST, list);
+
+    bed.stop_docker(HOST);
+    bed.start_docker_within(HOST, COMMAND_TIMEOUT);
+    assert_eq!(bed.sh(HOST, list), before);
+    power_cycle(&mut bed);
+    assert_eq!(bed.sh(HOST, list), before);
+}
+
+#[test]
+fn with_another_storage_driver_weft_starts_the_containers_at_their_addresses() {
+    let bed = Bed::up_with(2, &["--storage-driver=vfs"]);
+    bed.launch(&[]);
+    bed.on_all(wait_for_weft_network);
+    for name in BACKENDS {
+        bed.sh(
+            HOST,
+            &format!("docker run -d --name {name} --restart always --stop-signal KILL --net weft busybox sleep 9999"),
+        );
+        wait_for_addresses(&bed, HOST, name, 1);
+    }
+    let list = "docker inspect -f '{{.Name}} {{.NetworkSettings.Networks.weft.IPAddress}}' $(docker ps -aq)";
+    let before = bed.sh(HOST, list);
+    bed.stop_docker(HOST);
+    bed.start_docker_within(HOST, COMMAND_TIMEOUT);
+    eventually("all are back", COMMAND_TIMEOUT, || {
+        let after = bed.sh(HOST, list);
+        ensure(after == before, after)
+    });
+}
+
+#[test]
+fn a_stopped_containers_address_goes_to_nobody_else_after_a_restart_of_the_router() {
+    let bed = hosts(1);
+    let host = "node01";
+    bed.sh(host, "docker run -d --name api --net weft --stop-signal KILL busybox sleep 9999");
+    let before = wait_for_addresses(&bed, host, "api", 1);
+    bed.sh(
+        host,
+        "docker stop api; weft stop; weft launch; weft service add web --label a=b --port 80; docker start api",
+    );
+    assert_eq!(wait_for_addresses(&bed, host, "api", 1), before);
+}
+
+#[test]
+fn check_names_a_container_that_cannot_get_its_address_back() {
+    let bed = hosts(1);
+    let host = "node01";
+    bed.sh(
+        host,
+        "docker run -d --name api --net weft --ip 10.32.7.7 --restart always --stop-signal KILL busybox sleep 9999",
+    );
+    bed.sh(host, "docker stop api; weft attach --host 10.32.7.7/12; ! docker start api");
+    eventually("the check names it", COMMAND_TIMEOUT, || {
+        let said = bed.on(host, &["weft", "check"]).stdout;
+        ensure(said.contains("api has a restart policy") && said.contains("10.32.7.7"), said)
+    });
+    bed.sh(host, "docker rm api");
+    eventually("the check passes", COMMAND_TIMEOUT, || {
+        ensure(bed.on(host, &["weft", "check"]).code == Some(0), "it fails")
+    });
 }
 
 fn reboot_behind_nginx(reboots: usize) {

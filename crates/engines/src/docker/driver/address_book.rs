@@ -2,9 +2,9 @@
 //!
 //! Docker forgets a container's address when the container stops, while clients on other hosts may keep it for weeks.
 //! The book is a file in the router's state directory. It follows Docker's list of containers, so a lost update is
-//! made up for, and it reserves nothing: `choice` only consults it.
+//! made up for, and it reserves nothing: `choice` consults it, and the router gives its addresses out last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -49,6 +49,16 @@ impl AddressBook {
     /// Returns the last holder of an address.
     pub(super) fn get(&self, addr: IpAddr) -> Option<&Entry> {
         self.0.iter().find(|entry| entry.addr == addr)
+    }
+
+    /// Returns all addresses, the oldest first.
+    pub(super) fn addresses(&self) -> Vec<IpAddr> {
+        self.0.iter().map(|entry| entry.addr).collect()
+    }
+
+    /// Returns the ids of all holders.
+    pub(super) fn containers(&self) -> BTreeSet<&str> {
+        self.0.iter().filter_map(|entry| entry.id.as_deref()).collect()
     }
 
     /// Returns the entries of a range, the newest first.

@@ -17,15 +17,19 @@ impl Plugin {
     /// empty. `caller` is the id of the calling process, if that is visible.
     pub async fn answer(&self, path: &str, body: &[u8], caller: Option<u32>) -> PluginResponse {
         let call = path.trim_start_matches('/');
-        self.respond(call, self.dispatch(call, body, caller)).await
+        self.respond(call, caller, self.dispatch(call, body, caller)).await
     }
 
     /// Runs a call within the time limit, and puts its result into the form that dockerd expects.
     pub(super) async fn respond(
         &self,
         call: &str,
+        caller: Option<u32>,
         work: impl Future<Output = Result<Option<Value>, PluginError>>,
     ) -> PluginResponse {
+        if let ("Plugin.Activate", Some(caller)) = (call, caller) {
+            self.start_turns(caller);
+        }
         let result = timeout(self.time_limit, work)
             .await
             .unwrap_or_else(|_| Err(PluginError::Timeout { call: call.to_owned(), limit: self.time_limit }));

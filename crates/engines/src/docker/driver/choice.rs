@@ -4,8 +4,8 @@
 //!
 //! | the request | the answer |
 //! | --- | --- |
-//! | can only be that of one container, which has had an address | that address |
-//! | may be that of several, which a starting dockerd brings back | a refusal; the watch then starts them one by one |
+//! | can only be that of one container, as `turns` ensures while dockerd starts | the address that it had |
+//! | may be that of several even so, which a starting dockerd brings back | a refusal; the watch then starts them one by one |
 //! | may be that of several, which have stopped under this dockerd | one of their addresses, as on Docker's bridge |
 //! | any other | an address that no existing container has had |
 //!
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tracing::{debug, info};
-use weft_api::endpoint::{AddressSpec, Detach};
+use tracing::info;
+use weft_api::endpoint::AddressSpec;
 use weft_api::{Cidr, Client, ContainerId};
 
 use super::address_book::{AddressBook, Entry};
@@ -26,21 +26,20 @@ use super::dockerd::{Dockerd, Starting};
 use super::ipam::{new_holder, owner, reserve, reserve_within};
 use super::pool::Pool;
 use super::{Plugin, PluginError, lock};
+use crate::docker::runtime::record::DockerNetwork;
 
 /// The part of a call's time limit that is left for reporting that no address could be allocated.
 const ALLOCATION_TIMEOUT_MARGIN: Duration = Duration::from_millis(250);
 /// The divisor of a call's time limit for the wait for a new address, while another container's could be had at once.
 const PATIENCE_DIVISOR: u32 = 5;
-/// The most addresses of stopped containers that one request passes over. Each takes two calls to the router.
-const MAX_PASSED_OVER: usize = 64;
 
 /// What is known of the origin of a request for an address.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct Origin<'a> {
     /// The container's name, which dockerd gives from version 29 on.
     pub(super) container: Option<&'a str>,
-    /// The name of Docker's network.
-    pub(super) network: Option<&'a str>,
+    /// A test of whether one of a container's networks may be the one that the request is for.
+    pub(super) may_be_for: &'a (dyn Fn(&DockerNetwork) -> bool + Sync),
     pub(super) dockerd: Option<&'a Dockerd>,
 }
 
@@ -142,30 +141,13 @@ impl Plugin {
         Ok(reserved.inspect_err(|error| info!(%addr, %error, "a former address cannot be used again")).is_ok())
     }
 
-    /// Holds an address that no container waits for. A router that has none, or is cut off from its peers, leaves only
-    /// the others.
+    /// Holds the router's next address. A router that has none, or is cut off from its peers, leaves only those that are
+    /// kept for other containers.
     async fn hold_new_address(&self, router: &Client, choice: &Choice<'_>) -> Result<IpAddr, PluginError> {
         let pool = choice.pool;
-        let mut passed_over = Vec::new();
-        let mut first_attempt = Ok(None);
-        while passed_over.len() < MAX_PASSED_OVER && matches!(first_attempt, Ok(None)) {
-            match timeout(self.patience(), self.hold_any(router, pool)).await {
-                Ok(Ok((holder, addr))) if choice.is_awaited(addr) => passed_over.push((holder, addr)),
-                Ok(held) => first_attempt = held.map(|(_, addr)| Some(addr)),
-                Err(_) => break,
-            }
-        }
-        let held = first_attempt.ok().flatten().or_else(|| Some(passed_over.pop()?.1));
-        // The router gives out last what was freed last.
-        for (holder, addr) in passed_over {
-            if let Err(error) = router.detach(&holder, &Detach::All).await {
-                debug!(%addr, %error, "an address that was passed over is freed later");
-            }
-        }
-        if let Some(addr) = held {
+        if let Ok(Ok(addr)) = timeout(self.patience(), self.hold_any(router, pool)).await {
             return Ok(addr);
         }
-
         self.reserved_addresses.request_scan();
         let rank = |holder: &ContainerId, addr| {
             let is_own = choice.former.contains(&addr);
@@ -173,15 +155,14 @@ impl Plugin {
         };
         match self.reclaim(rank).await? {
             Some(addr) => Ok(addr),
-            None => Ok(self.hold_any(router, pool).await?.1),
+            None => self.hold_any(router, pool).await,
         }
     }
 
     /// Holds the address that the router gives out next, under a new id. Waits while it has none.
-    async fn hold_any(&self, router: &Client, pool: &Pool) -> Result<(ContainerId, IpAddr), PluginError> {
-        let holder = self.new_allocation(pool)?;
-        let addr = reserve(router, &holder, AddressSpec::Subnet(pool.range)).await?;
-        Ok((holder, addr.ok_or(PluginError::NoAddress { range: pool.range.to_string(), limit: self.time_limit })?))
+    async fn hold_any(&self, router: &Client, pool: &Pool) -> Result<IpAddr, PluginError> {
+        let addr = reserve(router, &self.new_allocation(pool)?, AddressSpec::Subnet(pool.range)).await?;
+        addr.ok_or_else(|| PluginError::NoAddress { range: pool.range.to_string(), limit: self.time_limit })
     }
 
     /// Returns a new id for an address that the pool chooses.
@@ -202,10 +183,9 @@ impl Origin<'_> {
             return vec![Candidate::named(name)];
         }
         let mut starting = self.dockerd.map(Dockerd::starting).unwrap_or_default();
-        starting.retain(|container| match self.network {
-            Some(network) => container.may_be_on(network),
-            None => !container.record.networks.is_empty(),
-        });
+        // Until its first start, a container may know its network only by whatever its user has typed.
+        let is_possible = |network: &DockerNetwork| network.id.is_empty() || (self.may_be_for)(network);
+        starting.retain(|container| container.record.networks.iter().any(is_possible));
         let candidates = starting.into_iter().map(|Starting { id, record }| Candidate {
             name: record.names.name,
             id: Some(id),
@@ -230,6 +210,10 @@ impl Choice<'_> {
 
     /// Returns whether an unknown container may be asking for its former address, and would be started again.
     fn is_worth_refusing(&self) -> bool {
+        // dockerd asks for IPv6 second, and does not release the first address if that fails.
+        if self.pool.range.addr().is_ipv6() {
+            return false;
+        }
         if self.candidates.is_empty() {
             return self.book.within(self.pool.range).any(|entry| !self.leased.contains(&entry.addr));
         }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use weft_linux::net::netns::NetNs;
+use weft_linux::system::file_lease::FileLease;
 
 use crate::docker::runtime::record::Record;
 use crate::read_json;
@@ -57,21 +58,28 @@ impl Dockerd {
         folders.flat_map(|folder| folder.file_name().into_string())
     }
 
-    /// Returns the containers that are starting, and whose first process does not run yet.
+    /// Returns the containers that are starting.
+    pub(super) fn starting(&self) -> Vec<Starting> {
+        self.containers().filter_map(|id| self.if_starting(id)).collect()
+    }
+
+    /// Describes a container if it is starting, and its first process does not run yet.
     ///
     /// From Docker 28 on, a container asks for its addresses while runc holds that process back. Before, it asks between
     /// the mounting of its root and the call of runc, which shows with the usual storage driver.
-    pub(super) fn starting(&self) -> Vec<Starting> {
-        let starting = self.containers().filter_map(|id| {
-            let of_runc = self.runc.join(&id);
-            let is_held_back = of_runc.join("exec.fifo").exists();
-            if !is_held_back && (of_runc.join("state.json").exists() || !self.has_mounted(&id)) {
-                return None;
-            }
-            let record = Record::read(&self.folder(&id), &id)?;
-            (is_held_back || !record.is_running).then_some(Starting { id, record })
-        });
-        starting.collect()
+    pub(super) fn if_starting(&self, id: String) -> Option<Starting> {
+        let of_runc = self.runc.join(&id);
+        let is_held_by_runc = of_runc.join("exec.fifo").exists();
+        if !is_held_by_runc && (of_runc.join("state.json").exists() || !self.has_mounted(&id)) {
+            return None;
+        }
+        let record = Record::read(&self.folder(&id), &id)?;
+        (is_held_by_runc || !record.is_running).then_some(Starting { id, record })
+    }
+
+    /// Keeps dockerd from mounting a container's root, for as long as the result exists.
+    pub(super) fn hold_back(&self, id: &str) -> Option<FileLease> {
+        FileLease::take(&self.layer_of(id)?.join("lower")).ok()
     }
 
     /// Returns whether a container is known to be neither running nor starting.
@@ -93,15 +101,6 @@ impl Dockerd {
     fn layer_of(&self, id: &str) -> Option<PathBuf> {
         let name = fs::read_to_string(self.data.join("image/overlay2/layerdb/mounts").join(id).join("mount-id"));
         Some(self.data.join("overlay2").join(name.ok()?))
-    }
-}
-
-impl Starting {
-    /// Returns whether the container may be on the network with this name. Until its first start, it may know a network
-    /// only by the id that its user has given.
-    pub(super) fn may_be_on(&self, network: &str) -> bool {
-        let mut names = self.record.networks.iter().map(|joined| &joined.name);
-        names.any(|name| name == network || name.len() >= 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
     }
 }
 

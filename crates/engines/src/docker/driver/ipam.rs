@@ -19,9 +19,11 @@ use weft_wire::NetworkKey;
 
 use super::choice::{Candidate, Origin};
 use super::dockerd::Dockerd;
+use super::network_options::user;
 use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
 use super::{Leases, Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock, own_name};
+use crate::docker::runtime::record::DockerNetwork;
 
 /// The time for which a requested pool is assumed to belong to a network being created. dockerd needs far less.
 const NETWORK_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,7 +74,13 @@ impl Plugin {
                 self.handle_assigned(addr, request.container().map(Candidate::named), true);
                 addr
             }
-            None => self.allocate(&pool, Origin { container: request.container(), network: None, dockerd }).await?,
+            None => {
+                let users = self.router().await?.network_users().await?;
+                let may_be_for =
+                    |network: &DockerNetwork| user(&network.id, self.role).is_ok_and(|id| users.contains(&id));
+                self.allocate(&pool, Origin { container: request.container(), may_be_for: &may_be_for, dockerd })
+                    .await?
+            }
         };
         Ok(json!({ "Address": pool.with_prefix(addr), "Data": {} }))
     }

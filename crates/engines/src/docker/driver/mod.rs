@@ -40,11 +40,12 @@ mod released;
 mod reserved_addresses;
 mod restoration;
 mod swarm;
+mod turns;
 mod upkeep;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -121,6 +122,10 @@ pub struct Plugin {
     address_book: Option<Arc<BookFile>>,
     /// The container that the watch is starting.
     started_by_us: Mutex<Option<Candidate>>,
+    /// The id of the last dockerd whose containers were made to start in turn.
+    dockerd_with_turns: AtomicU32,
+    /// The containers that the watch cannot start, each with weft's refusal.
+    failed_starts: Mutex<BTreeMap<String, String>>,
     checks: NetworkChecks,
     gateway_bridge: GatewayBridge,
     bridged: Bridged,
@@ -271,6 +276,8 @@ impl Plugin {
             released: Mutex::default(),
             address_book: None,
             started_by_us: Mutex::default(),
+            dockerd_with_turns: AtomicU32::default(),
+            failed_starts: Mutex::default(),
             checks: NetworkChecks::default(),
             gateway_bridge: GatewayBridge::default(),
             bridged: Bridged::default(),

@@ -68,6 +68,11 @@ impl ReservedAddresses {
         self.docker_status.send_replace(status);
     }
 
+    /// Returns a receiver of the state of the Docker daemon.
+    pub(super) fn subscribe(&self) -> watch::Receiver<DockerStatus> {
+        self.docker_status.subscribe()
+    }
+
     /// Returns the Docker daemon, if it was up at the last check.
     pub(super) fn running_docker(&self) -> Option<Arc<Docker>> {
         match &*self.docker_status.borrow() {
@@ -114,7 +119,7 @@ impl ReservedAddresses {
 impl Plugin {
     /// Returns whether dockerd is starting its containers, and so serves no client yet.
     pub(super) async fn is_docker_starting(&self) -> bool {
-        let mut status = self.reserved_addresses.docker_status.subscribe();
+        let mut status = self.reserved_addresses.subscribe();
         // This ends the watch's pause between two attempts to reach Docker.
         self.checks.request();
         let found = status.wait_for(|status| !matches!(status, DockerStatus::Unavailable));

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 use weft_api::container_fault::{ContainerFault, Setting};
 
 use super::address_book::Entry;
 use super::dockerd::Dockerd;
-use super::{Plugin, own_address, own_name};
+use super::{Plugin, lock, own_address, own_name};
 use crate::docker_client::{Docker, Endpoint, ListedContainer};
 
 /// The time after which a container is checked again, though nothing has changed.
@@ -33,6 +33,14 @@ struct Check {
 }
 
 impl Plugin {
+    /// Tells the router which addresses containers have had, as soon as it answers. Each router starts a plugin.
+    pub async fn report_former_addresses(self: Arc<Self>) {
+        let addresses = self.address_book.as_ref().map(|file| file.read().addresses()).unwrap_or_default();
+        while self.router.set_former_addresses(&addresses).await.is_err_and(|error| error.is_absence()) {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
     /// Handles each new list of containers. Never returns.
     pub(super) async fn restore_forever(
         &self,
@@ -49,7 +57,7 @@ impl Plugin {
 
             checks.retain(|container, _| containers.contains_key(container));
             let dockerd = docker.process().and_then(Dockerd::of);
-            let mut lasting = Vec::new();
+            let mut lasting = self.lasting_failed_starts(&containers);
             for (container, endpoints) in containers {
                 let last = checks.get(&container);
                 let has_failed = last.is_some_and(|last| last.has_failed);
@@ -66,6 +74,12 @@ impl Plugin {
             let pause = if checks.values().any(|check| check.has_failed) { RETRY_DELAY } else { CHECK_INTERVAL };
             let _ = timeout(pause, lists.changed()).await;
         }
+    }
+
+    fn lasting_failed_starts(&self, containers: &Containers) -> Vec<ContainerFault> {
+        let mut failed = lock(&self.failed_starts);
+        failed.retain(|name, _| containers.keys().any(|found| found.short_name() == name && !found.running));
+        failed.iter().map(|(name, why)| ContainerFault::new(name.clone(), Setting::Address, why.clone())).collect()
     }
 
     async fn note_addresses(&self, containers: &Containers) {

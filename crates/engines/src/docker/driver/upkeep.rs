@@ -95,11 +95,16 @@ impl<'a> Upkeep<'a> {
         self.plugin.restore_forever(docker, lists).await
     }
 
-    /// Starts a container, and lets the plugin know whose requests to expect.
+    /// Starts a container, and lets the plugin know whose requests to expect and whether it has refused them.
     pub(crate) async fn start(self, docker: &Docker, id: &str, name: &str) -> Result<(), DockerError> {
         *lock(&self.plugin.started_by_us) = Some(Candidate::named(name));
         let started = docker.start(id).await;
         *lock(&self.plugin.started_by_us) = None;
+        let mut failed = lock(&self.plugin.failed_starts);
+        match &started {
+            Err(error) if !error.is_refusal() => failed.insert(name.to_owned(), error.to_string()),
+            Ok(()) | Err(_) => failed.remove(name),
+        };
         started
     }
 

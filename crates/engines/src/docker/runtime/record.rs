@@ -48,7 +48,7 @@ pub(crate) struct DockerNetwork {
     /// The network's name, or whatever the user passed to `--network`.
     pub(crate) name: String,
     /// Docker's id for the network; empty before the container's first start.
-    pub(super) id: String,
+    pub(crate) id: String,
 }
 
 impl Record {

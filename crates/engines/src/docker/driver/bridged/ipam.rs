@@ -18,13 +18,14 @@ use crate::docker::driver::ipam::{parse_address, parse_pool};
 use crate::docker::driver::pool::Pool;
 use crate::docker::driver::protocol::{RequestAddress, RequestPool};
 use crate::docker::driver::{Leases, Plugin, PluginError, PluginResponse};
+use crate::docker::runtime::record::DockerNetwork;
 
 impl Plugin {
     /// Handles one request to the driver [`super::BRIDGE_IPAM`], as [`Plugin::answer`] does for the others.
     pub async fn answer_for_bridges(&self, path: &str, body: &[u8], caller: Option<u32>) -> PluginResponse {
         let call = path.trim_start_matches('/');
         self.bridged.dockerd.store(caller.unwrap_or(0), Ordering::Relaxed);
-        self.respond(call, async {
+        self.respond(call, caller, async {
             Ok(Some(match call {
                 "Plugin.Activate" => json!({ "Implements": ["IpamDriver"] }),
                 // The MAC tells the request of a container from one for an auxiliary address.
@@ -92,7 +93,8 @@ impl Plugin {
                 Ok(addr)
             }
             None => {
-                let origin = Origin { container, network: Some(&bridge.network), dockerd: dockerd.as_ref() };
+                let may_be_for = |network: &DockerNetwork| network.name == bridge.network;
+                let origin = Origin { container, may_be_for: &may_be_for, dockerd: dockerd.as_ref() };
                 self.allocate_unreserved(pool, &bridge, origin).await
             }
         }
