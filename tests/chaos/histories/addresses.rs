@@ -14,8 +14,8 @@ use super::model::{Complaint, LOCAL_NETWORK};
 pub(super) struct KeptAddresses {
     /// The addresses, by the container's id and the network.
     known: BTreeMap<(String, String), Kept>,
-    /// The ids of the containers that were started together, and that no client has resolved since.
-    unresolved: BTreeSet<String>,
+    /// The endpoints that have got their addresses unnamed, and that no client has resolved since.
+    unresolved: BTreeSet<(String, String)>,
 }
 
 #[derive(Debug)]
@@ -39,8 +39,13 @@ impl KeptAddresses {
         for container in containers {
             self.known.retain(|(id, _), kept| *id != container.id || kept.is_of_earlier_dockerd);
             self.of(container).for_each(|kept| kept.may_move = true);
-            self.unresolved.insert(container.id.clone());
+            container.endpoints.keys().for_each(|network| self.handle_connect(container, network));
         }
+    }
+
+    /// Records that a container gets an address of which weft learns only from Docker's list, as it does of the names.
+    pub(super) fn handle_connect(&mut self, container: &Container, network: &str) {
+        self.unresolved.insert((container.id.clone(), network.to_owned()));
     }
 
     /// Records that clients have resolved the names of all containers.
@@ -69,7 +74,7 @@ impl KeptAddresses {
         }
         for (key, kept) in current {
             self.known.remove(&key);
-            if !self.unresolved.contains(&key.0) {
+            if !self.unresolved.contains(&key) {
                 self.known.insert(key, kept);
             }
         }

@@ -189,6 +189,10 @@ impl Player<'_> {
         } else if let ["compose", "up" | "start" | "restart", ..] = words {
             self.kept.handle_joint_start(on_host.filter(|found| found.is_of_compose()));
         }
+        if let ["connect", name, network] = words {
+            let named = self.containers.iter().filter(|found| found.name == *name);
+            named.for_each(|container| self.kept.handle_connect(container, network));
+        }
     }
 
     fn note_effects(&mut self, host: usize, words: &[&str], has_succeeded: bool) {
@@ -217,7 +221,7 @@ impl Player<'_> {
         self.containers = self.facts.hosts.keys().flat_map(|host| self.site.containers(*host)).collect();
         for container in self.containers.iter().filter(|found| found.is_running()) {
             self.facts.names.extend(container.endpoints.values().flat_map(|end| &end.names).cloned());
-            if ["always", "unless-stopped"].contains(&container.restart_policy.as_str()) {
+            if container.restart_policy == "always" {
                 self.facts.due.insert(container.id.clone());
             }
         }
