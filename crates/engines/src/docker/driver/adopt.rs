@@ -6,7 +6,7 @@ use weft_api::{Cidr, Client};
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
-use super::ipam::{new_holder, reserve};
+use super::holders::{new_holder, reserve};
 use super::link::VethPair;
 use super::{PluginError, network};
 use crate::attach::HOST_PREFIX;

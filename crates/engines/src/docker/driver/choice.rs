@@ -23,7 +23,7 @@ use weft_api::{Cidr, Client, ContainerId};
 
 use super::address_book::{AddressBook, Entry};
 use super::dockerd::{Dockerd, Starting};
-use super::ipam::{new_holder, owner, reserve, reserve_within};
+use super::holders::{new_holder, owner, reserve, reserve_within};
 use super::pool::Pool;
 use super::{Plugin, PluginError, lock};
 use crate::docker::runtime::record::DockerNetwork;

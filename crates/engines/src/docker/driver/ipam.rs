@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tracing::info;
-use weft_api::endpoint::{AddressSpec, Attach, Detach, Owner};
-use weft_api::{CallError, Called, Cidr, Client, ContainerId};
-use weft_wire::NetworkKey;
+use weft_api::endpoint::Detach;
+use weft_api::{CallError, Cidr};
 
 use super::choice::{Candidate, Origin};
 use super::dockerd::Dockerd;
+use super::holders::{is_ours, new_holder, owner, reserve_within};
 use super::network_options::user;
 use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
@@ -75,7 +75,9 @@ impl Plugin {
                 addr
             }
             None => {
-                let users = self.router().await?.network_users().await?;
+                // The networks matter only for the starting containers that dockerd's files show.
+                let users =
+                    if dockerd.is_some() { self.router().await?.network_users().await? } else { Default::default() };
                 let may_be_for =
                     |network: &DockerNetwork| user(&network.id, self.role).is_ok_and(|id| users.contains(&id));
                 self.allocate(&pool, Origin { container: request.container(), may_be_for: &may_be_for, dockerd })
@@ -218,38 +220,6 @@ pub(super) fn parse_pool(request: &RequestPool, subnet: Cidr) -> Result<Pool, Pl
         text => Some(text.parse().map_err(anyhow::Error::from)?),
     };
     Ok(Pool::new(request.address_space.parse()?, subnet, range, getrandom::u32()?)?)
-}
-
-/// Returns the owner of the router's record for an address of this pool.
-pub(super) const fn owner(pool: &Pool, shared: bool) -> Owner {
-    match pool.space {
-        AddressSpace::Global => Owner::SwarmAddress,
-        AddressSpace::Local if shared => Owner::DockerReserved,
-        AddressSpace::Local => Owner::DockerAddress,
-    }
-}
-
-/// Returns whether a record holds an address for one of Docker's networks.
-fn is_ours(id: &ContainerId) -> bool {
-    matches!(Owner::of(id.as_str()), Owner::DockerAddress | Owner::DockerReserved | Owner::SwarmAddress)
-}
-
-/// Generates a random id for the record that will hold one address.
-pub(super) fn new_holder(owner: Owner) -> Result<ContainerId, PluginError> {
-    Ok(owner.id(&format!("{:016x}", getrandom::u64()?)).map_err(anyhow::Error::from)?)
-}
-
-/// Reserves an address for an interface that dockerd has yet to ask for.
-pub(super) async fn reserve(router: &Client, holder: &ContainerId, spec: AddressSpec) -> Called<Option<IpAddr>> {
-    let reserved = router.attach(holder, &Attach::new(NetworkKey::Default, vec![spec])).await?;
-    Ok(reserved.addresses.first().map(|cidr| cidr.addr()))
-}
-
-/// Reserves one particular address, for which the router may have to ask another host.
-pub(super) async fn reserve_within(router: &Client, holder: &ContainerId, cidr: Cidr, limit: Duration) -> Called<()> {
-    let mut request = Attach::new(NetworkKey::Default, vec![AddressSpec::Exact(cidr)]);
-    request.timeout_ms = limit.as_millis().try_into().ok();
-    router.attach(holder, &request).await.map(drop)
 }
 
 /// Parses the optional address in a request. dockerd leaves out the prefix length; one that is present is ignored.

@@ -26,6 +26,7 @@ mod choice;
 mod docker_network;
 mod dockerd;
 mod gateway_bridge;
+mod holders;
 mod ipam;
 mod known;
 mod leases;

@@ -21,7 +21,7 @@ use weft_api::{CallError, Client, ContainerId};
 use weft_linux::Netlink;
 use weft_linux::container::docker_ports;
 
-use super::ipam::reserve;
+use super::holders::reserve;
 use super::link::addresses_of_ports;
 use super::{Leases, Plugin, PluginError};
 use crate::docker_client::Docker;

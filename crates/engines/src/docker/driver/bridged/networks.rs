@@ -15,7 +15,7 @@ use weft_linux::switch::docker_bridges::joined;
 use weft_wire::NetworkKey;
 
 use crate::docker::driver::gateway_bridge::short_id;
-use crate::docker::driver::ipam::reserve_within;
+use crate::docker::driver::holders::reserve_within;
 use crate::docker::driver::{MTU_OPTION, NETWORK_OPTION, Plugin, PluginError, is_bridged};
 use crate::docker_client::Docker;
 use crate::docker_client::model::Network;
