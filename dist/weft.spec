@@ -24,8 +24,8 @@ if [ "$1" -gt 1 ] && systemctl --quiet is-active weft; then /usr/bin/weft restar
 if [ "$1" = 0 ]; then
     # Containers that were made with weft's runtime go on with runc alone, by a script that stays.
     /usr/bin/weft setup docker --uninstall || :
-    systemctl disable --now weft || :
     /usr/bin/weft uninstall --package || :
+    systemctl disable --now weft || :
 fi
 
 %postun

@@ -37,7 +37,10 @@ pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> CommandResult 
         let notes = reset::remove_links(args).await?;
         caller.print_notes(&notes);
     }
-    reset::stop_plugin(&args.plugin_socket, args.bridge.as_str())?;
+    // A running dockerd keeps calling the socket that it knows, and would wait for it at each stop of a container.
+    if docker.is_none() || needed_drivers.is_empty() {
+        reset::stop_plugin(&args.plugin_socket, args.bridge.as_str())?;
+    }
     place::remove_proxy(&proxy);
 
     if !dependents.is_empty() {

@@ -9,7 +9,7 @@ use crate::capture::stdout_of;
 use crate::release::{Platform, Program, package};
 
 /// A script that starts a container on each kind of weft's networks, and one that has nothing to do with weft.
-const CONTAINERS: &str = "weft launch
+const CONTAINERS: &str = "systemctl enable --now weft
     docker network create --ipam-driver weft-bridge -o com.docker.network.driver.mtu=1376 --subnet 172.16.4.0/22 \
         --label com.docker.compose.project=shop shop
     for network in weft shop bridge; do
@@ -20,9 +20,8 @@ const ALL_RUN: &str = "[ $(docker ps -q | wc -l) = 3 ]";
 const STOP_DOCKER: &str = "systemctl stop docker
     weft status; weft ps; weft check || true; weft restart; systemctl restart weft
     for second in $(seq 12); do [ $(systemctl is-active docker) = inactive ]; sleep 1; done";
-/// A script that fails if the last dockerd has waited for a plugin, which it does for 15 seconds at least.
-const IS_QUICK: &str = "if journalctl -b -u docker | grep -E 'Unable to (locate|connect to) plugin'; then exit 1; fi
-    docker exec on-bridge true";
+/// A script that fails if any dockerd has waited for a plugin, which it does for 15 seconds at least.
+const IS_QUICK: &str = "if journalctl -u docker | grep -E 'Unable to (locate|connect to) plugin'; then exit 1; fi";
 /// A script that fails unless all places that the manual names show why the service does not start.
 const SHOWS_CAUSE: &str =
     "for command in 'weft status' 'weft check' 'journalctl -b -u weft -p warning' 'docker start on-weft'; do
@@ -58,7 +57,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
         "{}",
         machine.sh("dpkg -r weft >said 2>&1; cat said; grep -q on-weft said; grep -q 'projects.*shop' said")?
     );
-    machine.wait("weft has ended", SERVICE_START_TIMEOUT, "! pgrep -x weft")?;
+    machine.wait("only the plugin stays", SERVICE_START_TIMEOUT, "! pgrep -ax weft | grep -v ' plugin '")?;
     reboot(&mut machine)?;
     machine.sh(
         "docker start on-shop 2>&1 | grep 'program was removed'; docker info; docker volume ls; dpkg -i weft.deb",
@@ -78,6 +77,6 @@ fn reboot(machine: &mut Machine<'_>) -> Result<(), String> {
     machine.shut_down()?;
     machine.power_on()?;
     machine.wait_until_up()?;
-    machine.wait("Docker is up", SERVICE_START_TIMEOUT, "systemctl is-active docker")?;
+    machine.wait("Docker is up", SERVICE_START_TIMEOUT, "systemctl is-active docker; docker exec on-bridge true")?;
     machine.sh(IS_QUICK).map(drop)
 }
