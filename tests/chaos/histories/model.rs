@@ -126,6 +126,10 @@ impl Model<'_> {
                 }
             }
             right.retain(|addresses| !addresses.is_empty());
+            // Docker 20.10 passes such a query on to servers that it cannot reach.
+            if right.is_empty() && self.facts.is_reference && !has_way_out(client) {
+                continue;
+            }
             let seen = resolve(name);
             let is_right = seen.as_ref().is_some_and(|seen| {
                 if !right.is_empty() {
