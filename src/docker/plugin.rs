@@ -1,8 +1,8 @@
 //! `weft plugin`: the Docker network plugin's socket, in a process of its own.
 //!
 //! The plugin is separate from the router because dockerd waits indefinitely for this socket's owner, and for seconds at
-//! startup if there is none. So the plugin outlives the router, to report that it has stopped, and keeps no
-//! state of its own. The router starts it, and restarts it if it dies.
+//! startup if there is none. So the plugin outlives the router, to report that it has stopped, and has no state
+//! in memory that it must not lose. The router starts it, and restarts it if it dies.
 //!
 //! The newest plugin owns the socket: it takes over the path atomically, and the previous one exits when it notices. So
 //! there is never a moment without a plugin, and deleting the socket stops it.

@@ -1,7 +1,7 @@
 //! `weft uninstall --package`: what a package does before its program is deleted.
 //!
-//! The host keeps its place in the network, for a later installation, and so do its containers. All else goes, and Docker
-//! is left so that it never waits for weft.
+//! The host keeps its place in the network, for a later installation, and so do its containers. Whatever they do not
+//! need goes, and Docker is left so that it never waits for weft.
 
 use weft_api::CallError;
 use weft_daemon::process::stop::wait_until_stopped;
