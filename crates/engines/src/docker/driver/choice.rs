@@ -38,6 +38,8 @@ const PATIENCE_DIVISOR: u32 = 5;
 pub(super) struct Origin<'a> {
     /// The container's name, which dockerd gives from version 29 on.
     pub(super) container: Option<&'a str>,
+    /// The containers that dockerd is starting.
+    pub(super) starting: &'a [Starting],
     /// A test of whether one of a container's networks may be the one that the request is for.
     pub(super) may_be_for: &'a (dyn Fn(&DockerNetwork) -> bool + Sync),
     pub(super) dockerd: Option<&'a Dockerd>,
@@ -182,13 +184,12 @@ impl Origin<'_> {
         if let Some(name) = self.container {
             return vec![Candidate::named(name)];
         }
-        let mut starting = self.dockerd.map(Dockerd::starting).unwrap_or_default();
         // Until its first start, a container may know its network only by whatever its user has typed.
         let is_possible = |network: &DockerNetwork| network.id.is_empty() || (self.may_be_for)(network);
-        starting.retain(|container| container.record.networks.iter().any(is_possible));
-        let candidates = starting.into_iter().map(|Starting { id, record }| Candidate {
-            name: record.names.name,
-            id: Some(id),
+        let possible = self.starting.iter().filter(|container| container.record.networks.iter().any(is_possible));
+        let candidates = possible.map(|Starting { id, record }| Candidate {
+            name: record.names.name.clone(),
+            id: Some(id.clone()),
             restarts: record.restarts,
         });
         candidates.collect()

@@ -80,8 +80,9 @@ impl Plugin {
                     if dockerd.is_some() { self.router().await?.network_users().await? } else { Default::default() };
                 let may_be_for =
                     |network: &DockerNetwork| user(&network.id, self.role).is_ok_and(|id| users.contains(&id));
-                self.allocate(&pool, Origin { container: request.container(), may_be_for: &may_be_for, dockerd })
-                    .await?
+                let starting = &dockerd.map(Dockerd::starting).unwrap_or_default();
+                let origin = Origin { container: request.container(), starting, may_be_for: &may_be_for, dockerd };
+                self.allocate(&pool, origin).await?
             }
         };
         Ok(json!({ "Address": pool.with_prefix(addr), "Data": {} }))

@@ -12,7 +12,7 @@ use tracing::debug;
 use weft_linux::container::docker_queries::{EarlyKey, EarlyRedirects};
 
 use crate::docker::driver::Plugin;
-use crate::docker::driver::dockerd::Dockerd;
+use crate::docker::driver::dockerd::{Dockerd, Starting};
 
 /// The time after which a container that has got no port is taken to have failed.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,17 +26,14 @@ impl Plugin {
     }
 
     /// Redirects the queries of all containers that dockerd is starting on the network with this name.
-    pub(super) async fn redirect_starting(&self, dockerd: Dockerd, network: String) {
+    pub(super) async fn redirect_starting(&self, dockerd: &Dockerd, starting: &[Starting], network: &str) {
         let Some(redirects) = self.bridged.early_redirects.clone() else {
             return;
         };
+        let joining = starting.iter().filter(|found| found.record.networks.iter().any(|joined| joined.name == network));
+        let namespaces = Vec::from_iter(joining.filter_map(|container| dockerd.namespace(container)));
         let installing = Arc::clone(&redirects);
-        let installed = spawn_blocking(move || {
-            let mut starting = dockerd.starting();
-            starting.retain(|container| container.record.networks.iter().any(|joined| joined.name == network));
-            let namespaces = starting.iter().filter_map(|container| dockerd.namespace(container));
-            Vec::from_iter(namespaces.map(|ns| installing.install(&ns)))
-        });
+        let installed = spawn_blocking(move || Vec::from_iter(namespaces.iter().map(|ns| installing.install(ns))));
         for result in installed.await.unwrap_or_default() {
             match result {
                 Ok(Some(key)) => drop(tokio::spawn(discard_later(Arc::clone(&redirects), key))),

@@ -14,6 +14,7 @@ use super::networks::default_gateway;
 use super::{SUBNET_PREFIX, subnet_ranges};
 use crate::docker::driver::call::parse_body;
 use crate::docker::driver::choice::{Candidate, Origin};
+use crate::docker::driver::dockerd::Dockerd;
 use crate::docker::driver::ipam::{parse_address, parse_pool};
 use crate::docker::driver::pool::Pool;
 use crate::docker::driver::protocol::{RequestAddress, RequestPool};
@@ -82,8 +83,9 @@ impl Plugin {
             return Err(PluginError::BridgeMtu { asked: bridge.mtu, ours: default.mtu });
         }
         let dockerd = self.bridged.dockerd();
-        if let Some(dockerd) = dockerd.clone().filter(|_| default.dns.is_some()) {
-            self.redirect_starting(dockerd, bridge.network.clone()).await;
+        let starting = &dockerd.as_ref().map(Dockerd::starting).unwrap_or_default();
+        if let Some(dockerd) = dockerd.as_ref().filter(|_| default.dns.is_some()) {
+            self.redirect_starting(dockerd, starting, &bridge.network).await;
         }
         match wanted {
             Some(addr) if bridge.is_gateway(addr) => Err(PluginError::GatewayAddress(addr)),
@@ -94,7 +96,7 @@ impl Plugin {
             }
             None => {
                 let may_be_for = |network: &DockerNetwork| network.name == bridge.network;
-                let origin = Origin { container, may_be_for: &may_be_for, dockerd: dockerd.as_ref() };
+                let origin = Origin { container, starting, may_be_for: &may_be_for, dockerd: dockerd.as_ref() };
                 self.allocate_unreserved(pool, &bridge, origin).await
             }
         }
