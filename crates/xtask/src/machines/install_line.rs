@@ -66,6 +66,9 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     second.sh(fetch)?;
     println!("== the install line and an invitation connect two containers by name");
 
+    second.sh(&format!("{install} 2>&1 | grep 'Nothing is left to do'"))?;
+    println!("== on a host that has joined, the line asks for no further step");
+
     second.sh("apt-get remove -y weft; ! systemctl is-active weft")?;
     second.sh(&format!("{install}; systemctl is-enabled weft"))?;
     second.wait("the service is back after a removal", START_TIMEOUT, fetch)?;
