@@ -23,6 +23,8 @@ pub struct ContainerFault {
 pub enum Setting {
     /// The container has an address on each of its networks, without which it does not start.
     Address,
+    /// The container's address is noted on disk, so that it gets the same one after a reboot.
+    KeptAddress,
     /// The container's address on a project network is that of its default route and of its published ports.
     OwnAddress,
     /// The container's `/etc/hosts` gives its host name an IPv4 address.
@@ -43,6 +45,13 @@ impl fmt::Display for ContainerFault {
         let effect = match setting {
             Setting::Address => {
                 return write!(f, "the container {container} has a restart policy, and does not start: {why}");
+            }
+            Setting::KeptAddress => {
+                return write!(
+                    f,
+                    "the container {container} may have another address after a reboot, because weft cannot write to \
+                     its state directory ({why}): free some space there, or repair the disk"
+                );
             }
             Setting::OwnAddress => "does not have its published ports and its default route at its address on weft",
             Setting::OwnName => "has no IPv4 address for its host name in /etc/hosts",

@@ -127,6 +127,24 @@ fn check_names_a_container_that_cannot_get_its_address_back() {
     });
 }
 
+#[test]
+fn check_names_a_container_whose_address_cannot_be_noted() {
+    let bed = hosts(1);
+    let host = "node01";
+    let book = "/var/lib/weft/docker-addresses.json";
+    // No file can replace a folder.
+    bed.sh(host, &format!("until mkdir {book}; do rm {book}; done"));
+    bed.sh(host, "docker run -d --name api --net weft busybox sleep 9999");
+    eventually("the check names it", COMMAND_TIMEOUT, || {
+        let said = bed.on(host, &["weft", "check"]).stdout;
+        ensure(said.contains("api may have another address after a reboot"), said)
+    });
+    bed.sh(host, &format!("rmdir {book}"));
+    eventually("the check passes", COMMAND_TIMEOUT, || {
+        ensure(bed.on(host, &["weft", "check"]).code == Some(0), "it fails")
+    });
+}
+
 fn reboot_behind_nginx(reboots: usize) {
     let mut bed = hosts(2);
     bed.on_all(|bed, host| drop(bed.sh(host, &create_line("shop", 4))));

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, warn};
+use tracing::debug;
 use weft_api::container_fault::{ContainerFault, Setting};
 
-use super::address_book::Entry;
+use super::address_book::{BookFile, Entry};
 use super::dockerd::Dockerd;
 use super::{Plugin, lock, own_address, own_name};
 use crate::docker_client::{Docker, Endpoint, ListedContainer};
@@ -53,11 +53,11 @@ impl Plugin {
         let _ = lists.changed().await;
         loop {
             let containers = lists.borrow_and_update().clone();
-            self.note_addresses(&containers).await;
+            let mut lasting = self.note_addresses(&containers).await;
+            lasting.extend(self.lasting_failed_starts(&containers));
 
             checks.retain(|container, _| containers.contains_key(container));
             let dockerd = docker.process().and_then(Dockerd::of);
-            let mut lasting = self.lasting_failed_starts(&containers);
             for (container, endpoints) in containers {
                 let last = checks.get(&container);
                 let has_failed = last.is_some_and(|last| last.has_failed);
@@ -82,21 +82,29 @@ impl Plugin {
         failed.iter().map(|(name, why)| ContainerFault::new(name.clone(), Setting::Address, why.clone())).collect()
     }
 
-    async fn note_addresses(&self, containers: &Containers) {
+    async fn note_addresses(&self, containers: &Containers) -> Vec<ContainerFault> {
         let Some(file) = self.address_book.as_ref().map(Arc::clone) else {
-            return;
+            return Vec::new();
         };
         let containers = containers.clone();
-        let noted = spawn_blocking(move || {
-            file.update(|book| {
-                book.follow(&containers.keys().map(|found| (found.id.as_str(), found.short_name())).collect());
-                book.record(containers.iter().flat_map(|(found, endpoints)| entries(found, endpoints)).collect());
-            })
-        });
-        if let Ok(Err(error)) = noted.await {
-            warn!(%error, "the addresses of Docker's containers cannot be noted, and may change at the next boot");
-        }
+        spawn_blocking(move || note_in(&file, &containers)).await.unwrap_or_default()
     }
+}
+
+/// Notes the containers' addresses, and returns a fault for each container that the book lacks even so.
+fn note_in(file: &BookFile, containers: &Containers) -> Vec<ContainerFault> {
+    let mut current: Vec<_> = containers.iter().flat_map(|(found, endpoints)| entries(found, endpoints)).collect();
+    let noted = file.update(|book| {
+        book.follow(&containers.keys().map(|found| (found.id.as_str(), found.short_name())).collect());
+        book.record(current.clone());
+    });
+    let Err(error) = noted else {
+        return Vec::new();
+    };
+    let book = file.read();
+    current.retain(|entry| book.get(entry.addr) != Some(entry));
+    current.dedup_by(|one, other| one.id == other.id);
+    current.into_iter().map(|entry| ContainerFault::new(entry.name, Setting::KeptAddress, error.to_string())).collect()
 }
 
 fn entries(container: &ListedContainer, endpoints: &[Endpoint]) -> Vec<Entry> {
