@@ -104,14 +104,14 @@ impl Record {
     }
 }
 
-/// Returns a container's networks, except Docker's built-in ones. Without endpoints, the network mode names one.
+/// Returns a container's networks, except Docker's built-in ones. Without endpoints, the network mode may name one.
 fn networks(endpoints: &BTreeMap<String, Option<EndpointSettings>>, mode: &str) -> Vec<DockerNetwork> {
     let mut networks = Vec::new();
     for (name, endpoint) in endpoints {
         let id = endpoint.as_ref().map(|endpoint| endpoint.network_id.clone()).unwrap_or_default();
         networks.push(DockerNetwork { name: name.clone(), id });
     }
-    if networks.is_empty() {
+    if networks.is_empty() && !mode.starts_with("container:") {
         networks.push(DockerNetwork { name: mode.to_owned(), id: String::new() });
     }
     networks.retain(|network| !BUILT_IN_NETWORKS.contains(&network.name.as_str()));
