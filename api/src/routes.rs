@@ -114,8 +114,6 @@ pub const DOCKER_BRIDGES: &str = "/docker-bridges";
 pub const GATEWAY_BRIDGE_FAULTS: &str = "/gateway-bridge/faults";
 /// `PUT`: a list of [`ContainerFault`](crate::container_fault::ContainerFault).
 pub const CONTAINER_FAULTS: &str = "/container-faults";
-/// `PUT`: a list of the IP addresses that stopped containers have had, the oldest first.
-pub const FORMER_ADDRESSES: &str = "/former-addresses";
 /// `PUT` with [`SetLabels`]: [`FormerLabels`], when the container's policies are in force.
 pub const LABELS: &str = "/labels/{container}";
 /// `GET`: [`Gateways`].

@@ -102,7 +102,6 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
             forwarder = Some(Forwarder::start(router.clone(), local_names, early)?);
         }
         tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, sender));
-        tokio::spawn(Arc::clone(&plugin).report_former_addresses());
         tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
         start_adopting(Arc::clone(&plugin))?;
     }

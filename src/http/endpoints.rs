@@ -45,7 +45,6 @@ fn network_routes() -> Router<Handle> {
         .route(routes::NETWORK, get(query(|peer, ()| Ok(peer.status().network()))))
         .route(routes::NETWORK_OF, get(query(|peer, Segment(key)| peer.status().network_of(&key))))
         .route(routes::NETWORK_USER, put(join_network).delete(leave))
-        .route(routes::FORMER_ADDRESSES, put(command(|peer, Body(all), _| peer.set_former_addresses(all))))
         .route(routes::CONTAINER_FAULTS, put(command(|peer, Body(all), _| peer.set_container_faults(all))))
         .route(routes::GATEWAY_BRIDGE_FAULTS, put(command(|peer, Body(all), _| peer.set_gateway_bridge_faults(all))))
         .route(routes::PROJECT_NETWORKS, put(command(|peer, Body(all), now| peer.set_project_networks(all, now))))

@@ -25,6 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 use weft_dataplane::{DataPlane, Forwarding};
+use weft_engines::docker::driver::former_addresses;
 use weft_linux::reconcile::Kernel;
 use weft_linux::system::executor;
 use weft_peer::{Handover, HostWarning, Input, Peer, Start, run_number};
@@ -257,6 +258,7 @@ impl Starter<'_> {
         let streams = handover.iter().flat_map(Handover::streams).collect();
         let sockets = sockets.unwrap_or_default();
         let Assembled { config, mut daemon, handle, listeners } = self.assemble(handover, &sockets).await?;
+        daemon.peer.set_former_addresses(former_addresses(&config.host.state_dir));
         listen_to_signals(&handle, self.launch.settings.takeover && is_service())?;
 
         let sessions = match &mut predecessor {

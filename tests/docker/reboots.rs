@@ -105,9 +105,10 @@ fn a_stopped_containers_address_goes_to_nobody_else_after_a_restart_of_the_route
     let host = "node01";
     bed.sh(host, "docker run -d --name api --net weft --stop-signal KILL busybox sleep 9999");
     let before = wait_for_addresses(&bed, host, "api", 1);
+    // The former plugin goes on serving, as it does in the first second after any restart.
     bed.sh(
         host,
-        "docker stop api; weft stop; weft launch; weft service add web --label a=b --port 80; docker start api",
+        "docker stop api; weft stop; weft launch --no-plugin; weft service add web --label a=b --port 80; docker start api",
     );
     assert_eq!(wait_for_addresses(&bed, host, "api", 1), before);
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use hyper::Method;
 
-use super::{Called, Client, NO_BODY, Waits, default_if_unsupported, encode_body};
+use super::{Called, Client, NO_BODY, Waits, encode_body};
 use crate::types::{AddPool, Address, Addresses, Allocate, Claim, Holders, Pool, RemovePool};
 use crate::{Cidr, ContainerId, routes};
 
@@ -63,11 +63,6 @@ impl Client {
         let request = AddPool { subnet };
         let response: Pool = self.fetch(Method::PUT, routes::POOL, Some(&request)).await?;
         Ok(response.pool)
-    }
-
-    /// Makes the router give these addresses out last, because stopped containers may come back for them.
-    pub async fn set_former_addresses(&self, addresses: &[IpAddr]) -> Called<()> {
-        default_if_unsupported(self.send(Method::PUT, routes::FORMER_ADDRESSES, Some(&addresses)).await)
     }
 
     /// Removes an unused pool from all peers, and waits until they have agreed.

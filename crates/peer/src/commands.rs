@@ -367,11 +367,10 @@ impl Peer {
     }
 
     /// Gives these addresses out last, in this order, because stopped containers may come back for them.
-    pub fn set_former_addresses(&mut self, addresses: Vec<std::net::IpAddr>) -> Outcome<()> {
+    pub fn set_former_addresses(&mut self, addresses: Vec<std::net::IpAddr>) {
         for addr in addresses {
             self.mesh.ipam.give_out_last(addr.into());
         }
-        Ok(self.reply(Save::No, Enforce::No).with(()))
     }
 
     /// Removes a pool on all hosts.

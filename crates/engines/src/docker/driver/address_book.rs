@@ -51,11 +51,6 @@ impl AddressBook {
         self.0.iter().find(|entry| entry.addr == addr)
     }
 
-    /// Returns all addresses, the oldest first.
-    pub(super) fn addresses(&self) -> Vec<IpAddr> {
-        self.0.iter().map(|entry| entry.addr).collect()
-    }
-
     /// Returns the ids of all holders.
     pub(super) fn containers(&self) -> BTreeSet<&str> {
         self.0.iter().filter_map(|entry| entry.id.as_deref()).collect()
@@ -119,6 +114,11 @@ impl BookFile {
         let text = serde_json::to_vec(&book)?;
         files::replace(&self.path, &temporary, 0o600, Durability::Synced, |file| file.write_all(&text))
     }
+}
+
+/// Returns the addresses that Docker's containers have had on the host with this state directory, the oldest first.
+pub fn former_addresses(state_dir: &Path) -> Vec<IpAddr> {
+    BookFile::new(state_dir).read().0.iter().map(|entry| entry.addr).collect()
 }
 
 #[cfg(test)]

@@ -58,8 +58,8 @@ use weft_linux::NetlinkError;
 use crate::calls::hint;
 use crate::docker_client::model::Network;
 
-pub use address_book::ADDRESS_BOOK_FILE;
 use address_book::BookFile;
+pub use address_book::{ADDRESS_BOOK_FILE, former_addresses};
 pub(crate) use adopt::adopt_endpoint;
 use bridged::Bridged;
 pub(crate) use bridged::register_endpoints;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 use weft_api::container_fault::{ContainerFault, Setting};
 
@@ -33,14 +33,6 @@ struct Check {
 }
 
 impl Plugin {
-    /// Tells the router which addresses containers have had, as soon as it answers. Each router starts a plugin.
-    pub async fn report_former_addresses(self: Arc<Self>) {
-        let addresses = self.address_book.as_ref().map(|file| file.read().addresses()).unwrap_or_default();
-        while self.router.set_former_addresses(&addresses).await.is_err_and(|error| error.is_absence()) {
-            sleep(RETRY_DELAY).await;
-        }
-    }
-
     /// Handles each new list of containers. Never returns.
     pub(super) async fn restore_forever(
         &self,
