@@ -13,6 +13,7 @@
 //! | [`gateway`], [`service`] | gateways and services |
 //! | [`trust`], [`roster`] | certificates, invitations and the hosts that may connect |
 //! | [`project`], [`cni`] | the names of Compose projects, and the settings of CNI attachments |
+//! | [`compose`] | the placement and the state of Compose services |
 //! | [`container_fault`] | the settings inside Docker's containers that cannot be restored |
 //! | [`gateway_bridge`] | the faults of Docker's gateway bridge |
 //! | [`values`] | decoding and cleaning of values that users write |
@@ -29,6 +30,7 @@ mod cidr;
 pub mod client;
 pub mod cni;
 pub mod codes;
+pub mod compose;
 pub mod container_fault;
 pub mod directory;
 pub mod endpoint;

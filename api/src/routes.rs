@@ -108,6 +108,8 @@ pub const POLICIES_DENIED: &str = "/policies/denied";
 pub const BYPASSES: &str = "/bypasses";
 /// `PUT`: a list of [`ProjectNetwork`](crate::project::ProjectNetwork); `GET`: those of all hosts.
 pub const PROJECT_NETWORKS: &str = "/project-networks";
+/// `PUT`: a list of [`ComposeService`](crate::compose::ComposeService); `GET`: those of all hosts.
+pub const COMPOSE_SERVICES: &str = "/compose-services";
 /// `GET`, `PUT`: a list of [`DockerBridge`](crate::project::DockerBridge).
 pub const DOCKER_BRIDGES: &str = "/docker-bridges";
 /// `PUT`: a list of [`Fault`](crate::gateway_bridge::Fault).

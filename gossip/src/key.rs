@@ -18,6 +18,7 @@
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last only if it cannot be active
 //!  declared/<service>               record=<json>
 //!  project/<Docker network>         the same
+//!  compose/<project/service>        the same
 //!  ingress/<addr>                   (empty)
 //!  reused/<addr>                    number=..
 //!  certificate                      certificate=..
@@ -93,6 +94,8 @@ pub enum Entry {
     Declared(String, String),
     /// A network of a Compose project on the peer's host: its name in Docker, and its description as JSON.
     ProjectNetwork(String, String),
+    /// A Compose service on the peer's host: its name as `PROJECT/SERVICE`, and its description as JSON.
+    ComposeService(String, String),
     /// An address from which the peer forwards connections to its published ports.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer, with the number of the peer's request to confirm that
@@ -171,6 +174,8 @@ pub enum Topic {
     Declared(String),
     /// The network of a Compose project that has this name in Docker.
     ProjectNetwork(String),
+    /// The Compose service that is called `PROJECT/SERVICE`.
+    ComposeService(String),
     /// One of the peer's ingress addresses.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer.
@@ -224,6 +229,7 @@ impl Entry {
             Self::Ingress(addr) => Topic::Ingress(*addr),
             Self::Reused(addr, _) => Topic::Reused(*addr),
             Self::ProjectNetwork(name, _) => Topic::ProjectNetwork(name.clone()),
+            Self::ComposeService(name, _) => Topic::ComposeService(name.clone()),
             Self::WantedLabels(_) => Topic::WantedLabels,
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
@@ -282,6 +288,7 @@ impl Entry {
             Topic::Declared(service) => Self::Declared(service, parse_record(&fields)?),
             Topic::Ingress(addr) => Self::Ingress(addr),
             Topic::ProjectNetwork(name) => Self::ProjectNetwork(name, parse_record(&fields)?),
+            Topic::ComposeService(name) => Self::ComposeService(name, parse_record(&fields)?),
             Topic::Reused(addr) => Self::Reused(addr, parsed(&fields, "number")?),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
@@ -306,7 +313,9 @@ impl Entry {
             Self::Ring(_, digest) => format!("digest={digest}"),
             Self::Name { primary: true, .. } => "primary=1".to_owned(),
             Self::Name { .. } | Self::Network(_) | Self::Ingress(_) => String::new(),
-            Self::Declared(_, record) | Self::ProjectNetwork(_, record) => format!("record={}", escape(record)),
+            Self::Declared(_, record) | Self::ProjectNetwork(_, record) | Self::ComposeService(_, record) => {
+                format!("record={}", escape(record))
+            }
             Self::Mac(_, _, binding) => binding.to_string(),
             Self::Password(_, password) => password.to_string(),
             Self::Shared(_, _, revision) => revision.to_string(),
@@ -342,6 +351,7 @@ impl Topic {
             Self::Ingress(addr) => format!("ingress/{addr}"),
             Self::Reused(addr) => format!("reused/{addr}"),
             Self::ProjectNetwork(name) => format!("project/{}", escape(name)),
+            Self::ComposeService(name) => format!("compose/{}", escape(name)),
             Self::WantedLabels => "labels".to_owned(),
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
@@ -379,6 +389,7 @@ impl Topic {
             "ingress" => rest.parse().ok().map(Self::Ingress),
             "reused" => rest.parse().ok().map(Self::Reused),
             "project" => unescape(rest).map(Self::ProjectNetwork),
+            "compose" => unescape(rest).map(Self::ComposeService),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
                 Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),
                 None => return Ok(None),

@@ -49,6 +49,8 @@ fn network_routes() -> Router<Handle> {
         .route(routes::GATEWAY_BRIDGE_FAULTS, put(command(|peer, Body(all), _| peer.set_gateway_bridge_faults(all))))
         .route(routes::PROJECT_NETWORKS, put(command(|peer, Body(all), now| peer.set_project_networks(all, now))))
         .route(routes::PROJECT_NETWORKS, get(query(|peer, ()| Ok(peer.status().project_networks()))))
+        .route(routes::COMPOSE_SERVICES, put(command(|peer, Body(all), now| peer.set_compose_services(all, now))))
+        .route(routes::COMPOSE_SERVICES, get(query(|peer, ()| Ok(peer.status().compose_services()))))
         .route(routes::DOCKER_BRIDGES, put(command(|peer, Body(all), now| peer.endpoints(now).set_docker_bridges(all))))
         .route(routes::DOCKER_BRIDGES, get(query(|peer, ()| Ok(peer.status().docker_bridges()))))
         .route(routes::NETWORKS, get(query(|peer, ()| Ok(peer.status().network_users()))))

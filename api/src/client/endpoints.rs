@@ -5,6 +5,7 @@ mod older_router;
 use hyper::Method;
 
 use super::{Called, Client, default_if_unsupported};
+use crate::compose::ComposeService;
 use crate::container_fault::ContainerFault;
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
 use crate::project::{DockerBridge, ProjectNetwork};
@@ -47,6 +48,16 @@ impl Client {
     /// Returns the networks that the Compose projects of all hosts have on weft.
     pub async fn project_networks(&self) -> Called<Vec<ProjectNetwork>> {
         default_if_unsupported(self.get(routes::PROJECT_NETWORKS).await)
+    }
+
+    /// Reports the services of this host's Compose projects on weft.
+    pub async fn set_compose_services(&self, services: &[ComposeService]) -> Called<()> {
+        default_if_unsupported(self.send(Method::PUT, routes::COMPOSE_SERVICES, Some(&services)).await)
+    }
+
+    /// Returns the Compose services of all hosts, sorted by project, service and host.
+    pub async fn compose_services(&self) -> Called<Vec<ComposeService>> {
+        default_if_unsupported(self.get(routes::COMPOSE_SERVICES).await)
     }
 
     /// Makes the router join these bridges of Docker, and leave all others.

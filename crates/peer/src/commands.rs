@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tracing::info;
+use weft_api::compose::ComposeService;
 use weft_api::container_fault::ContainerFault;
 use weft_api::gateway::Gateway as GatewaySpec;
 use weft_api::inspection::Inspect;
@@ -49,6 +50,12 @@ impl Peer {
     /// Replaces the networks of this host's Compose projects.
     pub fn set_project_networks(&mut self, networks: Vec<ProjectNetwork>, now: Now) -> Outcome<()> {
         self.containers.project_networks.set_local(networks, &mut self.mesh, now.instant);
+        Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
+    /// Replaces the services of this host's Compose projects.
+    pub fn set_compose_services(&mut self, services: Vec<ComposeService>, now: Now) -> Outcome<()> {
+        self.containers.compose_services.set_local(services, &mut self.mesh, now.instant);
         Ok(self.reply(Save::No, Enforce::No).with(()))
     }
 

@@ -382,6 +382,9 @@ impl Peer {
             Entry::ProjectNetwork(name, record) => {
                 self.containers.project_networks.set_remote(peer, name, Some(&record))
             }
+            Entry::ComposeService(name, record) => {
+                self.containers.compose_services.set_remote(peer, name, Some(&record))
+            }
             Entry::Reused(addr, number) => self.derived.confirmations.add(peer, addr, number),
             Entry::WantedLabels(keys) => self.containers.dry_run_labels.set(peer, Some(keys)),
             // Passwords are ignored unless the network admits hosts by password. The mesh handles the rest itself.
@@ -408,6 +411,7 @@ impl Peer {
             Entry::Declared(service, _) => self.containers.declared.records.set_remote(peer, service, None),
             Entry::Ingress(addr) => self.services.remove_remote_ingress(peer, addr),
             Entry::ProjectNetwork(name, _) => self.containers.project_networks.set_remote(peer, name, None),
+            Entry::ComposeService(name, _) => self.containers.compose_services.set_remote(peer, name, None),
             Entry::Reused(addr, _) => self.derived.confirmations.remove(peer, addr),
             Entry::WantedLabels(_) => self.containers.dry_run_labels.set(peer, None),
             Entry::Peer(_)

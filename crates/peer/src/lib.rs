@@ -43,6 +43,7 @@ mod objects;
 mod outbox;
 mod passwords;
 mod problems;
+mod project_faults;
 mod remembered_warnings;
 mod review;
 mod scope;
@@ -86,6 +87,7 @@ pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
 pub use self::passwords::PasswordOrigin;
 pub use self::problems::{find_problems, id_of_silence};
+pub use self::project_faults::{ProjectFault, project_faults};
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,

@@ -12,6 +12,8 @@ use weft_api::report::OPEN_WARNING;
 use weft_gossip::Kind;
 use weft_wire::{MacAddr, PeerName};
 
+use crate::project_faults::ProjectFault;
+
 /// The maximum number of hosts, ranges or objects that a warning names, and of warnings of one kind. It keeps the status
 /// readable in a large network.
 pub(crate) const MAX_NAMED: usize = 8;
@@ -268,6 +270,8 @@ pub(crate) enum Warning {
         "the Compose project {project} has no subnets of its own in its files, so it is not on Docker's bridges: run `weft setup compose --move` with COMPOSE_PROJECT_NAME={project}"
     )]
     ProjectUnrecorded { project: String },
+    #[error(transparent)]
+    Project(ProjectFault),
     #[error("the Docker network {network} {why}: create it with the same options on all hosts")]
     DockerNetwork { network: String, why: String },
     #[error(
@@ -386,6 +390,7 @@ impl Warning {
                 return Diagnosis::refining(Code::RangeDiffers, "project_differs");
             }
             Self::ProjectUnrecorded { .. } => return Diagnosis::refining(Code::Other, PROJECT_UNRECORDED),
+            Self::Project(fault) => return Diagnosis::refining(Code::Other, fault.code()),
             Self::GatewayBridge(_) => return Diagnosis::refining(Code::Kernel, "gateway_bridge"),
             Self::Container(_) => return Diagnosis::refining(Code::Kernel, "container_setting"),
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,

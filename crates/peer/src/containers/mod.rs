@@ -7,6 +7,7 @@
 //!
 //! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
 
+mod compose_services;
 pub(crate) mod declared;
 mod index;
 mod project_networks;
@@ -33,6 +34,7 @@ use weft_dns::{Client, Clients, Domain, Name, Outside};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_wire::PeerName;
 
+use self::compose_services::ComposeServices;
 use self::declared::{ADDRESSES_LABEL, Allocator, DeclaredServices, RunningServices};
 use self::index::Index;
 use self::project_networks::ProjectNetworks;
@@ -59,6 +61,7 @@ pub(crate) struct Containers {
     pub(crate) declared: DeclaredServices,
     projects: Projects,
     pub(crate) project_networks: ProjectNetworks,
+    pub(crate) compose_services: ComposeServices,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
     other_links: BTreeMap<String, Vec<OtherLink>>,
     /// The containers of this host by id, with one entry for each interface.
@@ -107,6 +110,7 @@ impl Containers {
             declared: DeclaredServices::new(state),
             projects: Projects::default(),
             project_networks: ProjectNetworks::default(),
+            compose_services: ComposeServices::default(),
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
             remote: Counted::default(),
@@ -177,6 +181,7 @@ impl Containers {
         self.index.outdated.insert(peer);
         self.declared.records.forget(peer);
         self.project_networks.forget(peer);
+        self.compose_services.forget(peer);
     }
 
     /// Rebuilds the local containers that have changed, and returns their ids.

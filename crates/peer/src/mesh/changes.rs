@@ -92,6 +92,7 @@ impl Mesh {
             | Entry::Ingress(_)
             | Entry::Reused(..)
             | Entry::ProjectNetwork(..)
+            | Entry::ComposeService(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
@@ -132,6 +133,7 @@ impl Mesh {
             | Entry::Ingress(_)
             | Entry::Reused(..)
             | Entry::ProjectNetwork(..)
+            | Entry::ComposeService(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }

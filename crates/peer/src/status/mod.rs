@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::compose::ComposeService;
 use weft_api::project::{DockerBridge, ProjectNetwork};
 use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, endpoint, gateway, restart, roster, trust, types as api};
@@ -176,6 +177,11 @@ impl<'a> Status<'a> {
     /// Returns the networks that the projects of all hosts have on weft, and the routes that new ones must avoid.
     pub fn project_networks(&self) -> Vec<ProjectNetwork> {
         self.containers.project_networks.published().cloned().collect()
+    }
+
+    /// Returns the Compose services of all hosts, sorted by project, service and host.
+    pub fn compose_services(&self) -> Vec<ComposeService> {
+        self.containers.compose_services.list(self.mesh)
     }
 
     /// Returns the addresses that a local container holds.

@@ -211,6 +211,7 @@ impl Status<'_> {
         warnings.extend(self.objects.warnings(mesh));
         warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
         warnings.extend(self.containers.project_networks.warnings(mesh));
+        warnings.extend(self.containers.compose_services.warnings(&self.containers.project_networks, mesh));
         let blocked =
             self.networks.docker_bridges().filter(|bridge| bridge.is_routed && bridge.docker.keeps_ports_apart);
         warnings.extend(blocked.map(|bridge| Warning::PortsKeptApart { network: bridge.docker.network }));

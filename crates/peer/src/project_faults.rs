@@ -1,0 +1,219 @@
+//! Judges a Compose project as a whole, from what each host has of its services.
+//!
+//! Compose sees one host, so all of these faults let every container start.
+//!
+//! Invariant: all hosts that have a part in a fault describe it alike.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use thiserror::Error;
+use weft_api::compose::ComposeService;
+
+/// A fault of a project that spans hosts. Lists of hosts are separated by commas.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
+#[allow(missing_docs, reason = "the texts describe the variants and their fields")]
+pub enum ProjectFault {
+    #[error(
+        "the network {network} of the Compose project {project} does not cross hosts: run `weft setup compose`, give all hosts its files, and run `docker compose up -d` without -f"
+    )]
+    LocalNetwork { project: String, network: String },
+    #[error(
+        "one Compose file runs as {} and as {}, which do not reach each other: give the project one name on all hosts, by its folder or by `name:` in the file; volumes keep the former name, so choose that of the host with the data",
+        names[0], names[1]
+    )]
+    TwoNames { names: [String; 2] },
+    #[error(
+        "the files of the Compose project {project} differ between {versions}: give all hosts the same Compose file and folder .weft, and run `docker compose up -d` on each"
+    )]
+    FilesDiffer { project: String, versions: String },
+    #[error(
+        "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: `docker compose up -d` on {host} removes its containers, and keeps their volumes"
+    )]
+    WrongHost { project: String, service: String, host: String, placed_on: String },
+    #[error(
+        "the service {service} of the Compose project {project} runs on {hosts}, with separate data on each, and clients get any of them: say where it belongs with `weft setup compose --place {service}=HOSTS`, give all hosts its files, and run `docker compose up -d`"
+    )]
+    SplitData { project: String, service: String, hosts: String },
+}
+
+impl ProjectFault {
+    /// Returns the fault's code for programs.
+    pub(crate) const fn code(&self) -> &'static str {
+        match self {
+            Self::LocalNetwork { .. } => "project_network_local",
+            Self::TwoNames { .. } => "project_names_differ",
+            Self::FilesDiffer { .. } => "project_files_differ",
+            Self::WrongHost { .. } => "service_misplaced",
+            Self::SplitData { .. } => "service_data_split",
+        }
+    }
+}
+
+/// Returns the faults in which these services have a part. `all` has the services of all hosts, in the router's order.
+pub fn project_faults<'a>(
+    services: impl IntoIterator<Item = &'a ComposeService>,
+    all: &[ComposeService],
+) -> BTreeSet<ProjectFault> {
+    let mut projects = BTreeMap::new();
+    for service in all.iter().filter(|service| service.is_running()) {
+        projects.entry(&service.project).or_insert_with(|| Project::named(&service.project)).add(service);
+    }
+    let mut faults = BTreeSet::new();
+    let mut judged = BTreeSet::new();
+    for service in services.into_iter().filter(|service| service.is_running()) {
+        let Some(project) = projects.get(&service.project) else {
+            continue;
+        };
+        faults.extend(project.local_networks(service));
+        faults.extend(project.wrong_host(service).or_else(|| project.split_data(service)));
+        if judged.insert(project.name) {
+            faults.extend(project.differing_files());
+            faults.extend(projects.values().find_map(|other| project.other_name(other)));
+        }
+    }
+    faults
+}
+
+/// What runs of one project.
+struct Project<'a> {
+    name: &'a str,
+    services: BTreeMap<&'a str, Vec<&'a ComposeService>>,
+    /// Any service of each host, since all of them describe the same files.
+    hosts: BTreeMap<&'a str, &'a ComposeService>,
+    /// The checksum of the first file on one of the hosts.
+    file: Option<&'a str>,
+    is_placed: bool,
+}
+
+impl<'a> Project<'a> {
+    const fn named(name: &'a str) -> Self {
+        Self { name, services: BTreeMap::new(), hosts: BTreeMap::new(), file: None, is_placed: false }
+    }
+
+    fn add(&mut self, service: &'a ComposeService) {
+        self.services.entry(&service.service).or_default().push(service);
+        self.hosts.insert(&service.host, service);
+        self.file = self.file.or(service.file.as_deref());
+        self.is_placed |= service.placement.is_some();
+    }
+
+    fn local_networks(&self, service: &ComposeService) -> impl Iterator<Item = ProjectFault> {
+        let networks = service.local_networks.iter().filter(|_| self.hosts.len() > 1);
+        networks.map(|network| ProjectFault::LocalNetwork { project: self.name.to_owned(), network: network.clone() })
+    }
+
+    fn wrong_host(&self, service: &ComposeService) -> Option<ProjectFault> {
+        let hosts = service.placed_on.as_ref().filter(|hosts| !service.is_on(hosts))?;
+        Some(ProjectFault::WrongHost {
+            project: self.name.to_owned(),
+            service: service.service.clone(),
+            host: service.host.clone(),
+            placed_on: listed(hosts.iter().map(String::as_str)),
+        })
+    }
+
+    /// Finds a service with data whose copies no single placement allows. One on a wrong host is a fault by itself.
+    fn split_data(&self, service: &ComposeService) -> Option<ProjectFault> {
+        let mut copies = self.services.get(service.service.as_str())?.clone();
+        copies.retain(|copy| copy.has_data && self.wrong_host(copy).is_none());
+        let mut placements = copies.iter().filter_map(|copy| copy.placed_on.as_ref());
+        let is_intended = placements.any(|hosts| copies.iter().all(|copy| copy.is_on(hosts)));
+        (copies.len() > 1 && !is_intended).then(|| ProjectFault::SplitData {
+            project: self.name.to_owned(),
+            service: service.service.clone(),
+            hosts: listed(copies.iter().map(|copy| copy.host.as_str())),
+        })
+    }
+
+    /// Compares the hosts' files. Without a placement, a file for each host is one way to split a project.
+    fn differing_files(&self) -> Option<ProjectFault> {
+        let mut versions: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for (host, service) in self.hosts.iter().filter(|(_, service)| service.file.is_some()) {
+            versions.entry((&service.file, &service.placement)).or_default().push(host);
+        }
+        let versions = BTreeSet::from_iter(versions.into_values().map(listed));
+        (self.is_placed && versions.len() > 1).then(|| ProjectFault::FilesDiffer {
+            project: self.name.to_owned(),
+            versions: Vec::from_iter(versions).join(" and "),
+        })
+    }
+
+    /// Recognises the other part of this project: the same file on other hosts, where each lacks what the other runs.
+    fn other_name(&self, other: &Self) -> Option<ProjectFault> {
+        if self.file? != other.file? || self.hosts.keys().any(|host| other.hosts.contains_key(host)) {
+            return None;
+        }
+        if !(self.belongs_on_hosts_of(other)
+            || other.belongs_on_hosts_of(self)
+            || self.lacks(other) && other.lacks(self))
+        {
+            return None;
+        }
+        let mut names = [self, other].map(|part| format!("{} on {}", part.name, listed(part.hosts.keys().copied())));
+        names.sort();
+        Some(ProjectFault::TwoNames { names })
+    }
+
+    fn belongs_on_hosts_of(&self, other: &Self) -> bool {
+        let mut placements = self.services.values().flatten().filter_map(|service| service.placed_on.as_ref());
+        placements.any(|hosts| other.hosts.values().any(|service| service.is_on(hosts)))
+    }
+
+    fn lacks(&self, other: &Self) -> bool {
+        other.services.keys().any(|service| !self.services.contains_key(service))
+    }
+}
+
+fn listed<'a>(hosts: impl IntoIterator<Item = &'a str>) -> String {
+    Vec::from_iter(hosts).join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_api::compose::State;
+
+    use super::*;
+
+    #[test]
+    fn each_fault_is_found_once_and_a_sound_project_has_none() {
+        for (services, codes) in [
+            ("shop db a data; shop web a; shop web b", ""),
+            ("shop db a data; shop db b data", "service_data_split"),
+            ("shop db a data; shop db b data stopped", ""),
+            ("shop db a data; shop db b data down", ""),
+            ("shop db a data on=a,b; shop db B data on=a,b", ""),
+            ("shop db a data on=a; shop db b data on=a", "service_misplaced"),
+            ("shop db a data on=a; shop db b data on=b edited", "project_files_differ service_data_split"),
+            ("shop db a on=a; shop web b", "project_files_differ"),
+            ("shop db a; shop web b edited", ""),
+            ("shop db a local; shop web b local", "project_network_local"),
+            ("shop db a local; shop web a local", ""),
+            ("shop db a; shop-main web b", "project_names_differ"),
+            ("shop web a on=a,b; shop-main web b on=a,b", "project_names_differ"),
+            ("shop db a; blog web b edited", ""),
+            ("shop db a; shop backup a; stage db b", ""),
+        ] {
+            let all: Vec<_> = services.split("; ").map(parse).collect();
+            let found = Vec::from_iter(project_faults(&all, &all).iter().map(|fault| fault.code().to_string()));
+            assert_eq!(found.join(" "), codes, "{services}");
+        }
+    }
+
+    /// Reads `PROJECT SERVICE HOST PROPERTY…`.
+    fn parse(line: &str) -> ComposeService {
+        let words: Vec<_> = line.split(' ').collect();
+        let mut found = ComposeService::default();
+        [found.project, found.service, found.host] = [0, 1, 2].map(|index| words[index].to_owned());
+        let state = if words.contains(&"stopped") { State::Exited(0) } else { State::Healthy };
+        found.containers.insert("one".to_owned(), state);
+        found.has_data = words.contains(&"data");
+        found.down = words.contains(&"down");
+        found.file = Some(words.contains(&"edited").to_string());
+        found.local_networks.extend(words.contains(&"local").then(|| "shop_back".to_owned()));
+        if let Some(hosts) = words.iter().find_map(|word| word.strip_prefix("on=")) {
+            found.placed_on = Some(hosts.split(',').map(str::to_owned).collect());
+            found.placement = Some("any".to_owned());
+        }
+        found
+    }
+}
