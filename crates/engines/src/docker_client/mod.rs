@@ -4,6 +4,7 @@
 //! inside a call from Docker to a plugin: it would deadlock.
 
 mod call;
+pub(crate) mod compose;
 mod daemon;
 pub(crate) mod model;
 mod names;
@@ -25,6 +26,7 @@ use weft_api::types::is_engine_id;
 use weft_api::{Cidr, ContainerId, ContainerIdError};
 use weft_wire::MacAddr;
 
+use self::compose::Replica;
 use self::model::{Network, Plugin};
 use self::names::{is_one_off, parse_link};
 use call::{Call, escape};
@@ -110,6 +112,8 @@ pub struct ListedContainer {
     pub health: Option<String>,
     /// The Compose or stack service that the container belongs to.
     pub service: Option<Claim>,
+    /// The container's part in a Compose project.
+    pub(crate) replica: Option<Replica>,
     /// The weft service that the container's labels declare.
     pub declared_service: Option<String>,
     /// The container's interfaces on Docker's networks.
@@ -236,13 +240,20 @@ impl Docker {
     /// # Errors
     /// The daemon is absent or remote, or does not answer.
     pub async fn open() -> Result<Self, DockerError> {
-        let host = std::env::var("DOCKER_HOST").ok();
-        Self::open_at(&socket(host.as_deref())?).await
+        Self::open_at(&Self::socket()?).await
+    }
+
+    /// Returns the socket of [`Docker::open`].
+    ///
+    /// # Errors
+    /// The daemon is remote.
+    pub fn socket() -> Result<PathBuf, DockerError> {
+        socket(std::env::var("DOCKER_HOST").ok().as_deref())
     }
 
     /// Returns whether the socket of [`Docker::open`] exists.
     pub(crate) fn has_socket() -> bool {
-        socket(std::env::var("DOCKER_HOST").ok().as_deref()).is_ok_and(|socket| socket.exists())
+        Self::socket().is_ok_and(|socket| socket.exists())
     }
 
     /// Opens the daemon on this socket.
@@ -725,6 +736,7 @@ pub fn socket(docker_host: Option<&str>) -> Result<PathBuf, DockerError> {
 
 /// Converts an entry of Docker's container list; returns `None` if it has no id.
 fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError>> {
+    let replica = Replica::parse(&summary);
     let id = match ContainerId::new(summary.id?) {
         Ok(id) => id,
         Err(error) => return Some(Err(error.into())),
@@ -754,6 +766,7 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         paused: summary.state == "paused",
         health: health(&summary.status),
         service: project_service(&summary.labels),
+        replica,
         declared_service: summary.labels.get(NAME_LABEL).filter(|_| !is_one_off(&summary.labels)).cloned(),
         endpoints,
         has_resolver,

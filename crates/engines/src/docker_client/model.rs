@@ -35,6 +35,8 @@ objects! {
         names: Vec<String> = "Names",
         state: String = "State",
         status: String = "Status",
+        created: i64 = "Created",
+        mounts: Vec<Mount> = "Mounts",
         ports: Vec<Port> = "Ports",
         labels: BTreeMap<String, String> = "Labels",
         host_config: HostConfig = "HostConfig",
@@ -74,6 +76,8 @@ objects! {
     }
 
     struct Mount {
+        kind: String = "Type",
+        is_writable: bool = "RW",
         source: PathBuf = "Source",
         destination: PathBuf = "Destination",
     }

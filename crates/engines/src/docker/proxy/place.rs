@@ -98,7 +98,7 @@ pub fn listen(socket: &Path, docker: &Path) -> anyhow::Result<(HeldSocket, UnixL
 }
 
 /// Gives `socket` the group and mode of Docker's socket, or makes it private if Docker's does not exist.
-fn copy_access(docker: &Path, socket: &Path) -> io::Result<()> {
+pub fn copy_access(docker: &Path, socket: &Path) -> io::Result<()> {
     let (mode, group) = match fs::metadata(docker) {
         Ok(docker) => (docker.mode() & 0o666, Some(docker.gid())),
         Err(_) => (0o600, None),

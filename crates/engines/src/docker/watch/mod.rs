@@ -31,6 +31,7 @@ mod inventory;
 mod labels;
 mod local_names;
 mod naming;
+mod projects;
 mod reattach;
 mod restarts;
 
@@ -38,6 +39,7 @@ use inventory::Inventory;
 use labels::Labelling;
 pub use local_names::{LocalClient, LocalNames};
 use naming::Naming;
+use projects::Member;
 use reattach::attach_again;
 
 /// Watches Docker for the life of the process, and waits for it while it is not running. `network` is the name of
@@ -52,6 +54,7 @@ pub async fn watch(
     let upkeep = Upkeep { plugin: &plugin, docker_network: maintains_network.then_some(network) };
     let mut watch = Watch::new(router.clone());
     let lists = watch.lists.subscribe();
+    let members = watch.members.subscribe();
     watch.local_names = local_names;
     let wakeup = Arc::clone(&watch.wakeup);
     let mut last_logged = String::new();
@@ -67,6 +70,7 @@ pub async fn watch(
                 never = upkeep.signal_adoptions(&wakeup) => never,
                 never = upkeep.follow_containers(&docker) => never,
                 never = upkeep.restore_containers(&docker, lists.clone()) => never,
+                never = projects::report_forever(&router, &docker, members.clone()) => never,
                 never = failed_starts::retry_forever(upkeep, &router, &docker, network) => never,
                 never = upkeep.reconcile_forever(&docker) => never,
             },
@@ -127,6 +131,8 @@ struct Watch {
     local_names: watch::Sender<LocalNames>,
     /// The channel to the plugin, for each list of containers.
     lists: watch::Sender<Containers>,
+    /// The channel for each list of the containers of Compose services.
+    members: watch::Sender<Vec<Member>>,
     events: Arc<Mutex<RecentEvents>>,
     /// The request for a check. Any number of them during a check cause one more.
     wakeup: Arc<Notify>,
@@ -141,6 +147,7 @@ impl Watch {
             inventory: Inventory::default(),
             local_names: watch::Sender::default(),
             lists: watch::Sender::default(),
+            members: watch::Sender::default(),
             events: Arc::default(),
             wakeup: Arc::default(),
         }
@@ -231,6 +238,8 @@ impl Watch {
         self.local_names.send_replace(LocalNames::new(&self.inventory));
         self.lists.send_replace(self.inventory.with_plugin_endpoints(&containers));
         self.naming.reconcile(&self.router, &records, &containers, &self.inventory).await?;
+        // This follows the names, since it ends the wait of services that will look them up.
+        self.members.send_replace(containers.iter().filter_map(|found| Member::of(found, &self.inventory)).collect());
 
         let synced =
             self.router.sync(&report(&records, &containers, addresses_in_use(&self.router).await?, ended)).await?;
