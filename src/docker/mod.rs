@@ -1,5 +1,6 @@
 //! The two processes that Docker talks to: the network plugin, and the proxy for Docker's API.
 
+pub mod compose;
 mod names;
 pub mod plugin;
 pub mod proxy;

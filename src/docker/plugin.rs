@@ -101,6 +101,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
             raise_file_limit().context("cannot raise the limit of open files")?;
             forwarder = Some(Forwarder::start(router.clone(), local_names, early)?);
         }
+        tokio::spawn(super::compose::serve(router.clone()));
         tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, sender));
         tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
         start_adopting(Arc::clone(&plugin))?;

@@ -1,0 +1,131 @@
+//! The folder `/run/weft/compose`, in which the plugin gives Compose and its users what they need to know.
+//!
+//! ```text
+//!   .env        says which host this is, so that a project's files are the same on all hosts
+//!   weft.sock   answers the router's read-only calls about projects, for all who may use Docker
+//! ```
+//!
+//! Invariant: `.env` outlasts the router and the plugin, since Compose loads no placed project without it.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::sleep;
+use tracing::warn;
+use weft_api::{Called, Client, routes};
+use weft_engines::docker::proxy::place::copy_access;
+use weft_engines::docker_client::Docker;
+use weft_linux::system::files;
+
+/// The variable with the host's name.
+pub const HOST_VARIABLE: &str = "WEFT_COMPOSE_HOST";
+/// The pause between two attempts to reach a router that is starting.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The interval at which the socket follows the permissions of Docker's.
+const ACCESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The folder for Compose.
+#[derive(Debug)]
+pub struct ComposeFolder(PathBuf);
+
+impl ComposeFolder {
+    /// Returns the folder of the router with this control socket.
+    pub fn beside(router: &Path) -> Self {
+        Self(router.with_file_name("compose"))
+    }
+
+    /// Returns the folder's path.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns the path of the read-only socket.
+    pub fn socket(&self) -> PathBuf {
+        self.0.join("weft.sock")
+    }
+
+    /// Returns the name by which placements know this host; `None` if weft has not run since the boot.
+    pub fn host(&self) -> Option<String> {
+        let text = fs::read_to_string(self.variables()).ok()?;
+        Some(text.lines().next()?.strip_prefix(HOST_VARIABLE)?.strip_prefix('=')?.to_owned())
+    }
+
+    /// Removes weft's files, and the folder if it has no others.
+    pub fn remove(&self) -> io::Result<()> {
+        if self.host().is_some() {
+            files::remove_if_present(&self.variables())?;
+            files::remove_if_present(&self.socket())?;
+            let _ = fs::remove_dir(&self.0);
+        }
+        Ok(())
+    }
+
+    fn variables(&self) -> PathBuf {
+        self.0.join(".env")
+    }
+
+    async fn serve(&self, nickname: &str, router: Client) -> anyhow::Result<()> {
+        fs::create_dir_all(&self.0)?;
+        fs::set_permissions(&self.0, Permissions::from_mode(0o755))?;
+        let host = nickname.to_lowercase().replace(|letter| !is_in_host_names(letter), "_");
+        let variables = format!("{HOST_VARIABLE}={host}\n{}={host}\n", variable_of(&host));
+        files::write(&self.variables(), 0o644, variables.as_bytes())?;
+
+        let socket = self.socket();
+        let (listener, _) = files::replace_socket(&socket, &socket.with_extension("new"), Some(0o600))?;
+        tokio::spawn(axum::serve(listener, read_only_calls().with_state(router)).into_future());
+        let docker = Docker::socket()?;
+        while copy_access(&docker, &socket).is_ok() {
+            sleep(ACCESS_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the name of a host in a placement may have this character.
+pub fn is_in_host_names(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "-_.".contains(letter)
+}
+
+/// Returns the variable that only this host sets, to its name. Compose can test for a variable, but not for a value.
+pub fn variable_of(host: &str) -> String {
+    format!("WEFT_ON_{}", host.replace(['-', '.'], "_"))
+}
+
+/// Fills the folder as soon as the router answers, and serves its socket.
+pub(super) async fn serve(router: Client) {
+    let nickname = loop {
+        match router.status().await {
+            Ok(report) => break report.router.nickname,
+            Err(_) => sleep(RETRY_DELAY).await,
+        }
+    };
+    if let Err(error) = ComposeFolder::beside(router.socket()).serve(&nickname, router).await {
+        warn!(%error, "Compose projects with a placement may not start on this host");
+    }
+}
+
+fn read_only_calls() -> Router<Client> {
+    Router::new()
+        .route(routes::NETWORK, get(async |router: State<Client>| pass_on(router.network().await)))
+        .route(routes::PROJECT_NETWORKS, get(async |router: State<Client>| pass_on(router.project_networks().await)))
+        .route(routes::COMPOSE_SERVICES, get(async |router: State<Client>| pass_on(router.compose_services().await)))
+        .route(routes::STATUS, get(async |router: State<Client>| pass_on(router.status().await)))
+}
+
+fn pass_on(answer: Called<impl Serialize>) -> Response {
+    match answer {
+        Ok(value) => Json(value).into_response(),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "error": error.to_string() }))).into_response(),
+    }
+}
