@@ -167,6 +167,7 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
         policies::policies(State(daemon.clone())).await?.0,
         daemon.call(|daemon, now| daemon.peer.status().roster(now)).await?.hosts,
     );
+    let overview = overview.with_projects(daemon.query(|peer| peer.status().compose_services()).await?);
     let events = daemon.query(|peer| peer.events(0)).await?;
     Ok(Json(overview.with_activity(diagnosis::traffic(&daemon).await?, events)))
 }

@@ -47,6 +47,19 @@ fn hosts_that_are_down_are_listed_first_in_small_and_large_networks() {
 }
 
 #[test]
+fn compose_services_are_shown_with_their_hosts_and_health() {
+    let page = browse(serve(report(3, true), ""), &[]);
+    for cells in [
+        r#"<td>db</td><td>host1</td><td class="good">healthy<"#,
+        r#""faint">exited (0)<"#,
+        r#""fair">1 healthy, 1 starting<"#,
+        r#""bad">host down<"#,
+    ] {
+        assert!(page.contains(cells), "{cells}: {page}");
+    }
+}
+
+#[test]
 fn a_removed_host_is_listed_but_is_no_problem() {
     let mut report = report(2, false);
     report["roster"] = (1..=3).map(roster_entry).collect();
@@ -140,6 +153,12 @@ fn report(hosts: usize, is_broken: bool) -> Value {
     report["gateways"] = json!([{
         "gateway": { "name": "office", "to": ["10.9.0.0/16"] }, "carrier": { "nickname": "host3" }, "containers": ["10.32.0.1"], "trouble": [],
     }]);
+    report["compose_services"] = json!([
+        { "project": "shop", "service": "db", "host": "host1", "placed_on": ["host1"], "containers": { "a": "healthy" } },
+        { "project": "shop", "service": "migrate", "host": "host1", "placed_on": ["host1"], "containers": { "a": { "exited": 0 } } },
+        { "project": "shop", "service": "web", "host": "host2", "containers": { "a": "healthy", "b": "starting" } },
+        { "project": "shop", "service": "web", "host": "host3", "containers": { "a": "healthy" }, "down": is_broken },
+    ]);
     report["codes"] = json!({ "warnings": [] });
     for list in ["warnings", "problems", "traffic", "events"] {
         report[list] = json!([]);

@@ -29,6 +29,7 @@ use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 use weft_api::codes::WithCodes;
+use weft_api::compose::ComposeService;
 use weft_api::directory::Container;
 use weft_api::gateway::Gateways;
 use weft_api::monitoring::{ContainerTraffic, Event};
@@ -84,6 +85,7 @@ pub(crate) struct Overview {
     policy_list: Vec<PolicySummary>,
     /// The hosts that may connect; empty in a network without certificates.
     roster: Vec<RosterEntry>,
+    compose_services: Vec<ComposeService>,
     traffic: Vec<ContainerTraffic>,
     /// The last events, the newest first.
     events: Vec<Event>,
@@ -147,9 +149,18 @@ impl Overview {
             gateways,
             policy_list: policies.collect(),
             roster: roster.collect(),
+            compose_services: Vec::new(),
             traffic: Vec::new(),
             events: Vec::new(),
         }
+    }
+
+    /// Adds the services of Compose projects, without the checksums of files that may hold secrets.
+    pub(crate) fn with_projects(self, mut compose_services: Vec<ComposeService>) -> Self {
+        for service in &mut compose_services {
+            service.file = None;
+        }
+        Self { compose_services, ..self }
     }
 
     /// Adds the traffic of local containers, and the last of these events.
