@@ -9,6 +9,7 @@
 
 mod cause;
 mod paused;
+mod project;
 mod published;
 mod resolver;
 mod sender;
@@ -33,6 +34,7 @@ use weft_wire::NetworkKey;
 
 use self::cause::{Cause, End};
 use self::paused::Paused;
+use self::project::ProjectFaults;
 use self::published::OutsideTrace;
 use self::resolver::{Resolution, Resolver};
 use self::sender::Sender;
@@ -91,10 +93,15 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> CommandResult 
         let mut trace = OutsideTrace { client: &caller.client, names: &names, paused, from, steps: Steps::default() };
         (trace.run(to).await, trace.steps)
     } else {
+        let this_host = &names.report.router.nickname;
+        let project =
+            ProjectFaults::between(&caller.client.compose_services().await?, this_host, &args.first, &to.target);
+        let sender = Sender::find(&names, &args.first).await;
         let mut trace = Trace {
             client: &caller.client,
-            this_host: &names.report.router.nickname,
-            sender: &Sender::find(&names, &args.first).await?,
+            this_host,
+            sender: &sender.map_err(|error| project.apart.clone().map_or(error, Into::into))?,
+            project,
             names: &names,
             paused,
             outside: &caller.client.roster().await?.outside_scope,
@@ -142,6 +149,7 @@ struct Trace<'a> {
     /// This host's nickname.
     this_host: &'a str,
     sender: &'a Sender,
+    project: ProjectFaults,
     /// The protocol and the port to reach at the destination container.
     port: Option<(String, u16)>,
     /// The service whose target port is `port`, if any.
@@ -152,13 +160,18 @@ struct Trace<'a> {
 impl<'a> Trace<'a> {
     async fn run(&mut self, target: &str) -> CommandResult {
         let Sender { name, addresses: own, .. } = self.sender;
-        if own.is_empty() {
-            return blocked(self.this_host, unattached_message(name));
+        let found = if own.is_empty() {
+            blocked(self.this_host, unattached_message(name))
+        } else {
+            self.steps.pass(self.this_host, format!("{name} has {}", joined(own, ", ")));
+            self.report_scope(own);
+            self.resolve(target).await
+        };
+        if let Some(fault) = if found.is_ok() { &self.project.ambiguous } else { &self.project.apart } {
+            return blocked(self.this_host, fault);
         }
-        self.steps.pass(self.this_host, format!("{name} has {}", joined(own, ", ")));
-        self.report_scope(own);
 
-        let mut addresses = self.resolve(target).await?;
+        let mut addresses = found?;
         let Some(&first) = addresses.iter().filter(|to| own.iter().any(|own| own.is_ipv4() == to.is_ipv4())).min()
         else {
             return blocked(self.this_host, format!("{name} and {target} have no address family in common"));
