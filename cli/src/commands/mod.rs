@@ -11,6 +11,7 @@ mod attach;
 mod capture;
 mod change;
 mod check;
+mod compose;
 mod dns;
 pub(crate) mod earlier;
 mod env;
@@ -116,6 +117,8 @@ pub enum ClientCommand {
     Uninstall(uninstall::UninstallArgs),
     Migrate(migrate::MigrateArgs),
     Version(version::VersionArgs),
+    #[command(hide = true)]
+    Compose(compose::ComposeArgs),
     #[command(flatten)]
     Earlier(earlier::EarlierCommand),
 }
@@ -165,6 +168,7 @@ impl ClientCommand {
             Self::Uninstall(args) => uninstall::run(caller, &args).await,
             Self::Migrate(args) => migrate::run(caller, args).await,
             Self::Version(args) => version::run(caller, &args).await,
+            Self::Compose(args) => compose::run(caller, &args).await,
             Self::Earlier(command) => earlier::run(caller, command).await,
         }
     }
