@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use clap::Args;
 use serde::Serialize;
+use weft_api::compose::{ComposeService, State};
 use weft_api::directory::{Container, ContainersWithNodes};
 use weft_api::{Cidr, ContainerId};
 use weft_engines::attach::list::{ListTarget, list};
@@ -41,6 +42,7 @@ const HIDDEN_LABEL_PREFIXES: [&str; 8] = [
 Examples:
   weft ps             on this host
   weft ps --all       on all hosts
+  weft ps --projects  Compose services by host, with their health
   weft ps --all web   those with this name, or of this service or host")]
 pub struct PsArgs {
     /// List the containers of all hosts
@@ -49,6 +51,9 @@ pub struct PsArgs {
     /// List what the containers of this host send and receive, the busiest first
     #[arg(long, conflicts_with_all = ["all", "targets"])]
     traffic: bool,
+    /// List the services of Compose projects on all hosts, with their health
+    #[arg(long, conflicts_with_all = ["traffic", "targets"])]
+    projects: bool,
     /// Show only these containers
     #[arg(value_name = "NAME")]
     targets: Vec<ListTarget>,
@@ -58,7 +63,42 @@ pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> CommandResult {
     if args.traffic {
         return super::traffic::run(caller).await;
     }
-    if args.all { list_all_hosts(caller, &args.targets).await } else { list_this_host(caller, &args.targets).await }
+    if args.projects {
+        let services = super::compose::router(&caller.client).await.compose_services().await?;
+        return caller.list(&services, &project_table(&services));
+    }
+    if args.all {
+        list_all_hosts(caller, &args.targets).await?;
+    } else {
+        list_this_host(caller, &args.targets).await?;
+    }
+    let is_for_people = caller.output.is_terminal() && !caller.output.is_json() && !weave::is_called_as_weave();
+    if is_for_people && args.targets.is_empty() {
+        if let Some(services) = caller.client.compose_services().await.ok().filter(|all| !all.is_empty()) {
+            caller.show(&services, |services| format!("\n{}", project_table(services).text(true)))?;
+        }
+    }
+    Ok(())
+}
+
+fn project_table(services: &[ComposeService]) -> Table {
+    let rows = services.iter().map(|found| {
+        let state = if found.down { "host down".to_owned() } else { states(&found.containers) };
+        vec![found.project.clone(), found.service.clone(), found.host.clone(), state]
+    });
+    Table::new(&["PROJECT", "SERVICE", "HOST", "STATE"], rows)
+}
+
+/// Formats the state of one container, or counts those of several.
+fn states(containers: &BTreeMap<String, State>) -> String {
+    if containers.len() == 1 {
+        return joined(containers.values(), "");
+    }
+    let mut counts: BTreeMap<State, usize> = BTreeMap::new();
+    for state in containers.values() {
+        *counts.entry(*state).or_default() += 1;
+    }
+    joined(counts.iter().map(|(state, count)| format!("{count} {state}")), ", ")
 }
 
 async fn list_all_hosts(caller: &mut Caller, targets: &[ListTarget]) -> CommandResult {
