@@ -1,16 +1,15 @@
-# Three tiers, each played by busybox. A profile says which of them a host runs.
+# Three tiers, each played by busybox.
 name: shop
 
 services:
   db:
-    profiles: [db]
     image: busybox
     init: true
     labels: { role: db }
     command: sh -c 'echo 3 apples >/tmp/stock; exec httpd -f -p 5432 -h /tmp'
 
   web:
-    profiles: [web]
+    depends_on: [db]
     image: busybox
     init: true
     # All healthy containers with these labels, on any host, are the service `app`.
@@ -19,7 +18,7 @@ services:
     healthcheck: { test: "wget -qO- http://127.0.0.1:8080/", interval: 2s, start_period: 1m }
 
   edge:
-    profiles: [edge]
+    depends_on: [web]
     image: busybox
     init: true
     ports: ["80:80"]

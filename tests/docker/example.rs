@@ -38,8 +38,22 @@ fn run_page(bed: &Bed, page: &str) {
             ),
         );
     });
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
-    let blocks = page.split("```console\n").skip(1);
+    run_blocks(bed, "/run/clone", &read_page(page));
+}
+
+/// Runs the blocks below one heading of a page, in a folder that all hosts have.
+pub(crate) fn run_section(bed: &Bed, folder: &str, page: &str, heading: &str) {
+    let page = read_page(page);
+    let (_, section) = page.split_once(&format!("# {heading}\n")).unwrap();
+    run_blocks(bed, folder, section.split("\n#").next().unwrap());
+}
+
+fn read_page(page: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap()
+}
+
+fn run_blocks(bed: &Bed, folder: &str, text: &str) {
+    let blocks = text.split("```console\n").skip(1);
     let mut lines = blocks.flat_map(|block| block.split("```").next().unwrap().lines()).peekable();
     assert!(lines.peek().is_some(), "the page has another form");
     let mut invitation = String::new();
@@ -54,22 +68,19 @@ fn run_page(bed: &Bed, page: &str) {
             continue;
         }
         for host in &hosts {
-            run_and_compare(bed, host, &command, &expected.join("\n"));
+            run_and_compare(bed, host, folder, &command, &expected.join("\n"));
         }
     }
 }
 
-fn run_and_compare(bed: &Bed, host: &str, command: &str, expected: &str) {
-    let run = || bed.on(host, &["sh", "-c", &format!("cd /run/clone; {command}")]);
+fn run_and_compare(bed: &Bed, host: &str, folder: &str, command: &str, expected: &str) {
+    let run = || bed.on(host, &["sh", "-c", &format!("cd {folder}; exec 2>&1; {command}")]);
     if expected.is_empty() {
         run().success();
     } else {
         eventually(command, PROPAGATION_TIMEOUT * 2, || {
             let outcome = run();
-            ensure(
-                comparable_words(&(outcome.stdout.clone() + &outcome.stderr)) == comparable_words(expected),
-                format!("{outcome:?}"),
-            )
+            ensure(comparable_words(&outcome.stdout) == comparable_words(expected), format!("{outcome:?}"))
         });
     }
     // A reader takes a moment to type the next command.
@@ -81,7 +92,7 @@ fn run_and_compare(bed: &Bed, host: &str, command: &str, expected: &str) {
 /// Returns the words of a command's output for comparison: without headings, which only a terminal gets, and with
 /// addresses and times masked.
 fn comparable_words(text: &str) -> Vec<&str> {
-    let lines = text.lines().filter(|line| !line.starts_with("NAME "));
+    let lines = text.lines().filter(|line| !line.starts_with("NAME ") && !line.starts_with("PROJECT "));
     lines.flat_map(str::split_whitespace).map(|word| if is_address_or_time(word) { "…" } else { word }).collect()
 }
 

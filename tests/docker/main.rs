@@ -31,6 +31,7 @@ mod migrate;
 mod names;
 mod networks;
 mod overhead;
+mod placement;
 mod plain;
 mod policies;
 mod projects;

@@ -77,7 +77,7 @@ impl Subject {
             C::Reset(args) => Self::Files(vec![args.state_dir.clone()]),
             C::Uninstall(_) => Self::Unknown,
             C::Migrate(args) if !args.dry_run => Self::Unknown,
-            C::Setup(args) => Self::of_setup(args.what.as_ref()?),
+            C::Setup(args) => Self::of_setup(args.what.as_ref()?)?,
             C::Earlier(command) => return Self::of_earlier(command),
             _ => return None,
         })
@@ -90,23 +90,23 @@ impl Subject {
             E::Connect(_) | E::Forget(_) | E::Rmpeer(_) | E::Revoke(_) | E::Prime | E::Rmrange(_) => Self::Hosts,
             E::Expose(_) | E::Hide(_) | E::DnsAdd(_) | E::DnsRemove(_) => Self::Containers,
             E::Set(_) => Self::Router,
-            E::SetupCni(args) => Self::of_setup(&SetupCommand::Cni(args.clone())),
+            E::SetupCni(args) => Self::of_setup(&SetupCommand::Cni(args.clone()))?,
             E::AttachBridge(_) | E::LogLevel(_) => Self::Unknown,
             _ => return None,
         })
     }
 
-    fn of_setup(command: &SetupCommand) -> Self {
-        Self::Files(match command {
-            SetupCommand::Compose(_) => vec![".".into()],
+    fn of_setup(command: &SetupCommand) -> Option<Self> {
+        Some(Self::Files(match command {
+            SetupCommand::Compose(_) => return None,
             SetupCommand::Docker(args) => vec![args.config.clone()],
             SetupCommand::Cni(args) => vec![args.bin_dir.clone(), args.conf_dir.clone()],
             SetupCommand::Kubernetes(args) => vec![args.bin_dir.clone(), args.conf_dir.clone()],
             SetupCommand::Nomad(args) => vec![args.bin_dir.clone(), args.conf_dir.clone()],
             SetupCommand::Podman(args) => vec![args.driver_dir.clone()],
             SetupCommand::Weave(args) => vec![args.bin_dir.clone(), DAEMON_JSON.into()],
-            SetupCommand::DockerPlugin(_) => return Self::Unknown,
-        })
+            SetupCommand::DockerPlugin(_) => return Some(Self::Unknown),
+        }))
     }
 
     /// Returns the present state; `None` if it cannot be read.

@@ -27,6 +27,11 @@ pub(crate) fn nomad_and_compose() -> Result<PathBuf, String> {
     conda::programs("engines", &["nomad=1.11", "docker-compose=5"])
 }
 
+/// Returns a folder with the programs of a typical project, which find their libraries wherever they are.
+pub(crate) fn applications() -> Result<PathBuf, String> {
+    conda::programs("applications", &["postgresql=17"])
+}
+
 /// Returns a folder with the `docker-compose` of this major version.
 pub(crate) fn compose(release: &str) -> Result<PathBuf, String> {
     conda::programs(&format!("compose-{release}"), &[&format!("docker-compose={release}")])

@@ -4,7 +4,7 @@ mod crowd;
 mod features;
 mod guards;
 mod restarts;
-mod setup;
+pub(crate) mod setup;
 
 use support::bed::Bed;
 

@@ -181,13 +181,13 @@ fn the_users_files_count_wherever_they_are_and_a_refusal_changes_nothing() {
 
 /// Gives a host Compose, and the file of a project.
 #[track_caller]
-fn write(bed: &Bed, host: &str, project: &str, file: &str) {
+pub(crate) fn write(bed: &Bed, host: &str, project: &str, file: &str) {
     install_compose(bed, host);
     bed.sh(host, &format!("mkdir -p /run/{project}; cat >/run/{project}/compose.yaml <<'END'\n{HEAD}\n{file}\nEND"));
 }
 
 /// Runs a script in a project's folder, and returns all that it prints.
 #[track_caller]
-fn within(bed: &Bed, host: &str, project: &str, script: &str) -> String {
+pub(crate) fn within(bed: &Bed, host: &str, project: &str, script: &str) -> String {
     bed.ok(host, &["sh", "-ec", &format!("cd /run/{project}; export COMPOSE_PROGRESS=quiet; exec 2>&1; {script}")])
 }

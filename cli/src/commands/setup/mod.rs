@@ -38,7 +38,7 @@ pub struct SetupArgs {
 /// The programs that `weft setup` integrates weft with.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SetupCommand {
-    /// Put the networks of the Compose project in this folder on weft
+    /// Put the Compose project in this folder on weft, and place its services
     ///
     /// Writes compose.weft.yaml and the folder .weft, and includes them in the project's override file. Give all three
     /// to each host. The networks stay Docker's own bridges, which weft joins across hosts.

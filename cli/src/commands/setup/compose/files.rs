@@ -26,6 +26,11 @@ impl Edit {
         self.set(path, None)
     }
 
+    /// Returns whether any file differs from what it was.
+    pub(super) fn has_changes(&self) -> bool {
+        self.before.iter().any(|(path, before)| read(path).ok().as_ref() != Some(before))
+    }
+
     /// Restores all files.
     pub(super) fn roll_back(self) -> anyhow::Result<()> {
         for (path, bytes) in &self.before {

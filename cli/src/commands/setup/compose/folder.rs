@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   compose.weft.yaml          includes select.yaml, as the override file does, for those who list their files
-//!   .weft/select.yaml          includes the file that WEFT_COMPOSE_NETWORKS names, or else fallback.yaml
+//!   .weft/select.yaml          includes the file that WEFT_COMPOSE_NETWORKS names, or else fallback.yaml;
+//!                              also services.yaml, if `host_files` has written that
 //!   .weft/NAME/.env            sets that variable
 //!   .weft/NAME/networks.yaml   the record: Docker's bridges, with subnets for this name alone
 //!   .weft/fallback.yaml        weft's network driver, on which any number of projects can have one subnet
@@ -29,7 +30,11 @@ pub(super) const INCLUDE: &str =
     "include:\n  - path: .weft/select.yaml\n    project_directory: .weft/${COMPOSE_PROJECT_NAME}\n";
 /// The variable that names the file with the networks.
 pub(super) const SELECTOR: &str = "WEFT_COMPOSE_NETWORKS";
-/// The value of that variable for no networks.
+/// The variable that names the file with weft's settings for services.
+pub(super) const SERVICES_SELECTOR: &str = "WEFT_COMPOSE_SERVICES";
+/// The file with those settings, unless the variable names another.
+pub(super) const SERVICES: &str = "services.yaml";
+/// The value of either variable for nothing.
 pub(super) const NONE: &str = "none.yaml";
 
 /// The start of the other files. Release 0.4.0 does not know it, and so leaves them alone.
@@ -82,39 +87,51 @@ impl Folder {
         self.0.join(project).join(RECORD)
     }
 
-    /// Writes the files that are the same in all projects.
+    /// Writes the files that lead Compose to the others.
     pub(super) fn prepare(&self, edit: &mut Edit) -> anyhow::Result<()> {
-        for (path, lines) in self.constant_files() {
+        for (path, lines) in self.leading_files() {
             edit.write(&path, format!("{FOLDER_HEADING}\n{lines}").as_bytes())?;
         }
         Ok(())
     }
 
+    /// Writes a generated file into the folder.
+    pub(super) fn write(&self, name: &str, lines: &str, edit: &mut Edit) -> anyhow::Result<()> {
+        edit.write(&self.0.join(name), format!("{FOLDER_HEADING}\n{lines}").as_bytes())
+    }
+
+    /// Returns the project names that have a record.
+    pub(super) fn recorded_names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.flat_map(|entry| entry.file_name().into_string()).filter(|name| self.record(name).exists()).collect()
+    }
+
     /// Writes the networks of one project name, and selects them for it.
     pub(super) fn write_record(&self, project: &str, networks: &str, edit: &mut Edit) -> anyhow::Result<()> {
         edit.write(&self.record(project), networks.as_bytes())?;
-        let variables = format!("{FOLDER_HEADING}\n{SELECTOR}={project}/{RECORD}\n");
-        edit.write(&self.0.join(project).join(VARIABLES), variables.as_bytes())
+        self.write(&format!("{project}/{VARIABLES}"), &format!("{SELECTOR}={project}/{RECORD}\n"), edit)
     }
 
     /// Removes all of weft's files.
     pub(super) fn remove(&self, edit: &mut Edit) -> anyhow::Result<()> {
-        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
-        let records: Vec<PathBuf> = entries.filter(|path| path.join(RECORD).exists()).collect();
-        for record in records {
-            edit.remove(&record.join(VARIABLES))?;
-            edit.remove(&record.join(RECORD))?;
+        for name in self.recorded_names() {
+            edit.remove(&self.0.join(&name).join(VARIABLES))?;
+            edit.remove(&self.record(&name))?;
         }
         edit.remove(&self.fallback())?;
-        self.constant_files().iter().try_for_each(|(path, _)| edit.remove(path))
+        self.leading_files().iter().try_for_each(|(path, _)| edit.remove(path))
     }
 
-    fn constant_files(&self) -> [(PathBuf, String); 4] {
+    fn leading_files(&self) -> [(PathBuf, String); 4] {
+        let mut selected = vec![format!("../${{{SELECTOR}:-{FALLBACK}}}")];
+        if self.0.join(SERVICES).exists() {
+            selected.push(format!("../${{{SERVICES_SELECTOR}:-{SERVICES}}}"));
+        }
         [
             // Most repositories ignore files of that name.
             (self.0.join(".gitignore"), format!("!{VARIABLES}\n")),
             (self.0.join(NONE), "networks: {}\n".to_owned()),
-            (self.0.join("select.yaml"), format!("include: [\"../${{{SELECTOR}:-{FALLBACK}}}\"]\n")),
+            (self.0.join("select.yaml"), format!("include: {selected:?}\n")),
             (FILE.into(), INCLUDE.to_owned()),
         ]
     }

@@ -1,15 +1,20 @@
-//! `weft setup compose`: writes the files that put a Compose project's networks on weft.
+//! `weft setup compose`: writes the files that put a Compose project's networks on weft, and its services on hosts.
 //!
 //! Compose itself reads the project (`project`). `networks` derives weft's settings from that, with `subnets` that are
 //! free in the `surroundings`. They are written into weft's `folder`, and `hook` makes Compose load that.
+//! The `placement` of each `service` gives a `plan`, which becomes the `host_files`.
 //!
 //! Invariant: the files change only if Compose then has the networks on weft, with all their settings.
 
 mod files;
 mod folder;
 mod hook;
+mod host_files;
 mod networks;
+mod placement;
+mod plan;
 mod project;
+mod service;
 mod subnets;
 mod surroundings;
 
@@ -17,18 +22,26 @@ use std::path::Path;
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
+use serde_json::json;
+use weft_api::compose::Placement;
 
 use self::files::Edit;
 use self::folder::{FILE, Folder, Form};
 use self::hook::Hook;
 use self::networks::{Carrier, Networks};
+use self::placement::Place;
+use self::plan::Plan;
 use self::project::Project;
 use self::surroundings::Surroundings;
 use crate::caller::{Caller, CommandResult};
+use crate::commands::compose;
 
 /// Arguments of `setup compose`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupComposeArgs {
+    /// Run a service only on these hosts, as in web=node01,node02; without hosts, on any again
+    #[arg(long, value_name = "SERVICE=HOSTS", value_parser = Place::parse, conflicts_with = "undo")]
+    pub place: Vec<Place>,
     /// Move a project from weft's network driver to Docker's bridges, at its next `docker compose up -d`
     #[arg(long = "move", conflicts_with = "undo")]
     pub moves: bool,
@@ -49,7 +62,7 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupComposeArgs) -> Command
     let hook = Hook::find()?;
     let mut setup =
         Setup { folder: Folder::of(&hook.project_directory), hook, form: Form::find()?, edit: Edit::default() };
-    let done = if args.undo { setup.undo(caller) } else { setup.install(caller, args.moves).await };
+    let done = if args.undo { setup.undo(caller) } else { setup.install(caller, args).await };
     if let Err(error) = done {
         setup.edit.roll_back()?;
         return Err(anyhow!("nothing was changed: {error:#}"));
@@ -59,13 +72,17 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupComposeArgs) -> Command
 
 impl Setup {
     fn undo(&mut self, caller: &mut Caller) -> CommandResult {
+        if host_files::read(&self.folder).is_ok_and(|placement| !placement.hosts().is_empty()) {
+            caller.output.note("no service is placed any more, so `docker compose up -d` starts all on each host: run it only on the host that has the data");
+        }
         hook::remove_all(&mut self.edit)?;
+        host_files::remove(&self.folder, &mut self.edit)?;
         self.folder.remove(&mut self.edit)?;
         caller.output.note("the project has Docker's own networks from its next `docker compose up -d` on");
-        Ok(())
+        Ok(caller.output.changed(self.edit.has_changes())?)
     }
 
-    async fn install(&mut self, caller: &mut Caller, moves: bool) -> CommandResult {
+    async fn install(&mut self, caller: &mut Caller, args: &SetupComposeArgs) -> CommandResult {
         // Compose refuses a project that includes a missing file.
         match self.form {
             None => hook::remove_all(&mut self.edit)?,
@@ -74,7 +91,7 @@ impl Setup {
         }
         caller.print_notes(&self.hook.hidden_overrides());
         let project = Project::read_without_weft()?;
-        let surroundings = Surroundings::survey(&caller.client, &project).await?;
+        let surroundings = Surroundings::survey(&compose::router(&caller.client).await, &project).await?;
         let on_driver = match self.form {
             Some(Form::SingleFile) => Networks::read(Path::new(FILE))?,
             Some(Form::Folder) | None => Networks::read(&self.folder.fallback())?,
@@ -83,11 +100,39 @@ impl Setup {
         let is_on_driver = self.form == Some(Form::SingleFile)
             || !self.folder.record(&project.name).exists()
                 && (on_driver.is_of_0_4_0() && !surroundings.has_router() || surroundings.has_on_driver(&project));
-        if is_on_driver && !moves {
-            self.keep_on_driver(caller, &project, &on_driver, &surroundings)
-        } else {
-            self.put_on_bridges(caller, project, &on_driver, &surroundings)
+        let stays_on_driver = is_on_driver && !args.moves;
+        if stays_on_driver && self.form != Some(Form::Folder) {
+            ensure!(args.place.is_empty(), "the files of release 0.4.0 cannot hold a placement: add --move");
+            caller.print_notes(&Plan::new(&project, &Placement::default()).gaps());
+            self.keep_on_driver(caller, &project, &on_driver, &surroundings)?;
+            return Ok(caller.output.changed(self.edit.has_changes())?);
         }
+
+        let placement = placement::decide(&project, host_files::read(&self.folder)?, &args.place)?;
+        if stays_on_driver {
+            self.keep_on_driver(caller, &project, &on_driver, &surroundings)?;
+        } else {
+            self.put_on_bridges(caller, &project, &on_driver, &surroundings)?;
+        }
+        caller.print_notes(&surroundings.describe_placement(&placement));
+        self.place(caller, Plan::new(&project, &placement))
+    }
+
+    /// Writes and prints the plan.
+    fn place(&mut self, caller: &mut Caller, mut plan: Plan<'_>) -> CommandResult {
+        if host_files::write(&self.folder, &plan, &mut self.edit).is_err() {
+            // Not every build of Compose knows its version, so only this attempt shows whether it has providers.
+            let loss = plan.drop_providers();
+            host_files::write(&self.folder, &plan, &mut self.edit)?;
+            caller.output.note(&loss);
+        }
+        caller.print_notes(&plan.gaps());
+        let is_placed = !plan.placement.hosts().is_empty();
+        let start = if is_placed { "run `docker compose up -d` there" } else { "start only its own services there" };
+        let files = format!("{}, {FILE} and the folder {}", self.hook.file, self.folder.path().display());
+        caller.output.note(&format!("give {files} to each host, and {start}"));
+        let result = json!({ "changed": self.edit.has_changes(), "placement": plan.placement });
+        caller.show(&result, |_| if is_placed { plan.table().text(true) } else { String::new() })
     }
 
     /// Updates a project that is on weft's network driver, so that Compose recreates none of its networks.
@@ -123,24 +168,30 @@ impl Setup {
     fn put_on_bridges(
         &mut self,
         caller: &mut Caller,
-        mut project: Project,
+        project: &Project,
         on_driver: &Networks,
         surroundings: &Surroundings,
     ) -> CommandResult {
         // Any change of the fallback would make Compose recreate the networks of the projects that run on it.
         let is_in_use =
-            on_driver.is_of_0_4_0() && surroundings.may_have_others_on(&project.name, &on_driver.subnets(&project));
-        let fallback = Networks::on_driver(&project, on_driver, surroundings, !is_in_use)?;
+            on_driver.is_of_0_4_0() && surroundings.may_have_others_on(&project.name, &on_driver.subnets(project));
+        let fallback = Networks::on_driver(project, on_driver, surroundings, !is_in_use)?;
         self.edit.write(&self.folder.fallback(), fallback.to_string().as_bytes())?;
         self.folder.prepare(&mut self.edit)?;
         self.hook.add(Form::Folder, &mut self.edit)?;
-        if self.form == Some(Form::SingleFile) {
-            // Compose could not leave that file out.
-            project = Project::read_without_weft()?;
-        }
+        // Compose could not leave a single file out.
+        let reread = (self.form == Some(Form::SingleFile)).then(Project::read_without_weft).transpose()?;
+        let project = reread.as_ref().unwrap_or(project);
 
+        let recorded = self.folder.recorded_names();
+        if let Some(other) = recorded.first().filter(|_| !recorded.contains(&project.name)) {
+            caller.output.note(&format!(
+                "these files were set up for the project {other}, and {} is a separate one: to be a part of {other}, give the folder that name, or put `name: {other}` into the Compose file",
+                project.name
+            ));
+        }
         let earlier = Networks::read(&self.folder.record(&project.name))?;
-        let networks = Networks::on_bridges(&project, &earlier, &fallback, surroundings)?;
+        let networks = Networks::on_bridges(project, &earlier, &fallback, surroundings)?;
         self.folder.write_record(&project.name, &networks.to_string(), &mut self.edit)?;
         let merged = Project::read()?;
         self.check_loaded(&networks, &merged)?;
@@ -152,11 +203,6 @@ impl Setup {
             caller.print_notes(&project.options_without_effect());
         }
         caller.print_notes(&surroundings.describe_changes(&merged));
-        caller.output.note(&format!(
-            "give {}, {FILE} and the folder {} to each host, and start its services with `docker compose up -d`",
-            self.hook.file,
-            self.folder.path().display()
-        ));
         Ok(())
     }
 

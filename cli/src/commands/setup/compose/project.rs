@@ -2,23 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 use weft_api::Cidr;
-use weft_api::service::{NAME_LABEL, SUBNET_LABEL};
+use weft_api::compose::is_of_system;
 use weft_desired::nft::Ip;
 use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER, FIXED_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
 
-use super::folder::{NONE, SELECTOR};
+use super::folder::{NONE, SELECTOR, SERVICES_SELECTOR};
+use super::service::{Mount, Service};
 
 /// The option that leaves a bridge without an address, so that another machine on it can be the gateway.
 const NO_GATEWAY_OPTION: &str = "com.docker.network.bridge.inhibit_ipv4";
 /// The older spelling of `enable_ipv6`.
 const IPV6_OPTION: &str = "com.docker.network.enable_ipv6";
+/// The types of volumes whose data all hosts share.
+const NETWORK_FILE_SYSTEMS: [&str; 5] = ["nfs", "nfs4", "cifs", "ceph", "glusterfs"];
 
 /// A project with the services of all its profiles.
 #[derive(Debug, Default, Deserialize)]
@@ -26,10 +29,11 @@ const IPV6_OPTION: &str = "com.docker.network.enable_ipv6";
 pub(super) struct Project {
     pub(super) name: String,
     pub(super) networks: BTreeMap<String, Network>,
-    services: BTreeMap<String, Service>,
+    pub(super) services: BTreeMap<String, Service>,
+    volumes: BTreeMap<String, Volume>,
     /// The reason why Compose cannot read the services of the inactive profiles, which are left out.
     #[serde(skip)]
-    profile_error: Option<String>,
+    pub(super) profile_error: Option<String>,
 }
 
 /// A network that a service of the project uses.
@@ -62,42 +66,28 @@ struct Pool {
     other_settings: BTreeMap<String, Value>,
 }
 
-/// The settings of a service on one of its networks.
-#[derive(Debug, Deserialize)]
-struct Endpoint {
-    ipv4_address: Option<IpAddr>,
-    ipv6_address: Option<IpAddr>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Service {
-    networks: BTreeMap<String, Option<Endpoint>>,
-    network_mode: String,
-    pid: String,
-    ipc: String,
-    volumes: Vec<Volume>,
-    volumes_from: Vec<String>,
-    links: Vec<String>,
-    labels: BTreeMap<String, IgnoredAny>,
-}
-
+/// The definition of a named volume.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Volume {
-    source: String,
-    read_only: bool,
+    driver: String,
+    driver_opts: BTreeMap<String, String>,
 }
 
 impl Project {
-    /// Lets Compose read the project in the working directory.
+    /// Lets Compose read the project in the working directory, with weft's networks.
     pub(super) fn read() -> anyhow::Result<Self> {
-        Self::read_with(&[])
+        Self::read_with_services(NONE)
+    }
+
+    /// Lets Compose read the project with weft's networks, and with the services of this file in weft's folder.
+    pub(super) fn read_with_services(file: &str) -> anyhow::Result<Self> {
+        Self::read_with(&[(SERVICES_SELECTOR, file)])
     }
 
     /// Lets Compose read the project without what is in weft's folder.
     pub(super) fn read_without_weft() -> anyhow::Result<Self> {
-        Self::read_with(&[(SELECTOR, NONE)])
+        Self::read_with(&[(SELECTOR, NONE), (SERVICES_SELECTOR, NONE)])
     }
 
     fn read_with(variables: &[(&str, &str)]) -> anyhow::Result<Self> {
@@ -148,7 +138,7 @@ impl Project {
         let networks = self.networks.iter().filter_map(|(name, network)| network.limitation(name));
         let services = self.services.iter().flat_map(|(name, service)| service.limitations(name));
         let unread = self.profile_error.iter().map(|why| format!("the services of other profiles are left out: {why}"));
-        networks.chain(services).chain(self.shared_volumes()).chain(unread).collect()
+        networks.chain(services).chain(unread).collect()
     }
 
     /// Returns a sentence for each network with options that weft's network driver ignores.
@@ -165,20 +155,20 @@ impl Project {
         notes
     }
 
-    fn shared_volumes(&self) -> Vec<String> {
-        let mut users: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        let mut written = BTreeSet::new();
-        for (name, service) in &self.services {
-            for volume in service.volumes.iter().filter(|volume| !volume.source.is_empty()) {
-                users.entry(&volume.source).or_default().insert(name);
-                written.extend((!volume.read_only).then_some(volume.source.as_str()));
-            }
-        }
-        users.retain(|source, services| services.len() > 1 && written.contains(source));
-        let notes = users.into_iter().map(|(source, services)| {
-            format!("{} share the volume {source}: run them on one host", Vec::from_iter(services).join(" and "))
-        });
-        notes.collect()
+    /// Returns the volumes and the paths on the host that a service mounts, of which each host has its own.
+    pub(super) fn local_mounts<'a>(&self, service: &'a Service) -> impl Iterator<Item = &'a Mount> {
+        service.volumes.iter().filter(|mount| match mount.kind.as_str() {
+            "bind" => !is_of_system(Path::new(&mount.source)),
+            "volume" => self.volumes.get(&mount.source).is_none_or(Volume::is_local),
+            _ => false,
+        })
+    }
+}
+
+impl Volume {
+    fn is_local(&self) -> bool {
+        let kind = self.driver_opts.get("type").map_or("", String::as_str);
+        ["", "local"].contains(&self.driver.as_str()) && !NETWORK_FILE_SYSTEMS.contains(&kind)
     }
 }
 
@@ -238,36 +228,6 @@ impl Network {
             return Some(format!("the network {name} is external: it crosses hosts only if each has it on weft"));
         }
         (!self.can_move()).then(|| format!("the network {name} keeps its settings, with the driver {}", self.driver))
-    }
-}
-
-impl Service {
-    fn limitations(&self, name: &str) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (key, mode) in [("network_mode", &self.network_mode), ("pid", &self.pid), ("ipc", &self.ipc)] {
-            if let Some((_, other)) = mode.split_once(':') {
-                notes.push(format!("{name} has `{key}: {mode}`: run it on the host of {other}"));
-            }
-        }
-        if matches!(self.network_mode.as_str(), "host" | "bridge") {
-            notes.push(format!("{name} has `network_mode: {}`, so it is not on weft", self.network_mode));
-        }
-        notes.extend(
-            self.volumes_from.iter().map(|other| format!("{name} has `volumes_from: {other}`: run both on one host")),
-        );
-        for (other, alias) in
-            self.links.iter().filter_map(|link| link.split_once(':')).filter(|(other, alias)| other != alias)
-        {
-            notes.push(format!(
-                "{name} knows {other} as {alias} only on one host: add {alias} to the `aliases` of {other}"
-            ));
-        }
-        if self.networks.len() > 1 && self.labels.contains_key(NAME_LABEL) && !self.labels.contains_key(SUBNET_LABEL) {
-            notes.push(format!(
-                "{name} declares a service on one of its networks: choose it with the label {SUBNET_LABEL}"
-            ));
-        }
-        notes
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_api::compose::{ComposeService, Hosts, Placement};
 use weft_api::project::ProjectNetwork;
 use weft_api::{Cidr, Client};
 use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER};
@@ -11,8 +12,9 @@ use weft_engines::docker_client::Docker;
 use weft_linux::Netlink;
 
 use super::project::Project;
+use crate::output::joined;
 
-/// The facts outside a project's files on which its subnets depend.
+/// The facts outside a project's files on which its subnets and its placement depend.
 #[derive(Debug, Default)]
 pub(super) struct Surroundings {
     /// The subnets that the project's containers must still reach: this host's routes, and external networks.
@@ -23,6 +25,10 @@ pub(super) struct Surroundings {
     pub(super) mtu: Option<u16>,
     /// The project's networks that exist on this host, by Docker's names for them.
     pub(super) existing: BTreeMap<String, Existing>,
+    /// The hosts of the network; none if no router answers.
+    pub(super) hosts: Hosts,
+    /// What those hosts have of the project's services.
+    pub(super) services: Vec<ComposeService>,
 }
 
 /// A network that this host's Docker has.
@@ -39,6 +45,11 @@ impl Surroundings {
         if let Ok(network) = router.network().await {
             found.mtu = Some(network.mtu);
             found.networks = router.project_networks().await?;
+            let mesh = router.status().await?.router;
+            found.hosts.extend(mesh.peers.iter().map(|peer| peer.nickname.to_lowercase()));
+            found.hosts.extend(mesh.down.iter().map(|peer| peer.nickname.to_lowercase()));
+            found.services = router.compose_services().await?;
+            found.services.retain(|service| service.project == project.name);
         }
         let Ok(docker) = Docker::open().await else {
             return Ok(found);
@@ -87,6 +98,25 @@ impl Surroundings {
     pub(super) fn collides(&self, name: &str, subnet: Cidr) -> bool {
         let is_own = self.existing.get(name).is_some_and(|existing| existing.subnets.contains(&subnet));
         self.has_router() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
+    }
+
+    /// Names the hosts of a placement that are unknown, and the data that it leaves behind.
+    pub(super) fn describe_placement(&self, placement: &Placement) -> Vec<String> {
+        let mut notes = Vec::new();
+        for host in placement.hosts().into_iter().filter(|host| self.has_router() && !self.hosts.contains(*host)) {
+            let known = joined(&self.hosts, ", ");
+            notes.push(format!(
+                "no host is called {host}, so nobody runs its services until it joins; there are {known}"
+            ));
+        }
+        for found @ ComposeService { service, host, .. } in self.services.iter().filter(|found| found.has_data) {
+            if placement.hosts_of(service).is_some_and(|hosts| !found.is_on(hosts)) {
+                notes.push(format!(
+                    "the volumes of {service} stay on {host}: if you need its data, copy that before `docker compose up -d` there removes the container"
+                ));
+            }
+        }
+        notes
     }
 
     /// Describes the subnets of a project that is set up, and what Compose will interrupt to give them to its networks.

@@ -1,0 +1,110 @@
+//! The files that give each host its part of a project. All are committed, and none depends on where it is checked out.
+//!
+//! ```text
+//!   .weft/placement.json        the record, from which the others are derived
+//!   .weft/services.yaml         includes the next two, with the variables of /run/weft/compose/.env
+//!   .weft/_hosts/known.yaml     fails with a message if that file is missing
+//!   .weft/_hosts/select.yaml    includes the file of the host that those variables name
+//!   .weft/_hosts/on-HOST.yaml   scales the services of other hosts to 0, and adds the providers
+//! ```
+//!
+//! The other folders are named after projects, whose names cannot begin with `_`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use weft_api::compose::{PLACEMENT_FILE, Placement};
+use weft_api::routes::DEFAULT_SOCKET;
+use weft_api::values::decoded;
+use weft_daemon::docker::compose::{ComposeFolder, HOST_VARIABLE, variable_of};
+
+use super::files::{self, Edit};
+use super::folder::{Folder, NONE, SERVICES, SERVICES_SELECTOR};
+use super::plan::{OTHER_HOSTS, Plan};
+use super::project::Project;
+
+/// Reads the recorded placement, which is empty if there is none.
+pub(super) fn read(folder: &Folder) -> anyhow::Result<Placement> {
+    let Some(bytes) = files::read(record(folder))? else {
+        ensure!(
+            !folder.path().join("_hosts").exists(),
+            "{PLACEMENT_FILE} is missing: restore it, or remove the folder `_hosts` beside it and place all services again"
+        );
+        return Ok(Placement::default());
+    };
+    serde_json::from_str(decoded(&bytes).trim_start_matches('\u{feff}'))
+        .with_context(|| format!("{PLACEMENT_FILE} is damaged: correct it, or restore it"))
+}
+
+/// Replaces the files, and fails unless Compose then runs on each host only what the plan says.
+pub(super) fn write(folder: &Folder, plan: &Plan<'_>, edit: &mut Edit) -> anyhow::Result<()> {
+    let hosts = plan.placement.hosts();
+    if hosts.is_empty() {
+        remove(folder, edit)?;
+        return folder.prepare(edit);
+    }
+    let run = ComposeFolder::beside(Path::new(DEFAULT_SOCKET));
+    let run = format!("${{WEFT_COMPOSE_FOLDER:-{}}}", run.path().display());
+    let includes = format!(
+        "include:\n  - path: _hosts/known.yaml\n    project_directory: {run}\n  - path: _hosts/select.yaml\n    env_file: {run}/.env\n"
+    );
+    let unknown = format!(
+        "the services of this project are placed on hosts, and weft has not said which host this is. Start or upgrade weft here, or set {SERVICES_SELECTOR}={NONE} to get the services of all hosts, as for a build"
+    );
+    let choice = hosts.iter().rfold(OTHER_HOSTS.to_owned(), |rest, host| format!("${{{}:-{rest}}}", variable_of(host)));
+    let mut texts = BTreeMap::from([
+        (SERVICES.to_owned(), includes),
+        ("_hosts/known.yaml".to_owned(), format!("x-weft-host: \"${{{HOST_VARIABLE}:?{unknown}}}\"\n")),
+        ("_hosts/select.yaml".to_owned(), format!("include: [\"{}\"]\n", file_of(&choice))),
+    ]);
+    texts.extend(plan.hosts().map(|host| (format!("_hosts/{}", file_of(host)), as_yaml(&plan.services_for(host)))));
+
+    edit.write(&record(folder), format!("{}\n", serde_json::to_string_pretty(plan.placement)?).as_bytes())?;
+    for (name, text) in &texts {
+        folder.write(name, text, edit)?;
+    }
+    for former in in_hosts(folder).iter().filter(|path| !texts.keys().any(|name| path.ends_with(name))) {
+        edit.remove(former)?;
+    }
+    folder.prepare(edit)?;
+    plan.hosts().try_for_each(|host| check_loaded(plan, host))
+}
+
+/// Removes all of the files.
+pub(super) fn remove(folder: &Folder, edit: &mut Edit) -> anyhow::Result<()> {
+    let mut all = in_hosts(folder);
+    all.extend([folder.path().join(SERVICES), record(folder)]);
+    all.iter().try_for_each(|path| edit.remove(path))
+}
+
+fn check_loaded(plan: &Plan<'_>, host: &str) -> anyhow::Result<()> {
+    for (name, service) in Project::read_with_services(&format!("_hosts/{}", file_of(host)))?.services {
+        ensure!(
+            plan.runs_on(&name, host) || service.scale == Some(0),
+            "Compose would start {name} on other hosts too: move its number of replicas in front of weft's lines in the override file"
+        );
+    }
+    Ok(())
+}
+
+/// Formats a Compose file with one line for each service. JSON is YAML too.
+fn as_yaml(services: &BTreeMap<String, Value>) -> String {
+    if services.is_empty() {
+        return "services: {}\n".to_owned();
+    }
+    services.iter().fold("services:\n".to_owned(), |text, (name, service)| format!("{text}  {name:?}: {service}\n"))
+}
+
+fn file_of(host: &str) -> String {
+    format!("on-{host}.yaml")
+}
+
+fn in_hosts(folder: &Folder) -> Vec<PathBuf> {
+    folder.path().join("_hosts").read_dir().into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
+
+fn record(folder: &Folder) -> PathBuf {
+    folder.path().with_file_name(PLACEMENT_FILE)
+}

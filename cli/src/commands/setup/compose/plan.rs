@@ -1,0 +1,265 @@
+//! What a placement means for each host: the services that Compose leaves out there, and what the others wait for.
+//!
+//! Compose runs all providers before it starts any container, so a host starts nothing while one of its services waits.
+//!
+//! Invariant: no hosts wait for each other in a circle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use weft_api::compose::Placement;
+
+use super::placement::groups;
+use super::project::Project;
+use super::service::{Dependency, Service};
+use crate::commands::compose::{Condition, Wait};
+use crate::output::joined;
+use crate::table::{Table, or_dash};
+
+/// The name that stands for all hosts that the placement does not name. No host can have it.
+pub(super) const OTHER_HOSTS: &str = "+other";
+
+/// A project on its hosts.
+#[derive(Debug)]
+pub(super) struct Plan<'a> {
+    project: &'a Project,
+    pub(super) placement: &'a Placement,
+    /// The conditions that a provider ensures.
+    kept: Vec<Need<'a>>,
+    /// The dependencies that will not wait, because they would close a circle.
+    dropped: Vec<Need<'a>>,
+}
+
+/// A condition for the start of a service on one host.
+#[derive(Debug)]
+struct Need<'a> {
+    host: &'a str,
+    service: &'a str,
+    wait: Wait,
+    is_required: bool,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(project: &'a Project, placement: &'a Placement) -> Self {
+        let mut plan = Self { project, placement, kept: Vec::new(), dropped: Vec::new() };
+        let mut needs = Vec::new();
+        for host in plan.hosts() {
+            for (name, service) in project.services.iter().filter(|(name, _)| plan.runs_on(name, host)) {
+                let waits = plan.waits_of(name, service, host).into_iter();
+                needs.extend(waits.map(|(wait, is_required)| Need { host, service: name, wait, is_required }));
+            }
+        }
+        // In a circle, a wait for a database is worth more than one for the services on top of it.
+        needs.sort_by_cached_key(|need| (!need.is_required, plan.dependencies_of(&need.wait.service).len()));
+        for need in needs {
+            let awaited = closure(need.awaited_hosts().collect(), |host| {
+                plan.kept.iter().filter(|kept| kept.host == host).flat_map(Need::awaited_hosts).collect()
+            });
+            if awaited.contains(need.host) { &mut plan.dropped } else { &mut plan.kept }.push(need);
+        }
+        plan
+    }
+
+    /// Returns the hosts of the placement, and [`OTHER_HOSTS`].
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.placement.hosts().into_iter().chain([OTHER_HOSTS])
+    }
+
+    pub(super) fn runs_on(&self, service: &str, host: &str) -> bool {
+        self.placement.hosts_of(service).is_none_or(|hosts| hosts.contains(host))
+    }
+
+    /// Gives up all conditions, for a Compose that has no providers. Returns a sentence about that.
+    pub(super) fn drop_providers(&mut self) -> String {
+        let needs = std::mem::take(&mut self.kept).into_iter();
+        let losses = BTreeSet::from_iter(needs.map(|Need { service, wait, .. }| match wait.condition {
+            Condition::Only => format!("outdated files can start {service} on a second host"),
+            Condition::Started | Condition::Healthy | Condition::Completed => {
+                format!("{service} will not wait for {}", wait.service)
+            }
+        }));
+        format!("this Compose is too old for provider services, so {}: upgrade it", joined(losses, ", "))
+    }
+
+    /// Returns what a host adds to the project's `services`.
+    pub(super) fn services_for(&self, host: &str) -> BTreeMap<String, Value> {
+        let mut services = BTreeMap::new();
+        for (name, service) in &self.project.services {
+            let mut options: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+            for need in self.kept.iter().filter(|need| need.host == host && need.service == name) {
+                let option = if need.is_required { "require" } else { "prefer" };
+                options.entry(option).or_default().push(need.wait.to_string());
+            }
+            if !self.runs_on(name, host) {
+                // `up` reads the one number and `start` the other, and Compose refuses them if they differ.
+                services
+                    .insert(name.clone(), json!({ "scale": 0, "deploy": { "replicas": 0 }, "pull_policy": "never" }));
+            } else if !options.is_empty() {
+                let provider = format!("weft-before-{name}");
+                services.insert(name.clone(), json!({ "depends_on": [provider] }));
+                let definition =
+                    json!({ "provider": { "type": "weft", "options": options }, "profiles": service.profiles });
+                services.insert(provider, definition);
+            }
+        }
+        services
+    }
+
+    /// Returns the table of the services, in an order in which they can start.
+    pub(super) fn table(&self) -> Table {
+        let mut names = Vec::from_iter(self.project.services.keys());
+        names.sort_by_cached_key(|name| self.dependencies_of(name).len());
+        let rows = names.into_iter().map(|name| {
+            let hosts = self.placement.hosts_of(name).map_or_else(|| "(any)".to_owned(), |hosts| joined(hosts, ","));
+            let needs = self.kept.iter().filter(|need| need.service == name && need.wait.condition != Condition::Only);
+            let waits = BTreeSet::from_iter(needs.map(|need| format!("{} {}", need.wait.service, need.wait.condition)));
+            vec![name.clone(), hosts, or_dash(Some(joined(waits, ", ")))]
+        });
+        Table::new(&["SERVICE", "HOSTS", "WAITS ACROSS HOSTS FOR"], rows)
+    }
+
+    /// Returns a sentence for each thing that the plan does not ensure.
+    pub(super) fn gaps(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        for Need { host, service, wait, .. } in &self.dropped {
+            let other = &wait.service;
+            notes.push(format!(
+                "{service} on {host} will not wait for {other}, since their hosts would wait for each other: if it must, place {other} on {host} too"
+            ));
+        }
+        for group in groups(self.project).iter().filter(|group| !group.services.iter().any(|name| self.is_placed(name)))
+        {
+            notes.push(format!("{}: run them on one host", group.describe()));
+        }
+        if self.placement.hosts().is_empty() {
+            notes.extend(self.advice_to_place());
+            return notes;
+        }
+        for (name, _) in
+            self.project.services.iter().filter(|(name, found)| !self.is_placed(name) && self.has_data(found))
+        {
+            notes.push(format!(
+                "{name} is not placed, so each host runs it with data of its own: add `--place {name}=HOST`"
+            ));
+        }
+        notes
+    }
+
+    fn advice_to_place(&self) -> Vec<String> {
+        let services = &self.project.services;
+        let mut notes = Vec::new();
+        for (name, service) in services {
+            let awaited =
+                service.depends_on.iter().filter(|(_, dependency)| condition_of(dependency) != Condition::Started);
+            let awaited = joined(awaited.map(|(other, _)| other), " and ");
+            if !awaited.is_empty() {
+                notes.push(format!("without a placement, {name} does not wait for {awaited} on another host"));
+            }
+        }
+        let example = services.iter().find(|(_, service)| self.has_data(service)).map_or("SERVICE", |(name, _)| name);
+        notes.push(format!(
+            "no service is placed, so a plain `docker compose up -d` starts all of them on each host: say where each belongs, as in `weft setup compose --place {example}=HOST`"
+        ));
+        notes
+    }
+
+    /// Returns the conditions for a service's start on a host that Compose cannot see, each with whether it is required.
+    fn waits_of(&self, name: &str, service: &Service, host: &str) -> Vec<(Wait, bool)> {
+        let mut waits = Vec::new();
+        if let Some(hosts) = self.placement.hosts_of(name).filter(|_| self.has_data(service)) {
+            waits.push((Wait { service: name.to_owned(), condition: Condition::Only, hosts: hosts.clone() }, true));
+        }
+        for (other, dependency) in &service.depends_on {
+            if let Some(hosts) = self.placement.hosts_of(other).filter(|hosts| !hosts.contains(host)) {
+                let condition = condition_of(dependency);
+                // On one host too, a dependency that only has to start may fail at once without harm.
+                let is_required = condition != Condition::Started && dependency.required != Some(false);
+                waits.push((Wait { service: other.clone(), condition, hosts: hosts.clone() }, is_required));
+            }
+        }
+        waits
+    }
+
+    fn is_placed(&self, service: &str) -> bool {
+        self.placement.hosts_of(service).is_some()
+    }
+
+    fn has_data(&self, service: &Service) -> bool {
+        self.project.local_mounts(service).any(|mount| !mount.read_only && !mount.is_file())
+    }
+
+    /// Returns a service with all that it depends on, directly or not.
+    fn dependencies_of<'b>(&'b self, service: &'b str) -> BTreeSet<&'b str> {
+        closure(vec![service], |name| {
+            let service = self.project.services.get(name);
+            service.into_iter().flat_map(|service| service.depends_on.keys()).map(String::as_str).collect()
+        })
+    }
+}
+
+impl Need<'_> {
+    fn awaited_hosts(&self) -> impl Iterator<Item = &str> {
+        self.wait.hosts.iter().map(String::as_str).filter(|_| self.wait.condition != Condition::Only)
+    }
+}
+
+fn condition_of(dependency: &Dependency) -> Condition {
+    match dependency.condition.as_str() {
+        "service_healthy" => Condition::Healthy,
+        "service_completed_successfully" => Condition::Completed,
+        _ => Condition::Started,
+    }
+}
+
+/// Returns these names, and all that `next` leads to from them.
+fn closure<'a>(mut pending: Vec<&'a str>, next: impl Fn(&str) -> Vec<&'a str>) -> BTreeSet<&'a str> {
+    let mut found = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        if found.insert(name) {
+            pending.extend(next(name));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_leaves_out_the_services_of_others_and_waits_only_for_those() {
+        let (project, placement) = shop(json!({ "db": ["a"], "web": ["b", "c"], "proxy": ["c"] }));
+        let plan = Plan::new(&project, &placement);
+        let services = plan.services_for("c");
+        assert_eq!(Vec::from_iter(services.keys()), ["db", "web", "weft-before-web"]);
+        assert_eq!(services["db"]["scale"], 0);
+        assert_eq!(services["weft-before-web"]["provider"]["options"], json!({ "require": ["db:healthy:a"] }));
+        assert!(plan.services_for(OTHER_HOSTS).values().all(|service| service["scale"] == 0));
+        assert!(plan.gaps().is_empty());
+    }
+
+    #[test]
+    fn of_a_circle_between_hosts_the_topmost_wait_is_dropped_and_named() {
+        let (project, placement) = shop(json!({ "db": ["a"], "web": ["b"], "proxy": ["a"] }));
+        let plan = Plan::new(&project, &placement);
+        assert_eq!(plan.table().text(false), "db     a  -\nweb    b  db healthy\nproxy  a  -\n");
+        assert!(plan.gaps().concat().starts_with("proxy on a will not wait for web"));
+    }
+
+    #[test]
+    fn a_project_without_a_placement_is_told_what_will_not_wait() {
+        let (project, placement) = shop(json!({}));
+        let notes = Plan::new(&project, &placement).gaps().join("\n");
+        assert!(notes.contains("web does not wait for db") && notes.contains("--place db=HOST"), "{notes}");
+    }
+
+    fn shop(given: Value) -> (Project, Placement) {
+        let services = json!({
+            "db": { "volumes": [{ "type": "volume", "source": "data" }] },
+            "web": { "depends_on": { "db": { "condition": "service_healthy" } } },
+            "proxy": { "depends_on": { "web": { "condition": "service_healthy" } } },
+        });
+        let project = serde_json::from_value(json!({ "services": services })).unwrap();
+        (project, serde_json::from_value(json!({ "given": given })).unwrap())
+    }
+}

@@ -1,0 +1,114 @@
+//! A service as `docker compose config` prints it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+use weft_api::service::{NAME_LABEL, SUBNET_LABEL};
+
+/// The settings of a service that matter across hosts.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Service {
+    pub(super) networks: BTreeMap<String, Option<Endpoint>>,
+    pub(super) volumes: Vec<Mount>,
+    pub(super) depends_on: BTreeMap<String, Dependency>,
+    pub(super) profiles: Vec<String>,
+    pub(super) scale: Option<u32>,
+    pub(super) container_name: String,
+    network_mode: String,
+    pid: String,
+    ipc: String,
+    volumes_from: Vec<String>,
+    links: Vec<String>,
+    labels: BTreeMap<String, IgnoredAny>,
+    deploy: Value,
+}
+
+/// The settings of a service on one of its networks.
+#[derive(Debug, Deserialize)]
+pub(super) struct Endpoint {
+    pub(super) ipv4_address: Option<IpAddr>,
+    pub(super) ipv6_address: Option<IpAddr>,
+}
+
+/// An item of a service's `volumes`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Mount {
+    #[serde(rename = "type")]
+    pub(super) kind: String,
+    /// The name of the volume or the path on the host; empty for an anonymous volume.
+    pub(super) source: String,
+    pub(super) read_only: bool,
+}
+
+impl Mount {
+    /// Returns whether this is a single file, which is mostly a configuration whose mount lacks `:ro`.
+    pub(super) fn is_file(&self) -> bool {
+        self.kind == "bind" && Path::new(&self.source).is_file()
+    }
+}
+
+/// An item of a service's `depends_on`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Dependency {
+    pub(super) condition: String,
+    pub(super) required: Option<bool>,
+}
+
+impl Service {
+    /// Returns the services or containers of which this service uses a part, each with the key that says so.
+    pub(super) fn borrowings(&self) -> Vec<(&'static str, &str)> {
+        let modes = [("network_mode", &self.network_mode), ("pid", &self.pid), ("ipc", &self.ipc)];
+        let namespaces = modes.into_iter().filter_map(|(key, mode)| Some((key, mode.split_once(':')?.1)));
+        let lenders =
+            self.volumes_from.iter().filter_map(|from| from.trim_start_matches("container:").split(':').next());
+        namespaces.chain(lenders.map(|lender| ("volumes_from", lender))).collect()
+    }
+
+    /// Returns the host of the service's constraint `node.hostname == HOST`.
+    pub(super) fn constrained_host(&self) -> Option<&str> {
+        self.constraints().find_map(host_in)
+    }
+
+    /// Returns a sentence for each of the service's settings that works only within one host.
+    pub(super) fn limitations(&self, name: &str) -> Vec<String> {
+        let mut notes = Vec::new();
+        if matches!(self.network_mode.as_str(), "host" | "bridge") {
+            notes.push(format!("{name} has `network_mode: {}`, so it is not on weft", self.network_mode));
+        }
+        for constraint in self.constraints().filter(|constraint| host_in(constraint).is_none()) {
+            notes.push(format!("the constraint `{constraint}` has no effect: use `--place {name}=HOSTS`"));
+        }
+        if self.volumes.iter().any(|mount| mount.source.ends_with("/docker.sock")) {
+            notes.push(format!("{name} reads Docker's socket, so it finds only the containers of its own host"));
+        }
+        for (other, alias) in
+            self.links.iter().filter_map(|link| link.split_once(':')).filter(|(other, alias)| other != alias)
+        {
+            notes.push(format!(
+                "{name} knows {other} as {alias} only on one host: add {alias} to the `aliases` of {other}"
+            ));
+        }
+        if self.networks.len() > 1 && self.labels.contains_key(NAME_LABEL) && !self.labels.contains_key(SUBNET_LABEL) {
+            notes.push(format!(
+                "{name} declares a service on one of its networks: choose it with the label {SUBNET_LABEL}"
+            ));
+        }
+        notes
+    }
+
+    fn constraints(&self) -> impl Iterator<Item = &str> {
+        self.deploy["placement"]["constraints"].as_array().into_iter().flatten().filter_map(Value::as_str)
+    }
+}
+
+fn host_in(constraint: &str) -> Option<&str> {
+    let (key, host) = constraint.split_once("==")?;
+    key.trim().eq_ignore_ascii_case("node.hostname").then(|| host.trim())
+}
