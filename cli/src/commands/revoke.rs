@@ -16,7 +16,7 @@ use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
 use weft_settings::password::{generate_revocation_password, is_revocation_password};
 
-use crate::caller::{Caller, CommandResult};
+use crate::caller::{Caller, CommandResult, is_interactive};
 use crate::commands::admin::{nicknames, warn_of_signed_items};
 use crate::commands::missed::MissedHosts;
 use crate::commands::password::read_or_generate;
@@ -131,7 +131,9 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Command
     let after = caller.client.trust().await?;
 
     warn_of_signed_items(caller, &kept);
-    for host in after.revoked.iter().filter(|host| !revoked_before.iter().any(|before| before.name == host.name)) {
+    let mut newly_revoked = after.revoked.clone();
+    newly_revoked.retain(|host| !revoked_before.iter().any(|before| before.name == host.name));
+    for host in &newly_revoked {
         match listed.iter().find(|listed| listed.name == host.name) {
             Some(listed) if listed.holds_key => caller.output.note(&format!(
                 "{} holds the network key, with which it can undo this: run `weft admin recover --replace`",
@@ -152,16 +154,27 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Command
     }
     MissedHosts::note_other_keys(caller, "revocations").await;
 
-    let still_listed = caller.client.roster().await?.hosts;
-    for spared in still_listed.iter().filter(|host| request.hosts.contains(&host.nickname)) {
+    let gone: Vec<String> = request.hosts.iter().flat_map(|host| ids_of_revoked(host, &after.revoked)).collect();
+    let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
+
+    // The router spares a host that has replaced a namesake, since a script may only be repeating its line.
+    let mut untouched = Vec::new();
+    for spared in caller.client.roster().await?.hosts.iter().filter(|host| request.hosts.contains(&host.nickname)) {
         caller.output.note(&format!(
             "an earlier {} is revoked, but the one that is up is not: to ban it too, run `weft host revoke {}`",
             spared.nickname, spared.name
         ));
+        if !newly_revoked.iter().any(|host| host.nickname == spared.nickname) {
+            untouched.push(spared.name.to_string());
+        }
     }
-    let gone: Vec<String> = request.hosts.iter().flat_map(|host| ids_of_revoked(host, &after.revoked)).collect();
-    let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
-    caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| String::new())
+    if untouched.is_empty() {
+        return caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| String::new());
+    }
+    ensure!(is_interactive(), "{} is still in the network", untouched.join(" and "));
+    caller.output.note("if you go on, the one that is up is banned now");
+    caller.confirm()?;
+    Box::pin(revoke_certificates(caller, untouched)).await
 }
 
 /// Returns the ids of the revoked hosts with this nickname, which another host may have now, or else the text itself.
