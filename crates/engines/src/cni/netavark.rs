@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io::Write;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 
@@ -75,7 +76,8 @@ fn read_request() -> anyhow::Result<String> {
 /// allocation switched off, since weft does both.
 fn create(text: &str) -> anyhow::Result<Value> {
     let mut network: Value = serde_json::from_str(text)?;
-    let unsupported = unsupported_flags(&network);
+    let has_gateway = subnets_of(&network).iter().any(|subnet| !subnet["gateway"].is_null());
+    flags_without_effect(&network).for_each(warn_of);
     let Value::Object(fields) = &mut network else {
         bail!("the network is not described");
     };
@@ -86,7 +88,7 @@ fn create(text: &str) -> anyhow::Result<Value> {
     let mut ignored_keys = config_of(&network, json!({}))?.ignored_keys;
     // Options that are not weft's are accepted, and `weft status` lists them as ignored.
     ignored_keys.retain(|what| !what.starts_with("-o ") || what.starts_with("-o weft."));
-    ignored_keys.extend(unsupported);
+    ignored_keys.extend(has_gateway.then(|| "--gateway".to_owned()));
     ensure!(
         ignored_keys.is_empty(),
         "weft: its networks have no {}: leave that out; its own options are weft.network, weft.namespace and weft.label.KEY",
@@ -97,16 +99,23 @@ fn create(text: &str) -> anyhow::Result<Value> {
 
 /// Returns the flags of `podman network create` that weft cannot obey. Only at this call are their fields the user's:
 /// netavark fills some in afterwards.
-fn unsupported_flags(network: &Value) -> Vec<String> {
-    let subnets = network["subnets"].as_array().map_or(&[][..], Vec::as_slice);
+fn flags_without_effect(network: &Value) -> impl Iterator<Item = &'static str> {
+    let subnets = subnets_of(network);
     let has_only_ipv4 = !subnets.is_empty() && subnets.iter().all(|subnet| !subnet["subnet"].to_string().contains(':'));
     let flags = [
-        ("--gateway", subnets.iter().any(|subnet| !subnet["gateway"].is_null())),
         ("--interface-name", network["network_interface"].as_str().is_some_and(|name| !name.is_empty())),
         ("--ipam-driver dhcp", network["ipam_options"]["driver"] == "dhcp"),
         ("--ipv6 with only IPv4 subnets", network["ipv6_enabled"] == true && has_only_ipv4),
     ];
-    flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag.to_owned()).collect()
+    flags.into_iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| flag)
+}
+
+fn subnets_of(network: &Value) -> &[Value] {
+    network["subnets"].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn warn_of(setting: &str) {
+    let _ = writeln!(std::io::stderr(), "weft: {setting} has no effect on its networks");
 }
 
 fn setup(text: &str, netns: &str) -> anyhow::Result<Value> {
@@ -152,9 +161,7 @@ impl Request {
     fn config(&self) -> anyhow::Result<Config> {
         let ports: Vec<Value> = self.port_mappings.iter().flatten().map(cni_port).collect();
         let Options { aliases, static_ips, static_mac, options, .. } = &self.network_options;
-        if let Some((name, _)) = options.iter().flatten().next() {
-            bail!("weft: a container has no option {name} on its networks: leave that out");
-        }
+        options.iter().flatten().for_each(|(name, _)| warn_of(name));
         let container = json!({ "ips": static_ips, "mac": static_mac, "aliases": aliases, "portMappings": ports });
         let mut config = config_of(&self.network, container)?;
         // netavark passes a container's ports to all its networks; only a network with a default gateway publishes
@@ -269,15 +276,22 @@ mod tests {
     }
 
     #[test]
+    fn create_accepts_the_flags_that_only_have_no_effect() {
+        let network = json!({
+            "name": "n", "network_interface": "br7", "ipam_options": { "driver": "dhcp" },
+            "ipv6_enabled": true, "subnets": [{ "subnet": "10.50.0.0/16" }],
+        });
+        assert_eq!(flags_without_effect(&network).count(), 3);
+        create(&network.to_string()).unwrap();
+    }
+
+    #[test]
     fn create_refuses_what_weft_cannot_obey() {
         for (wrong, named) in [
             (json!({ "options": { "weft.netwrok": "blue" } }), "weft.netwrok"),
             (json!({ "options": { "weft.network": "a b" } }), "a b"),
             (json!({ "options": { "mtu": "big" } }), "mtu"),
             (json!({ "subnets": [{ "subnet": "10.50.0.0/16", "gateway": "10.50.0.9" }] }), "--gateway"),
-            (json!({ "network_interface": "br7" }), "--interface-name"),
-            (json!({ "ipam_options": { "driver": "dhcp" } }), "dhcp"),
-            (json!({ "ipv6_enabled": true, "subnets": [{ "subnet": "10.50.0.0/16" }] }), "--ipv6"),
             (json!({ "routes": [{ "destination": "10.9.0.0/16", "route_type": "blackhole" }] }), "blackhole"),
         ] {
             let message = create(&wrong.to_string()).unwrap_err().to_string();

@@ -17,7 +17,7 @@ use weft_wire::{MacAddr, NetworkKey};
 
 use super::dockerd::Dockerd;
 use super::link::{VethPair, announce};
-use super::network_options::{NetworkOptions, check_endpoint_options, project_user, user};
+use super::network_options::{NetworkOptions, project_user, user, warn_of_ignored};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
 use super::{Plugin, PluginError, Role, gateway_bridge, own_address, own_name};
@@ -94,7 +94,7 @@ impl Plugin {
     }
 
     pub(super) async fn create_endpoint(&self, request: &CreateEndpoint) -> Result<Value, PluginError> {
-        check_endpoint_options(&request.options)?;
+        warn_of_ignored(&request.options);
         let veth = VethPair::of(&request.endpoint)?;
         let router = self.router().await?;
         let network = self.network_of(&request.network).await?.network;

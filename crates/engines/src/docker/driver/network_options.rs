@@ -5,6 +5,7 @@
 //! never the default one.
 
 use serde_json::Value;
+use tracing::warn;
 use weft_api::endpoint::Owner;
 use weft_api::types::Network;
 use weft_api::{Cidr, ContainerId};
@@ -110,20 +111,16 @@ impl NetworkOptions {
     }
 }
 
-/// Refuses the options of an endpoint that only its driver could obey. dockerd carries out the others: ports, the MAC,
+/// Warns of the options of an endpoint that only its driver could obey. dockerd carries out the others: ports, the MAC,
 /// sysctls and name servers.
-pub(super) fn check_endpoint_options(options: &Options) -> Result<(), PluginError> {
-    let Some(name) =
-        options.keys().find(|name| name.starts_with("weft.") || *name == "com.docker.network.endpoint.ifname")
-    else {
-        return Ok(());
-    };
-    let wanted = if name.starts_with("weft.") {
-        "given to the network, and not to a container"
-    } else {
-        "left out, since Docker lets a plugin choose only the prefix of an interface's name"
-    };
-    Err(PluginError::Option { name: name.clone(), wanted })
+pub(super) fn warn_of_ignored(options: &Options) {
+    for option in options.keys() {
+        if option.starts_with("weft.") {
+            warn!(option, "a container's option has no effect: give it to the network");
+        } else if option == "com.docker.network.endpoint.ifname" {
+            warn!(option, "a container's option has no effect: only Docker's own bridges can name an interface");
+        }
+    }
 }
 
 /// Returns the id under which a Docker network is registered as a user of one of the router's networks.
@@ -148,13 +145,6 @@ mod tests {
 
     fn read(options: &[(&str, &str)]) -> Result<NetworkOptions, PluginError> {
         NetworkOptions::read(options.iter().copied())
-    }
-
-    #[test]
-    fn an_endpoint_option_that_nobody_would_obey_is_refused() {
-        let accepts = |name: &str| check_endpoint_options(&Options::from_iter([(name.to_owned(), "x".into())])).is_ok();
-        assert!(accepts("com.docker.network.endpoint.sysctls") && accepts("com.docker.network.portmap"));
-        assert!(!accepts("com.docker.network.endpoint.ifname") && !accepts("weft.multicast"));
     }
 
     #[test]
