@@ -8,7 +8,7 @@ use weft_api::Cidr;
 use weft_api::service::{
     Balance, DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
 };
-use weft_desired::service::{parse_address, parse_clients};
+use weft_desired::service::{check_clients, parse_address, parse_clients};
 use weft_engines::attach::health_override::set_health;
 
 use crate::caller::{Caller, CommandResult, NotFoundError};
@@ -113,7 +113,12 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Command
                 })
             };
             let mut options = Options::default();
-            options.publish_from = args.publish_from;
+            for clients in args.publish_from {
+                if let Err(advice) = check_clients(clients) {
+                    caller.output.note(&format!("{clients} admits all of {}: {advice}", clients.subnet()));
+                }
+                options.publish_from.push(clients.subnet());
+            }
             options.publish_local = args.publish_local;
             options.balance = args.balance;
             let request = WithOptions { options, service: Definition { service, publish } };
@@ -229,10 +234,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bare_address_is_one_client_and_host_bits_are_refused() {
+    fn a_bare_address_is_one_client_and_host_bits_are_noticed() {
         assert_eq!(parse_clients("203.0.113.5"), parse_clients("203.0.113.5/32"));
         assert!(parse_clients("2001:db8::/32").is_ok());
-        assert!(parse_clients("203.0.113.5/2").unwrap_err().contains("192.0.0.0/2"));
+        assert!(parse_clients("203.0.113.5/2").and_then(check_clients).unwrap_err().contains("192.0.0.0/2"));
     }
 
     #[test]

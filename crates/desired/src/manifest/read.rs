@@ -54,7 +54,8 @@ fn service(name: &Field<'_>, spec: &Field<'_>) -> ReadResult<Manifest> {
 fn publication(publish: &Field<'_>, options: &mut Options) -> ReadResult<Publication> {
     let [ports, hosts, from, local, address, interface] =
         publish.fields(["ports", "hosts", "from", "local", "address", "interface"])?;
-    options.publish_from = from.list(|clients| clients.parsed(service::parse_clients))?;
+    options.publish_from =
+        from.list(|clients| clients.parsed(|text| service::check_clients(service::parse_clients(text)?)))?;
     if publish.value.get("from").is_some() && options.publish_from.is_empty() {
         return Err(from.error("it is empty: name the clients, or remove the field to admit all"));
     }

@@ -169,12 +169,16 @@ pub fn parse_address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Er
     }
 }
 
-/// Parses one client's address, or a subnet. Host bits are refused, since a slip in the prefix would admit strangers.
+/// Parses one client's address, or a subnet.
 pub fn parse_clients(text: &str) -> Result<Cidr, String> {
     if let Ok(addr) = text.parse::<IpAddr>() {
         return Ok(Cidr::of(addr, if addr.is_ipv4() { 32 } else { 128 }));
     }
-    let cidr: Cidr = text.parse().map_err(|_| "give an address or a subnet, such as 203.0.113.0/24")?;
+    text.parse().map_err(|_| "give an address or a subnet, such as 203.0.113.0/24".to_owned())
+}
+
+/// Fails if a subnet of clients has host bits, since a slip in the prefix would admit strangers.
+pub fn check_clients(cidr: Cidr) -> Result<Cidr, String> {
     if cidr != cidr.subnet() {
         return Err(format!("write {} for one client, or {} for all of that subnet", cidr.addr(), cidr.subnet()));
     }
