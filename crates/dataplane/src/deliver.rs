@@ -301,7 +301,7 @@ fn mark<'b>(mut message: Message<'b>, outer: Ecn, buffer: &'b mut [u8]) -> Resul
     if let Message::Unicast(_, frame) | Message::SuperFrame(_, _, frame) | Message::Flood(_, frame) = &mut message {
         let copy = buffer.get_mut(..frame.len()).ok_or(DropReason::MalformedFrame)?;
         copy.copy_from_slice(frame);
-        set_ecn(copy, ecn_of(frame).after_tunnel(outer).ok_or(DropReason::Congestion)?);
+        set_ecn(copy, ecn_of(frame).after_tunnel(outer));
         *frame = copy;
     }
     Ok(message)

@@ -30,12 +30,13 @@ impl Ecn {
         matches!(self, Self::Ce | Self::Ect1)
     }
 
-    /// Returns the field of a packet that leaves the tunnel, or `None` if the packet must be dropped instead.
-    pub const fn after_tunnel(self, outer: Self) -> Option<Self> {
+    /// Returns the field of a packet that leaves the tunnel. Unlike the RFC, this drops no marked packet that is not
+    /// ECN-capable: only a faulty device marks its datagram, and such a device marks all.
+    #[must_use]
+    pub const fn after_tunnel(self, outer: Self) -> Self {
         match (self, outer) {
-            (Self::NotEct, Self::Ce) => None,
-            (_, Self::Ce) | (Self::Ect0, Self::Ect1) => Some(outer),
-            _ => Some(self),
+            (Self::Ect0 | Self::Ect1, Self::Ce) | (Self::Ect0, Self::Ect1) => outer,
+            _ => self,
         }
     }
 }
