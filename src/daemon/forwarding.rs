@@ -301,6 +301,7 @@ impl Forwarder {
     /// Tells the data plane and the kernel of this host's load. Call it with each report of [`Self::traffic`].
     pub(super) fn apply_load(&mut self, peer: &Peer, kernel: &Kernel, now: Now) {
         self.data.set_loaded(peer.mesh().router().is_loaded(now.instant));
+        self.data.age_group_rates();
         let flooded = self.counters().total(|counters| &counters.frames_flooded);
         if flooded - std::mem::replace(&mut self.flooded, flooded) >= MANY_FLOODED_FRAMES {
             kernel.filter_floods();

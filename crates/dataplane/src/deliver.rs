@@ -233,10 +233,8 @@ impl<'a> Delivery<'a> {
 
     fn relay_flooded(&mut self, header: FloodHeader, frame: &Frame<'_>, from: PeerName, forwarding: &Forwarding) {
         let onward = FloodHeader { hops: header.hops.saturating_sub(1), ..header };
-        for egress in forwarding
-            .flood_to(header.origin, header.network, frame.prunable_group())
-            .filter(|egress| egress.peer != from)
-        {
+        let group = frame.prunable_group().filter(|group| self.shared.group_rates.count(*group));
+        for egress in forwarding.flood_to(header.origin, header.network, group).filter(|egress| egress.peer != from) {
             self.relay_frame(egress, Flow::of_flooded(frame.bytes()), &onward.emit(), frame.bytes());
         }
     }

@@ -31,6 +31,7 @@ mod data_stream;
 mod deliver;
 mod forwarding;
 mod frame_buffer;
+mod group_rates;
 mod incoming;
 mod inject;
 mod loss;
@@ -82,6 +83,8 @@ use receivers::Receivers;
 use send_queue::SendQueue;
 use sources::Sources;
 use threads::{Phase, Threads};
+
+use self::group_rates::GroupRates;
 pub use transport::{Transport, UdpSockets};
 
 /// Capacity of the report queue. Excess reports are dropped (a MAC is reported again with its next frame, and a
@@ -194,6 +197,7 @@ struct Shared {
     counters: PerWorker<Counters>,
     /// The sequence number for the frames that this host floods, shared by all networks.
     floods: FloodNumber,
+    group_rates: GroupRates,
     /// Flooded frames already received from any neighbour.
     duplicates: Mutex<DuplicateFilter>,
     /// The sequence number for fragmented frames. No number repeats while a neighbour may still be reassembling.
@@ -312,6 +316,11 @@ impl DataPlane {
         self.shared.is_loaded.store(is_loaded, Ordering::Relaxed);
     }
 
+    /// Lets the multicast groups that have fallen silent become quiet again. Call this twice a second.
+    pub fn age_group_rates(&self) {
+        self.shared.group_rates.age();
+    }
+
     /// Sends a heartbeat through a session.
     pub fn send_heartbeat(&self, session: &SendSession, to: &Transport, heartbeat: Heartbeat) {
         self.shared.send_short(session, to, &heartbeat.emit());
@@ -352,6 +361,7 @@ impl Shared {
             send_queues: lanes.iter().map(|_| CacheAligned(Mutex::new(SendQueue::new(Instant::now())))).collect(),
             lanes,
             is_loaded: AtomicBool::new(false),
+            group_rates: GroupRates::new(),
             worker_wakers: tap.queues().iter().map(|_| Waker::new()).collect::<Result<_, _>>()?,
             streams_waker: Waker::new()?,
             tap,

@@ -117,7 +117,8 @@ impl<'a> Sender<'a> {
                     if frame.changes_membership() {
                         self.shared.report_if_room(Report::Membership(mac));
                     }
-                    self.flood(forwarding, network, frame.prunable_group(), segmenter);
+                    let group = frame.prunable_group().filter(|group| self.shared.group_rates.count(*group));
+                    self.flood(forwarding, network, group, segmenter);
                 }
             },
         }

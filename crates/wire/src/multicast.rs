@@ -20,11 +20,15 @@ const ALL_MLD_ROUTERS: u8 = 0x16;
 /// Returns whether a MAC belongs to IP multicast groups, and not to the link-local ones that every interface joins.
 pub fn is_prunable(mac: MacAddr) -> bool {
     match mac.to_bytes() {
-        [0x33, 0x33, 0, 0, 0, ALL_ROUTERS | ALL_MLD_ROUTERS] => true,
-        [0x01, 0x00, 0x5e, 0, 0, _] | [0x33, 0x33, 0, 0, 0, _] | [0x33, 0x33, 0xff, ..] => false,
+        [0x01, 0x00, 0x5e, 0, 0, _] | [0x33, 0x33, 0, 0, 0, _] | [0x33, 0x33, 0xff, ..] => is_of_routers(mac),
         [0x01, 0x00, 0x5e, ..] | [0x33, 0x33, ..] => true,
         _ => false,
     }
+}
+
+/// Returns whether a MAC belongs to one of the two link-local groups that only IPv6 routers join.
+pub fn is_of_routers(mac: MacAddr) -> bool {
+    matches!(mac.to_bytes(), [0x33, 0x33, 0, 0, 0, ALL_ROUTERS | ALL_MLD_ROUTERS])
 }
 
 impl Frame<'_> {
