@@ -98,6 +98,8 @@ pub enum Subject {
     Routes(String),
     /// The table of services of the container behind this port.
     Services(String),
+    /// The broadcasts of the container behind this port.
+    Floods(String),
 }
 
 /// The host's ends of containers' interfaces, by name.

@@ -254,6 +254,10 @@ pub(crate) enum Warning {
     PolicyBypass { why: String },
 
     // Containers
+    #[error(
+        "the container {container} sends {rate} as broadcasts or to link-local groups, and the excess is dropped: stop it, or give its stream a group in 239.0.0.0/8"
+    )]
+    Throttled { container: String, rate: String },
     #[error("the container at {address} {why}")]
     LabelsUnmatched { address: IpAddr, why: String },
     #[error("{why}")]
@@ -384,6 +388,7 @@ impl Warning {
             Self::PoliciesClosed { .. } => Code::PoliciesClosed,
             Self::PolicyNotUnderstood { .. } => Code::PolicyNotUnderstood,
             Self::PolicyBypass { .. } => Code::PolicyBypass,
+            Self::Throttled { .. } => return Diagnosis::refining(Code::Other, "floods_throttled"),
             Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
             Self::PortsKeptApart { .. } => Code::Kernel,
             Self::ProjectNetwork { .. } | Self::DockerNetwork { .. } => {

@@ -106,7 +106,9 @@ mod timed {
             let before = received(&lab, "c2");
             lab.task("c1", &["udp-pour", "10.47.255.255:9", "10000", "1", "0"]);
             let kilobytes = received(&lab, "c2") - before;
-            ensure(kilobytes < 5000, format!("{kilobytes} kB"))
+            ensure(kilobytes < 5000, format!("{kilobytes} kB"))?;
+            let said = lab.exec("host2", &["weft", "check", "--json"]).stdout;
+            ensure(said.contains("floods_throttled") && said.contains("container c1 "), said)
         });
         wait_for_reach(&lab, "10.47.255.255", [("c2", true), ("c3", true)]);
         lab.sh("host1", "(echo flush ruleset; nft list ruleset) | nft -f -");

@@ -18,7 +18,9 @@ use crate::nft::{Chain, Family, Hook, Rule, Set, Table, TableId, Type};
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_floods ");
 
 /// The most broadcasts and frames to link-local groups that a container may send in a second.
-const MAX_FLOODS_PER_SECOND: u32 = 1000;
+pub const MAX_FLOODS_PER_SECOND: u32 = 1000;
+/// The set of the ports that have exceeded that rate in the last seconds.
+pub const THROTTLED: &str = "throttled";
 
 /// Builds the table from the groups of each port that does not need all.
 pub fn table<'a>(ports: impl IntoIterator<Item = (&'a str, &'a BTreeSet<MacAddr>)>) -> Table {
@@ -35,12 +37,15 @@ pub fn table<'a>(ports: impl IntoIterator<Item = (&'a str, &'a BTreeSet<MacAddr>
     table.add_set("selective", selective);
     table.add_set("listeners", listeners);
     table.add_set("senders", Set::dynamic([Type::Ifname], Duration::from_secs(10), 4096));
+    table.add_set(THROTTLED, Set::dynamic([Type::Ifname], Duration::from_secs(5), 4096));
 
     let link_local =
         [to_ipv4_groups(24), to_ipv6_groups(0xff02, 16), to_ipv6_groups(0xff12, 16), to_ipv6_groups(0xff32, 16)];
     let broadcast = Rule::new().eq(EtherDaddr, MacAddr::from_bytes([0xff; 6]));
     let storms = link_local.iter().cloned().chain([broadcast]).map(|rule| rule.goto("limit_senders"));
-    let limits = from_container().map(|rule| rule.over_rate([Iifname], "senders", MAX_FLOODS_PER_SECOND).drop());
+    let limits =
+        from_container().map(|rule| rule.over_rate([Iifname], "senders", MAX_FLOODS_PER_SECOND).goto("throttle"));
+    table.add_chain("throttle", Chain::new([Rule::new().update(THROTTLED, [Iifname]), Rule::new().drop()]));
     table.add_chain("limit_senders", Chain::new(limits));
     table.add_chain("storms", Chain::filter(Hook::Prerouting, -300, storms));
 

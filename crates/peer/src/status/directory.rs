@@ -129,6 +129,11 @@ impl Status<'_> {
         containers
     }
 
+    /// Returns the name by which users know the container at an address, if it has one.
+    pub(crate) fn name_at(&self, addr: IpAddr) -> Option<String> {
+        Some(without_suffix(&self.mesh.names().reverse(addr).into_iter().next()?, &self.name_suffix()))
+    }
+
     fn name_suffix(&self) -> String {
         let dns = self.config.dns.as_ref();
         dns.map(|dns| format!(".{}", dns.domain)).unwrap_or_default()

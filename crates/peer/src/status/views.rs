@@ -202,7 +202,8 @@ impl Status<'_> {
     pub(super) fn container_errors(&self, subject: fn(String) -> Subject) -> impl Iterator<Item = (String, String)> {
         self.containers.endpoints.interfaces().filter_map(move |interface| {
             let why = self.kernel.error(Part::Containers, &subject(interface.port.clone()))?;
-            Some((interface.container.to_string(), why.to_owned()))
+            let name = interface.addresses.first().and_then(|addr| self.name_at(*addr));
+            Some((name.unwrap_or_else(|| interface.container.to_string()), why.to_owned()))
         })
     }
 

@@ -221,6 +221,8 @@ impl Status<'_> {
         warnings.extend(self.cluster.warnings(mesh, self.config, now));
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());
+        let throttled = self.container_errors(Subject::Floods).take(MAX_NAMED);
+        warnings.extend(throttled.map(|(container, rate)| Warning::Throttled { container, rate }));
         warnings.extend(self.full_subnets());
         warnings.extend(self.warnings.full_mac_table(mesh, now.instant));
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
@@ -345,6 +347,6 @@ fn kernel_warning(part: Part, ReconcileFault { subject, message: why }: &Reconci
         Subject::Tracking => Some(Warning::Conntrack { why: why.clone() }),
         Subject::Host if part == Part::Flows => Some(Warning::Conntrack { why: why.clone() }),
         Subject::Host | Subject::Exposed => Some(Warning::Kernel { why: why.clone() }),
-        Subject::Object(_) | Subject::Routes(_) | Subject::Services(_) => None,
+        Subject::Object(_) | Subject::Routes(_) | Subject::Services(_) | Subject::Floods(_) => None,
     }
 }

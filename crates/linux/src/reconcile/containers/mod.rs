@@ -406,6 +406,7 @@ impl Containers {
         errors.extend(tracking.iter().map(|message| error_for(Subject::Tracking, message)));
         errors.extend(self.closed_ports.warnings().iter().map(|message| error_for(Subject::Host, message)));
         errors.extend(self.tables.errors());
+        errors.extend(self.multicast.throttled_ports());
         for (first_port, namespace) in namespaces {
             errors.extend(self.setting_errors(first_port, namespace));
         }

@@ -12,17 +12,18 @@ use std::time::Duration;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use tokio::time::Instant;
 use tracing::debug;
-use weft_desired::Report;
+use weft_desired::nft::Value;
 use weft_desired::tables::docker_bridges::leg;
 use weft_desired::tables::floods;
 use weft_desired::tables::interlock::RESOLVER_PREFIX;
+use weft_desired::{ReconcileFault, Report, Subject};
 use weft_wire::MacAddr;
 use weft_wire::hex::unhex;
 use weft_wire::multicast::is_prunable;
 
 use super::Containers;
 use crate::container::docker_ports::is_closed;
-use crate::firewall::nftables::TableWriter;
+use crate::firewall::nftables::{self, TableWriter};
 use crate::net::links::{master_of, name_of};
 
 /// The time for which floods are filtered after the last busy moment. The filter costs every frame a little.
@@ -84,6 +85,19 @@ pub(super) struct Multicast {
 impl Multicast {
     pub(super) fn new() -> Self {
         Self { reported: None, filters_until: None, filter: TableWriter::new(floods::TABLE) }
+    }
+
+    /// Returns a fault for each port of which the filter has just dropped frames.
+    pub(super) fn throttled_ports(&self) -> Vec<ReconcileFault> {
+        let elements = self.filters_until.and_then(|_| nftables::elements(floods::TABLE, floods::THROTTLED).ok());
+        let mut faults = Vec::new();
+        for element in elements.into_iter().flatten() {
+            if let [Value::Ifname(port)] = &element.key[..] {
+                let message = format!("more than {} frames a second", floods::MAX_FLOODS_PER_SECOND);
+                faults.push(ReconcileFault { subject: Subject::Floods(port.clone()), message });
+            }
+        }
+        faults
     }
 }
 
