@@ -9,6 +9,7 @@
 //!
 //! While a verdict that matters is in question, samples are taken quickly: without limit while frames flow, and from a
 //! [`Budget`](super::plan::Budget) on an idle link. So neither loss nor jitter makes an idle link expensive.
+//! A lossy path that has been clean for a while is sampled quickly until its next loss, so that a repair ends the alarm.
 //!
 //! When many links of a host are in question at once, the likely cause is that hosts lack processor time, and quick
 //! samples would add to that. Those links share the rate of one, so a passing overload changes few verdicts.
@@ -80,7 +81,7 @@ impl Paths {
     fn plan_in_use(&self, now: Instant) -> Plan {
         let path = &self.in_use;
         let steady = self.steady_interval(path.is_tcp(), now);
-        let alive = self.sampling_interval(path, path.liveness.quality.is_in_question(), now).unwrap_or(steady);
+        let alive = self.sampling_interval(path, path.liveness.quality.is_in_question(), steady, now);
         let mut plan = self.plan_with_pace(path, Pace { alive, silent: PATH_SEARCH_INTERVAL }, true, now);
         if plan.is_quick && self.neighbours.in_question > MAX_LINKS_AT_FULL_RATE {
             let alive = (alive * self.neighbours.in_question).min(steady);
@@ -119,12 +120,12 @@ impl Paths {
         let is_contender = could_win && !path.is_black_hole() && self.would_win(path, path.least_cost());
         let is_lossy = path.liveness.quality.loss() != Loss::Tolerable;
         let is_in_question = path.liveness.quality.is_in_question() || (!path.is_proven() && !is_lossy);
-        let sampling = if is_contender { self.sampling_interval(path, is_in_question, now) } else { None };
+        let alive = if is_contender { self.sampling_interval(path, is_in_question, standby, now) } else { standby };
         // Most addresses that have never answered belong to networks that we cannot reach.
         let is_likely_unreachable =
             !path.liveness.has_answered() && path.source != Source::First && !self.has_frames(now);
         let silent = if is_likely_unreachable { standby * 4 } else { standby };
-        self.plan_with_pace(path, Pace { alive: sampling.unwrap_or(standby), silent }, false, now)
+        self.plan_with_pace(path, Pace { alive, silent }, false, now)
     }
 
     fn plan_with_pace(&self, path: &Path, pace: Pace, is_urgent: bool, now: Instant) -> Plan {
@@ -136,21 +137,23 @@ impl Paths {
         Plan {
             pace: Some(pace),
             is_quick,
-            is_budgeted: is_quick && !self.has_frames(now),
+            is_budgeted: is_quick && !self.has_frames(now) && path.budget.has_tokens(now),
             probes_size: is_address_verified && needs_mtu,
             open_at: self.next_opening(path, is_urgent, now),
         }
     }
 
-    /// Returns the interval between heartbeats on a path whose verdicts matter, if it is to be shorter than usual.
-    fn sampling_interval(&self, path: &Path, is_in_question: bool, now: Instant) -> Option<Duration> {
+    /// Returns the interval between heartbeats on a path whose verdicts matter, which may be shorter than the `usual` one.
+    fn sampling_interval(&self, path: &Path, is_in_question: bool, usual: Duration, now: Instant) -> Duration {
         let has_frames = self.has_frames(now);
-        if is_in_question && (has_frames || path.budget.has_tokens(now)) {
-            Some(QUICK_SAMPLE_INTERVAL)
-        } else if has_frames && path.liveness.quality.loss() != Loss::Tolerable {
-            Some(LOSSY_SAMPLE_INTERVAL)
+        let quality = &path.liveness.quality;
+        let may_be_repaired = !self.is_metered() && quality.is_recovering(CLEAN_PERIOD.div_duration_f32(usual) as u32);
+        if may_be_repaired || is_in_question && (has_frames || path.budget.has_tokens(now)) {
+            QUICK_SAMPLE_INTERVAL
+        } else if has_frames && quality.loss() != Loss::Tolerable {
+            LOSSY_SAMPLE_INTERVAL
         } else {
-            None
+            usual
         }
     }
 
@@ -218,6 +221,8 @@ const IDLE_STANDBY_INTERVAL: Duration = Duration::from_secs(15);
 const METERED_STANDBY_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between heartbeats while a verdict on the path's delay or loss is in question.
 const QUICK_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// The time for which a lossy path must have lost no heartbeat to be sampled quickly, whatever its budget.
+const CLEAN_PERIOD: Duration = Duration::from_secs(30);
 /// The most links of a host that each take quick samples at the full rate: all links in a network of five hosts.
 const MAX_LINKS_AT_FULL_RATE: u32 = 4;
 /// The interval between heartbeats on a lossy path while frames flow, so that its recovery shows within seconds.

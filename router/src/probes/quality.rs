@@ -26,6 +26,8 @@ pub(crate) struct Quality {
     watched: u8,
     /// The number of samples since the path began to work.
     samples: u8,
+    /// The number of samples since the last loss.
+    clean_run: u8,
 }
 
 /// The level of heartbeat loss on a path.
@@ -44,6 +46,7 @@ impl Quality {
     /// short outage does not make a path lossy.
     pub(crate) fn sample(&mut self, rtt: Duration, follows_loss: bool) {
         self.count_sample();
+        self.clean_run = if follows_loss { 0 } else { self.clean_run.saturating_add(1) };
         self.sample_delay(rtt);
         self.lossy.sample(follows_loss, Threshold::LOSSY);
         self.heavy.sample(follows_loss, Threshold::HEAVY);
@@ -53,6 +56,7 @@ impl Quality {
     /// because frames that left a queue of their own making would only take it along.
     pub(crate) fn sample_queued(&mut self) {
         self.count_sample();
+        self.clean_run = 0;
         self.outliers.clear();
         self.lossy.sample(self.lossy.holds(), Threshold::LOSSY);
         self.heavy.sample(self.heavy.holds(), Threshold::HEAVY);
@@ -78,6 +82,11 @@ impl Quality {
     pub(crate) fn is_in_question(&self) -> bool {
         let is_loss_in_question = self.lossy.is_in_question() || (self.heavy.holds() && self.heavy.is_in_question());
         is_loss_in_question || self.watched > 0 || !self.outliers.is_empty()
+    }
+
+    /// Returns whether the path counts as lossy, but has lost none of this many last samples.
+    pub(crate) fn is_recovering(&self, samples: u32) -> bool {
+        self.lossy.holds() && u32::from(self.clean_run) >= samples
     }
 
     /// Returns whether the path was measured for long enough that frames may leave a working path for it.

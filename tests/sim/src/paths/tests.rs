@@ -104,6 +104,20 @@ fn hosts_fall_back_to_tcp_and_return_without_losing_their_link() {
 }
 
 #[test]
+fn an_idle_link_is_called_lossy_for_at_most_a_minute_after_its_repair() {
+    for (seed, lossy_secs, tcp_loss) in [(1, 60, 0), (2, 60, 100), (3, 1800, 0), (4, 1800, 100)] {
+        let mut world = Traffic::begin(hosts(seed, 2, |_| {})).world;
+        world.run_secs(120);
+        set_both_ways(&mut world, UPLINK, Flaw { udp_loss: 100, tcp_loss, ..Flaw::default() });
+        world.run_secs(lossy_secs);
+        assert!([0, 1].iter().any(|n| world.connection_errors(*n).concat().contains("UDP loses")), "{seed}");
+        set_both_ways(&mut world, UPLINK, Flaw::default());
+        world.run_secs(60);
+        assert_eq!([0, 1].map(|n| world.connection_errors(n).concat()), ["", ""], "{seed}");
+    }
+}
+
+#[test]
 fn udp_that_answers_again_is_not_reported_as_blocked_during_its_hold_down() {
     let mut world = World::with_peers(1, 2);
     world.connect(1, 0);
