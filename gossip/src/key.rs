@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  key                              value
-//!  peer                             nickname=.. uid=.. port=.. mtu=.. version=.. started=.. addresses=a,b cards=a,b
+//!  peer                             nickname=.. uid=.. port=.. mtu=.. version=.. started=.. addresses=a,b cards=a,b can=a,b
 //!  link/<peer>                      established=0|1 outbound=0|1 address=..
 //!  ring/<pool>                      digest=<hex>
 //!  name/<fqdn>/<container>/<addr>   primary=1, or empty

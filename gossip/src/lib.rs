@@ -19,6 +19,7 @@
 //! Start reading with [`Gossip`], then `view.rs`.
 #![forbid(unsafe_code)]
 
+mod capability;
 mod catch_up;
 #[cfg(test)]
 mod clock;
@@ -42,6 +43,7 @@ mod view;
 use thiserror::Error;
 use weft_wire::PeerName;
 
+pub use capability::Capability;
 pub use counters::Counters;
 pub use engine::{DEBOUNCE, Event, Gossip, TICK};
 pub use handover::HandedGossip;

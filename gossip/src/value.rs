@@ -14,6 +14,7 @@ use weft_trust::{AdminSignature, Certificate, PublicKey, Subject, Succession};
 use weft_wire::hex::{hex, unhex};
 use weft_wire::{MacAddr, Nickname, PeerUid};
 
+use crate::Capability;
 use crate::text::{Fields, escape, is_hex, unescape};
 
 /// A peer's description of itself: its identity, its settings and the addresses at which it can be dialled.
@@ -34,6 +35,8 @@ pub struct PeerInfo {
     pub mtu: u16,
     /// The peer's version of weft, for display; at most [`PeerInfo::MAX_VERSION`] bytes.
     pub version: String,
+    /// The known ones of the capabilities that the peer announces; `None` up to release 0.4.0. See [`PeerInfo::can`].
+    pub capabilities: Option<Vec<Capability>>,
     /// The start time of the peer's current run, in Unix seconds.
     pub started: u64,
     /// The Kubernetes cluster and node that the peer runs on, as `CLUSTER/NODE`; at most [`PeerInfo::MAX_NODE`] bytes.
@@ -229,6 +232,10 @@ impl fmt::Display for PeerInfo {
             f.write_str(" cards=")?;
             write_list(f, interface_addresses)?;
         }
+        if let Some(capabilities) = &self.capabilities {
+            f.write_str(" can=")?;
+            write_list(f, capabilities)?;
+        }
         if !self.ranges.is_empty() {
             f.write_str(" ranges=")?;
             write_list(f, &self.ranges)?;
@@ -255,6 +262,14 @@ impl PeerInfo {
     /// The most default ranges: one of each family.
     pub const MAX_RANGES: usize = 2;
 
+    /// Returns whether the peer's router has a capability.
+    pub fn can(&self, capability: Capability) -> bool {
+        match &self.capabilities {
+            Some(announced) => announced.contains(&capability),
+            None => capability.is_in_release(&self.version),
+        }
+    }
+
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         let nickname = text(fields, "nickname")?;
         let version = text(fields, "version")?;
@@ -280,6 +295,9 @@ impl PeerInfo {
             })?,
             mtu: parsed(fields, "mtu")?,
             version,
+            capabilities: fields.find("can").map(|names| {
+                Capability::ALL.into_iter().filter(|known| names.split(',').any(|name| name == known.label())).collect()
+            }),
             started: parsed(fields, "started")?,
             node,
             ranges,

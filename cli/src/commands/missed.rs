@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_api::codes::Code;
 use weft_api::report::Reach;
 use weft_api::{Client, Report};
+use weft_peer::Capability;
 use weft_wire::PeerName;
 
 use crate::caller::{Caller, CommandResult};
@@ -44,7 +45,7 @@ impl MissedHosts {
             }
         }
         for peer in &report.router.peers {
-            if peer.version.as_deref().is_some_and(|version| version.starts_with("0.1.")) {
+            if peer.version.as_deref().is_some_and(|version| !Capability::Objects.is_in_release(version)) {
                 insert_host(&mut missed.too_old, peer.name, &peer.nickname);
             }
         }
@@ -89,14 +90,17 @@ impl MissedHosts {
         if let Some(old) = describe(&missed.too_old, "too old") {
             caller.output.note(&format!("{old}: a host with weft 0.1 ignores {what} until it is upgraded"));
         }
-        Self::note_other_keys(caller, what).await;
+        Self::note_unable(caller, what).await;
     }
 
-    /// Warns of the hosts that may ignore changes of `what` that this host signs, because they lack one of its network keys.
-    pub(super) async fn note_other_keys(caller: &mut Caller, what: &str) {
+    /// Warns of the hosts that may ignore changes of `what` that this host signs: they lack a capability or a network key.
+    pub(super) async fn note_unable(caller: &mut Caller, what: &str) {
         let Ok(report) = caller.client.status_with_codes().await else {
             return;
         };
+        for (text, _) in report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.code == Code::Version) {
+            caller.output.note(text);
+        }
         let hosts: Vec<String> = report
             .diagnosed_warnings()
             .filter(|(_, diagnosis)| diagnosis.code == Code::KeysDiffer)

@@ -152,7 +152,7 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Command
             open.id
         ));
     }
-    MissedHosts::note_other_keys(caller, "revocations").await;
+    MissedHosts::note_unable(caller, "revocations").await;
 
     let gone: Vec<String> = request.hosts.iter().flat_map(|host| ids_of_revoked(host, &after.revoked)).collect();
     let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
@@ -206,7 +206,7 @@ pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> CommandR
                 .note(&format!("{} also joined with the invitation, but stays since it is an admin", host.nickname));
         }
     }
-    MissedHosts::note_other_keys(caller, "revocations").await;
+    MissedHosts::note_unable(caller, "revocations").await;
     let gone: Vec<String> = revoked.iter().map(|host| host.name.to_string()).collect();
     let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
     caller.show(&json!({ "addresses": addresses, "revoked": revoked }), |_| String::new())

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 use weft_api::Cidr;
 use weft_dns::{Domain, Name};
-use weft_gossip::{DefaultRange, PeerInfo};
+use weft_gossip::{Capability, DefaultRange, PeerInfo};
 use weft_ipam::{BootstrapMode, LeaseTimes, SafetyRules, Subnet};
 use weft_router::{Identity, NetworkSettings, Psk, Target};
 use weft_trust::{Subject, Verify};
@@ -273,6 +273,7 @@ impl Config {
             interface_addresses: Some(Vec::new()),
             mtu: self.mesh.mtu,
             version: self.version.to_owned(),
+            capabilities: Some(Capability::ALL.into()),
             started,
             node: None,
             subject: self.mesh.password.then(|| Box::new(subject)),

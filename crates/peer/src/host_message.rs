@@ -18,23 +18,6 @@ pub(crate) const PASSWORD_SUMMARY: u8 = 3;
 pub(crate) const REMOVED: u8 = 16;
 pub(crate) const REUSE_CONFIRMED: u8 = 17;
 
-/// The major and minor version of the first release that understands host messages.
-const FIRST_SUPPORTING_RELEASE: (u64, u64) = (0, 2);
-
-/// Returns whether the release with this version string understands host messages.
-pub(crate) fn is_understood_by(version: &str) -> bool {
-    is_at_least(version, FIRST_SUPPORTING_RELEASE)
-}
-
-/// Returns whether a version string names the release with this major and minor version, or a later one.
-pub(crate) fn is_at_least(version: &str, release: (u64, u64)) -> bool {
-    let mut parts = version.split(['.', '-']).map(|part| part.parse::<u64>().ok());
-    match (parts.next().flatten(), parts.next().flatten()) {
-        (Some(major), Some(minor)) => (major, minor) >= release,
-        _ => false,
-    }
-}
-
 pub(crate) fn header(kind: u8, number: u64) -> Vec<u8> {
     [&[HOST_MESSAGE, kind], number.to_be_bytes().as_slice()].concat()
 }
@@ -51,21 +34,6 @@ pub(crate) fn parse(body: &[u8]) -> Option<(u8, u64, &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn host_messages_are_understood_from_release_0_2() {
-        for (version, expected) in [
-            ("0.1.0", false),
-            ("0.2.0", true),
-            ("0.2.0-rc.1", true),
-            ("0.10.3", true),
-            ("1.0.0", true),
-            ("", false),
-            ("nightly", false),
-        ] {
-            assert_eq!(is_understood_by(version), expected, "{version}");
-        }
-    }
 
     #[test]
     fn parse_accepts_host_messages_and_rejects_allocator_and_truncated_ones() {

@@ -69,6 +69,8 @@ use weft_ipam::{Pools, PoolsConfig};
 use weft_router::{Identity, Psk, Router, TargetState};
 use weft_wire::{PeerName, PeerUid};
 
+pub use weft_gossip::Capability;
+
 pub use self::apply::Batch;
 pub use self::config::{AdvertisedName, Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;

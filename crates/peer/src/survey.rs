@@ -15,10 +15,11 @@ use tracing::debug;
 use weft_api::codes::{SurveyWithCodes, WithCodes};
 use weft_api::inspection::Inspect;
 use weft_api::survey::{Host, Silence, Silent};
+use weft_gossip::Capability;
 use weft_router::SendError;
 use weft_wire::PeerName;
 
-use crate::host_message::{ANSWER, QUESTION, REMOVED, header, is_understood_by};
+use crate::host_message::{ANSWER, QUESTION, REMOVED, header};
 use crate::mesh::Mesh;
 use crate::{Effect, Now, ReplyData, SurveyDetails, SurveyRequester, Ticket};
 
@@ -167,7 +168,7 @@ impl Surveys {
 
 /// Sends a survey question to a reachable host, or returns the reason why the host will not answer.
 fn send_question(host: PeerName, question: &[u8], mesh: &mut Mesh, now: Now) -> Result<(), Silence> {
-    if mesh.links().info().get(&host).is_some_and(|info| !is_understood_by(&info.version)) {
+    if mesh.links().info().get(&host).is_some_and(|info| !info.can(Capability::HostMessages)) {
         return Err(Silence::TooOld);
     }
     match mesh.router.send(host, question.to_vec(), now.instant) {
@@ -199,7 +200,7 @@ pub(crate) fn announce_removal(mesh: &mut Mesh, removed: PeerName, now: Now) {
     let notice = [header(REMOVED, 0), name].concat();
     for peer in mesh.reachable() {
         let info = mesh.links().info().get(&peer);
-        if info.is_some_and(|info| is_understood_by(&info.version)) {
+        if info.is_some_and(|info| info.can(Capability::HostMessages)) {
             // A host that misses the notice forgets the removed host within a day.
             let _ = mesh.router.send(peer, notice.clone(), now.instant);
         }

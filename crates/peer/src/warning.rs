@@ -219,6 +219,8 @@ pub(crate) enum Warning {
     Host(HostWarning),
 
     // Objects
+    #[error("{host} is too old to resolve the names that `weft apply` has added: upgrade weft there")]
+    TooOldForNames { host: String },
     #[error(
         "a change of the {kind} {id} is lost: it was also changed on a host that had not received that change, and the later change wins. Apply the one that you want"
     )]
@@ -382,6 +384,7 @@ impl Warning {
             Self::Host(HostWarning::SettingsFile(_)) => Code::SettingsFile,
             Self::Host(HostWarning::HalfMoved) => Code::HalfMoved,
             Self::ChangeLost { .. } | Self::ObjectDropped { .. } => Code::ChangeLost,
+            Self::TooOldForNames { host } => return Diagnosis::about(Code::Version, host),
             Self::ObjectNotUnderstood { .. } => Code::ObjectNotUnderstood,
             Self::ObjectMissing { .. } => Code::ObjectMissing,
             Self::PoliciesNotInForce { .. } => Code::PoliciesNotInForce,

@@ -138,6 +138,7 @@ pub(crate) fn info(uid: u64) -> PeerInfo {
         interface_addresses: None,
         mtu: 1376,
         version: "0.1.0".into(),
+        capabilities: None,
         started: 1_700_000_000,
         node: None,
         ranges: Vec::new(),
@@ -162,7 +163,8 @@ prop_compose! {
     ) -> PeerInfo {
         let ranges = ranges.into_iter().map(|(first, prefix)| DefaultRange { first, prefix }).collect();
         let nickname = Nickname::new(&nickname);
-        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, interface_addresses, mtu, version, started, node, ranges, subject: None }
+        let capabilities = Some(crate::Capability::ALL.into());
+        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, interface_addresses, mtu, version, capabilities, started, node, ranges, subject: None }
     }
 }
 

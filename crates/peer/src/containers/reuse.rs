@@ -20,12 +20,12 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use weft_desired::policy::{Container, ContainerList, Labels, Policy, label_keys};
 use weft_desired::{Part, Subject};
-use weft_gossip::{Entry, Topic};
+use weft_gossip::{Capability, Entry, Topic};
 use weft_wire::PeerName;
 use weft_wire::handover::Moment;
 
 use crate::counted::Counted;
-use crate::host_message::{REUSE_CONFIRMED, header, is_at_least};
+use crate::host_message::{REUSE_CONFIRMED, header};
 use crate::kernel::Kernel;
 use crate::mesh::Mesh;
 
@@ -34,8 +34,6 @@ use crate::mesh::Mesh;
 const FORMER_HOLDER_LIFETIME: Duration = Duration::from_secs(60);
 /// The interval at which a request is repeated, since a confirmation may be lost.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// The first release that confirms.
-const FIRST_CONFIRMING_RELEASE: (u64, u64) = (0, 4);
 /// The time that hosts of earlier releases are given to change their rules.
 const UNCONFIRMED_DELAY: Duration = Duration::from_secs(2);
 /// The number of former holders beyond which those of other hosts are not remembered.
@@ -224,9 +222,7 @@ impl HandedQuarantines {
 impl Quarantine {
     fn is_confirmed(&self, mesh: &Mesh, now: Instant) -> bool {
         let mut awaited = mesh.links().info().iter().filter(|(host, _)| !self.confirmed.contains(host));
-        awaited.all(|(_, info)| {
-            !is_at_least(&info.version, FIRST_CONFIRMING_RELEASE) && self.since + UNCONFIRMED_DELAY <= now
-        })
+        awaited.all(|(_, info)| !info.can(Capability::ReuseConfirmation) && self.since + UNCONFIRMED_DELAY <= now)
     }
 }
 

@@ -12,16 +12,14 @@ mod shares;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use weft_gossip::Capability;
 use weft_wire::PeerName;
 
 pub(crate) use self::shares::{Shares, warnings};
-use crate::host_message::is_at_least;
 use crate::mesh::Mesh;
 use crate::state::{KnownHost, KnownHosts};
 use crate::{Config, Now, Rule};
 
-/// The first release in which no timer takes the share of a permanent host.
-const FIRST_SHARE_KEEPING_RELEASE: (u64, u64) = (0, 4);
 /// The most addresses that are kept of one host. They are dialled in turn, so each further one delays a reunion.
 const MAX_ADDRESSES: usize = 3;
 
@@ -117,7 +115,7 @@ fn record_presence(host: &mut KnownHost, name: PeerName, mesh: &Mesh) {
     host.is_removed = false;
     if let Some(info) = links.info().get(&name) {
         // A node of Kubernetes follows the list of nodes instead.
-        host.keeps_shares = Some(is_at_least(&info.version, FIRST_SHARE_KEEPING_RELEASE) && info.node.is_none());
+        host.keeps_shares = Some(info.can(Capability::KeptShares) && info.node.is_none());
     }
     let direct = links.published().find(|(peer, link)| *peer == name && !link.relayed).map(|(_, link)| link.address);
     let others = links.addresses_to_dial(name).into_iter().filter(|address| Some(*address) != direct);

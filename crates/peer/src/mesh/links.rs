@@ -10,19 +10,12 @@ use std::time::Instant;
 use tracing::warn;
 use weft_api::Cidr;
 use weft_desired::InterfaceAddresses;
-use weft_gossip::{Link, PeerInfo};
+use weft_gossip::{Capability, Link, PeerInfo};
 use weft_ipam::MAX_CONFLICTING;
 use weft_router::dialling::address_preference::{self, is_private, subnet_of};
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
 use weft_router::{MAX_DISCOVERED, OwnLink, Router, Underlay};
 use weft_wire::{Nickname, PeerName, Subnet};
-
-use crate::host_message::is_at_least;
-
-/// The first release that takes part in key exchanges on a connection that is up.
-const FIRST_KEY_EXCHANGING_RELEASE: (u64, u64) = (0, 4);
-/// The first release that reads the signals of congestion.
-const FIRST_SIGNALLING_RELEASE: (u64, u64) = (0, 4);
 
 /// The peer information and connections that peers publish.
 #[derive(Debug, Default)]
@@ -164,7 +157,7 @@ impl Links {
 
     /// Returns whether a peer reads the signals of congestion: ECN on datagrams, and the load in heartbeats.
     pub fn reads_congestion_signals(&self, peer: PeerName) -> bool {
-        self.info.get(&peer).is_some_and(|info| is_at_least(&info.version, FIRST_SIGNALLING_RELEASE))
+        self.info.get(&peer).is_some_and(|info| info.can(Capability::CongestionSignals))
     }
 
     pub(super) fn set_interfaces(&mut self, interfaces: InterfaceAddresses, router: &mut Router) {
@@ -284,7 +277,7 @@ impl Links {
             return;
         }
         let reads_path_options = info.is_some_and(|info| info.interface_addresses.is_some());
-        let exchanges_keys = info.is_some_and(|info| is_at_least(&info.version, FIRST_KEY_EXCHANGING_RELEASE));
+        let exchanges_keys = info.is_some_and(|info| info.can(Capability::KeyExchange));
         router.handle_peer_info(
             peer,
             weft_router::PeerInfo { addresses, datagrams, interfaces: far, reads_path_options, exchanges_keys },

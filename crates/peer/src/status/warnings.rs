@@ -7,6 +7,7 @@ use std::time::Duration;
 use weft_api::report::{ConnectionState, Reach};
 use weft_desired::service::address_conflict_warning;
 use weft_desired::{Part, ReconcileFault, Subject};
+use weft_gossip::{Capability, Kind};
 use weft_ipam::Allocator;
 use weft_router::{Reason, Target, TargetState};
 use weft_wire::weave;
@@ -319,6 +320,14 @@ impl Status<'_> {
                 theirs: info.mtu,
                 ours: config.mtu,
             });
+        }
+        let mut without_names = peers.values().filter(|info| !info.can(Capability::OutsideNames)).peekable();
+        if without_names.peek().is_some()
+            && self.objects.of_operators().iter().any(|(kind, _)| *kind == Kind::OutsideName)
+        {
+            warnings.extend(
+                without_names.take(MAX_NAMED).map(|info| Warning::TooOldForNames { host: info.nickname.to_string() }),
+            );
         }
         warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers.values()));
         if self.trust.is_enforced() {

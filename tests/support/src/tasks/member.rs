@@ -106,6 +106,7 @@ fn start_gossip(publisher: PeerName, generation: u64, mut entries: Vec<Entry>) -
         interface_addresses: None,
         mtu: 1376,
         version: "0.1.0".to_owned(),
+        capabilities: None,
         started: 1_800_000_000,
         node: None,
         ranges: Vec::new(),

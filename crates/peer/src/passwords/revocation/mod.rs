@@ -24,6 +24,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 use weft_api::types as api;
+use weft_gossip::Capability;
 use weft_router::{PasswordId, Psk};
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
@@ -31,7 +32,7 @@ use weft_wire::hex::hex;
 pub(crate) use self::rejoin::Rejoining;
 use crate::checksum::Checksum;
 use crate::counted::Counted;
-use crate::host_message::{REVOCATION, header, is_understood_by};
+use crate::host_message::{REVOCATION, header};
 use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::outbox::Outbox;
@@ -242,7 +243,7 @@ impl RevocationContext<'_> {
             .mesh
             .reachable()
             .into_iter()
-            .filter(|peer| info.get(peer).is_some_and(|info| !is_understood_by(&info.version)));
+            .filter(|peer| info.get(peer).is_some_and(|info| !info.can(Capability::HostMessages)));
         old.chain(self.mesh.router.unproven()).filter(|peer| !gone.contains(peer)).collect()
     }
 }

@@ -17,12 +17,13 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info};
+use weft_gossip::Capability;
 use weft_wire::PeerName;
 
 use super::RevocationContext;
 use super::summary::PasswordSummary;
 use crate::Now;
-use crate::host_message::{PASSWORD_SUMMARY, header, is_understood_by};
+use crate::host_message::{PASSWORD_SUMMARY, header};
 use crate::passwords::publish;
 use crate::passwords::table::MAX_PASSWORDS;
 use crate::state::key_from_hex;
@@ -80,7 +81,8 @@ impl RevocationContext<'_> {
     pub(crate) fn handle_new_neighbour(&mut self, peer: PeerName, version: &str) {
         self.rejoining.forget(peer);
         self.passwords.record_peer();
-        if is_understood_by(version) {
+        // Only the handshake has told anything of the neighbour yet.
+        if Capability::HostMessages.is_in_release(version) {
             self.send_summary(&[peer].into(), false);
         }
     }
