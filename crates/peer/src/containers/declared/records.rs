@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use weft_api::Cidr;
 use weft_api::report::Reach;
@@ -32,6 +33,8 @@ const IDLE_SERVICE_RETENTION_SECONDS: u64 = 30 * 86_400;
 /// How often the timestamp of a running service is renewed. After a power cut of all hosts, the record shows to within
 /// this interval when the service last ran.
 const SERVICE_RECORD_RENEWAL_SECONDS: u64 = 3600;
+/// The time in which the first of all peers publishes that a service has ended. All see that at once.
+const FIRST_PEERS_TURN: Duration = Duration::from_secs(30);
 
 /// The records of this peer, and those that others publish.
 #[derive(Debug, Default)]
@@ -42,6 +45,8 @@ pub(crate) struct Records {
     running: BTreeSet<String>,
     /// The services whose records this peer publishes.
     published: BTreeSet<String>,
+    /// The services that have just ended, each with the time until which their records are left to another peer.
+    left_to_another: BTreeMap<String, Instant>,
 }
 
 impl Records {
@@ -108,6 +113,7 @@ impl Records {
         let removed =
             ServiceRecord { time: next_timestamp(record.time, now), is_removed: true, ..ServiceRecord::default() };
         self.own.insert(service.to_owned(), removed);
+        self.left_to_another.remove(service);
         true
     }
 
@@ -147,7 +153,11 @@ impl Records {
                 Reach::Direct | Reach::Via(_) => self.reports_stopped(*host, name) || !mesh.links().knows(*host),
             });
             if self.is_running(name) && !running.contains_key(name) {
-                record.time = next_timestamp(record.time, now);
+                if mesh.reachable().range(..mesh.name()).any(|peer| may_publish_records(*peer, mesh)) {
+                    self.left_to_another.insert(name.clone(), now.instant + FIRST_PEERS_TURN);
+                } else {
+                    record.time = next_timestamp(record.time, now);
+                }
             }
         }
 
@@ -178,11 +188,14 @@ impl Records {
     /// service that runs here. If `knows_others` is true, also publishes those of the services that do not run
     /// anywhere, unless another peer does.
     pub(super) fn publish(&mut self, is_local: impl Fn(&str) -> bool, knows_others: bool, mesh: &mut Mesh, now: Now) {
+        self.left_to_another.retain(|name, until| now.instant < *until && self.own.contains_key(name));
         let mut published = BTreeSet::new();
         for (name, record) in self.own.iter() {
             let has_stopped = record.hosts.contains(&mesh.name()) && !is_local(name);
-            let is_responsible =
-                knows_others && !self.is_running(name) && !self.is_published_by_another(name, record, mesh);
+            let is_responsible = knows_others
+                && !self.is_running(name)
+                && !self.left_to_another.contains_key(name)
+                && !self.is_published_by_another(name, record, mesh);
             if has_stopped || is_responsible {
                 // Every field can be represented in JSON.
                 let text = serde_json::to_string(record).unwrap_or_default();
