@@ -285,7 +285,10 @@ fn report(
         }
     }
     report.running.extend(needed(records, Owner::DockerAddress, |addr| used.contains(&addr)));
-    report.just_ended = ended.into_iter().collect();
+    // The records were read first, so a container that Docker does not list is not one that is just being created.
+    let listed: BTreeSet<&str> = containers.iter().map(|container| container.id.short()).collect();
+    let removed = records.of(Owner::Docker).filter(|record| !listed.contains(record.id.short()));
+    report.just_ended = ended.into_iter().chain(removed.map(|record| record.id.clone())).collect();
     report
 }
 
