@@ -2,17 +2,22 @@
 
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{ArgAction, Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 use weft_api::CallError;
+use weft_api::Client;
+use weft_api::endpoint::Owner;
 use weft_api::project::Claim;
 use weft_api::types::Network;
 use weft_desired::manifest::{Manifest, OutsideName};
 use weft_engines::attach::names::{self, NameArgs};
 use weft_engines::docker::setup::domains_of_host;
+use weft_engines::docker_client::Docker;
 use weft_engines::{ParseTargetError, Target};
 
 use crate::caller::{Caller, CommandResult};
@@ -20,6 +25,9 @@ use crate::commands::attach::set_container_once;
 use crate::commands::weave;
 use crate::output::lines;
 use crate::table::Table;
+
+/// The time in which the names of a container that has ended are removed.
+const ENDED_CONTAINER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// List, look up, add and remove names
 #[derive(Debug, Clone, Args)]
@@ -203,12 +211,26 @@ pub(super) async fn docker_args(caller: &mut Caller) -> CommandResult {
 }
 
 pub(super) async fn lookup(caller: &mut Caller, LookupArgs { name }: &LookupArgs) -> CommandResult {
+    let _ = timeout(ENDED_CONTAINER_TIMEOUT, wait_for_ended_containers(&caller.client, name)).await;
     let addresses = match caller.client.lookup(name).await {
         // In Weave Net an unknown name is not an error.
         Err(CallError::Refused { .. }) if weave::is_called_as_weave() => Vec::new(),
         found => found?,
     };
     caller.show(&json!({ "addresses": addresses }), |_| lines(&addresses))
+}
+
+/// Waits while a name leads to an attached container of this host that has ended, of which Docker tells weft afterwards.
+async fn wait_for_ended_containers(client: &Client, name: &str) -> CommandResult {
+    for addr in client.lookup(name).await? {
+        for holder in client.holders(addr).await?.iter().filter(|id| Owner::of(id.as_str()) == Owner::Docker) {
+            let has_ended = !Docker::open().await?.running().await?.iter().any(|id| id.short() == holder.short());
+            while has_ended && client.lookup(name).await?.contains(&addr) {
+                sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The DNS options of `docker run` that make a container use weft's resolver.

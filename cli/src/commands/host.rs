@@ -1,10 +1,12 @@
 //! `weft host`: the hosts of the network.
 
+use std::time::Duration;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use tokio::time::Instant;
 use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Router};
 use weft_api::roster::{HostRole, ListedHost};
 use weft_api::types::Connect;
@@ -19,6 +21,9 @@ use crate::commands::weave;
 use crate::output::{lines, ms};
 use crate::status;
 use crate::table::{Table, or_dash};
+
+/// The time in which hosts notice that a router was killed.
+const DEATH_NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// List, connect and remove hosts
 #[derive(Debug, Clone, Subcommand)]
@@ -302,8 +307,9 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
         addresses: u64,
     }
     let mut taken = Vec::new();
+    let deadline = Instant::now() + DEATH_NOTICE_TIMEOUT;
     for peer in peers {
-        match caller.client.take_over(peer).await {
+        match super::revoke::take_over(&caller.client, peer, deadline).await {
             Ok(answer) => taken.push(TakenOver { peer, addresses: answer.addresses }),
             Err(error) if weave::is_called_as_weave() && error.is_not_found() => {
                 taken.push(TakenOver { peer, addresses: 0 });

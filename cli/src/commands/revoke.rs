@@ -292,7 +292,7 @@ async fn wait_for_new_password(client: &Client, revoked: &Revoked, deadline: Ins
 }
 
 /// Takes over a host's addresses once it is unreachable.
-async fn take_over(client: &Client, host: &str, deadline: Instant) -> Result<TakenOver, CallError> {
+pub(super) async fn take_over(client: &Client, host: &str, deadline: Instant) -> Result<TakenOver, CallError> {
     loop {
         match client.take_over(host).await {
             Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(REVOCATION_POLL_INTERVAL).await,

@@ -1,9 +1,10 @@
 //! The closing messages of `launch` and `connect`: which peers were reached, and what to do next.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::codes::{Code, WithCodes};
-use weft_api::report::{Encryption, Reach, Router, TargetStatus};
+use weft_api::report::{Connection, Encryption, Overlay, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
 use weft_linux::system::executor::block_on;
 
@@ -133,8 +134,20 @@ fn is_answered(router: &Router) -> bool {
     if targets.iter().any(|target| target.connected && !is_reached(router, target)) {
         return false;
     }
+    if router.connections.iter().any(|connection| awaits_fast_datapath(router, connection)) {
+        return false;
+    }
     // A peer's version comes by gossip, together with the settings that there may be warnings about.
     router.peers.iter().filter(|peer| peer.name != router.name).any(|peer| peer.version.is_some())
+}
+
+/// Returns whether a connection over a trusted subnet has neither the fast datapath nor a reason against it yet.
+fn awaits_fast_datapath(router: &Router, connection: &Connection) -> bool {
+    let Ok(address) = connection.address.parse::<SocketAddr>() else {
+        return false;
+    };
+    let is_trusted = router.trusted_subnets.iter().any(|subnet| subnet.contains(address.ip()));
+    is_trusted && connection.overlay == Some(Overlay::Udp) && connection.info.is_empty()
 }
 
 /// Returns whether frames flow to a target, which is a little later than its connection is made.
