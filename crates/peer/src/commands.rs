@@ -480,7 +480,12 @@ impl Peer {
 
     /// Stops dialling these targets.
     pub fn forget(&mut self, request: &api::Forget, now: Now) -> Outcome<()> {
-        self.mesh.router.forget(&parse_targets(&request.targets)?, now.instant);
+        let targets = parse_targets(&request.targets)?;
+        if !self.trust.is_enforced() {
+            self.upkeep.fleet.forget(&targets, &mut self.mesh);
+        }
+        self.mesh.router.forget(&targets, now.instant);
+        self.update_fleet(now);
         Ok(self.reply_when_saved(()))
     }
 

@@ -148,7 +148,7 @@ impl Peer {
                 }
             }
         } else {
-            fleet.note_company(&self.mesh);
+            fleet.keep_company(&mut self.mesh, now);
         }
         self.effects.extend(fleet.take_unsaved().map(Effect::SaveKnownHosts));
     }

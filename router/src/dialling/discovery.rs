@@ -41,6 +41,8 @@ struct DiscoveredPeer {
     relayed: bool,
     /// True if the peer has a relayed connection, and is still dialled directly.
     seeks_direct: bool,
+    /// True if the operator has forgotten the peer, so that it is dialled only while other peers lead to it.
+    is_forgotten: bool,
     /// The refusal that ended the last relayed attempt, if any.
     relay_error: Option<Reason>,
     dial: Dial,
@@ -85,6 +87,7 @@ impl Discovery {
             failed_dials: 0,
             relayed: false,
             seeks_direct: false,
+            is_forgotten: false,
             relay_error: None,
             dial: Dial::at(now + with_jitter(delay, rng)),
         });
@@ -96,6 +99,20 @@ impl Discovery {
                 discovered.dial.connected(conn);
             }
         }
+    }
+
+    /// Records that the operator has forgotten a peer.
+    pub(crate) fn forget(&mut self, peer: PeerName) {
+        self.peers.entry(peer).and_modify(|discovered| discovered.is_forgotten = true);
+    }
+
+    /// Puts a dial off if the operator has forgotten the peer, and returns whether it did.
+    pub(crate) fn postpone_if_forgotten(&mut self, peer: PeerName, now: Instant) -> bool {
+        let Some(forgotten) = self.peers.get_mut(&peer).filter(|discovered| discovered.is_forgotten) else {
+            return false;
+        };
+        forgotten.dial.postpone(now + FIRST_DIAL_DELAY, None);
+        true
     }
 
     /// Forgets which addresses led to this router itself: they may lead to others by now.

@@ -64,6 +64,11 @@ impl Router {
         self.finish(now);
     }
 
+    /// Lets discovery dial a peer only while it is reachable through other peers.
+    pub fn forget_discovered(&mut self, peer: PeerName) {
+        self.discovery.forget(peer);
+    }
+
     /// Stops dialling these peers as targets.
     pub fn forget_peers(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
         let theirs: Vec<Target> = self
@@ -261,6 +266,10 @@ impl Router {
         let due =
             self.discovery.due(|peer| !self.conns.peers.contains_key(&peer) && self.connection_to(peer).is_some(), now);
         for candidate in due {
+            if self.connection_to(candidate.peer).is_none() && self.discovery.postpone_if_forgotten(candidate.peer, now)
+            {
+                continue;
+            }
             let up = self.conns.peers.get(&candidate.peer).and_then(|conn| self.conns.links.up(*conn));
             if up.is_some_and(|up| up.selection.stream.is_some()) {
                 // A dialled connection gains nothing without UDP, and would lose frames until it has found that out.

@@ -6,6 +6,7 @@
 //!                                          └─▶ shares: the allocator's listing
 //! ```
 
+mod company;
 mod seeking;
 mod shares;
 
@@ -61,7 +62,7 @@ impl Fleet {
     pub(crate) fn update(&mut self, permanent: &BTreeSet<PeerName>, mesh: &mut Mesh, config: &Config, now: Now) {
         let reachable = mesh.reachable();
         let owners = mesh.address_owners();
-        self.known.retain(|name, _| permanent.contains(name));
+        self.known.retain(|name, _| permanent.contains(name) && *name != mesh.name());
         for &name in permanent.iter().filter(|name| **name != mesh.name()) {
             let has_share = owners.contains(&name);
             if !has_share && !reachable.contains(&name) && !self.known.contains_key(&name) {
@@ -77,13 +78,7 @@ impl Fleet {
             }
             host.had_share = has_share;
         }
-        let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
-        for status in mesh.router.targets() {
-            targets.entry(status.peer).or_default().insert(status.target);
-        }
-        for (name, host) in &mut self.known {
-            host.targets = targets.remove(&Some(*name)).unwrap_or_default();
-        }
+        self.record_targets(mesh);
         mesh.expect(self.known.iter().filter(|(_, host)| !host.is_removed).map(|(name, _)| *name).collect());
         if config.is_rule_enabled(Rule::Seeking) {
             let away = self.known.iter().filter(|(name, _)| !mesh.links().knows(**name));
@@ -91,10 +86,14 @@ impl Fleet {
         }
     }
 
-    /// Remembers one neighbour in a network without a roster, so that the next run knows that it is not alone.
-    pub(crate) fn note_company(&mut self, mesh: &Mesh) {
-        if self.known.is_empty() {
-            self.known.extend(mesh.links().published().take(1).map(|(name, _)| (name, KnownHost::default())));
+    /// Notes which targets have led to each known host.
+    fn record_targets(&mut self, mesh: &Mesh) {
+        let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
+        for status in mesh.router.targets() {
+            targets.entry(status.peer).or_default().insert(status.target);
+        }
+        for (name, host) in &mut self.known {
+            host.targets = targets.remove(&Some(*name)).unwrap_or_default();
         }
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use weft_router::Target;
 use weft_wire::PeerName;
 
-/// The other hosts that this one has met, by peer name.
+/// The other hosts that this one has met, by peer name. Without a roster, its own addresses are among them.
 pub type KnownHosts = BTreeMap<PeerName, KnownHost>;
 
 /// What was last known of another host.
@@ -24,7 +24,7 @@ pub struct KnownHost {
     pub keeps_shares: Option<bool>,
     /// True if the host owned addresses.
     pub had_share: bool,
-    /// True if an operator has removed the host since it was last reachable.
+    /// True if an operator has removed the host since it was last reachable, or without a roster has forgotten it.
     pub is_removed: bool,
 }
 
