@@ -166,6 +166,13 @@ impl Allocations {
         self.cursor = Some(given.to_bits() + 1);
     }
 
+    /// Makes the first search start at the lower end of a run of free addresses. Shares are cut from the upper end, so
+    /// this peer is the least likely to have given those away in a time that it does not remember.
+    pub(crate) fn start_at_lower_end(&mut self, us: PeerName, subnet: Subnet) {
+        let used_below = self.used.range(..=Addr::from_bits(starting_point(us, subnet))).next_back();
+        self.cursor.get_or_insert(used_below.map_or(0, |(addr, _)| addr.to_bits()).max(Span::hosts(subnet).start));
+    }
+
     /// Returns the number of free addresses in a range that we own.
     pub(crate) fn free_in(&self, span: Span) -> u128 {
         let busy = self.busy_in(span).len();

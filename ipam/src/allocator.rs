@@ -60,8 +60,10 @@ pub struct Allocator {
     space_requests: SpaceRequests,
     /// True if the last request for space was refused because the ring has too many entries.
     ring_full: bool,
-    /// True if a network of this host has its addresses in the pool.
-    pub(crate) expects_requests: bool,
+    /// True while this peer is leaving, and so asks for no addresses.
+    pub(crate) is_leaving: bool,
+    /// True once another peer was reachable. Until then the ring may be that of an old backup.
+    has_met_peer: bool,
     bootstrap: Bootstrap,
     settling: Settling,
     pub(crate) lease: Lease,
@@ -86,7 +88,8 @@ impl Allocator {
             pending: Vec::new(),
             space_requests: SpaceRequests::default(),
             ring_full: false,
-            expects_requests: false,
+            is_leaving: false,
+            has_met_peer: false,
             bootstrap: Bootstrap::new(config.targets),
             settling: Settling::default(),
             lease: Lease::default(),
@@ -195,6 +198,7 @@ impl Allocator {
     /// Sets the reachable peers, excluding this one.
     pub fn set_reachable(&mut self, peers: BTreeSet<PeerName>, now: Instant) {
         let has_new_peers = peers.difference(&self.replica.reachable).next().is_some();
+        self.has_met_peer |= has_new_peers;
         self.replica.reachable = peers;
         self.handle_reachability_change(has_new_peers, now);
     }
@@ -481,7 +485,6 @@ impl Allocator {
     /// is preferred that is not `ephemeral` and owns ranges already. Returns the new owner, or `None`, with nothing
     /// changed, if no peer is reachable or we own nothing.
     pub fn hand_over(&mut self, ephemeral: &BTreeSet<PeerName>, now: Instant) -> Option<PeerName> {
-        self.expects_requests = false;
         let mut ring = self.replica.ring.clone()?;
         let live = self.replica.live_peers();
         let live_owners = ring.entries().values().map(|entry| entry.owner).filter(|owner| live.contains(owner));

@@ -110,6 +110,7 @@ pub struct Pools {
     neighbours: BTreeSet<PeerName>,
     reachable: BTreeSet<PeerName>,
     listing: Listing,
+    is_leaving: bool,
     /// The pools of other peers that this peer cannot join, each with the reason.
     conflicting: BTreeMap<(Subnet, PeerName), AddPoolError>,
     /// The number of conflicting pools that were not recorded because of [`MAX_CONFLICTING`].
@@ -135,6 +136,7 @@ impl Pools {
             priming: BTreeMap::new(),
             removal_requests: BTreeMap::new(),
             listing: Listing::default(),
+            is_leaving: false,
             neighbours: BTreeSet::new(),
             reachable: BTreeSet::new(),
             conflicting: BTreeMap::new(),
@@ -176,17 +178,11 @@ impl Pools {
     /// # Errors
     /// See [`AddPoolError`]; nothing was changed.
     pub fn add(&mut self, subnet: Subnet, now: Instant) -> Result<Subnet, AddPoolError> {
-        let pool = match self.overlapping(subnet) {
-            Some(pool) if pool.prefix() <= subnet.prefix() => pool,
-            Some(pool) => return Err(AddPoolError::Overlaps { pool: subnet, with: pool }),
-            None => self.join(subnet, now).map(|()| subnet)?,
-        };
-        if let Some(allocator) = self.allocators.get_mut(&pool) {
-            allocator.expects_requests = true;
-            allocator.request_shortages(now);
-            allocator.flush();
+        match self.overlapping(subnet) {
+            Some(pool) if pool.prefix() <= subnet.prefix() => Ok(pool),
+            Some(pool) => Err(AddPoolError::Overlaps { pool: subnet, with: pool }),
+            None => self.join(subnet, now).map(|()| subnet),
         }
-        Ok(pool)
     }
 
     /// Requests an address of a subnet, the default one if none is given; see [`Allocator::allocate`].
@@ -272,6 +268,15 @@ impl Pools {
         let new_owners: Vec<_> =
             self.allocators.values_mut().filter_map(|allocator| allocator.hand_over(ephemeral, now)).collect();
         new_owners.first().copied()
+    }
+
+    /// Sets whether this peer is leaving. Meanwhile it asks no other for addresses, which would be lost with it.
+    pub fn set_leaving(&mut self, is_leaving: bool, now: Instant) {
+        self.is_leaving = is_leaving;
+        for allocator in self.allocators.values_mut() {
+            allocator.is_leaving = is_leaving;
+            allocator.advance(now);
+        }
     }
 
     /// Sets the neighbours that are behind metered links. Pools that are added later do not inherit the setting.
@@ -665,7 +670,7 @@ impl Pools {
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
         let mut allocator = Allocator::new(config, saved, seed, now)?;
-        allocator.expects_requests = self.is_configured(pool);
+        allocator.is_leaving = self.is_leaving;
         allocator.removal.is_allowed = !self.is_configured(pool);
         allocator.replica.listing = self.listing.clone();
         // A configured pool is announced before it has a ring: distant peers have no other way to learn that

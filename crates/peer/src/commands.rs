@@ -28,7 +28,7 @@ use crate::survey::{Topic, announce_removal};
 use crate::trust::ConversionContext;
 use crate::warning::{MAX_NAMED, Warning};
 use crate::{
-    Batch, Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData,
+    Batch, Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData, Rule,
     Ticket, convert, passwords, trust,
 };
 
@@ -400,6 +400,9 @@ impl Peer {
     pub fn prepare_reset(&mut self, now: Now) -> Outcome<api::HandedOver> {
         self.upkeep.is_leaving = true;
         self.set_uptime(now);
+        if self.config.is_rule_enabled(Rule::Leaving) {
+            self.upkeep.shares.begin_leaving(&mut self.mesh, now.instant);
+        }
         let heir = self.mesh.hand_over_addresses(now.instant);
         Ok(self.reply_when_saved(api::HandedOver { heir }))
     }

@@ -170,6 +170,10 @@ pub enum Rule {
     Seeking,
     /// A permanent host asks for a share before it needs one.
     Reserves,
+    /// A host that has only the files of a backup uses its shares.
+    Backups,
+    /// A host that has handed its addresses over asks for none.
+    Leaving,
     /// A permanent host needs no lease from the other hosts of the roster.
     Guarantors,
     /// No timer takes the share of a permanent host.

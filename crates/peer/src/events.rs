@@ -107,7 +107,7 @@ impl Peer {
         if self.trust.expire(at) {
             self.derive_trust(now);
         }
-        if self.upkeep.shares.expire(at) {
+        if self.upkeep.shares.expire(&mut self.mesh, at) {
             self.update_fleet(now);
         }
         self.containers.dry_run_labels.expire(&mut self.mesh, at);

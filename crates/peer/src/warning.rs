@@ -65,6 +65,10 @@ pub(crate) enum Warning {
     )]
     RangeStranded { range: String, held: u128, left: u128 },
     #[error(
+        "this host has no share of {range}, so it starts no container there unless the owners are up: bring them back, as `weft network ranges` lists them, or end those that are permanently gone"
+    )]
+    NoShare { range: String },
+    #[error(
         "{host} has another DNS domain, so its names, such as {name}, are unknown here: give all hosts the same --dns-domain"
     )]
     DomainDiffers { host: String, name: String },
@@ -340,6 +344,7 @@ impl Warning {
             Self::NotConnected { host, .. } => return Diagnosis::about(Code::NotConnected, host),
             Self::Predecessor { .. } => Code::HostDown,
             Self::RangeStranded { .. } => return Diagnosis::refining(Code::Limit, "range_stranded"),
+            Self::NoShare { .. } => return Diagnosis::refining(Code::Limit, "no_share"),
             Self::DomainDiffers { .. } => Code::Resolver,
             Self::HostDown { host, .. } => return Diagnosis::about(Code::HostDown, host),
             Self::MoreHostsDown { .. } => Code::MoreHostsDown,

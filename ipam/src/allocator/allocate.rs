@@ -106,6 +106,9 @@ impl Allocator {
             return None;
         }
 
+        if !self.has_met_peer && !self.replica.listing.guarantors.is_empty() {
+            self.replica.allocations.start_at_lower_end(self.replica.config.us, subnet);
+        }
         if let Some(addr) = self.replica.allocations.pick(self.replica.config.us, &pass.usable, subnet, &pass.claimed) {
             self.replica.allocations.set_cursor(addr);
             return Some(self.give(container, addr, subnet.prefix()));
@@ -204,7 +207,7 @@ impl Allocator {
         let Some(id) = self.replica.ring.as_ref().map(Ring::id) else {
             return;
         };
-        let shortages = self.shortages(now);
+        let shortages = if self.is_leaving { BTreeSet::new() } else { self.shortages(now) };
         self.space_requests.set_shortages(&shortages, now);
 
         let mut claims: BTreeMap<PeerName, Vec<Addr>> = BTreeMap::new();

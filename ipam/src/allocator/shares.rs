@@ -1,4 +1,4 @@
-//! Shares in a network with a roster: a host gets a small one before its first container, and more as it uses that up.
+//! Shares in a network with a roster: a host gets a small one of each pool, and more as it uses that up.
 //!
 //! A host thus has addresses when it is alone, and one that vanishes strands few.
 
@@ -19,11 +19,23 @@ const SHARES_TO_SPARE: u128 = 3;
 impl Allocator {
     /// Returns whether this peer should ask for space although no request waits for it.
     pub(super) fn lacks_reserve(&self) -> bool {
+        self.could_get_reserve(|owner| self.replica.is_live(owner))
+    }
+
+    /// Returns whether this peer should have a share, and has none although the pool has room for one.
+    pub fn lacks_share(&self) -> bool {
+        let config = &self.replica.config;
+        let has_none =
+            self.replica.ring.as_ref().is_some_and(|ring| share_of(ring, config.us, config.default_subnet) == 0);
+        has_none && !self.is_leaving && self.could_get_reserve(|_| true)
+    }
+
+    fn could_get_reserve(&self, may_ask: impl Fn(PeerName) -> bool) -> bool {
         let replica = &self.replica;
         let subnet = replica.config.default_subnet;
         let used = replica.allocations.active() as u128;
-        let is_wanted = replica.listing.keeps_reserve && (self.expects_requests || used > 0);
-        let Some(ring) = replica.ring.as_ref().filter(|_| is_wanted && !replica.leaves_to_others(subnet)) else {
+        let is_wanted = replica.listing.keeps_reserve && !replica.leaves_to_others(subnet);
+        let Some(ring) = replica.ring.as_ref().filter(|_| is_wanted) else {
             return false;
         };
         let first = first_share(subnet);
@@ -33,9 +45,8 @@ impl Allocator {
         }
         // While the owner of most addresses is down, half of another host's share is better than none.
         let to_spare = if share == 0 { first / 2 + 2 } else { SHARES_TO_SPARE * first };
-        ring.ranges().any(|(span, entry)| {
-            replica.is_live(entry.owner) && entry.free_in(span.intersect(Span::hosts(subnet))) >= to_spare
-        })
+        ring.ranges()
+            .any(|(span, entry)| may_ask(entry.owner) && entry.free_in(span.intersect(Span::hosts(subnet))) >= to_spare)
     }
 
     /// Returns the part of the `usable` ranges to grant to a peer: at most as much again as it has in the subnet.

@@ -70,6 +70,10 @@ pub(crate) enum Broken {
     NoGuarantors,
     /// A host asks for a share only with its first container.
     NoReserves,
+    /// A host uses its shares only if it remembers the others' releases.
+    NoBackups,
+    /// A host that has handed its addresses over asks for new ones.
+    NoLeaving,
     /// Hosts dial only their targets and what gossip names.
     NoSeeking,
     /// A container is open at once, whoever has had its address.
@@ -107,7 +111,7 @@ pub(crate) enum Broken {
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 49] = [
+    pub(crate) const ALL: [Self; 51] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -139,6 +143,8 @@ impl Broken {
         Self::UnknownLoad,
         Self::NoKeptShares,
         Self::NoGuarantors,
+        Self::NoBackups,
+        Self::NoLeaving,
         Self::NoReserves,
         Self::NoSeeking,
         Self::NoReuse,
@@ -194,6 +200,8 @@ impl Broken {
             Self::UnknownLoad => "load",
             Self::NoKeptShares => "kept-shares",
             Self::NoGuarantors => "guarantors",
+            Self::NoBackups => "backups",
+            Self::NoLeaving => "leaving",
             Self::NoReserves => "reserves",
             Self::NoSeeking => "seeking",
             Self::NoReuse => "reuse",
@@ -250,7 +258,9 @@ impl Broken {
             Self::UnknownLoad => "a path is not judged by a queue that its own frames fill",
             Self::NoKeptShares => "no timer takes the share of a permanent host",
             Self::NoGuarantors => "a permanent host needs no lease",
-            Self::NoReserves => "a host asks for a share before its first container",
+            Self::NoBackups => "the files of a backup suffice to use a host's shares",
+            Self::NoLeaving => "a host that is leaving asks for no addresses",
+            Self::NoReserves => "a host asks for a share of each range before its first container",
             Self::NoSeeking => "hosts of the roster are dialled at their last addresses",
             Self::NoReuse => "a container is closed until no host has its predecessor's labels in force",
             Self::NoRoster => "the roster admits its hosts, whoever has signed their certificates",
@@ -307,7 +317,9 @@ impl Broken {
             Self::UnknownLoad => &["a line is only full"],
             Self::NoKeptShares => &["may give out the same addresses"],
             Self::NoGuarantors => &["gets no address"],
-            Self::NoReserves => &["gets no address"],
+            Self::NoBackups => &["gets no address"],
+            Self::NoLeaving => &["leaves addresses to"],
+            Self::NoReserves => &["lacks a share"],
             Self::NoSeeking => &["cannot connect to"],
             Self::NoReuse => &["by its predecessor's labels"],
             Self::NoRoster => &["cannot connect", "has lost a connection"],
@@ -361,6 +373,8 @@ impl Broken {
             | Self::NoVanishing
             | Self::NoExpiry
             | Self::NoSeeking
+            | Self::NoBackups
+            | Self::NoLeaving
             | Self::NoReserves
             | Self::NoGuarantors
             | Self::NoKeptShares => "year",
@@ -391,6 +405,8 @@ impl Broken {
             Self::NoEndings => Some(weft_peer::Rule::Endings),
             Self::NoKeptShares => Some(weft_peer::Rule::KeptShares),
             Self::NoGuarantors => Some(weft_peer::Rule::Guarantors),
+            Self::NoBackups => Some(weft_peer::Rule::Backups),
+            Self::NoLeaving => Some(weft_peer::Rule::Leaving),
             Self::NoReserves => Some(weft_peer::Rule::Reserves),
             Self::NoSeeking => Some(weft_peer::Rule::Seeking),
             Self::NoReuse => Some(weft_peer::Rule::Reuse),

@@ -59,6 +59,11 @@ impl Disk {
         }
     }
 
+    /// Returns what the manual's backup has: the state file alone.
+    pub(crate) fn backup(&self) -> Self {
+        Self { history: Arc::default(), known_hosts: KnownHosts::new(), ..self.clone() }
+    }
+
     pub(crate) fn saved_pools(&self) -> impl Iterator<Item = SavedPool> {
         self.pools.values().map(|bytes| SavedPool::parse(bytes).unwrap())
     }

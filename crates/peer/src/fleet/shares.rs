@@ -1,7 +1,7 @@
 //! Lets the roster stand in for leases: a permanent host keeps its share until an operator ends it.
 //!
 //! 1. A host votes for no takeover of a permanent host, unless it knows that one to run an earlier release.
-//! 2. So a permanent host needs no acknowledgement from an elector that it has seen with this release.
+//! 2. So a permanent host needs no acknowledgement from an elector, unless it knows the same of that one.
 //! 3. It relies on that only once it has had time to learn the others' rings, since its own may be from a backup.
 
 use std::collections::BTreeSet;
@@ -17,6 +17,8 @@ use crate::{Config, Rule};
 
 /// The time after a start in which other hosts can connect and bring a newer ring.
 const RING_GRACE: Duration = Duration::from_secs(5);
+/// The time after which a host that has handed its addresses over, and still runs, takes its reset to be interrupted.
+const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of dead owners from which their shares are a problem of their own. The first host owns most of a range,
 /// and its being down is reported anyway.
 const MANY_DEAD_OWNERS: usize = 3;
@@ -26,6 +28,8 @@ const MANY_DEAD_OWNERS: usize = 3;
 pub(crate) struct Shares {
     guarantors: BTreeSet<PeerName>,
     grace_until: Option<Instant>,
+    /// The time until which this host asks for no addresses, because it has handed all over.
+    leaving_until: Option<Instant>,
     has_asked_for_ring: bool,
 }
 
@@ -35,16 +39,26 @@ impl Shares {
         Self {
             guarantors: BTreeSet::new(),
             grace_until: (!is_successor).then(|| now + RING_GRACE),
+            leaving_until: None,
             has_asked_for_ring: false,
         }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.grace_until
+        self.grace_until.into_iter().chain(self.leaving_until).min()
     }
 
-    /// Ends the grace after the start if that is due, and returns whether it did.
-    pub(crate) fn expire(&mut self, now: Instant) -> bool {
+    /// Stops asking for addresses, for as long as a reset takes.
+    pub(crate) fn begin_leaving(&mut self, mesh: &mut Mesh, now: Instant) {
+        self.leaving_until = Some(now + RESET_TIMEOUT);
+        mesh.ipam.set_leaving(true, now);
+    }
+
+    /// Runs the timers that are due, and returns whether the grace after the start has ended.
+    pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
+        if self.leaving_until.take_if(|until| *until <= now).is_some() {
+            mesh.ipam.set_leaving(false, now);
+        }
         self.grace_until.take_if(|until| *until <= now).is_some()
     }
 
@@ -63,14 +77,17 @@ impl Shares {
         if self.grace_until.is_none() && mesh.ipam().iter().all(Allocator::is_in_sync) {
             self.guarantors.clone_from(permanent);
         }
-        self.guarantors.retain(|name| may_rely && keeps_shares(name) == Some(true));
+        // A backup does not say which releases the others run, and neither does an invitation.
+        let relies_on_unknown = config.is_rule_enabled(Rule::Backups);
+        self.guarantors
+            .retain(|name| may_rely && *name != mesh.name() && keeps_shares(name).unwrap_or(relies_on_unknown));
         let mut protected = permanent.clone();
         protected.retain(|name| keeps_shares(name) != Some(false) && config.is_rule_enabled(Rule::KeptShares));
         Listing {
             guarantors: self.guarantors.clone(),
             protected,
             grants_small_shares: true,
-            keeps_reserve: is_permanent && config.is_rule_enabled(Rule::Reserves),
+            keeps_reserve: is_permanent && !config.ipam.pools.is_empty() && config.is_rule_enabled(Rule::Reserves),
             ..Listing::default()
         }
     }
@@ -87,8 +104,14 @@ impl Shares {
     }
 }
 
-/// Returns a warning for each range of which dead hosts hold half, or all that this host does not use.
+/// Returns a warning for each range in which this host may soon get no address.
 pub(crate) fn warnings(mesh: &Mesh) -> impl Iterator<Item = Warning> {
+    let lacking = mesh.ipam().iter().filter(|pool| mesh.knows_who_is_down() && pool.lacks_share());
+    lacking.map(|pool| Warning::NoShare { range: pool.pool().to_string() }).chain(stranded_ranges(mesh))
+}
+
+/// Returns a warning for each range of which dead hosts hold half, or all that this host does not use.
+fn stranded_ranges(mesh: &Mesh) -> impl Iterator<Item = Warning> {
     mesh.ipam().iter().map(Allocator::status).filter_map(|pool| {
         let (alive, dead): (Vec<&_>, Vec<&_>) = pool.owners.iter().partition(|owner| owner.reachable);
         let held: u128 = dead.iter().map(|owner| owner.addresses).sum();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use weft_api::codes::Code;
 use weft_api::roster::HostRole;
 use weft_gossip::Kind;
+use weft_ipam::Subnet;
 use weft_wire::PeerName;
 
 use super::{MACHINES, Year, settings};
@@ -56,12 +57,13 @@ impl Year {
     /// Checks that a new container on a random host gets an address.
     pub(super) fn check_that_addresses_come(&mut self) {
         let n = self.any_host(|_, _| true);
-        self.check_that_an_address_comes_on(n);
+        self.check_that_an_address_comes_in(n, None);
     }
 
-    /// Checks that a new container on this host gets an address, and returns the container.
-    pub(super) fn check_that_an_address_comes_on(&mut self, n: usize) -> usize {
-        let c = self.world.launch(n);
+    /// Checks that a new container on this host gets an address of this range or the default one, and returns it.
+    pub(super) fn check_that_an_address_comes_in(&mut self, n: usize, range: Option<Subnet>) -> usize {
+        let c = self.world.model.add_container(n, range);
+        self.world.attach_container(c);
         self.wait_until_no_problem(|year| {
             let pools = year.world.peers[n].up().ipam().iter();
             let pending: Vec<_> = pools.flat_map(|pool| pool.status().pending).collect();
@@ -155,6 +157,10 @@ impl Year {
         let mut owners = pools.iter().flat_map(|pool| &pool.owners);
         if let Some(owner) = owners.find(|owner| !expected.contains_key(&owner.peer)) {
             return Some(format!("leaves addresses to {}, which has ended", owner.peer));
+        }
+        let shares = pools.iter().filter(|pool| pool.owners.iter().any(|owner| owner.peer == peer.name));
+        if !ephemeral.contains(&peer.name) && shares.count() <= self.ranges.len() {
+            return Some("lacks a share of a range".to_owned());
         }
 
         // A revision whose signature is no longer valid has the time 0, and would be dropped soon.

@@ -1,18 +1,21 @@
 //! The story `year`: a year in the life of a network with certificates.
 //!
 //! The story has *chapters*, weeks apart, each with one action of the operator: `hosts` has those about hosts, `keys`
-//! those about the network key and the clocks, and `outages` the incidents that need no operator. Meanwhile a host may
-//! be down or cut off. After each chapter, `checks` waits until the network is in the state that the operator expects.
+//! those about the network key and the clocks, `ranges` those about projects, and `outages` the incidents that need no
+//! operator. Meanwhile a host may be down or cut off. After each chapter, `checks` waits until the network is in the
+//! state that the operator expects.
 
 mod checks;
 mod hosts;
 mod keys;
 mod outages;
+mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft_api::roster::HostRole;
+use weft_ipam::Subnet;
 use weft_router::Identity;
 use weft_trust::Token;
 
@@ -34,7 +37,7 @@ const CHAPTER_INTERVAL_SECS: u64 = 45 * 86_400;
 /// One action of the operator, or one incident in the network.
 type Chapter = fn(&mut Year);
 
-const CHAPTERS: [(&str, Chapter); 15] = [
+const CHAPTERS: [(&str, Chapter); 17] = [
     ("invite", Year::invite),
     ("clone", Year::clone_a_host),
     ("restore", Year::restore_a_backup),
@@ -50,6 +53,8 @@ const CHAPTERS: [(&str, Chapter); 15] = [
     ("split", Year::split_the_sites),
     ("move", Year::move_hosts),
     ("boot alone", Year::boot_alone),
+    ("project", Year::start_a_project),
+    ("restore alone", Year::restore_alone),
 ];
 
 /// The simulated network, with the state that its operator expects.
@@ -61,6 +66,8 @@ struct Year {
     holder: usize,
     /// The ids of all policies that an admin has applied.
     policies: BTreeSet<String>,
+    /// The ranges of the projects that have been started.
+    ranges: Vec<Subnet>,
     backups: BTreeMap<usize, Disk>,
     /// The keys and disks of the hosts whose certificates have ended.
     ended: Vec<(Identity, Disk)>,
@@ -112,6 +119,7 @@ impl Year {
             roles: [(0, HostRole::Admin)].into(),
             holder: 0,
             policies: BTreeSet::new(),
+            ranges: Vec::new(),
             backups: BTreeMap::new(),
             ended: Vec::new(),
             absent: None,
@@ -124,6 +132,9 @@ impl Year {
         year.world.run_command(0, |peer, now| peer.convert(false, &secrets, now));
         year.world.launch(0);
         year.check();
+        if year.world.chance(500) {
+            year.start_a_project();
+        }
         year.world.peers[0].settings = settings(0);
         year
     }
@@ -136,7 +147,7 @@ impl Year {
         }
         let n = self.any_host(|_, _| true);
         if self.world.peers[n].up.is_some() {
-            self.backups.entry(n).or_insert_with(|| self.world.peers[n].disk.clone());
+            self.backups.entry(n).or_insert_with(|| self.world.peers[n].disk.backup());
         }
     }
 

@@ -25,7 +25,7 @@ impl Year {
                 year.world.run_secs(20);
             }
             year.check_shares(hosts);
-            let containers: Vec<_> = hosts.iter().map(|n| year.check_that_an_address_comes_on(*n)).collect();
+            let containers: Vec<_> = hosts.iter().map(|n| year.check_that_an_address_comes_in(*n, None)).collect();
             let addresses: BTreeSet<_> = containers.iter().map(|c| year.world.model.address(*c)).collect();
             assert_eq!(addresses.len(), hosts.len(), "an address is in use twice {}", year.world.replay_hint());
             year.world.net.heal();
@@ -64,7 +64,7 @@ impl Year {
             hosts.iter().for_each(|n| year.world.kill(*n, true));
             let n = standby.unwrap_or_else(|| year.any_host(|_, _| true));
             year.world.start(n);
-            year.check_that_an_address_comes_on(n);
+            year.check_that_addresses_come_in_all_ranges(n);
         });
     }
 
