@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use weft_gossip::Capability;
+use weft_router::Target;
 use weft_wire::PeerName;
 
 pub(crate) use self::shares::{Shares, warnings};
@@ -29,6 +30,8 @@ const MAX_ADDRESSES: usize = 3;
 pub(crate) struct Fleet {
     known: KnownHosts,
     saved: KnownHosts,
+    /// The targets of a host that remembers no other, as after a restore. They have led to hosts of its roster.
+    restored_targets: Vec<Target>,
     started: Instant,
 }
 
@@ -40,7 +43,13 @@ impl Fleet {
                 mesh.router.attribute_target(target, *name);
             }
         }
-        Self { saved: known.clone(), known, started: now }
+        let restored = mesh.router.targets().into_iter().filter(|_| known.is_empty());
+        Self {
+            restored_targets: restored.map(|status| status.target).collect(),
+            saved: known.clone(),
+            known,
+            started: now,
+        }
     }
 
     pub(crate) fn known(&self) -> &KnownHosts {
@@ -78,11 +87,25 @@ impl Fleet {
             }
             host.had_share = has_share;
         }
+        self.attribute_restored_targets(mesh);
         self.record_targets(mesh);
         mesh.expect(self.known.iter().filter(|(_, host)| !host.is_removed).map(|(name, _)| *name).collect());
         if config.is_rule_enabled(Rule::Seeking) {
             let away = self.known.iter().filter(|(name, _)| !mesh.links().knows(**name));
             mesh.seek(seeking::choose(mesh.name(), away, now.since(self.started)), now.instant);
+        }
+    }
+
+    /// Once all hosts are back, takes a restored target that has led to nobody for the former address of one of them.
+    fn attribute_restored_targets(&mut self, mesh: &mut Mesh) {
+        let is_complete = mesh.knows_who_is_down() && self.known.values().all(|host| host.down_since.is_none());
+        let Some(&anybody) = self.known.keys().next().filter(|_| is_complete) else {
+            return;
+        };
+        for target in std::mem::take(&mut self.restored_targets) {
+            if mesh.router.targets().iter().any(|status| status.target == target && status.peer.is_none()) {
+                mesh.router.attribute_target(&target, anybody);
+            }
         }
     }
 

@@ -33,7 +33,7 @@ pub(super) fn problems(hosts: &[&Host], survey: &SurveyWithCodes) -> Vec<Problem
     }
     let surveyed = hosts.iter().map(|host| host.name).chain(survey.silent.iter().map(|host| host.name));
     let known: BTreeSet<PeerName> = surveyed.chain(survey.remedies.keys().copied()).collect();
-    let lost: Vec<Problem> = hosts.iter().flat_map(|host| lost_targets(host, &known, hosts.len() == 1)).collect();
+    let lost: Vec<Problem> = hosts.iter().flat_map(|host| lost_targets(host, &known, survey)).collect();
     let mut problems = Vec::new();
     // An isolated host that already reports why need not list every other host as missing.
     if hosts.len() > 1 || lost.is_empty() {
@@ -172,11 +172,14 @@ fn with_remedy(info: &str, diagnosis: &Diagnosis, port: u16) -> String {
 }
 
 /// Reports a host's targets that have never answered, that belong to no `known` host, or that keep it out.
-fn lost_targets(host: &Host, known: &BTreeSet<PeerName>, is_alone: bool) -> Vec<Problem> {
+fn lost_targets(host: &Host, known: &BTreeSet<PeerName>, survey: &SurveyWithCodes) -> Vec<Problem> {
+    let is_alone = survey.hosts.len() == 1;
     let mut problems = Vec::new();
     for (target, diagnosis) in host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves) {
         let text = match target.peer {
             None if REFUSALS.contains(&diagnosis.code) => target.info.clone(),
+            // It may be the only way to the hosts of the roster, which are named as down.
+            None if is_alone && !survey.remedies.is_empty() => continue,
             None => format!("{}; if no host is there: weft host forget {}", target.info, target.target),
             Some(_) if is_alone && REFUSALS.contains(&diagnosis.code) => target.info.clone(),
             Some(peer) if known.contains(&peer) => continue,
