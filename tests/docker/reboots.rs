@@ -169,7 +169,7 @@ fn reboot_behind_nginx(reboots: usize) {
                 assert!(got.code != Some(0) || got.stdout.trim() == name, "{name} has the pages of {}", got.stdout);
                 ensure(got.code == Some(0), format!("{name}: {got:?}"))?;
             }
-            Ok(())
+            Ok::<_, String>(())
         });
         if boot < reboots {
             if boot % 2 == 0 {

@@ -50,8 +50,7 @@ fn expect(bed: &Bed, codes: &[&str]) -> Vec<Value> {
     eventually(&format!("the check finds {codes:?}"), COMMAND_TIMEOUT, || {
         let result: Value = serde_json::from_str(&bed.on("node01", &["weft", "check", "--json"]).stdout).unwrap();
         let problems = result["findings"].as_array().unwrap();
-        ensure(problems.iter().map(|problem| &problem["code"]).eq(codes), result.to_string())?;
-        Ok(problems.clone())
+        ensure(problems.iter().map(|problem| &problem["code"]).eq(codes), result.to_string()).map(|()| problems.clone())
     })
 }
 
