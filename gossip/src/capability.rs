@@ -56,7 +56,7 @@ mod tests {
             ("version=1.0.0 can=rekey", false),
         ] {
             let value = format!("nickname=a uid=1 port=1 mtu=1376 started=1 addresses= {fields}");
-            let Ok(Entry::Peer(info)) = Entry::parse("peer", &value) else { panic!("{value}") };
+            let Ok(Some(Entry::Peer(info))) = Entry::parse("peer", &value) else { panic!("{value}") };
             assert_eq!(info.can(Capability::HostMessages), expected, "{fields}");
         }
     }

@@ -1,6 +1,5 @@
 //! `weft host`: the hosts of the network.
 
-use std::time::Duration;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::bail;

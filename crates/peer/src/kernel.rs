@@ -55,7 +55,12 @@ impl Kernel {
     pub(crate) fn object_errors(&self, part: Part) -> impl Iterator<Item = (&str, &str)> {
         self.errors(part).iter().filter_map(|error| match &error.subject {
             Subject::Object(name) => Some((name.as_str(), error.message.as_str())),
-            Subject::Host | Subject::Exposed | Subject::Tracking | Subject::Routes(_) | Subject::Services(_) => None,
+            Subject::Host
+            | Subject::Exposed
+            | Subject::Tracking
+            | Subject::Routes(_)
+            | Subject::Services(_)
+            | Subject::Floods(_) => None,
         })
     }
 

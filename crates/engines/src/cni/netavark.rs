@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::Write;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 

@@ -162,6 +162,7 @@ fn log(reconciler: &impl Reconcile, ReconcileFault { subject, message: why }: &R
         // Every container is in this state between its registration and its link.
         Subject::Routes(port) => debug!(port, why, "a container lacks its gateway routes"),
         Subject::Services(port) => debug!(port, why, "a container lacks its services"),
+        Subject::Floods(port) => warn!(port, why, "a container's broadcasts are dropped"),
     }
 }
 
