@@ -36,6 +36,7 @@ const TOOLS: &[(&str, &str)] = &[
     ("ethtool", "ethtool"),
     ("sysctl", "procps"),
     ("strace", "strace"),
+    ("curl", "curl"),
     ("/usr/bin/python3", "python3"),
 ];
 

@@ -68,7 +68,7 @@ fn outdated_files_and_a_host_without_weft_start_no_database_and_none_of_it_needs
     let bed = hosts(2);
     let file = "services:
   db: {<<: *server, deploy: {replicas: 1, placement: {constraints: [node.hostname == node01]}}}
-  web: {<<: *server, volumes: [], depends_on: [db]}";
+  web: {<<: *server, volumes: [], tmpfs: /data, depends_on: [db]}";
     bed.on_all(|bed, host| write(bed, host, "shop", file));
     // The tests' own programs lie where only root may look.
     let prepare = "chown -R 1000 .; cp $(which weft docker) /opt/; cd /usr/local/lib/docker/cli-plugins

@@ -13,7 +13,9 @@ const PLACE: &str = "weft setup compose --place db=node01 --place web=node02; do
 fn check_and_trace_name_each_mistake_in_a_project() {
     let bed = hosts(2);
     let on_both = |line: &str| bed.on_all(|bed, host| drop(within(bed, host, "shop", line)));
-    bed.on_all(|bed, host| write(bed, host, "shop", "services: {db: *server, web: {<<: *server, volumes: []}}"));
+    bed.on_all(|bed, host| {
+        write(bed, host, "shop", "services: {db: *server, web: {<<: *server, volumes: [], tmpfs: /data}}")
+    });
 
     within(&bed, "node01", "shop", "weft setup compose; docker compose up -d db");
     within(

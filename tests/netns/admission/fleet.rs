@@ -57,9 +57,11 @@ fn the_predecessor_of_a_reinstalled_host_is_named_with_a_command_that_works_and_
     assert!(said.contains(&advice) && said.contains("runs at each boot"), "{said}");
     wait_for_output(&lab, "host1", "weft check || true", &advice);
     lab.sh("host1", "weft admin add host2; weft host revoke host2");
-    assert!(lab.sh("host1", "weft host revoke host2 2>&1").contains("the one that is up is not"));
+    assert!(lab.sh("host1", "! weft host revoke host2 2>&1").contains("the one that is up is not"));
     wait_until_healthy(&lab, "host3");
     assert!(lab.sh("host3", "weft admin show | grep This").contains("admin"));
+    lab.sh("host1", "echo y | script -qec 'weft host revoke host2' /dev/null");
+    wait_for_output(&lab, "host1", "weft check || true", "1 host,");
 }
 
 #[test]
@@ -91,6 +93,46 @@ fn without_a_roster_a_former_neighbour_is_not_dialled() {
     // The first dial of a known host comes within five seconds, and would be listed as failed.
     lab.sh("host1", "weft stop; weft launch; sleep 6");
     assert_eq!(lab.report("host1").router.connections, []);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn without_a_roster_a_host_that_has_moved_finds_its_neighbour() {
+    let lab = Lab::bare("wanderer", 2, 0);
+    lab.sh("host1", "weft launch");
+    lab.sh("host2", "weft launch host1");
+    wait_for_output(&lab, "host1", "cat /var/lib/weft/neighbours.json", "198.18.0.2");
+    lab.sh("host1", "weft stop; ip addr flush dev eth0; ip addr add 198.18.0.101/24 dev eth0; weft launch");
+    wait_for_output(&lab, "host1", "weft check || true", "1 link");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_restored_host_works_alone_names_the_others_and_is_content_when_they_return_elsewhere() {
+    let lab = Lab::up("restored", 3, 1, &[]);
+    for host in ["host1", "host2", "host3"] {
+        lab.sh(host, "weft stop");
+    }
+    lab.sh("host3", "find /var/lib/weft -type f ! -name state.json -delete; weft launch");
+    attach_new(&lab, "host3", 1);
+    wait_for_output(&lab, "host3", "weft check || true", "host2: unreachable");
+    assert!(!lab.sh("host3", "weft check || true").contains("forget"));
+
+    lab.sh("host1", "ip addr flush dev eth0; ip addr add 198.18.0.101/24 dev eth0; weft launch");
+    lab.sh("host2", "weft launch");
+    wait_until_healthy(&lab, "host3");
+}
+
+#[test]
+#[ignore = "needs root and older releases"]
+fn a_host_that_is_too_old_for_a_name_is_named_by_the_change_and_by_the_check() {
+    let lab = Lab::bare("old-names", 2, 0);
+    super::joining::launch_release(&lab, &release("0.3.0"), 2);
+    let name = "{apiVersion: weft/v1, kind: Name, metadata: {name: printer}, spec: {addresses: [192.0.2.7]}}";
+    let said = lab.sh("host1", &format!("weft restart; echo '{name}' | weft apply -f - 2>&1; ! weft check"));
+    assert_eq!(said.matches("host2 is too old").count(), 2, "{said}");
+    lab.sh("host2", "weft restart");
+    wait_until_healthy(&lab, "host1");
 }
 
 #[test]

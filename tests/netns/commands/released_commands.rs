@@ -1,16 +1,21 @@
 //! Every command, flag and variable of the released programs still works.
 //!
 //! `released_commands.txt` lists them, a command on each line. Where `WEFT_RELEASED` names those programs, the list is
-//! checked against them, and their output is compared.
+//! checked against them, and their output is compared. `released_behaviour.txt` has ordinary uses, which run with the
+//! last release and with this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
 
+use serde_json::Value;
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::{built, released};
+use support::programs::{built, last_release, on_hosts, release, released};
 use support::{Outcome, ensure, eventually, run};
 
 const LIST: &str = include_str!("released_commands.txt");
+const BEHAVIOUR: &str = include_str!("released_behaviour.txt");
 
 /// The flags of each command. A flag with an environment variable also appears as `--flag=VARIABLE`.
 type Surface = BTreeMap<String, BTreeSet<String>>;
@@ -204,4 +209,109 @@ fn run_released_spellings(release: Option<&str>) {
     for line in ["dns-remove 192.0.2.7", "hide", "forget host2", "detach netns:c1", "stop"] {
         run_line("weft", line).success();
     }
+}
+
+#[test]
+#[ignore = "needs root and the last release"]
+fn ordinary_uses_end_as_with_the_last_release_except_for_its_listed_faults() {
+    let (before, now) = play_with_both("last", &last_release(), &on_hosts());
+    let mut complaints = Vec::new();
+    for ((step, before), now) in steps().iter().zip(&before).zip(&now) {
+        let mends_fault = step.fault_of("0.4.0").is_some();
+        if now.code != Some(step.code) || differs(before, now) != mends_fault {
+            complaints.push(format!("{step:?}\n  before: {before:?}\n  now: {now:?}"));
+        }
+    }
+    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+}
+
+#[test]
+#[ignore = "needs root and older releases"]
+fn the_table_finds_what_release_0_4_0_broke() {
+    let (before, after) = play_with_both("older", &release("0.3.0"), &release("0.4.0"));
+    let steps = steps();
+    let outcomes = steps.iter().zip(before.iter().zip(&after));
+    let differing = outcomes.filter(|(_, (before, after))| differs(before, after));
+    let found = Vec::from_iter(differing.filter_map(|(step, _)| step.fault_of("0.4.0"))).join("\n");
+    for subject in ["multicast", "stolen host", "password", "interface name", "host bits"] {
+        assert!(found.contains(subject), "{subject} is not among:\n{found}");
+    }
+}
+
+/// A line of `released_behaviour.txt`.
+#[derive(Debug)]
+struct Step {
+    node: &'static str,
+    code: i32,
+    /// True if the line is repeated until it ends with its code.
+    is_awaited: bool,
+    line: &'static str,
+    remark: &'static str,
+}
+
+impl Step {
+    fn fault_of(&self, release: &str) -> Option<&'static str> {
+        self.remark.strip_prefix(release)
+    }
+}
+
+fn steps() -> Vec<Step> {
+    let lines = BEHAVIOUR.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let steps = lines.map(|text| {
+        let (text, remark) = text.split_once(" # ").unwrap_or((text, ""));
+        let [node, code, line] = Vec::from_iter(text.splitn(3, ' '))[..] else { panic!("{text}") };
+        Step {
+            node,
+            code: code.trim_start_matches('~').parse().unwrap(),
+            is_awaited: code.starts_with('~'),
+            line,
+            remark,
+        }
+    });
+    steps.collect()
+}
+
+fn play_with_both(name: &str, older: &str, newer: &str) -> (Vec<Outcome>, Vec<Outcome>) {
+    thread::scope(|scope| {
+        let before = scope.spawn(|| play(&format!("{name}-a"), older));
+        let after = play(&format!("{name}-b"), newer);
+        (before.join().unwrap(), after)
+    })
+}
+
+/// Runs all steps in a lab in which `weft` is this program.
+fn play(name: &str, program: &str) -> Vec<Outcome> {
+    let lab = Lab::bare(name, 8, 1);
+    let shared = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(program, shared.path().join("weft")).unwrap();
+    let outcomes = steps().into_iter().map(|step| {
+        let script = format!("cd {}; PATH=$PWD:$PATH; {}", shared.path().display(), step.line);
+        // A known fault would only make the wait as long as possible.
+        let is_hopeless = program != on_hosts() && step.fault_of("0.4.0").is_some();
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT * if is_hopeless { 1 } else { 4 };
+        loop {
+            let outcome = lab.exec(step.node, &["bash", "-c", &script]);
+            if !step.is_awaited || outcome.code == Some(step.code) || Instant::now() >= deadline {
+                return outcome;
+            }
+            thread::sleep(Duration::from_millis(300));
+        }
+    });
+    outcomes.collect()
+}
+
+/// Returns whether the exit code has changed, or a key of the JSON output is gone.
+fn differs(before: &Outcome, after: &Outcome) -> bool {
+    let [old, new] = [before, after].map(|outcome| keys_in(&serde_json::from_str(&outcome.stdout).unwrap_or_default()));
+    before.code != after.code || !old.is_subset(&new)
+}
+
+/// Returns the paths of all keys, apart from those in maps whose keys are data: versions, peers and reasons for drops.
+fn keys_in(value: &Value) -> BTreeSet<String> {
+    let mut paths: BTreeSet<_> = value.as_array().into_iter().flatten().flat_map(keys_in).collect();
+    for (key, inner) in value.as_object().into_iter().flatten().filter(|(key, _)| !key.contains(['.', ':'])) {
+        paths.insert(key.clone());
+        paths.extend(keys_in(inner).iter().filter(|_| key != "drops").map(|path| format!("{key}.{path}")));
+    }
+    paths
 }

@@ -18,6 +18,17 @@ pub(crate) const FASTDP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "needs root"]
+fn the_next_command_finds_a_new_link_fast_and_a_killed_router_dead() {
+    let lab = Lab::bare("next-line", 2, 0);
+    let launch = format!("weft launch {}", TRUST_LAN.join(" "));
+    lab.sh("host1", &launch);
+    lab.sh("host2", &format!("{launch} host1; weft status connections | grep unencrypted"));
+    lab.crash("host2");
+    lab.sh("host1", "weft rmpeer host2");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn unicast_frames_between_trusting_hosts_take_the_fast_datapath() {
     let lab = fast_lab("fastdp");
     let shown = lab.ok("host1", &["weft", "status", "connections"]);
