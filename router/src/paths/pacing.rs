@@ -137,7 +137,7 @@ impl Paths {
         Plan {
             pace: Some(pace),
             is_quick,
-            is_budgeted: is_quick && !self.has_frames(now) && path.budget.has_tokens(now),
+            is_budgeted: is_quick && !self.has_frames(now) && path.budget.has_reserve(now),
             probes_size: is_address_verified && needs_mtu,
             open_at: self.next_opening(path, is_urgent, now),
         }
@@ -147,7 +147,9 @@ impl Paths {
     fn sampling_interval(&self, path: &Path, is_in_question: bool, usual: Duration, now: Instant) -> Duration {
         let has_frames = self.has_frames(now);
         let quality = &path.liveness.quality;
-        let may_be_repaired = !self.is_metered() && quality.is_recovering(CLEAN_PERIOD.div_duration_f32(usual) as u32);
+        let clean_run =
+            if path.budget.has_reserve(now) { CLEAN_PERIOD.div_duration_f32(usual) as u32 } else { LONG_CLEAN_RUN };
+        let may_be_repaired = !self.is_metered() && quality.is_recovering(clean_run);
         if may_be_repaired || is_in_question && (has_frames || path.budget.has_tokens(now)) {
             QUICK_SAMPLE_INTERVAL
         } else if has_frames && quality.loss() != Loss::Tolerable {
@@ -221,8 +223,10 @@ const IDLE_STANDBY_INTERVAL: Duration = Duration::from_secs(15);
 const METERED_STANDBY_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between heartbeats while a verdict on the path's delay or loss is in question.
 const QUICK_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// The time for which a lossy path must have lost no heartbeat to be sampled quickly, whatever its budget.
+/// The time for which a lossy path must have lost no heartbeat to be sampled quickly.
 const CLEAN_PERIOD: Duration = Duration::from_secs(30);
+/// The number of clean samples that is so rare on a lossy path that quick samples after it need no budget.
+const LONG_CLEAN_RUN: u32 = 18;
 /// The most links of a host that each take quick samples at the full rate: all links in a network of five hosts.
 const MAX_LINKS_AT_FULL_RATE: u32 = 4;
 /// The interval between heartbeats on a lossy path while frames flow, so that its recovery shows within seconds.

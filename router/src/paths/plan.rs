@@ -49,9 +49,16 @@ impl Budget {
     pub(super) fn has_tokens(self, now: Instant) -> bool {
         self.full_at < now + IDLE_SAMPLE_REFILL_INTERVAL * IDLE_SAMPLE_BUDGET
     }
+
+    /// Returns whether any of the further tokens are left that only a path which seems repaired may use.
+    pub(super) fn has_reserve(self, now: Instant) -> bool {
+        self.full_at < now + IDLE_SAMPLE_REFILL_INTERVAL * (IDLE_SAMPLE_BUDGET + REPAIR_RESERVE)
+    }
 }
 
 /// The most quick samples that a path of an idle link may take in one burst: enough for a lossy path to recover.
 const IDLE_SAMPLE_BUDGET: u32 = 400;
+/// The tokens for telling a repair from luck. Lasting loss uses them up in about a quarter of an hour.
+const REPAIR_RESERVE: u32 = 150;
 /// The time in which the budget of an idle path gains one sample, which gives some 1,400 a day.
 const IDLE_SAMPLE_REFILL_INTERVAL: Duration = Duration::from_secs(60);

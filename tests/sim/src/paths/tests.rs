@@ -104,15 +104,17 @@ fn hosts_fall_back_to_tcp_and_return_without_losing_their_link() {
 }
 
 #[test]
-fn an_idle_link_is_called_lossy_for_at_most_a_minute_after_its_repair() {
-    for (seed, lossy_secs, tcp_loss) in [(1, 60, 0), (2, 60, 100), (3, 1800, 0), (4, 1800, 100)] {
+fn an_idle_link_is_called_lossy_for_a_minute_after_its_repair_or_for_five_after_long_loss() {
+    for (seed, lossy_secs, tcp_loss, limit) in
+        [(1, 60, 0, 60), (2, 300, 100, 60), (3, 7200, 0, 300), (4, 7200, 100, 300)]
+    {
         let mut world = Traffic::begin(hosts(seed, 2, |_| {})).world;
         world.run_secs(120);
         set_both_ways(&mut world, UPLINK, Flaw { udp_loss: 100, tcp_loss, ..Flaw::default() });
         world.run_secs(lossy_secs);
         assert!([0, 1].iter().any(|n| world.connection_errors(*n).concat().contains("UDP loses")), "{seed}");
         set_both_ways(&mut world, UPLINK, Flaw::default());
-        world.run_secs(60);
+        world.run_secs(limit);
         assert_eq!([0, 1].map(|n| world.connection_errors(n).concat()), ["", ""], "{seed}");
     }
 }
