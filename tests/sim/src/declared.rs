@@ -251,7 +251,7 @@ fn a_declared_services_name_hides_its_backends_but_not_an_unrelated_container_of
 
 #[test]
 fn the_end_of_a_service_costs_each_host_about_the_same_in_a_larger_network() {
-    let [few, many] = [4, 20].map(|hosts| {
+    let traffic = |hosts, ends| {
         let mut world = World::with_peers(1, hosts);
         world.has_objects = true;
         (1..hosts).for_each(|n| world.connect(n, 0));
@@ -259,12 +259,13 @@ fn the_end_of_a_service_costs_each_host_about_the_same_in_a_larger_network() {
         world.settle();
         let c = declare(&mut world, 1);
         world.run_secs(180);
-        let start = world.net.traffic.bytes;
+        if ends {
+            world.remove(c);
+        }
         world.run_secs(5);
-        let at_rest = world.net.traffic.bytes - start;
-        world.remove(c);
-        world.run_secs(5);
-        (world.net.traffic.bytes - start).saturating_sub(2 * at_rest) as f64 / hosts as f64
-    });
+        world.net.traffic.bytes as f64 / hosts as f64
+    };
+    // Periodic traffic differs from one period to the next, so the same run without the end is subtracted.
+    let [few, many] = [4, 20].map(|hosts| traffic(hosts, true) - traffic(hosts, false));
     assert!(many < 2.0 * few + 2000.0, "{few} and {many} bytes");
 }
