@@ -31,6 +31,15 @@ pub struct AppliedManifests {
     pub opened_ingress: Vec<IpAddr>,
     /// The same for outgoing traffic.
     pub opened_egress: Vec<IpAddr>,
+    /// A sentence for each protection or thing in use that ends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<String>,
+    /// Sentences about the connections that policies have denied, and allow from then on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub openings: Vec<String>,
+    /// Sentences about documents that have no effect at present.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The change of one object.

@@ -18,6 +18,56 @@ pub struct Problem {
     pub id: String,
     /// The time at which the problem was first seen, in Unix seconds; `None` from a router before release 0.4.0.
     pub since: Option<u64>,
+    /// What the problem is about; `None` from a router before release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Subject>,
+}
+
+/// What a problem is about. With the code, it tells the problem from all others.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Subject {
+    /// The kind of thing.
+    pub kind: SubjectKind,
+    /// The thing's name among those of its kind.
+    pub name: String,
+}
+
+/// A kind of [`Subject`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SubjectKind {
+    /// The routers that report the problem. The name is empty, or that of a part.
+    Router,
+    /// A host.
+    Host,
+    /// The connection from a host to another host or to a target.
+    Link,
+    /// The difference between what hosts know, by its checksum.
+    Difference,
+    /// An IP address, a MAC address or a subnet.
+    Address,
+    /// A DNS name.
+    Name,
+    /// A container.
+    Container,
+    /// A network of Docker.
+    Network,
+    /// A Compose project, or `PROJECT/PART`.
+    Project,
+    /// A policy, service, gateway or name, as in `service web`.
+    Object,
+    /// A kind of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl SubjectKind {
+    /// Returns the subject of this kind with a name.
+    pub fn named(self, name: impl ToString) -> Subject {
+        Subject { kind: self, name: name.to_string() }
+    }
 }
 
 /// An item of the response to `GET /events/{after}`: something that a host has seen happen.
@@ -28,7 +78,7 @@ pub struct Event {
     pub number: u64,
     /// The time, in Unix seconds.
     pub time: u64,
-    /// `host`, `path`, `gateway`, `object` or `problem`.
+    /// `host`, `path`, `gateway`, `object`, `usage` or `problem`.
     pub kind: String,
     /// The host or object that the event is about.
     pub subject: String,

@@ -182,4 +182,11 @@ pub enum Change {
     TrustOnly(String),
     /// This host restarts with another DNS domain, or without DNS.
     Domain(Option<String>),
+    /// Objects of one kind are removed.
+    Remove {
+        /// `policy`, `service` or `gateway`.
+        kind: String,
+        /// The names of the objects.
+        names: Vec<String>,
+    },
 }

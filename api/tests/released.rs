@@ -4,7 +4,14 @@
 //! Programs may build the released structs by literals and match the enums exhaustively, so these cannot gain a member
 //! either. New data goes into a new type that is `#[non_exhaustive]`.
 #![cfg(feature = "client")]
-#![allow(dead_code, unused_imports, unused_variables, clippy::all, reason = "the recorded code is only compiled")]
+#![allow(
+    dead_code,
+    deprecated,
+    unused_imports,
+    unused_variables,
+    clippy::all,
+    reason = "the recorded code is only compiled"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};
