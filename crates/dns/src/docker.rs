@@ -66,6 +66,17 @@ pub fn stays_in_scope(name: &Name) -> bool {
     name.is_unlisted() && of_kind(name, ID).is_none()
 }
 
+/// Returns whether a record stands for a name with dots that a user has given to a container.
+pub fn is_dotted(name: &Name) -> bool {
+    of_kind(name, DOTTED).is_some()
+}
+
+/// Returns whether a raw query asks for the IPv4 address of a name with dots, as for a server on the internet.
+pub fn asks_for_dotted_name(query: &[u8]) -> bool {
+    Query::parse(query)
+        .is_ok_and(|query| query.kind == kind::A && query.name.to_text().is_some_and(|name| name.contains('.')))
+}
+
 /// Decides how to handle a raw query from Docker's plugin. `network_of` gives the network of a container's address.
 pub fn answer(
     query: &[u8],

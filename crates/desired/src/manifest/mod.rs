@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use weft_api::Cidr;
 use weft_api::gateway::Gateway;
 use weft_api::service::{Definition, Port, WithOptions};
 
@@ -63,6 +64,15 @@ impl Manifest {
             manifests.push(manifest);
         }
         Ok(manifests)
+    }
+
+    /// Gives a service or gateway its addresses in the network.
+    pub fn set_addresses(&mut self, addresses: Vec<Cidr>) {
+        match self {
+            Self::Service(whole) => whole.service.service.addresses = addresses,
+            Self::Gateway(gateway) => gateway.inner = addresses.first().copied(),
+            Self::Policy(_) | Self::Scope(..) | Self::Name(_) => {}
+        }
     }
 
     /// Returns the kind and the name, such as `service web`.

@@ -16,8 +16,9 @@ use crate::{gateway, service};
 type Reader = fn(&Field<'_>, &Field<'_>) -> ReadResult<Manifest>;
 
 pub(super) fn manifest(document: &Value) -> ReadResult<Manifest> {
-    const KINDS: [(&str, Option<Reader>); 5] = [
+    const KINDS: [(&str, Option<Reader>); 6] = [
         (policy::KIND, None),
+        (policy::CLUSTER_KIND, None),
         ("Service", Some(service)),
         ("Gateway", Some(gateway)),
         ("Scope", Some(scope)),

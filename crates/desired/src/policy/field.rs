@@ -141,6 +141,8 @@ impl<'a> Field<'a> {
     pub(crate) fn text(&self) -> ReadResult<&'a str> {
         match self.value {
             Value::String(text) => Ok(text),
+            // The digits of `1.10` are lost by now, so an example would mislead.
+            Value::Number(number) if number.is_f64() => Err(self.error("this number is not a string: quote it")),
             Value::Bool(_) | Value::Number(_) => {
                 Err(self.error(format!("{0} is not a string: quote it, as in \"{0}\"", self.value)))
             }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use weft_api::Cidr;
 
 use self::cluster::ClusterSpec;
+pub(crate) use self::cluster::KIND as CLUSTER_KIND;
 use crate::policy::field::{Field, ManifestError, Origin};
 use crate::policy::id::PolicyId;
 use crate::policy::selector::{Labels, Namespaces, Selector, namespace};

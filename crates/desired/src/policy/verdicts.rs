@@ -1,5 +1,7 @@
 //! The meaning of policies: whether they allow a connection, and which of them deny it.
 
+pub(super) mod openings;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

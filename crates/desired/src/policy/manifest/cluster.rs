@@ -7,7 +7,7 @@ use super::{Action, Direction, IpBlock, Peer, PolicyProtocol, Port, PortRef, Tie
 use crate::policy::field::{Field, ReadResult};
 use crate::policy::selector::Selector;
 
-pub(super) const KIND: &str = "ClusterNetworkPolicy";
+pub(crate) const KIND: &str = "ClusterNetworkPolicy";
 pub(super) const VERSION: &str = "policy.networking.k8s.io/v1alpha2";
 /// The highest priority number that the Kubernetes API allows for a `ClusterNetworkPolicy`.
 const MAX_PRIORITY: u64 = 1000;
