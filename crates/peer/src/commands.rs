@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 use tracing::info;
 use weft_api::compose::ComposeService;
 use weft_api::container_fault::ContainerFault;
-use weft_api::gateway::Gateway as GatewaySpec;
 use weft_api::inspection::Inspect;
 use weft_api::project::ProjectNetwork;
-use weft_api::service::Service as ServiceSpec;
 use weft_api::{Cidr, gateway_bridge, roster, trust as trust_api, types as api};
 use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Labels, Policy, label_keys};
+use weft_desired::policy::Policy;
 use weft_desired::service::Service;
 use weft_gossip::Kind;
 use weft_ipam::RequestId;
@@ -19,12 +17,13 @@ use weft_router::{Psk, Target};
 use weft_wire::PeerName;
 
 use crate::admission::Admission;
+use crate::host_message::REMOVED;
 use crate::io::Outcome;
+use crate::journal::EventKind;
 use crate::objects::Edit;
-use crate::objects::selection::{self, AddressSource, ChosenAddress};
 use crate::outbox::{Enforce, Save};
 use crate::scope::Scope;
-use crate::survey::{Topic, announce_removal};
+use crate::survey::{Topic, notify};
 use crate::trust::ConversionContext;
 use crate::warning::{MAX_NAMED, Warning};
 use crate::{
@@ -37,14 +36,6 @@ impl Peer {
     /// Applies policies, all or none. The reply waits until they are in force here.
     pub fn apply_policies(&mut self, policies: &[Policy], now: Now) -> Outcome<()> {
         self.apply(&Batch { policies: policies.to_vec(), ..Batch::default() }, now)
-    }
-
-    /// Prepares a dry run: validates the policies as an apply would, and asks all hosts for the labels that they select
-    /// by.
-    pub fn try_policies(&mut self, policies: &[Policy], now: Now) -> Result<(), Failure> {
-        self.objects.revise(policies, now.unix_seconds())?;
-        self.containers.dry_run_labels.ask(label_keys(policies.iter()), &mut self.mesh, now.instant);
-        Ok(())
     }
 
     /// Replaces the networks of this host's Compose projects.
@@ -75,56 +66,6 @@ impl Peer {
             self.warnings.add(Warning::Container(fault));
         }
         Ok(self.reply(Save::No, Enforce::No).with(()))
-    }
-
-    /// Chooses the address that a gateway gets in the network.
-    pub fn choose_gateway_address(&self, spec: &GatewaySpec) -> Result<ChosenAddress, Failure> {
-        let before = self.objects.get::<Gateway>(&spec.name).and_then(|before| before.inner());
-        let mut subnets = self.default_subnets();
-        if !spec.labels.is_empty() {
-            subnets.splice(..0, self.subnets_for(&spec.labels));
-        }
-        selection::of_gateway(spec, before, &subnets)
-    }
-
-    /// Finds the containers of all hosts that have an object's labels, if the choice of its addresses depends on them.
-    pub fn find_selected(&mut self, labels: &Labels, now: Now) -> Outcome<()> {
-        let others = selection::other_ranges(&self.kernel.desired.ranges, &self.default_subnets());
-        if others.is_empty() || labels.is_empty() {
-            return Ok(self.reply(Save::No, Enforce::No).with(()));
-        }
-        self.containers.dry_run_labels.ask(labels.keys().map(String::as_str).collect(), &mut self.mesh, now.instant);
-        self.wait_for(Goal::Labels, now)
-    }
-
-    /// Chooses the addresses of a service, once [`Self::find_selected`] has replied.
-    pub fn choose_service_addresses(&self, spec: &ServiceSpec) -> Result<Vec<ChosenAddress>, Failure> {
-        let current = self.status().service(&spec.name).map(|service| service.spec().addresses.clone());
-        let subnets = self.subnets_for(&spec.labels);
-        selection::of_service(spec, &current.unwrap_or_default(), &subnets)
-    }
-
-    fn subnets_for(&self, labels: &Labels) -> Vec<Cidr> {
-        selection::subnets_for(labels, self.default_subnets(), &self.kernel.desired.ranges, &self.containers.all())
-    }
-
-    /// Returns the default subnets for containers, at most one per family.
-    fn default_subnets(&self) -> Vec<Cidr> {
-        let network = self.status().network();
-        network.default_subnet.into_iter().chain(network.default_subnet6).collect()
-    }
-
-    /// Obtains an address for a gateway or a service, which the reply carries.
-    pub fn reserve(&mut self, address: ChosenAddress, now: Now) -> Outcome<()> {
-        match address.source {
-            AddressSource::Allocate(subnet) => self.endpoints(now).allocate(&address.holder, Some(subnet)),
-            AddressSource::Claim(cidr) => self.endpoints(now).claim(&address.holder, cidr),
-            AddressSource::Keep(cidr) => {
-                let ticket = self.outbox.ticket();
-                self.outbox.hold(ticket, ReplyData::Address(cidr), Save::No, Enforce::No);
-                Ok(ticket.with(()))
-            }
-        }
     }
 
     /// Applies a gateway, whose address in the network has been allocated.
@@ -422,12 +363,25 @@ impl Peer {
         self.set_uptime(now);
         let addresses = convert::saturating_count(self.mesh.ipam.take_over(name, now.instant));
         info!(peer = %name, addresses, "took over the addresses of a peer");
-        self.upkeep.fleet.remove(name, &mut self.mesh);
+        self.forget_removed(name, now);
         self.update_fleet(now);
         if addresses == 0 || self.trust.is_enforced() {
-            announce_removal(&mut self.mesh, name, now);
+            // The ring does not always tell. A host that misses the notice forgets the removed one within a day.
+            notify(self.mesh.reachable(), REMOVED, &name, &mut self.mesh, now);
         }
         Ok(self.reply_when_saved(api::TakenOver { addresses }))
+    }
+
+    pub(crate) fn forget_removed(&mut self, host: PeerName, now: Now) {
+        if self.mesh.down().contains(&host) {
+            self.journal.record(
+                EventKind::Host,
+                &self.mesh.display_names([host].into_iter()).concat(),
+                "was removed",
+                now,
+            );
+        }
+        self.upkeep.fleet.remove(host, &mut self.mesh);
     }
 }
 
@@ -528,7 +482,8 @@ impl Peer {
     }
 
     /// Records a clean stop in the state. This is the first step of stopping; wait for [`Self::is_saved`] next.
-    pub fn begin_stop(&mut self) {
+    pub fn begin_stop(&mut self, now: Now) {
+        self.record_own_event("stopped weft", now);
         self.upkeep.is_stopping = true;
     }
 

@@ -1,6 +1,7 @@
 //! Routes events of the host and of the mesh to the parts that they concern.
 
 use std::error::Error;
+use std::net::IpAddr;
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -18,7 +19,8 @@ use weft_wire::resolution::announcement;
 use weft_wire::{Nickname, PeerName};
 
 use crate::admission::Admission;
-use crate::host_message::{self, PASSWORD_SUMMARY, QUESTION, REMOVED, REUSE_CONFIRMED, REVOCATION};
+use crate::host_message::{self, DECIDED, PASSWORD_SUMMARY, QUESTION, REMOVED, REUSE_CONFIRMED, REVOCATION};
+use crate::journal::EventKind;
 use crate::mesh::{Event, Key, MeshError};
 use crate::objects::addresses::is_holder;
 use crate::outbox::{Enforce, Save};
@@ -72,6 +74,7 @@ impl Peer {
             Input::Cluster(view) => self.cluster.set_view(*view, &mut self.mesh, &self.config, at),
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
+            Input::Usage(usage) => self.journal.observe_usage(usage, now),
             Input::Load(load) => self.upkeep.load = load,
             Input::Inspected(requester, inspection) => {
                 self.answer(requester, SurveyDetails { inspection, ..SurveyDetails::default() }, now)
@@ -298,7 +301,7 @@ impl Peer {
             Event::Ipam(event) => self.on_ipam(*event, now),
             Event::PathChanged(peer, what) => {
                 info!(%peer, "{what}");
-                self.journal.record("path", self.mesh.nickname(peer), &what, now);
+                self.journal.record(EventKind::Path, self.mesh.nickname(peer), &what, now);
             }
             Event::MacMoved(key) => self.place(key),
             Event::AddressMoved((network, mac), addr) => {
@@ -447,6 +450,9 @@ impl Peer {
             RouterEvent::Disconnected { peer, why, reason } => {
                 if reason.is_some_and(is_routine) {
                     debug!(%peer, why, "disconnected");
+                } else if reason == Some(RefusalReason::Stopping) || self.trust.has_left(peer) {
+                    info!(%peer, nickname = self.mesh.nickname(peer), "disconnected: the host has stopped or left");
+                    self.upkeep.terminations += 1;
                 } else {
                     warn!(%peer, nickname = self.mesh.nickname(peer), why, "disconnected");
                     self.upkeep.terminations += 1;
@@ -456,9 +462,14 @@ impl Peer {
                 self.passwords.rejoining.forget(peer);
             }
             RouterEvent::Refused { remote, reason, text, .. }
-                if is_routine(reason) || reason == RefusalReason::OwnAddress =>
+                if is_routine(reason) || matches!(reason, RefusalReason::OwnAddress | RefusalReason::Stopping) =>
             {
                 debug!(%remote, "refused: {text}");
+            }
+            RouterEvent::Refused { remote, reason: RefusalReason::Certificate, .. }
+                if self.is_leaving_at(remote.ip()) =>
+            {
+                debug!(%remote, "refused: the host has left");
             }
             RouterEvent::Refused { remote, reason, text, by_peer } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
@@ -476,6 +487,12 @@ impl Peer {
             RouterEvent::FastDatapath { peer, event } => self.on_fast_datapath(peer, event),
             event => self.effects.push_back(Effect::Router(event)),
         }
+    }
+
+    /// Returns whether a host with this address has asked for its own revocation.
+    fn is_leaving_at(&self, addr: IpAddr) -> bool {
+        let mut leaving = self.mesh.links().info().iter().filter(|(host, _)| self.trust.has_left(**host));
+        leaving.any(|(_, info)| info.addresses.iter().any(|own| own.ip() == addr.to_canonical()))
     }
 
     fn on_fast_datapath(&mut self, peer: PeerName, event: FastDatapathEvent) {
@@ -501,8 +518,12 @@ impl Peer {
         match kind {
             QUESTION => self.on_question(SurveyRequester { peer: from, number }, text, now),
             REMOVED => match serde_json::from_slice(text) {
-                Ok(removed) => self.upkeep.fleet.remove(removed, &mut self.mesh),
+                Ok(removed) => self.forget_removed(removed, now),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
+            },
+            DECIDED => match serde_json::from_slice(text) {
+                Ok(decided) if self.may_decide(from) => self.objects.acknowledge(&decided),
+                Ok(_) | Err(_) => debug!(peer = %from, "a notice of a decision is ignored"),
             },
             REUSE_CONFIRMED => match serde_json::from_slice(text) {
                 Ok(addr) => self.derived.quarantines.handle_confirmation(from, addr, number),

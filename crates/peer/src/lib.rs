@@ -16,7 +16,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
-mod apply;
+mod changes;
 mod checksum;
 mod commands;
 mod config;
@@ -71,7 +71,7 @@ use weft_wire::{PeerName, PeerUid};
 
 pub use weft_gossip::Capability;
 
-pub use self::apply::Batch;
+pub use self::changes::{Batch, Plan, Situation, Usage};
 pub use self::config::{AdvertisedName, Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
 pub use self::endpoints::{EndpointCommands, check_labels};
@@ -81,15 +81,16 @@ pub use self::io::{
     AddressMessage, AttachPoint, AttachResult, DrainProgress, Effect, Input, Pending, ReplyData, Setting,
     SurveyDetails, SurveyRequester, Ticket,
 };
-pub use self::journal::SavedJournal;
+pub use self::journal::{EventKind, SavedJournal};
 pub use self::kubernetes::{ClusterPolicy, ClusterView, RunningPods};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
 pub use self::passwords::PasswordOrigin;
-pub use self::problems::{find_problems, id_of_silence};
+pub use self::problems::{find_problems, id_of_silence, settling_time};
 pub use self::project_faults::{ProjectFault, project_faults};
+pub use self::review::LastRun;
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,

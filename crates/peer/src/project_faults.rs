@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
+use weft_api::codes::Code;
 use weft_api::compose::ComposeService;
+use weft_api::monitoring::{Subject, SubjectKind};
 
 /// A fault of a project that spans hosts. Lists of hosts are separated by commas.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
@@ -21,7 +23,7 @@ pub enum ProjectFault {
         "one Compose file runs as {} and as {}, which do not reach each other: give the project one name on all hosts, by its folder or by `name:` in the file; volumes keep the former name, so choose that of the host with the data",
         names[0], names[1]
     )]
-    TwoNames { names: [String; 2] },
+    TwoNames { project: String, names: [String; 2] },
     #[error(
         "the files of the Compose project {project} differ between {versions}: give all hosts the same Compose file and folder .weft, and run `docker compose up -d` on each"
     )]
@@ -37,15 +39,16 @@ pub enum ProjectFault {
 }
 
 impl ProjectFault {
-    /// Returns the fault's code for programs.
-    pub(crate) const fn code(&self) -> &'static str {
-        match self {
-            Self::LocalNetwork { .. } => "project_network_local",
-            Self::TwoNames { .. } => "project_names_differ",
-            Self::FilesDiffer { .. } => "project_files_differ",
-            Self::WrongHost { .. } => "service_misplaced",
-            Self::SplitData { .. } => "service_data_split",
-        }
+    /// Returns the fault's code and subject.
+    pub(crate) fn cause(&self) -> (Code, Subject) {
+        let (code, name) = match self {
+            Self::LocalNetwork { project, network } => (Code::ProjectNetworkLocal, format!("{project}/{network}")),
+            Self::TwoNames { project, .. } => (Code::ProjectNamesDiffer, project.clone()),
+            Self::FilesDiffer { project, .. } => (Code::ProjectFilesDiffer, project.clone()),
+            Self::WrongHost { project, service, .. } => (Code::ServiceMisplaced, format!("{project}/{service}")),
+            Self::SplitData { project, service, .. } => (Code::ServiceDataSplit, format!("{project}/{service}")),
+        };
+        (code, SubjectKind::Project.named(name))
     }
 }
 
@@ -151,7 +154,7 @@ impl<'a> Project<'a> {
         }
         let mut names = [self, other].map(|part| format!("{} on {}", part.name, listed(part.hosts.keys().copied())));
         names.sort();
-        Some(ProjectFault::TwoNames { names })
+        Some(ProjectFault::TwoNames { project: self.name.min(other.name).to_owned(), names })
     }
 
     fn belongs_on_hosts_of(&self, other: &Self) -> bool {
@@ -194,7 +197,7 @@ mod tests {
             ("shop db a; shop backup a; stage db b", ""),
         ] {
             let all: Vec<_> = services.split("; ").map(parse).collect();
-            let found = Vec::from_iter(project_faults(&all, &all).iter().map(|fault| fault.code().to_string()));
+            let found = Vec::from_iter(project_faults(&all, &all).iter().map(|fault| fault.cause().0.to_string()));
             assert_eq!(found.join(" "), codes, "{services}");
         }
     }

@@ -5,43 +5,54 @@ use std::collections::BTreeMap;
 
 use weft_api::Report;
 use weft_api::codes::{Code, Diagnosis, SurveyWithCodes, WithCodes};
-use weft_api::monitoring::{Event, Problem};
+use weft_api::monitoring::{Event, Problem, SubjectKind};
 
-use crate::journal::is_lasting;
-use crate::problems::{ADDRESS_AWAITED, PATH_MTU, find_problems, id_of_silence};
+use crate::journal::{EventKind, has_lasted};
+use crate::problems::{find_problems, id, id_of_silence, settling_time};
 use crate::{Now, Peer, SavedJournal};
 
 /// The codes of problems that no part of the peer has a warning for.
-const WITHOUT_WARNING: [&str; 4] = [ADDRESS_AWAITED, PATH_MTU, Code::Relayed.label(), Code::NoFastDatapath.label()];
-/// The states that every new connection passes through.
-const CONNECTING: [Code; 6] = [
-    Code::Handshake,
-    Code::Duplicate,
-    Code::AwaitingKey,
-    Code::AwaitingHeartbeat,
-    Code::AwaitingSync,
-    Code::AwaitingPeer,
-];
+const WITHOUT_WARNING: [Code; 4] = [Code::AddressAwaited, Code::PathMtu, Code::Relayed, Code::NoFastDatapath];
+/// The most addresses that are shown for a silent host.
+const MAX_SHOWN_ADDRESSES: usize = 3;
+
+/// The way in which the router's last run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastRun {
+    /// It was stopped, or there was none.
+    Stopped,
+    /// It has handed over to this one.
+    HandedOver,
+    /// It has crashed, or its host has lost power.
+    Crashed,
+}
 
 impl Peer {
-    /// Returns the problems that this host sees without asking others. Call this every few seconds, so that the journal
-    /// has the times at which they begin and end.
+    /// Returns the problems that this host sees without asking others, including those that may yet pass. Call this
+    /// every few seconds, so that the journal has the times at which they begin and end.
     pub fn problems(&mut self, now: Now) -> Vec<Problem> {
         let mut survey = self.status().survey_without_asking(now);
         let mut problems = self.find_problems(&mut survey, now);
         self.journal.observe_problems(&mut problems, self.derived.is_up_to_date(), now);
-        problems.retain(|problem| is_lasting(problem, now) || !may_pass(&problem.code));
         problems
     }
 
-    /// Returns the status report with this host's problems, each of which is also among its warnings.
+    /// Returns the status report with this host's lasting problems, each of which is also among its warnings.
     pub fn report(&mut self, now: Now) -> WithCodes<Report> {
-        let problems = self.problems(now);
+        let (problems, passing): (Vec<_>, Vec<_>) =
+            self.problems(now).into_iter().partition(|problem| has_lasted(problem, settling_time(problem), now));
         let mut report = self.status().report(now);
-        for problem in problems.iter().filter(|problem| WITHOUT_WARNING.contains(&problem.code.as_str())) {
-            report.warnings.push(format!("{}: {}", problem.hosts.join(", "), problem.problem));
-            report.codes.get_or_insert_default().warnings.push(Diagnosis::refining(Code::Other, &problem.code));
+        let mut warnings: Vec<_> =
+            report.diagnosed_warnings().map(|(text, diagnosis)| (text.to_owned(), diagnosis)).collect();
+        warnings.retain(|(_, diagnosis)| !is_of_starting_container(diagnosis, &passing));
+        for problem in &problems {
+            let code = Code::from_label(&problem.code);
+            if WITHOUT_WARNING.contains(&code) {
+                let text = format!("{}: {}", problem.hosts.join(", "), problem.problem);
+                warnings.push((text, Diagnosis::refining(Code::Other, code.label())));
+            }
         }
+        (report.value.warnings, report.codes.get_or_insert_default().warnings) = warnings.into_iter().unzip();
         report.problems = Some(problems);
         report
     }
@@ -63,14 +74,18 @@ impl Peer {
     }
 
     /// Continues the journal of the last run. No events are recorded before this.
-    pub fn open_journal(&mut self, saved: SavedJournal, now: Now) {
+    pub fn open_journal(&mut self, saved: SavedJournal, last_run: LastRun, now: Now) {
         self.journal.open(saved);
-        self.journal.record(
-            "host",
-            self.mesh.nickname(self.mesh.name()),
-            &format!("started weft {}", self.config.version),
-            now,
-        );
+        let how = match last_run {
+            LastRun::Stopped => "",
+            LastRun::HandedOver => " in place of the running router",
+            LastRun::Crashed => " after a crash or a loss of power",
+        };
+        self.record_own_event(&format!("started weft {}{how}", self.config.version), now);
+    }
+
+    pub(crate) fn record_own_event(&mut self, text: &str, now: Now) {
+        self.journal.record(EventKind::Host, self.mesh.nickname(self.mesh.name()), text, now);
     }
 
     /// Returns the journal if it has changed since the last call.
@@ -97,6 +112,10 @@ impl Peer {
             survey.remedies.extend(host.remedy.map(|remedy| (host.name, remedy)));
             down_since.extend(host.down_since.map(|since| (id_of_silence(host.name), since)));
         }
+        for silent in &survey.silent {
+            let addresses = self.upkeep.fleet.known().get(&silent.name).into_iter().flat_map(|known| &known.addresses);
+            survey.addresses.insert(silent.name, addresses.copied().take(MAX_SHOWN_ADDRESSES).collect());
+        }
         let mut problems = find_problems(survey);
         for problem in &mut problems {
             problem.since = down_since.remove(&problem.id);
@@ -105,7 +124,8 @@ impl Peer {
     }
 }
 
-/// Returns whether a healthy host has problems with this code for a moment.
-fn may_pass(code: &str) -> bool {
-    WITHOUT_WARNING.contains(&code) || CONNECTING.iter().any(|state| state.label() == code)
+/// Returns whether a warning is about a container, and belongs to one of these problems that may yet pass.
+fn is_of_starting_container(diagnosis: &Diagnosis, passing: &[Problem]) -> bool {
+    let container = diagnosis.subject.as_ref().filter(|subject| subject.kind == SubjectKind::Container);
+    container.is_some_and(|container| passing.iter().any(|problem| problem.id == id(diagnosis.exact(), container)))
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::{Cidr, ContainerId};
 use weft_desired::gateway::Gateway;
+use weft_desired::manifest::OutsideName;
 use weft_desired::service::{Publishing, Service};
 use weft_desired::{ByHost, ServiceRules};
 use weft_gossip::{Entry, Kind, Topic};
@@ -117,7 +118,8 @@ impl Services {
     ) {
         let now = allocator.now;
         let us = allocator.mesh.name();
-        let is_added = |name: &str| objects.get::<Service>(name).is_some();
+        let is_added =
+            |name: &str| objects.get::<Service>(name).is_some() || objects.get::<OutsideName>(name).is_some();
         let object_addresses: BTreeMap<IpAddr, ContainerId> =
             objects.addresses().map(|(id, cidr)| (cidr.addr(), id)).collect();
         containers.declared.merge_records(allocator.mesh, |name, addr| {

@@ -298,6 +298,9 @@ pub struct History {
     pub passwords: PasswordHistory,
     /// The last revision made on this host of each object, by kind and id.
     pub changes: BTreeMap<String, BTreeMap<String, SharedState>>,
+    /// The services and gateways whose addresses this host moves to their first containers, as the allocator calls them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub awaiting_containers: BTreeSet<weft_wire::ContainerId>,
 }
 
 /// The passwords that this host has had.

@@ -19,7 +19,7 @@ use weft_gossip::Capability;
 use weft_router::SendError;
 use weft_wire::PeerName;
 
-use crate::host_message::{ANSWER, QUESTION, REMOVED, header};
+use crate::host_message::{ANSWER, QUESTION, header};
 use crate::mesh::Mesh;
 use crate::{Effect, Now, ReplyData, SurveyDetails, SurveyRequester, Ticket};
 
@@ -194,15 +194,15 @@ pub(crate) fn answer(
     }
 }
 
-/// Notifies all reachable hosts that a host was removed. The ring does not always tell.
-pub(crate) fn announce_removal(mesh: &mut Mesh, removed: PeerName, now: Now) {
-    let name = serde_json::to_vec(&removed).unwrap_or_default();
-    let notice = [header(REMOVED, 0), name].concat();
-    for peer in mesh.reachable() {
-        let info = mesh.links().info().get(&peer);
-        if info.is_some_and(|info| info.can(Capability::HostMessages)) {
-            // A host that misses the notice forgets the removed host within a day.
-            let _ = mesh.router.send(peer, notice.clone(), now.instant);
+/// Sends a notice to those of the `hosts` that understand any. Nothing repeats a notice that is lost.
+pub(crate) fn notify(hosts: BTreeSet<PeerName>, kind: u8, body: &impl Serialize, mesh: &mut Mesh, now: Now) {
+    let mut notice = header(kind, 0);
+    if serde_json::to_writer(&mut notice, body).is_err() {
+        return;
+    }
+    for host in hosts {
+        if mesh.links().info().get(&host).is_some_and(|info| info.can(Capability::HostMessages)) {
+            let _ = mesh.router.send(host, notice.clone(), now.instant);
         }
     }
 }

@@ -109,6 +109,7 @@ impl World {
                 self.record_password(n, &request, CommandOutcome::Done)
             }
             (Request::Drain, ReplyData::Findings(behind)) => assert!(behind.is_empty(), "a drain fails on {behind:?}"),
+            (Request::Other, ReplyData::Address(cidr)) => self.model.last_reserved = Some(cidr),
             (Request::Name(_) | Request::Other, _) => {}
             (request, answer) => panic!("{answer:?} is no answer to {request:?}"),
         }

@@ -56,6 +56,7 @@ mod operations;
 mod passwords;
 mod paths;
 mod peer;
+mod plans;
 mod policies;
 #[cfg(test)]
 mod pools;

@@ -31,6 +31,8 @@ const RIVAL_RINGS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The expected state of the cluster, with which the peers are compared.
 #[derive(Default)]
 pub(crate) struct Model {
+    /// The address that was last reserved for a service or gateway.
+    pub(crate) last_reserved: Option<weft_api::Cidr>,
     /// The number of comparisons with the model so far.
     pub(crate) checks: Cell<u64>,
     pub(crate) containers: Vec<Container>,

@@ -3,7 +3,8 @@
 use crate::broken::Broken;
 use crate::world::World;
 use crate::{
-    chaos, decisions, endpoints, ephemeral, floods, kubernetes, operations, paths, reclaim, reuse, rogue, stolen, year,
+    chaos, decisions, endpoints, ephemeral, floods, kubernetes, operations, paths, plans, reclaim, reuse, rogue,
+    stolen, year,
 };
 
 /// A kind of random scenario.
@@ -22,7 +23,7 @@ pub(crate) const STORIES: &[Story] = &[
     Story::new("flapping", 3, floods::flapping, "connections flap during floods"),
     Story::new("reclaim", 7, reclaim::reclaim, "peers die, or only seem to"),
     Story::new("decisions", 8, decisions::decisions, "electors are cut off at bad moments"),
-    Story::new("chaos", 15, chaos::chaos, "faults of all kinds, in half of the runs with objects"),
+    Story::new("chaos", 11, chaos::chaos, "faults of all kinds, in half of the runs with objects"),
     Story::new("objects", 7, operations::objects, "policies, services, gateways and labels change"),
     Story::new("rotation", 5, operations::rotation, "passwords are added and removed"),
     Story::new("revocation", 5, operations::revocation, "a host that knows the password is revoked"),
@@ -33,6 +34,7 @@ pub(crate) const STORIES: &[Story] = &[
         endpoints::endpoints,
         "clients, engines and routers are killed at every step of an attach",
     ),
+    Story::new("plans", 4, plans::plans, "an admin applies random files and commands"),
     Story::new("reuse", 3, reuse::reuse, "addresses pass at once to containers with other labels"),
     Story::new("paths", 5, paths::paths, "hosts have several addresses, NATs and changing links"),
     Story::new("saturated", 2, paths::saturated::saturated, "bulk traffic fills the hosts' lines"),

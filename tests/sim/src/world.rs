@@ -408,7 +408,7 @@ impl World {
 
     fn stop_gracefully(&mut self, n: usize, is_leaving: bool) {
         let run = self.peers[n].run;
-        self.call_if_running(n, run, |peer, _| peer.begin_stop());
+        self.call_if_running(n, run, |peer, now| peer.begin_stop(now));
         while self.peers[n].running(run).is_some_and(|up| !up.is_saved()) {
             self.run_ms(10);
         }

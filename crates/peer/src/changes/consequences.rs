@@ -1,180 +1,273 @@
-//! Says what a change would end, by comparing what holds before it with what would hold after it.
+//! Says what a change does, by comparing the network before it with the network after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_api::policy::NAMESPACE_LABEL;
+use weft_api::manifest::{AppliedManifests, Difference};
 use weft_api::project::CLAIM_ADDRESS;
-use weft_api::roster::Change;
-use weft_desired::policy::{Container, Labels};
-use weft_dns::Domain;
+use weft_desired::gateway::rank;
+use weft_desired::manifest::Manifest;
+use weft_desired::policy::{Direction, End, Opening, Relabelled, compile, namespace, openings};
+use weft_dns::{Name, docker};
 use weft_gossip::Kind;
 use weft_wire::PeerName;
 
-use super::Status;
-use crate::Failure;
-use crate::scope::Scope;
-use crate::warning::MAX_NAMED;
+use super::Situation;
+use super::situation::list;
+use crate::Object;
 
-/// The parts of the network that a [`Change`] can alter.
-#[derive(Clone)]
-struct Situation {
-    /// The hosts that are up.
-    hosts: BTreeSet<PeerName>,
-    containers: Vec<(PeerName, Container)>,
-    objects: BTreeSet<(Kind, String)>,
-    domain: Option<Domain>,
+/// The most sentences about newly allowed connections.
+const MAX_OPENINGS: usize = 64;
+
+/// The network before and after a change. Comparing them takes too long for the event loop.
+#[derive(Debug)]
+pub struct Plan {
+    pub(super) before: Situation,
+    pub(super) after: Situation,
+    /// False on a host that is no admin.
+    pub(super) may_apply: bool,
 }
 
-/// Something that users rely on.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Benefit {
-    Policy(String),
-    Service(String),
-    Gateway(String),
-    Connection(PeerName),
-    Object(Kind, String),
-    Domain(String),
-}
-
-impl Status<'_> {
-    /// Returns a sentence for each protection or thing in use that a change would end.
-    ///
-    /// # Errors
-    /// The change names an unknown host, or an invalid namespace or domain.
-    pub fn consequences(&self, change: &Change) -> Result<Vec<String>, Failure> {
-        let us = self.mesh.name();
-        let containers = self.containers.local().map(|container| (us, container)).chain(self.containers.remote());
-        let before = Situation {
-            hosts: self.mesh.reachable().into_iter().chain([us]).collect(),
-            containers: containers.map(|(host, container)| (host, Container::clone(container))).collect(),
-            objects: self.objects.of_operators(),
-            domain: self.config.domain().ok().cloned(),
-        };
-        let mut after = before.clone();
-        if self.trust.is_enforced() {
-            self.apply(change, &mut after)?;
-        }
-        let remaining = self.benefits(&after);
-        let mut sentences = Vec::new();
-        for (benefit, users) in self.benefits(&before) {
-            match remaining.get(&benefit).map(|remaining| &users - remaining) {
-                Some(losers) if losers.is_empty() => {}
-                losers => sentences.push(self.describe_loss(&benefit, &losers.unwrap_or(users))),
+impl Plan {
+    /// Returns the objects that differ, and all consequences.
+    pub fn outcome(&self) -> AppliedManifests {
+        let mut outcome = AppliedManifests::default();
+        let [before, after] = [&self.before, &self.after].map(Situation::manifests);
+        let unused: BTreeMap<_, _> = self.after.usage().unused().collect();
+        for title in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+            let pair = [before.get(title), after.get(title)];
+            if pair[0] != pair[1] {
+                let mut difference = Difference::default();
+                difference.object.clone_from(title);
+                [difference.before, difference.after] = pair.map(|manifest| manifest.map(Manifest::to_json));
+                outcome.changes.push(difference);
+                outcome.notes.extend(unused.get(title).cloned());
+                outcome.notes.extend(pair[1].into_iter().flat_map(|manifest| self.unknown_hosts(manifest)));
             }
         }
-        Ok(sentences)
+        outcome.changed = !outcome.changes.is_empty();
+        if outcome.changed {
+            [outcome.opened_ingress, outcome.opened_egress] =
+                Direction::ALL.map(|direction| self.unprotected(direction));
+            outcome.losses = self.losses();
+            outcome.openings = self.openings();
+            outcome.notes.extend((!self.may_apply).then(|| "only an admin host can make these changes".to_owned()));
+        }
+        outcome
     }
 
-    fn apply(&self, change: &Change, situation: &mut Situation) -> Result<(), Failure> {
-        match change {
-            Change::Scope { host, namespaces } => {
-                let host = self.trust.find_admitted(host, self.mesh)?;
-                let (old, new) = (self.mesh.scopes().of(host), Scope::parse(namespaces)?);
-                for (_, container) in situation.containers.iter_mut().filter(|(peer, _)| *peer == host) {
-                    container.labels = container.labels.take().and_then(|labels| rescope(labels, old, new.as_ref()));
-                }
-            }
-            Change::Revoke(hosts) => {
-                for host in hosts {
-                    situation.hosts.remove(&self.trust.find_to_revoke(host, self.mesh)?);
-                }
-            }
-            Change::TrustOnly(key) => {
-                let mut trusted = self.objects.trust.iter().flat_map(|trust| &trust.network_keys);
-                if !trusted.any(|trusted| trusted.to_string() == *key) {
-                    situation.objects = &situation.objects & self.objects.signed_by_others();
-                }
-            }
-            Change::Domain(domain) => {
-                situation.domain = domain.as_deref().map(str::parse).transpose().map_err(Failure::bad)?
-            }
-            _ => return Err(Failure::bad("this router cannot foresee such a change")),
-        }
-        Ok(())
+    /// Returns a sentence for each protection or thing in use that ends, and for the connections that open.
+    pub fn consequences(&self) -> Vec<String> {
+        [self.losses(), self.openings()].concat()
     }
 
-    /// Returns all that holds in a situation, each with the addresses of the containers for which it holds.
-    fn benefits(&self, situation: &Situation) -> BTreeMap<Benefit, BTreeSet<IpAddr>> {
-        let selectors = &self.derived.selectors;
-        let namespaces = self.cluster.namespaces();
-        let dropped = &self.objects.of_operators() - &situation.objects;
-        let mut benefits = BTreeMap::<_, BTreeSet<_>>::new();
-        let mut add = |benefit, user: Option<&IpAddr>| benefits.entry(benefit).or_default().extend(user);
-        for (kind, id) in &situation.objects {
-            add(Benefit::Object(*kind, id.clone()), None);
+    fn losses(&self) -> Vec<String> {
+        let mut losses = [self.lost_users(), self.closed_ports(), self.lost_hosts(), self.lost_names()].concat();
+        for (kind, id) in &self.after.dropped {
+            losses
+                .push(format!("the {kind} {id} will be dropped, since no host within reach has it under the new key"));
         }
-        for record in self.mesh.names().unordered().filter(|record| record.addr != CLAIM_ADDRESS) {
-            if situation.hosts.contains(&record.origin) {
-                add(Benefit::Connection(record.origin), Some(&record.addr));
-            }
-            if let Some(domain) = &situation.domain {
-                add(Benefit::Domain(domain.to_string()), Some(&record.addr));
-            }
+        losses
+    }
+
+    fn lost_users(&self) -> Vec<String> {
+        let mut remaining = self.after.users();
+        for gateway in self.after.gateways.iter().filter(|gateway| self.loses_all_hosts(&gateway.spec().hosts)) {
+            remaining.remove(&(Kind::Gateway, gateway.id()));
         }
-        for (host, Container { labels, addresses, .. }) in &situation.containers {
-            let Some(labels) = labels else {
+        let mut losses = Vec::new();
+        for (object, before) in self.before.users() {
+            let before = BTreeSet::from_iter(before);
+            let after: BTreeSet<_> = remaining.remove(&object).into_iter().flatten().collect();
+            let (kind, id) = object;
+            // A service that is switched to other backends goes on serving.
+            if before.is_subset(&after) || kind == Kind::Service && !after.is_subset(&before) {
                 continue;
+            }
+            let verb = if kind == Kind::Policy {
+                "no longer apply to"
+            } else if kind == Kind::Service {
+                "lose the backends"
+            } else {
+                "no longer serve"
             };
-            let user = addresses.first();
-            for policy in
-                selectors.policies.iter().filter(|policy| policy.isolates() && policy.selects(labels, &namespaces))
-            {
-                if !dropped.contains(&(Kind::Policy, policy.id.to_string())) {
-                    add(Benefit::Policy(policy.id.to_string()), user);
-                }
-            }
-            for gateway in selectors.gateways.iter().filter(|gateway| gateway.user(labels, addresses).is_some()) {
-                add(Benefit::Gateway(gateway.spec().name.clone()), user);
-            }
-            if situation.hosts.contains(host) {
-                add(Benefit::Connection(*host), user);
-                for service in selectors.services.iter().filter(|service| service.selects(labels)) {
-                    add(Benefit::Service(service.spec().name.clone()), user);
-                }
-            }
+            losses.push(format!("the {kind} {id} will {verb} {}", self.names(&(&before - &after))));
         }
-        benefits
+        losses
     }
 
-    fn describe_loss(&self, benefit: &Benefit, losers: &BTreeSet<IpAddr>) -> String {
-        let name = |addr: &IpAddr| {
-            self.mesh
-                .names()
-                .reverse(*addr)
-                .into_iter()
-                .next()
-                .map_or_else(|| addr.to_string(), |name| name.to_string())
+    fn loses_all_hosts(&self, named: &[String]) -> bool {
+        self.before.hosts_among(named).next().is_some() && self.after.hosts_among(named).next().is_none()
+    }
+
+    fn closed_ports(&self) -> Vec<String> {
+        let [before, after] = [&self.before, &self.after].map(published_ports);
+        let mut losses = Vec::new();
+        for (port, (service, mut hosts)) in before {
+            hosts.retain(|host| after.get(&port).is_none_or(|(_, remaining)| !remaining.contains(host)));
+            if !hosts.is_empty() {
+                let hosts = list(hosts.iter().map(|host| self.before.nickname(*host)));
+                losses.push(format!("the published port {port} of the service {service} will close on {hosts}"));
+            }
+        }
+        losses
+    }
+
+    fn lost_hosts(&self) -> Vec<String> {
+        let mut losses = Vec::new();
+        for host in self.before.hosts.difference(&self.after.hosts) {
+            let mut addresses = self.named_addresses(|origin, _| origin == *host);
+            let there = self.before.containers.iter().filter(|(other, _)| other == host);
+            addresses.extend(there.filter_map(|(_, container)| container.addresses.first()));
+            if !addresses.is_empty() {
+                let host = self.before.nickname(*host);
+                losses.push(format!("{host} is up, and will be cut off with {}", self.names(&addresses)));
+            }
+        }
+        losses
+    }
+
+    fn lost_names(&self) -> Vec<String> {
+        let Self { before, after, .. } = self;
+        let Some(domain) = &before.domain else {
+            return Vec::new();
         };
-        let mut names = losers.iter().take(MAX_NAMED).map(name).collect::<Vec<_>>().join(", ");
-        if losers.len() > MAX_NAMED {
-            names = format!("{names} and {} more", losers.len() - MAX_NAMED);
+        let mut losses = Vec::new();
+        if after.domain != before.domain {
+            let text = format!("this host will no longer answer for names in {domain}, such as");
+            losses.push((text, self.named_addresses(|_, _| true)));
         }
-        match benefit {
-            Benefit::Policy(id) => format!("the policy {id} will no longer apply to {names}"),
-            Benefit::Service(name) => format!("the service {name} will lose the backends {names}"),
-            Benefit::Gateway(name) => format!("the gateway {name} will no longer serve {names}"),
-            Benefit::Connection(host) => {
-                format!("{} is up, and will be cut off with {names}", self.display_name(*host))
+        let users = after.users();
+        for name in &fixed_names(after) - &fixed_names(before) {
+            let records = Name::new(&name, domain).into_iter().flat_map(|name| before.names.lookup(&name));
+            let mut hidden: BTreeSet<_> = records.collect();
+            // A service is often named after its backend.
+            if users.get(&(Kind::Service, name.clone())).is_some_and(|all| all.iter().any(|one| hidden.contains(one))) {
+                hidden.clear();
             }
-            Benefit::Object(kind, id) => {
-                format!("the {kind} {id} will be dropped, since no host within reach has it under the new key")
-            }
-            Benefit::Domain(domain) => {
-                format!("this host will no longer answer for names in {domain}, such as {names}")
+            losses.push((format!("the name {name} will no longer lead to the container"), hidden));
+        }
+        for &host in &before.hosts {
+            let mut others = before.hosts.iter().filter(|other| before.scope(**other) == before.scope(host));
+            if before.scope(host) != after.scope(host) && others.any(|other| after.scope(*other) != after.scope(host)) {
+                let text = "hosts with another scope will no longer resolve the names with dots of".to_owned();
+                losses.push((text, self.named_addresses(|origin, name| origin == host && docker::is_dotted(name))));
             }
         }
+        losses.retain(|(_, addresses)| !addresses.is_empty());
+        losses.iter().map(|(text, addresses)| format!("{text} {}", self.names(addresses))).collect()
+    }
+
+    /// Returns the containers that no policy restricts in a direction any more, each by its first address.
+    fn unprotected(&self, direction: Direction) -> Vec<IpAddr> {
+        let [before, after] = [&self.before, &self.after].map(|situation| {
+            let policies = situation.all_policies().filter(move |policy| policy.restricts(direction));
+            situation.containers.iter().map(move |(_, container)| {
+                let labels = container.labels.as_ref();
+                policies.clone().any(|policy| labels.is_none_or(|labels| policy.selects(labels, &situation.namespaces)))
+            })
+        });
+        let opened = self.before.containers.iter().zip(before.zip(after)).filter(|(_, (was, is))| *was && !is);
+        opened.filter_map(|((_, container), _)| container.addresses.first().copied()).collect()
+    }
+
+    /// Describes the connections that policies deny before the change, and allow after it.
+    fn openings(&self) -> Vec<String> {
+        let mut containers = Vec::new();
+        let mut readmitted = BTreeSet::new();
+        for ((host, old), (_, new)) in self.before.containers.iter().zip(&self.after.containers) {
+            if old.labels.is_none() && new.labels.is_some() {
+                readmitted.extend(old.addresses.first());
+                continue;
+            }
+            let mut possible = vec![new.labels.as_ref()];
+            // A container may name the first namespace of its host's scope by itself, and then stays in it.
+            if self.before.scope(*host).is_some() && old.labels != new.labels {
+                let scope = self.after.scope(*host);
+                possible
+                    .push(old.labels.as_ref().filter(|labels| scope.is_none_or(|new| new.contains(namespace(labels)))));
+            }
+            for after in possible {
+                let labels = [old.labels.as_ref(), after];
+                containers.extend(old.addresses.iter().map(|&address| Relabelled { address, labels }));
+            }
+        }
+        let verdicts = [&self.before, &self.after]
+            .map(|one| compile(one.all_policies(), &[], &one.namespaces).with_outside(one.outside.clone()));
+        let (found, are_all) = openings(verdicts, &containers);
+
+        let mut sentences = Vec::from_iter(found.iter().take(MAX_OPENINGS).map(|opening| self.describe(opening)));
+        if !are_all || found.len() > MAX_OPENINGS {
+            sentences.push(
+                "policies may allow more connections than can be listed: `weft policy test` tries one".to_owned(),
+            );
+        }
+        if !readmitted.is_empty() {
+            let names = self.names(&readmitted);
+            sentences
+                .push(format!("policies will allow what the labels ask for, since a scope no longer cuts off {names}"));
+        }
+        sentences
+    }
+
+    fn describe(&self, Opening { from, to, ports }: &Opening) -> String {
+        let [from, to] = [from, to].map(|ends| {
+            list(ends.iter().map(|end| match end {
+                End::Container(addr) => self.before.name_at(*addr),
+                End::Outside => "outside".to_owned(),
+            }))
+        });
+        format!("policies will allow connections from {from} to {to} on {ports}")
+    }
+
+    /// Returns a note for each host that a manifest names and that nobody knows.
+    fn unknown_hosts(&self, manifest: &Manifest) -> Vec<String> {
+        let named = match manifest {
+            Manifest::Service(whole) => whole.service.publish.as_ref().map_or(&[][..], |publish| &publish.hosts),
+            Manifest::Gateway(gateway) => &gateway.hosts,
+            Manifest::Policy(_) | Manifest::Scope(..) | Manifest::Name(_) => &[],
+        };
+        let known = &self.after.nicknames;
+        let unknown =
+            named.chunks(1).filter(|name| known.iter().all(|(host, nickname)| rank(name, *host, nickname).is_none()));
+        unknown
+            .flatten()
+            .map(|name| format!("the {} names the host {name}, which is not in `weft host list`", manifest.title()))
+            .collect()
+    }
+
+    /// Returns the addresses of the DNS records that are chosen by their host and name.
+    fn named_addresses(&self, is_chosen: impl Fn(PeerName, &Name) -> bool) -> BTreeSet<IpAddr> {
+        let records = self.before.names.unordered().filter(|record| record.addr != CLAIM_ADDRESS);
+        records.filter(|record| is_chosen(record.origin, &record.name)).map(|record| record.addr).collect()
+    }
+
+    fn names(&self, addresses: &BTreeSet<IpAddr>) -> String {
+        list(addresses.iter().map(|addr| self.before.name_at(*addr)))
     }
 }
 
-/// Returns a container's labels under a new scope. A container in the first namespace of the old one is taken to name
-/// none, since other hosts cannot tell.
-fn rescope(mut labels: Labels, old: Option<&Scope>, new: Option<&Scope>) -> Option<Labels> {
-    if labels.get(NAMESPACE_LABEL) == old.and_then(|old| old.namespaces().first()) {
-        labels.remove(NAMESPACE_LABEL);
+/// Returns each published port with a service that has it, and with the hosts on which it is open.
+fn published_ports(situation: &Situation) -> BTreeMap<String, (String, BTreeSet<PeerName>)> {
+    let mut ports = BTreeMap::new();
+    for service in &situation.services {
+        let Some(publication) = service.publication() else {
+            continue;
+        };
+        let place = publication.address.map(|addr| format!(" at {addr}")).unwrap_or_default();
+        for port in &publication.ports {
+            let entry = ports.entry(format!("{}/{}{place}", port.port, port.protocol));
+            entry
+                .or_insert_with(|| (service.id(), BTreeSet::new()))
+                .1
+                .extend(situation.hosts_among(&publication.hosts));
+        }
     }
-    match new {
-        Some(new) => new.admit(labels),
-        None => Some(labels),
-    }
+    ports
+}
+
+/// Returns the names that hide containers of the same name.
+fn fixed_names(situation: &Situation) -> BTreeSet<String> {
+    let of_services = situation.services.iter().map(|service| service.id());
+    of_services.chain(situation.outside_names.iter().map(|outside| outside.id())).collect()
 }

@@ -1,27 +1,43 @@
-//! Applies objects of all kinds together: they are checked against the network as it will be, and saved in one write.
+//! Every change of the network, by file or by command, is tried on a copy before it is made.
+//!
+//! ```text
+//!   manifests ──▶ addresses ──▶ Batch ──▶ revisions ──▶ checks ──┬──▶ Plan: the network before and after
+//!                                                                └──▶ signed, and saved in one write
+//! ```
+//!
+//! Invariant: [`Peer::plan`] and [`Peer::apply`] get their revisions from one function, and so refuse the same.
+
+mod addresses;
+mod checks;
+mod consequences;
+mod situation;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use weft_api::manifest::Difference;
+use weft_api::roster::Change;
 use weft_desired::gateway::Gateway;
 use weft_desired::manifest::{Manifest, OutsideName};
-use weft_desired::policy::Policy;
+use weft_desired::policy::{Policy, label_keys};
 use weft_desired::service::Service;
+use weft_gossip::Kind;
 use weft_wire::PeerName;
 
+pub use self::consequences::Plan;
+pub use self::situation::Situation;
+pub use self::usage::Usage;
+use crate::host_message::DECIDED;
 use crate::io::Outcome;
-use crate::objects::selection::AddressSource;
-use crate::objects::{Edit, Objects, service};
+use crate::objects::{Decided, Edit, Objects};
 use crate::outbox::{Enforce, Save};
 use crate::scope::Scope;
-use crate::{ChosenAddress, Failure, Now, Object, Peer, gateways};
+use crate::survey::notify;
+use crate::{Failure, Goal, Now, Object, Peer};
 
 /// The objects of one command, with their addresses.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// The policies.
-    pub policies: Vec<Policy>,
+    pub(crate) policies: Vec<Policy>,
     pub(crate) services: Vec<Service>,
     pub(crate) gateways: Vec<Gateway>,
     pub(crate) names: Vec<OutsideName>,
@@ -33,24 +49,27 @@ pub struct Batch {
 impl Peer {
     /// Returns all that admins have set up.
     pub fn export(&self) -> Vec<Manifest> {
-        self.manifests_after(&Batch::default())
+        self.situation().manifests().into_values().collect()
     }
 
-    /// Chooses the addresses that a manifest's object gets in the network.
-    pub fn choose_addresses(&self, manifest: &Manifest) -> Result<Vec<ChosenAddress>, Failure> {
-        let mut chosen = match manifest {
-            Manifest::Service(whole) => self.choose_service_addresses(&whole.service.service)?,
-            Manifest::Gateway(gateway) => vec![self.choose_gateway_address(gateway)?],
-            Manifest::Policy(_) | Manifest::Scope(..) | Manifest::Name(_) => Vec::new(),
-        };
-        // An object that is renamed takes its address along. `check` refuses that unless the other one gives it up.
-        for address in &mut chosen {
-            if matches!(address.source, AddressSource::Claim(cidr) if self.objects.addresses().any(|(_, held)| held == cidr))
-            {
-                address.source = AddressSource::Keep(address.cidr());
+    /// Takes the first step of a change: refuses more manifests than a network holds, and asks all hosts for the labels
+    /// that they select by. The reply waits for those.
+    pub fn prepare(&mut self, manifests: &[Manifest], now: Now) -> Outcome<()> {
+        checks::ensure_within_limits(manifests)?;
+        let mut keys = BTreeSet::new();
+        for manifest in manifests {
+            match manifest {
+                Manifest::Policy(policy) => keys.extend(label_keys([policy].into_iter())),
+                Manifest::Service(whole) => keys.extend(whole.service.service.labels.keys().map(String::as_str)),
+                Manifest::Gateway(gateway) => keys.extend(gateway.labels.keys().map(String::as_str)),
+                Manifest::Scope(..) | Manifest::Name(_) => {}
             }
         }
-        Ok(chosen)
+        if self.derived.selectors.select_by_all(&keys) || self.mesh.reachable().is_empty() {
+            return Ok(self.reply(Save::No, Enforce::No).with(()));
+        }
+        self.containers.dry_run_labels.ask(keys, &mut self.mesh, now.instant);
+        self.wait_for(Goal::Labels, now)
     }
 
     /// Makes objects of manifests whose addresses have been chosen.
@@ -66,54 +85,93 @@ impl Peer {
         Ok(batch)
     }
 
-    /// Checks a batch, and returns what applying it would change.
-    pub fn differences(&self, batch: &Batch) -> Result<Vec<Difference>, Failure> {
-        self.check(batch)?;
-        let mut pairs = BTreeMap::<String, [Option<Manifest>; 2]>::new();
-        for old in self.export() {
-            let pair = pairs.entry(old.title()).or_default();
-            pair[0] = Some(old);
+    /// Tries a batch on a copy of the network. Any host may do that.
+    pub fn plan(&self, batch: &Batch, now: Now) -> Result<Plan, Failure> {
+        let mut after = self.situation_after(&self.revisions(batch, now)?);
+        let scopes = self.scopes_after(batch);
+        for host in self.scopes_after(&Batch::default()).keys().chain(scopes.keys()) {
+            after.set_scope(*host, self.trust.unique_name(*host), scopes.get(host).cloned());
         }
-        for new in self.manifests_after(batch) {
-            let pair = pairs.entry(new.title()).or_default();
-            pair[1] = Some(new);
+        Ok(Plan { before: self.situation(), after, may_apply: self.may_decide(self.mesh.name()) })
+    }
+
+    /// Tries the change of a command that takes no manifest.
+    pub fn plan_command(&self, change: &Change, now: Now) -> Result<Plan, Failure> {
+        let mut after = self.situation();
+        match change {
+            Change::Remove { kind, names } => {
+                let kinds = Kind::ALL.into_iter().filter(|known| known.label() == kind);
+                after =
+                    self.situation_after(&Vec::from_iter(kinds.map(|kind| self.objects.removals(kind, names, now))));
+            }
+            // The other commands were released for networks with passwords, where they ask nothing.
+            _ if !self.trust.is_enforced() => {}
+            Change::Scope { host, namespaces } => {
+                let host = self.trust.find_for_scope(host, !namespaces.is_empty(), &self.mesh)?;
+                after.set_scope(host, self.trust.unique_name(host), Scope::parse(namespaces)?);
+            }
+            Change::Revoke(hosts) => {
+                for host in hosts {
+                    after.hosts.remove(&self.trust.find_to_revoke(host, &self.mesh)?);
+                }
+            }
+            Change::TrustOnly(key) => {
+                let mut trusted = self.objects.trust.iter().flat_map(|trust| &trust.network_keys);
+                if !trusted.any(|trusted| trusted.to_string() == *key) {
+                    let dropped = &self.objects.of_operators() - self.objects.signed_by_others();
+                    let removals = Kind::ALL.map(|kind| {
+                        let ids = dropped.iter().filter(|(other, _)| *other == kind).map(|(_, id)| id);
+                        self.objects.removals(kind, ids, now)
+                    });
+                    after = Situation { dropped, ..self.situation_after(&removals) };
+                }
+            }
+            Change::Domain(domain) => {
+                after.domain = domain.as_deref().map(str::parse).transpose().map_err(Failure::bad)?;
+            }
+            _ => return Err(Failure::bad("this router cannot foresee such a change")),
         }
-        let changed = pairs.into_iter().filter(|(_, [old, new])| old != new).map(|(object, pair)| {
-            let mut difference = Difference::default();
-            difference.object = object;
-            [difference.before, difference.after] = pair.map(|manifest| manifest.as_ref().map(Manifest::to_json));
-            difference
-        });
-        Ok(changed.collect())
+        Ok(Plan { before: self.situation(), after, may_apply: true })
     }
 
     /// Applies a batch, all or none. The reply waits until its policies are in force here.
     pub fn apply(&mut self, batch: &Batch, now: Now) -> Outcome<()> {
-        self.check(batch)?;
+        let revisions = self.revisions(batch, now)?;
         let mut edits = self.scope_edits(batch, now)?;
-        edits.extend(batch.edits(&batch.names, &self.objects, now)?);
-        edits.extend(batch.edits(&batch.gateways, &self.objects, now)?);
-        edits.extend(batch.edits(&batch.services, &self.objects, now)?);
-        // The kind of the last edit decides what the reply waits for.
-        edits.extend(batch.edits(&batch.policies, &self.objects, now)?);
-
-        let room = self.mesh.room_for_objects();
-        if let Some(count) = self.objects.count_after(&edits).filter(|count| *count > room) {
-            let error = format!(
-                "the network would have {count} objects, and this host can publish only {room} beside its names"
-            );
-            return Err(Failure::bad(error).hint("merge some policies, or remove names with `weft dns remove`"));
+        for edit in revisions {
+            edits.push(self.objects.sign(edit)?);
         }
 
-        self.objects.acknowledge(&batch.names);
-        self.objects.acknowledge(&batch.gateways);
-        self.objects.acknowledge(&batch.services);
-        self.objects.acknowledge(&batch.policies);
+        // Another admin may be warning that its change of one of these objects was lost.
+        let decided = batch.decided();
+        self.objects.acknowledge(&decided);
+        let admins = self.mesh.reachable().into_iter().filter(|host| self.may_decide(*host));
+        notify(admins.collect(), DECIDED, &decided, &mut self.mesh, now);
+
         if !edits.iter().all(Edit::is_empty) {
             return Ok(self.stage(edits, now).with(()));
         }
         let enforce = if batch.policies.is_empty() { Enforce::No } else { Enforce::SharedPolicies };
         Ok(self.reply(Save::No, enforce).with(()))
+    }
+
+    /// Returns whether a host may change objects.
+    pub(crate) fn may_decide(&self, host: PeerName) -> bool {
+        if host == self.mesh.name() {
+            return self.objects.can_sign();
+        }
+        self.trust.authority().ok().is_none_or(|authority| authority.is_admin(host))
+    }
+
+    /// Returns the unsigned edits that put a batch's objects into force, once they have passed all checks.
+    fn revisions(&self, batch: &Batch, now: Now) -> Result<Vec<Edit>, Failure> {
+        let mut edits = batch.edits(&batch.names, &self.objects, now)?;
+        edits.extend(batch.edits(&batch.gateways, &self.objects, now)?);
+        edits.extend(batch.edits(&batch.services, &self.objects, now)?);
+        // The kind of the last edit decides what the reply waits for.
+        edits.extend(batch.edits(&batch.policies, &self.objects, now)?);
+        self.check(&edits)?;
+        Ok(edits)
     }
 
     fn add_to(&self, batch: &mut Batch, manifest: Manifest) -> Result<(), Failure> {
@@ -136,89 +194,6 @@ impl Peer {
             }
         }
         Ok(())
-    }
-
-    /// Refuses objects that would share a name, an address or a port.
-    fn check(&self, batch: &Batch) -> Result<(), Failure> {
-        let mut services = batch.result(&batch.services, &self.objects);
-        let declared = self.containers.declared.services.iter();
-        services.extend(
-            declared
-                .filter(|declared| batch.services.iter().all(|added| added.spec().name != declared.spec().name))
-                .cloned(),
-        );
-        let gateways = batch.result(&batch.gateways, &self.objects);
-        for service in &batch.services {
-            self.check_service(service, &services, &gateways)
-                .map_err(|failure| failure.during(format_args!("service {}", service.id())))?;
-        }
-        for gateway in &batch.gateways {
-            self.check_gateway(gateway, &services, &gateways)
-                .map_err(|failure| failure.during(format_args!("gateway {}", gateway.id())))?;
-        }
-        match batch.names.iter().find(|outside| services.iter().any(|service| service.spec().name == outside.name)) {
-            Some(outside) => Err(Failure::taken(format!("name {}: a service has this name", outside.name))),
-            None => Ok(()),
-        }
-    }
-
-    fn check_service(
-        &self,
-        service: &Service,
-        services: &[Arc<Service>],
-        gateways: &[Arc<Gateway>],
-    ) -> Result<(), Failure> {
-        service::ensure_own_address(service, self.status().service(&service.id()).as_deref(), services)?;
-        service::ensure_own_ports(service, services, self.config.mesh.port)?;
-        self.ensure_apart(service, gateways)?;
-        gateways::floating(service)
-            .map_or(Ok(()), |floating| gateways::ensure_free_address(&floating, services, gateways, &self.mesh))
-    }
-
-    fn check_gateway(
-        &self,
-        gateway: &Gateway,
-        services: &[Arc<Service>],
-        gateways: &[Arc<Gateway>],
-    ) -> Result<(), Failure> {
-        self.ensure_apart(gateway, services)?;
-        self.ensure_apart(gateway, gateways)?;
-        gateways::ensure_free_address(gateway, services, gateways, &self.mesh)
-    }
-
-    /// Refuses an object with a new address that one of the `others` has.
-    fn ensure_apart<T: Object, O: Object>(&self, object: &T, others: &[Arc<O>]) -> Result<(), Failure> {
-        let before = self.objects.get::<T>(&object.id()).map(|before| before.addresses()).unwrap_or_default();
-        for cidr in object.addresses().into_iter().filter(|cidr| *cidr != cidr.subnet() && !before.contains(cidr)) {
-            let mut holders = others.iter().filter(|other| other.addresses().contains(&cidr));
-            if let Some(other) = holders.find(|other| O::KIND != T::KIND || other.id() != object.id()) {
-                return Err(Failure::taken(format!(
-                    "{} is the address of the {} {}",
-                    cidr.addr(),
-                    O::KIND,
-                    other.id()
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    fn manifests_after(&self, batch: &Batch) -> Vec<Manifest> {
-        let objects = &self.objects;
-        let mut all = Vec::new();
-        all.extend(batch.result(&batch.policies, objects).iter().map(|policy| Manifest::Policy(Policy::clone(policy))));
-        all.extend(
-            batch.result(&batch.services, objects).iter().map(|service| Manifest::Service(service.definition())),
-        );
-        all.extend(
-            batch.result(&batch.gateways, objects).iter().map(|gateway| Manifest::Gateway(gateway.spec().clone())),
-        );
-        all.extend(batch.result(&batch.names, objects).iter().map(|name| Manifest::Name(OutsideName::clone(name))));
-        for (host, scope) in self.scopes_after(batch) {
-            all.push(Manifest::Scope(self.trust.unique_name(host), scope.namespaces().to_vec()));
-        }
-        all.sort_by_cached_key(Manifest::title);
-        all
     }
 
     /// Returns the scopes that permanent hosts have after a batch.
@@ -247,19 +222,23 @@ impl Peer {
 }
 
 impl Batch {
-    /// Returns all objects of one kind as they will be, if these are the batch's.
-    fn result<T: Object + Clone>(&self, own: &[T], objects: &Objects) -> Vec<Arc<T>> {
-        let kept = objects.all::<T>().filter(|_| !self.prunes);
-        let by_id: BTreeMap<_, _> =
-            kept.chain(own.iter().cloned().map(Arc::new)).map(|object| (object.id(), object)).collect();
-        by_id.into_values().collect()
-    }
-
     fn edits<T: Object>(&self, own: &[T], objects: &Objects, now: Now) -> Result<Vec<Edit>, Failure> {
-        let mut edits = vec![objects.apply(own, now)?];
+        let mut edits = vec![objects.revise(own, now.unix_seconds())?];
         if self.prunes {
-            edits.push(objects.prune(own, now)?);
+            edits.push(objects.prune(own, now));
         }
         Ok(edits)
+    }
+
+    fn decided(&self) -> Decided {
+        fn titles<T: Object>(objects: &[T]) -> Vec<String> {
+            objects.iter().map(|object| format!("{} {}", T::KIND, object.id())).collect()
+        }
+        if self.prunes {
+            return Decided::All;
+        }
+        Decided::Only(
+            [titles(&self.policies), titles(&self.services), titles(&self.gateways), titles(&self.names)].concat(),
+        )
     }
 }

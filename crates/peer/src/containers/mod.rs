@@ -162,6 +162,11 @@ impl Containers {
         self.other_links = links;
     }
 
+    /// Returns the host's ends of the interfaces that the container behind a port has to other networks.
+    pub(crate) fn other_ports(&self, port: &str) -> impl Iterator<Item = &String> {
+        self.other_links.get(port).into_iter().flatten().filter_map(|link| link.port.as_ref())
+    }
+
     /// Sets or removes a container that another peer publishes.
     pub(crate) fn set_remote(&mut self, peer: PeerName, id: String, entry: Option<ContainerEntry>) {
         let new = entry.map(|ContainerEntry { labels, addresses }| {
@@ -467,7 +472,10 @@ impl Containers {
             let selecting =
                 selectors.policies.iter().filter(|policy| policy.isolates() && policy.selects(labels, namespaces));
             let has_egress = selecting.map(|policy| policy.restricts(Direction::Egress)).max()?;
-            Some(Warning::PolicyBypass { why: bypass.round(has_egress)?.to_string() })
+            Some(Warning::PolicyBypass {
+                address: *container.addresses.first()?,
+                why: bypass.round(has_egress)?.to_string(),
+            })
         });
         unmatched.take(MAX_CONTAINER_WARNINGS).chain(bypasses.take(MAX_CONTAINER_WARNINGS)).chain(ignored).collect()
     }
@@ -479,7 +487,7 @@ impl Containers {
             let why = format!(
                 "these settings of the container network {network} are ignored: {keys}; correct or remove them, and restart its containers"
             );
-            Warning::IgnoredSettings { why }
+            Warning::IgnoredSettings { network: network.to_string(), why }
         })
     }
 }

@@ -49,6 +49,11 @@ impl Selectors {
         self.policies.is_empty() && self.gateways.is_empty() && self.services.is_empty() && !self.has_scopes
     }
 
+    /// Returns whether hosts publish the labels with all these keys in any case.
+    pub(crate) fn select_by_all(&self, keys: &BTreeSet<&str>) -> bool {
+        keys.is_empty() || self.filter(&DryRunLabels::default()).is_some_and(|filter| keys.is_subset(&filter.keys))
+    }
+
     /// Returns the end of a warning if anything selects by one of the `keys`, for which containers that share an
     /// address have different values.
     pub(super) fn why_ambiguous(&self, keys: &str) -> Option<String> {

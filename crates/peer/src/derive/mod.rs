@@ -94,6 +94,8 @@ struct Steps {
     reservations: Step,
     services: Step,
     selectors: Step,
+    following_pace: Step,
+    following: Step,
     fleet: Step,
     journal_objects: Step,
     journal_hosts: Step,
@@ -183,6 +185,7 @@ impl Peer {
             self.update_networks(now);
         }
         self.update_selectors(now);
+        self.update_provisional_addresses(now);
         self.update_service_names();
         self.update_routed(at);
         self.update_gateways(now);
@@ -368,6 +371,23 @@ impl Peer {
         self.derived.all_gateways.update(self.objects.all().chain(self.services.publishing_gateways()).collect());
     }
 
+    /// Moves addresses to their objects' first containers, at most once in each refresh.
+    fn update_provisional_addresses(&mut self, now: Now) {
+        let containers = self.containers.changes();
+        let inputs = [
+            containers.local,
+            containers.remote,
+            self.objects.changes(),
+            self.kernel.desired.ranges.version(),
+            self.upkeep.reservations.answers(),
+            self.upkeep.maintenances,
+        ];
+        let steps = &mut self.derived.steps;
+        if steps.following_pace.begin(&[self.upkeep.refreshes]) && steps.following.begin(&inputs) {
+            self.follow_containers(now);
+        }
+    }
+
     /// Updates the DNS names of services, and the containers that share them.
     fn update_service_names(&mut self) {
         let containers = self.containers.changes();
@@ -389,7 +409,7 @@ impl Peer {
             });
             self.derived
                 .service_names
-                .update(Arc::new(outside_name::names(&self.objects, &dns.domain).chain(names).collect()));
+                .update(Arc::new(names.into_iter().chain(outside_name::names(&self.objects, &dns.domain)).collect()));
         }
     }
 

@@ -512,7 +512,7 @@ impl EndpointCommands<'_> {
 }
 
 /// Refuses an address that identifies no single host, or is the resolver's on every host.
-fn ensure_assignable(addr: IpAddr, config: &Config) -> Result<(), Failure> {
+pub(crate) fn ensure_assignable(addr: IpAddr, config: &Config) -> Result<(), Failure> {
     let is_broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
     let what = if config.dns.as_ref().is_some_and(|dns| *dns.listen.ip() == addr) {
         "the address of the resolver"

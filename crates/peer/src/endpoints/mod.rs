@@ -37,6 +37,7 @@ pub(crate) use self::attach::Attaches;
 pub(crate) use self::cni::{host_ports, ignored_keys};
 pub(crate) use self::commands::AddressRequest;
 pub use self::commands::EndpointCommands;
+pub(crate) use self::commands::ensure_assignable;
 pub(crate) use self::interface::Interface;
 use self::labels::ContainerLabels;
 pub use self::labels::check_labels;

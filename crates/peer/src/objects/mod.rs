@@ -21,10 +21,12 @@ pub(crate) mod signing;
 pub(crate) mod trust;
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 use weft_api::{Cidr, ContainerId};
 use weft_desired::gateway::Gateway;
@@ -90,6 +92,8 @@ pub(crate) struct Objects {
     staged: Staged<Vec<Edit>>,
     /// The last revision made on this host of each object, by kind and id.
     own_changes: BTreeMap<String, BTreeMap<String, SharedState>>,
+    /// The holders of the addresses that this host has chosen before their objects had any container.
+    awaiting_containers: BTreeSet<ContainerId>,
     /// Objects whose change on this host has lost to one made elsewhere at the same time.
     overruled: BTreeSet<(Kind, String)>,
     /// The stored objects that some peer has published with a signature that this host does not trust.
@@ -101,6 +105,15 @@ pub(crate) struct Objects {
     /// The number of changes of a revision or of `trust`. Most revisions that peers publish are known, and change
     /// nothing.
     changes: u64,
+}
+
+/// The objects that an admin has applied, whether or not that has changed them.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Decided {
+    All,
+    /// The objects with these titles, such as `service web`.
+    Only(Vec<String>),
 }
 
 /// One change that a command makes to the store. It comes into force whole or not at all.
@@ -130,6 +143,7 @@ impl Objects {
             signing: None,
             staged: Staged::new(),
             own_changes: state.history.changes.clone(),
+            awaiting_containers: state.history.awaiting_containers.clone(),
             overruled: BTreeSet::new(),
             signed_by_others: BTreeSet::new(),
             dropped: BTreeSet::new(),
@@ -268,12 +282,26 @@ impl Objects {
         self.sign(Edit::Revisions(kind, vec![removal]))
     }
 
-    /// Returns the signed edit that removes the objects of a kind that are not among these.
-    pub(crate) fn prune<T: Object>(&self, kept: &[T], now: Now) -> Result<Edit, Failure> {
+    /// Returns the unsigned edit that removes the objects of a kind that are not among these.
+    pub(crate) fn prune<T: Object>(&self, kept: &[T], now: Now) -> Edit {
         let kept: BTreeSet<String> = kept.iter().map(T::id).collect();
         let set = self.with_staged(T::KIND);
-        let others = set.iter().filter(|(id, _)| !kept.contains(*id));
-        self.sign(Edit::Revisions(T::KIND, others.filter_map(|(id, _)| set.removal(id, now.unix_seconds())).collect()))
+        self.removals(T::KIND, set.iter().map(|(id, _)| id).filter(|id| !kept.contains(*id)), now)
+    }
+
+    /// Returns the unsigned edit that removes those of these objects that exist.
+    pub(crate) fn removals<'a>(&self, kind: Kind, ids: impl IntoIterator<Item = &'a String>, now: Now) -> Edit {
+        let set = self.with_staged(kind);
+        Edit::Revisions(kind, ids.into_iter().filter_map(|id| set.removal(id, now.unix_seconds())).collect())
+    }
+
+    /// Makes edits on a copy of the store, and returns its objects of one kind.
+    pub(crate) fn all_after<T: Object>(&self, edits: &[Edit]) -> Vec<Arc<T>> {
+        let mut set = Cow::Borrowed(self.set(T::KIND));
+        for (id, revision) in edits.iter().flat_map(|edit| edit.revisions_of(T::KIND)) {
+            set.to_mut().merge(id, revision.clone());
+        }
+        set.iter().filter_map(|(_, stored)| downcast(stored)).collect()
     }
 
     /// Returns a copy of a kind's set as it will be once all staged commands are in force.
@@ -290,10 +318,30 @@ impl Objects {
     }
 
     /// Clears the warnings that changes of objects were overruled. An operator does so by applying the objects again.
-    pub(crate) fn acknowledge<T: Object>(&mut self, objects: &[T]) {
-        for object in objects {
-            self.overruled.remove(&(T::KIND, object.id()));
+    pub(crate) fn acknowledge(&mut self, decided: &Decided) {
+        match decided {
+            Decided::All => self.overruled.clear(),
+            Decided::Only(titles) => self.overruled.retain(|(kind, id)| !titles.contains(&format!("{kind} {id}"))),
         }
+    }
+
+    /// Records whether the addresses of an object are to move to its first containers.
+    pub(crate) fn set_awaits_containers(&mut self, holder: &ContainerId, awaits: bool) {
+        let all = &mut self.awaiting_containers;
+        self.changes += u64::from(if awaits { all.insert(holder.clone()) } else { all.remove(holder) });
+    }
+
+    /// Returns the objects that await their first containers, unless another host has changed them since.
+    pub(crate) fn awaiting_containers(&self) -> Vec<(Kind, String)> {
+        if self.awaiting_containers.is_empty() {
+            return Vec::new();
+        }
+        let awaiting = self.stored().filter(|(kind, id, stored)| {
+            let own = self.own_changes.get(kind.label()).and_then(|changes| changes.get(*id));
+            own.is_some_and(|own| own.since == stored.revision.since)
+                && addresses::holder(*kind, id).is_ok_and(|holder| self.awaiting_containers.contains(&holder))
+        });
+        awaiting.map(|(kind, id, _)| (kind, id.clone())).collect()
     }
 
     /// Puts edits into the next write. They come into force together, and only if that succeeds. Returns whether they
@@ -335,7 +383,7 @@ impl Objects {
             *sections.objects_mut(kind) = saved;
         }
         sections.trust = self.staged_trust().cloned();
-        History { changes, ..History::default() }
+        History { changes, awaiting_containers: self.awaiting_containers.clone(), ..History::default() }
     }
 
     /// Returns whether a staged edit has yet to get into a write.
@@ -382,6 +430,10 @@ impl Objects {
         for (id, revision) in revisions {
             info!(%kind, id, "{}", if revision.manifest.is_some() { "applied" } else { "removed" });
             own_changes.insert(id.clone(), set::saved(&revision));
+            self.overruled.remove(&(kind, id.clone()));
+            if let (None, Ok(holder)) = (&revision.manifest, addresses::holder(kind, &id)) {
+                self.awaiting_containers.remove(&holder);
+            }
             set.merge(&id, revision.clone());
             let has_lost = set.get(&id).is_some_and(|stored| stored.revision.version() > revision.version());
             if has_lost && !is_roster_kind(kind) {

@@ -1,5 +1,7 @@
 //! Chooses the addresses that a gateway or a service gets in the network, before it is applied.
 
+use std::net::IpAddr;
+
 use weft_api::{Cidr, ContainerId, gateway, service};
 use weft_desired::policy::{ContainerList, Labels};
 use weft_gossip::Kind;
@@ -12,6 +14,8 @@ use crate::Failure;
 pub struct ChosenAddress {
     pub(crate) holder: ContainerId,
     pub(crate) source: AddressSource,
+    /// True if nobody has named the address, and no container shows yet where it belongs.
+    pub(crate) is_provisional: bool,
 }
 
 impl ChosenAddress {
@@ -34,65 +38,82 @@ pub(crate) enum AddressSource {
     Allocate(Cidr),
 }
 
+/// The places of the containers that have an object's labels.
+pub(crate) struct Selected {
+    addresses: Vec<IpAddr>,
+    defaults: Vec<Cidr>,
+    /// The subnets for the object: the default ones, unless all its containers are in other ranges.
+    subnets: Vec<Cidr>,
+}
+
+impl Selected {
+    /// Finds the containers with these labels. An object without labels belongs into the `defaults`.
+    pub(crate) fn new(selector: &Labels, defaults: Vec<Cidr>, ranges: &[Cidr], containers: &ContainerList) -> Self {
+        let selected = containers.iter().filter(|container| {
+            let labels = container.labels.as_ref().filter(|_| !selector.is_empty());
+            labels.is_some_and(|labels| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
+        });
+        let addresses = selected.flat_map(|container| container.addresses.iter().copied()).collect();
+        let mut this = Self { addresses, subnets: defaults.clone(), defaults };
+
+        let mut others = ranges.to_vec();
+        others
+            .retain(|range| this.is_in(&[*range]) && !this.defaults.iter().any(|subnet| range.contains(subnet.addr())));
+        others.sort_unstable();
+        others.dedup_by_key(|range| range.addr().is_ipv4());
+        if !others.is_empty() && !this.is_in(&this.defaults) {
+            this.subnets = others;
+        }
+        this
+    }
+
+    fn is_in(&self, subnets: &[Cidr]) -> bool {
+        self.addresses.iter().any(|addr| subnets.iter().any(|subnet| subnet.contains(*addr)))
+    }
+
+    /// Returns whether an object with these addresses reaches none of its containers, and would with new ones.
+    fn is_out_of_reach(&self, addresses: &[Cidr]) -> bool {
+        !self.is_in(addresses) && self.is_in(&self.subnets)
+    }
+}
+
 /// Chooses a gateway's address in the network. `before` is the address that it has so far.
 pub(crate) fn of_gateway(
     spec: &gateway::Gateway,
     before: Option<Cidr>,
-    defaults: &[Cidr],
+    selected: &Selected,
 ) -> Result<ChosenAddress, Failure> {
     let is_ipv4 = spec.to.iter().any(|to| to.addr().is_ipv4());
+    let can_move = spec.inner.is_none() && selected.subnets.iter().any(|subnet| subnet.addr().is_ipv4() == is_ipv4);
+    let before = before.filter(|before| !(can_move && selected.is_out_of_reach(&[*before])));
     Ok(ChosenAddress {
         holder: holder_id(Kind::Gateway, &spec.name)?,
-        source: source(spec.inner, before, is_ipv4, defaults)?,
+        source: source(spec.inner, before, is_ipv4, &[selected.subnets.as_slice(), &selected.defaults].concat())?,
+        is_provisional: spec.inner.is_none() && !spec.labels.is_empty() && selected.addresses.is_empty(),
     })
 }
 
-/// Chooses a service's addresses: the requested ones, or else one in each of the `subnets`. Without a request, the
-/// service keeps those that it had `before`.
+/// Chooses a service's addresses: the requested ones, or else one in each subnet of its backends. Without a request, the
+/// service keeps those that it had `before`, as long as they reach the backends.
 pub(crate) fn of_service(
     spec: &service::Service,
     before: &[Cidr],
-    subnets: &[Cidr],
+    selected: &Selected,
 ) -> Result<Vec<ChosenAddress>, Failure> {
     let is_requested = !spec.addresses.is_empty();
+    let before = if !is_requested && selected.is_out_of_reach(before) { &[] } else { before };
     let mut all = Vec::new();
-    for cidr in if is_requested { spec.addresses.as_slice() } else { subnets } {
+    for cidr in if is_requested { &spec.addresses } else { &selected.subnets } {
         let is_ipv4 = cidr.addr().is_ipv4();
         let before = before.iter().find(|before| before.addr().is_ipv4() == is_ipv4).copied();
         let wanted = if is_requested || before.is_none() { Some(*cidr) } else { None };
         all.push(ChosenAddress {
             holder: holder_id(Kind::Service, &spec.name)?,
-            source: source(wanted, before, is_ipv4, subnets)?,
+            source: source(wanted, before, is_ipv4, &selected.subnets)?,
+            is_provisional: !is_requested && selected.addresses.is_empty(),
         });
     }
     Ok(all)
-}
-
-/// Returns the address ranges that contain none of the default subnets.
-pub(crate) fn other_ranges(ranges: &[Cidr], defaults: &[Cidr]) -> Vec<Cidr> {
-    ranges.iter().copied().filter(|range| !defaults.iter().any(|subnet| range.contains(subnet.addr()))).collect()
-}
-
-/// Returns the subnets for an object: the default ones, unless all containers with its labels are in other `ranges`.
-pub(crate) fn subnets_for(
-    selector: &Labels,
-    defaults: Vec<Cidr>,
-    ranges: &[Cidr],
-    containers: &ContainerList,
-) -> Vec<Cidr> {
-    let backends = containers.iter().filter(|container| {
-        container
-            .labels
-            .as_ref()
-            .is_some_and(|labels| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
-    });
-    let held: Vec<_> = backends.flat_map(|container| container.addresses.iter().copied()).collect();
-    let is_used = |subnet: &Cidr| held.iter().any(|addr| subnet.contains(*addr));
-    let mut others = other_ranges(ranges, &defaults);
-    others.retain(is_used);
-    others.sort_unstable();
-    others.dedup_by_key(|range| range.addr().is_ipv4());
-    if others.is_empty() || defaults.iter().any(is_used) { defaults } else { others }
 }
 
 /// Decides how an object gets its address of one family: by the `wanted` address or subnet, by keeping the one that it

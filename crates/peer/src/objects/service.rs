@@ -65,28 +65,26 @@ pub(crate) fn ensure_own_ports(service: &Service, all: &[Arc<Service>], router_p
         return Err(Failure::taken(format!("{router_port} is the routers' port")).hint("publish another port"));
     }
     for other in all.iter().filter(|other| other.spec().name != service.spec().name) {
-        let Some(theirs) = other.publication() else {
-            continue;
-        };
-        if own.address.is_some() || theirs.address.is_some() {
-            continue;
-        }
-        let share_hosts =
-            own.hosts.is_empty() || theirs.hosts.is_empty() || own.hosts.iter().any(|host| theirs.hosts.contains(host));
-        if !share_hosts {
-            continue;
-        }
-        let conflict = own
-            .ports
-            .iter()
-            .find(|port| theirs.ports.iter().any(|taken| taken.protocol == port.protocol && taken.port == port.port));
-        if let Some(port) = conflict {
-            let name = &other.spec().name;
-            let error = format!("the service {name} publishes {}/{} already", port.port, port.protocol);
+        if let Some(port) = shared_port(service, other) {
+            let error = format!("the service {} publishes {port} already", other.spec().name);
             return Err(Failure::taken(error).hint("publish another port, or on other hosts"));
         }
     }
     Ok(())
+}
+
+/// Returns a port that two services publish at the addresses of one host, if there is one.
+pub(crate) fn shared_port(service: &Service, other: &Service) -> Option<String> {
+    let (own, theirs) = service.publication().zip(other.publication())?;
+    let share_hosts =
+        own.hosts.is_empty() || theirs.hosts.is_empty() || own.hosts.iter().any(|host| theirs.hosts.contains(host));
+    if !share_hosts || own.address.is_some() || theirs.address.is_some() {
+        return None;
+    }
+    let mut ports = own.ports.iter();
+    let port = ports
+        .find(|port| theirs.ports.iter().any(|taken| (taken.protocol, taken.port) == (port.protocol, port.port)))?;
+    Some(format!("{}/{}", port.port, port.protocol))
 }
 
 /// Returns the DNS names and addresses of all services, each with the addresses of containers that keep the same name.

@@ -79,8 +79,13 @@ impl Signing {
 }
 
 impl Objects {
+    /// Returns whether this host is an admin, or needs to be none.
+    pub(crate) fn can_sign(&self) -> bool {
+        self.signing.as_ref().is_none_or(|signing| signing.admin.is_some())
+    }
+
     /// Signs the revisions of an edit, if this network needs that.
-    pub(super) fn sign(&self, edit: Edit) -> Result<Edit, Failure> {
+    pub(crate) fn sign(&self, edit: Edit) -> Result<Edit, Failure> {
         // Once the certificate is published the conversion may end, and a change that is saved after it would be lost.
         if self.is_taking_certificate() && !edit.is_empty() {
             return Err(no_admin());

@@ -1,7 +1,7 @@
 //! The problems of hosts that differ from the others.
 
 use weft_api::codes::Code;
-use weft_api::monitoring::Problem;
+use weft_api::monitoring::{Problem, SubjectKind};
 
 use super::{Host, most_common, problem};
 
@@ -12,26 +12,27 @@ pub(super) fn problems(hosts: &[&Host]) -> Vec<Problem> {
     let mut problems = Vec::new();
     problems.extend(minority(
         hosts,
-        Code::MtuDiffers.label(),
-        |host| Some(host.mtu),
+        Code::MtuDiffers,
+        |host| Some(host.mtu.into()),
         |mtu, usual| {
             format!("--mtu is {mtu} there and {usual} on the other hosts: large frames are lost; give all the same")
         },
     ));
     problems.extend(clock_skews(hosts));
     // Another domain, of which hosts warn, explains other names.
-    let is_explained =
-        hosts.iter().flat_map(|host| host.diagnosed_warnings()).any(|(_, diagnosis)| diagnosis.code == Code::Resolver);
+    let mut warnings = hosts.iter().flat_map(|host| host.diagnosed_warnings());
+    if !warnings.any(|(_, diagnosis)| diagnosis.exact() == Code::DomainDiffers) {
+        problems.extend(minority(
+            hosts,
+            Code::NamesDiffer,
+            |host| checksum(&host.names),
+            |_, _| "other names are known there than on the other hosts: compare `weft dns list`".to_owned(),
+        ));
+    }
     problems.extend(minority(
         hosts,
-        "names_differ",
-        |host| (!is_explained).then_some(&host.names),
-        |_, _| "other names are known there than on the other hosts: compare `weft dns list`".to_owned(),
-    ));
-    problems.extend(minority(
-        hosts,
-        "objects_differ",
-        |host| host.codes.as_ref()?.objects.as_ref(),
+        Code::ObjectsDiffer,
+        |host| checksum(host.codes.as_ref()?.objects.as_ref()?),
         |_, _| {
             "other policies, services or gateways are in force there: compare `weft export`, and apply again".to_owned()
         },
@@ -39,18 +40,27 @@ pub(super) fn problems(hosts: &[&Host]) -> Vec<Problem> {
     problems
 }
 
+fn checksum(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}
+
 /// Reports the hosts whose `value` is not the usual one. `text` gets the first such value, and the usual one.
-fn minority<'a, T: Ord + Copy>(
-    hosts: &[&'a Host],
-    code: &str,
-    value: impl Fn(&'a Host) -> Option<T>,
-    text: impl Fn(T, T) -> String,
+///
+/// The subject is the difference of the two. The checksum of names is a sum, so a name that stays missing keeps its
+/// subject while others come and go, and each name that is merely on its way has a new one.
+fn minority(
+    hosts: &[&Host],
+    code: Code,
+    value: impl Fn(&Host) -> Option<u64>,
+    text: impl Fn(u64, u64) -> String,
 ) -> Option<Problem> {
     let usual = most_common(hosts.iter().filter_map(|host| value(host)))?;
     let unusual =
         hosts.iter().filter_map(|host| Some((value(host).filter(|value| *value != usual)?, host.nickname.clone())));
-    let (values, names): (Vec<T>, Vec<String>) = unusual.unzip();
-    Some(problem(code, code, names, text(*values.first()?, usual)))
+    let (values, names): (Vec<u64>, Vec<String>) = unusual.unzip();
+    let first = *values.first()?;
+    let difference = first.wrapping_sub(usual).min(usual.wrapping_sub(first));
+    Some(problem(code, SubjectKind::Difference.named(difference), names, text(first, usual)))
 }
 
 /// Reports the hosts whose clocks differ too much from the median.
@@ -72,8 +82,8 @@ fn clock_skews(hosts: &[&Host]) -> Vec<Problem> {
             (vec![host.nickname.clone()], format!("its clock is {seconds} s {side} the others: synchronise it"))
         };
         problems.push(problem(
-            &format!("clock of {}", host.name),
-            "clock_skew",
+            Code::ClockSkew,
+            SubjectKind::Host.named(host.name),
             names,
             format!("{fault}, for example with chrony"),
         ));

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use weft_api::codes::{Code, Diagnosis, SurveyWithCodes};
-use weft_api::monitoring::Problem;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::report::{Connection, ConnectionState};
 use weft_api::survey::{Silence, Silent};
 use weft_wire::PeerName;
 
-use super::{Host, PATH_MTU, most_common, problem};
+use super::{Host, most_common, problem};
+use crate::warning::MAX_NAMED;
 
 /// The least MTU with which IPv6 works (RFC 8200).
 const MIN_IPV6_MTU: u16 = 1280;
@@ -60,7 +61,9 @@ fn silent_host(host: &Silent, survey: &SurveyWithCodes, port: u16) -> Problem {
         Silence::Unreachable => (
             Code::HostDown,
             format!(
-                "unreachable: is weft running on it, and does its firewall let TCP and UDP port {port} in? {remedy}"
+                "unreachable: is weft running on it, and does its firewall let TCP and UDP port {port} in? {}{}{remedy}",
+                affected(host.name, survey),
+                tried_addresses(host.name, survey)
             ),
         ),
         Silence::TooOld => (Code::Version, "its version does not support this query: upgrade weft there".to_owned()),
@@ -72,7 +75,27 @@ fn silent_host(host: &Silent, survey: &SurveyWithCodes, port: u16) -> Problem {
             )
         }
     };
-    problem(&host.name.to_string(), code.label(), vec![name], text)
+    problem(code, SubjectKind::Host.named(host.name), vec![name], text)
+}
+
+/// Returns a sentence about the services and gateways that miss a host, if any do.
+fn affected(host: PeerName, survey: &SurveyWithCodes) -> String {
+    let warnings = survey.hosts.iter().flat_map(|host| host.diagnosed_warnings());
+    let caused = warnings.filter(|(_, diagnosis)| diagnosis.caused_by == Some(host));
+    let objects: BTreeSet<String> = caused.filter_map(|(_, diagnosis)| Some(diagnosis.subject?.name)).collect();
+    if objects.is_empty() {
+        return String::new();
+    }
+    format!("This affects the {}. ", Vec::from_iter(objects.into_iter().take(MAX_NAMED)).join(", the "))
+}
+
+/// Returns a sentence about the addresses at which a host is tried, if any are known.
+fn tried_addresses(host: PeerName, survey: &SurveyWithCodes) -> String {
+    let addresses: Vec<_> = survey.addresses.get(&host).into_iter().flatten().map(|at| at.ip().to_string()).collect();
+    if addresses.is_empty() {
+        return String::new();
+    }
+    format!("If it is no longer at {}, run `weft host connect ADDRESS`. ", addresses.join(" or "))
 }
 
 /// Names the load of the busiest of these hosts as the first of two causes, if it could fill a line.
@@ -96,8 +119,8 @@ fn refused_peers(hosts: &[&Host]) -> Vec<Problem> {
             let Ok(from) = connection.address.parse().map(|from: SocketAddr| from.ip().to_string()) else { continue };
             let text = format!("{from} was refused: {}", connection.info);
             let found = refused
-                .entry(text)
-                .or_insert_with_key(|text| problem(text, diagnosis.label(), vec![from], text.clone()));
+                .entry((from.clone(), diagnosis.code))
+                .or_insert_with(|| problem(diagnosis.code, SubjectKind::Address.named(&from), vec![from], text));
             if !found.hosts.contains(&host.nickname) {
                 found.hosts.insert(found.hosts.len() - 1, host.nickname.clone());
             }
@@ -132,11 +155,12 @@ fn established<'a>(from: &'a Host, to: &Host) -> Option<&'a Connection> {
 
 /// Returns the problem between two hosts, if any.
 fn between(a: &Host, b: &Host) -> Option<Problem> {
-    let (code, text) = small_path_mtu(a, b).map(|text| (PATH_MTU, text)).or_else(|| fault_between(a, b))?;
-    Some(problem(&format!("{} {}", a.name, b.name), code, vec![a.nickname.clone(), b.nickname.clone()], text))
+    let (code, text) = small_path_mtu(a, b).map(|text| (Code::PathMtu, text)).or_else(|| fault_between(a, b))?;
+    let link = SubjectKind::Link.named(format!("{} {}", a.name, b.name));
+    Some(problem(code, link, vec![a.nickname.clone(), b.nickname.clone()], text))
 }
 
-fn fault_between(a: &Host, b: &Host) -> Option<(&'static str, String)> {
+fn fault_between(a: &Host, b: &Host) -> Option<(Code, String)> {
     let mut reasons = reasons(a, b).chain(reasons(b, a));
     let (connection, diagnosis) = if established(a, b).or(established(b, a)).is_some() {
         reasons.find(|(connection, _)| connection.state == ConnectionState::Established)?
@@ -147,7 +171,7 @@ fn fault_between(a: &Host, b: &Host) -> Option<(&'static str, String)> {
         faults.min_by_key(|(connection, _)| connection.state)?
     };
     let cause = full_line([a, b]).filter(|_| OF_FULL_LINES.contains(&diagnosis.code)).unwrap_or_default();
-    Some((diagnosis.code.label(), cause + &with_remedy(&connection.info, &diagnosis, b.port)))
+    Some((diagnosis.code, cause + &with_remedy(&connection.info, &diagnosis, b.port)))
 }
 
 fn small_path_mtu(a: &Host, b: &Host) -> Option<String> {
@@ -189,7 +213,8 @@ fn lost_targets(host: &Host, known: &BTreeSet<PeerName>, survey: &SurveyWithCode
             ),
         };
         let hosts = vec![host.nickname.clone(), target.target.clone()];
-        problems.push(problem(&format!("{} {}", host.name, target.target), diagnosis.label(), hosts, text));
+        let link = SubjectKind::Link.named(format!("{} {}", host.name, target.target));
+        problems.push(problem(diagnosis.code, link, hosts, text));
     }
     problems
 }

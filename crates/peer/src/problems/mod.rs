@@ -7,20 +7,18 @@
 
 mod comparisons;
 mod links;
+mod warnings;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use weft_api::codes::{Code, SurveyWithCodes, WithCodes};
-use weft_api::monitoring::Problem;
+use weft_api::monitoring::{Problem, Subject, SubjectKind};
 use weft_wire::PeerName;
 
 use crate::checksum::Checksum;
-use crate::warning::PROJECT_UNRECORDED;
 
 type Host = WithCodes<weft_api::survey::Host>;
-
-pub(crate) const ADDRESS_AWAITED: &str = "address_awaited";
-pub(crate) const PATH_MTU: &str = "path_mtu";
 
 /// Returns all problems that a survey shows, the most serious first and without their times.
 pub fn find_problems(survey: &SurveyWithCodes) -> Vec<Problem> {
@@ -29,28 +27,53 @@ pub fn find_problems(survey: &SurveyWithCodes) -> Vec<Problem> {
     let mut problems = links::problems(&hosts, survey);
     problems.extend(comparisons::problems(&hosts));
     problems.extend(hosts.iter().filter_map(|host| awaited_addresses(host)));
-    problems.extend(warnings(&hosts));
+    warnings::add_to(&mut problems, &hosts);
     problems
+}
+
+/// Returns how long a problem must last to be more than a step of an ordinary start or deployment on a busy host.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no healthy network has the other problems")]
+pub fn settling_time(problem: &Problem) -> Duration {
+    Duration::from_secs(match Code::from_label(&problem.code) {
+        Code::Handshake
+        | Code::Duplicate
+        | Code::AwaitingKey
+        | Code::AwaitingHeartbeat
+        | Code::AwaitingSync
+        | Code::AwaitingPeer
+        | Code::Relayed
+        | Code::PathMtu
+        | Code::NoFastDatapath
+        | Code::AddressAwaited => 3,
+        Code::NamesDiffer | Code::ObjectsDiffer => 5,
+        Code::Service | Code::NoShare | Code::ProjectFilesDiffer => 10,
+        Code::ServicesUnreached | Code::GatewayUnused => 15,
+        _ => 0,
+    })
 }
 
 /// Returns the id of the problem that a host does not answer, for whatever reason.
 pub fn id_of_silence(host: PeerName) -> String {
-    id(&host.to_string())
+    id(Code::HostDown, &SubjectKind::Host.named(host))
 }
 
-/// Creates a problem. Its `subject` tells it from all others for as long as it lasts.
-fn problem(subject: &str, code: &str, hosts: Vec<String>, text: String) -> Problem {
+pub(crate) fn problem(code: Code, subject: Subject, hosts: Vec<String>, text: String) -> Problem {
     let mut problem = Problem::default();
-    problem.id = id(subject);
-    problem.code = code.to_owned();
+    problem.id = id(code, &subject);
+    code.label().clone_into(&mut problem.code);
+    problem.subject = Some(subject);
     problem.hosts = hosts;
     problem.problem = text;
     problem
 }
 
-fn id(subject: &str) -> String {
+/// Returns the id of a problem. A link or a silent host passes through several codes, and stays one problem.
+pub(crate) fn id(code: Code, subject: &Subject) -> String {
     let mut checksum = Checksum::new();
-    checksum.text(subject);
+    checksum.text(&subject.name);
+    if subject.kind != SubjectKind::Link && !matches!(code, Code::HostDown | Code::NoAnswer) {
+        checksum.text(code.label());
+    }
     format!("{:016x}", checksum.finish())
 }
 
@@ -66,36 +89,7 @@ fn awaited_addresses(host: &Host) -> Option<Problem> {
         format!("; `weft network ranges` there lists {} more", others.len())
     };
     let text = format!("{} waits for {}: {}{more}", first.container.short(), first.wants, first.waits_for);
-    Some(problem(&format!("addresses of {}", host.name), ADDRESS_AWAITED, vec![host.nickname.clone()], text))
-}
-
-/// Returns one problem for each distinct warning, with all hosts that report it.
-fn warnings(hosts: &[&Host]) -> impl Iterator<Item = Problem> + use<> {
-    let mut by_subject = BTreeMap::new();
-    for host in hosts {
-        for (text, diagnosis) in host.diagnosed_warnings() {
-            // An open network and a project on weft's driver may be intentional, and the comparison of hosts covers their MTUs.
-            if matches!(diagnosis.code, Code::NoPassword | Code::MtuDiffers) || diagnosis.label() == PROJECT_UNRECORDED
-            {
-                continue;
-            }
-            let subject: String = text
-                .split_inclusive(' ')
-                .filter(|word| word.trim_end_matches([' ', ',', ':', ';']).parse::<u128>().is_err())
-                .collect();
-            let found = by_subject
-                .entry(subject)
-                .or_insert_with_key(|subject| problem(subject, Code::Other.label(), Vec::new(), text.to_owned()));
-            // A host of an earlier release may have no code for the same text.
-            if found.code == Code::Other.label() {
-                diagnosis.label().clone_into(&mut found.code);
-            }
-            if found.hosts.last() != Some(&host.nickname) {
-                found.hosts.push(host.nickname.clone());
-            }
-        }
-    }
-    by_subject.into_values()
+    Some(problem(Code::AddressAwaited, SubjectKind::Host.named(host.name), vec![host.nickname.clone()], text))
 }
 
 /// Returns the most common value.

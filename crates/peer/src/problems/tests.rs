@@ -5,6 +5,7 @@ use weft_api::report::{Connection, ConnectionState, Overlay, TargetStatus};
 use weft_api::survey::{Host, Silence, Silent, Survey};
 
 use super::*;
+use crate::warning::{HostWarning, Warning};
 
 fn peer(n: u8) -> PeerName {
     format!("02:00:00:00:00:{n:02x}").parse().unwrap()
@@ -205,4 +206,57 @@ fn hosts_without_a_connection_are_no_fault_in_a_large_mesh() {
     survey.hosts[2].connections[0].state = ConnectionState::Failed;
     survey.hosts[2].connections[0].info = "not needed any more".to_owned();
     assert_eq!(find_problems(&survey), []);
+}
+
+fn warn(host: &mut super::Host, warning: &Warning) {
+    host.warnings.push(warning.to_string());
+    host.codes.get_or_insert_default().warnings.push(warning.diagnosis());
+}
+
+fn service_warning(name: &str, why: &str, caused_by: Option<PeerName>) -> Warning {
+    Warning::Service { name: name.to_owned(), why: why.to_owned(), caused_by }
+}
+
+fn ids(survey: &SurveyWithCodes) -> Vec<String> {
+    find_problems(survey).into_iter().map(|problem| problem.id).collect()
+}
+
+#[test]
+fn each_service_is_one_problem_whatever_its_name_and_the_words() {
+    let mut survey = three();
+    warn(&mut survey.hosts[0], &service_warning("81", "no backend", None));
+    warn(&mut survey.hosts[0], &service_warning("82", "no backend", None));
+    let before = ids(&survey);
+    assert_eq!(before.len(), 2);
+    warn(&mut survey.hosts[1], &service_warning("81", "none is healthy", None));
+    assert_eq!(ids(&survey), before);
+}
+
+#[test]
+fn a_dead_host_takes_in_its_consequences_and_its_successor() {
+    let mut survey = three();
+    survey.silent.push(Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::Unreachable });
+    survey.addresses.insert(peer(9), vec!["192.0.2.9:7000".parse().unwrap()]);
+    warn(&mut survey.hosts[1], &service_warning("web", "no backend", Some(peer(9))));
+    let text = find_problems(&survey).remove(0).problem;
+    assert!(["service web", "192.0.2.9", "weft host connect"].iter().all(|part| text.contains(part)), "{text}");
+
+    warn(
+        &mut survey.hosts[0],
+        &Warning::Predecessor { peer: peer(9), host: "host9".to_owned(), remedy: String::new() },
+    );
+    assert_eq!(ids(&survey), [id_of_silence(peer(9))]);
+}
+
+#[test]
+fn a_missing_name_keeps_its_id_while_others_come_and_a_resolvers_warning_does_not_hide_it() {
+    let [first, same, other] = [["10", "13"], ["20", "23"], ["20", "24"]].map(|[usual, odd]| {
+        let mut survey = three();
+        for (host, names) in survey.hosts.iter_mut().zip([usual, odd, usual]) {
+            host.names = names.to_owned();
+        }
+        warn(&mut survey.hosts[0], &Warning::Host(HostWarning::Resolver("it has stopped".to_owned())));
+        ids(&survey)
+    });
+    assert!(first.len() == 2 && first == same && first != other);
 }

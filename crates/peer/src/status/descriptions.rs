@@ -6,9 +6,9 @@ use std::net::IpAddr;
 
 use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::gateway::GatewayInfo;
-use weft_api::policy::{DeniedBy, PolicyInfo, Source};
+use weft_api::policy::{DeniedBy, PolicyInfo};
 use weft_api::service::{ServiceInfo, ServiceStatus, WithOptions};
-use weft_desired::policy::{Container, ContainerList, Denied, Direction, Packet, Policy, PolicyId, Verdict, compile};
+use weft_desired::policy::{Container, ContainerList, Denied, Packet, PolicyId, Verdict, compile};
 use weft_desired::service::{ServiceBackends, address_conflict_warning, balance};
 
 use super::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
@@ -39,28 +39,6 @@ impl PolicyView {
         let mut all = Bypasses::default();
         all.containers.extend(found);
         all
-    }
-
-    /// Returns the containers that no policy restricts in a direction any more once these are `applied`, each by its
-    /// first address.
-    pub fn opened(&self, applied: &[Policy], prunes: bool, direction: Direction) -> Vec<IpAddr> {
-        let replaced: BTreeSet<_> = applied.iter().map(|policy| &policy.id).collect();
-        let (ended, kept): (Vec<_>, Vec<_>) = self
-            .policies
-            .iter()
-            .partition(|entry| entry.source == Source::Weft && (prunes || replaced.contains(&entry.policy.id)));
-        let opened = self.containers.iter().filter(|container| {
-            let mut after = kept.iter().map(|entry| &*entry.policy).chain(applied);
-            ended.iter().any(|entry| self.isolates(&entry.policy, container, direction))
-                && !after.any(|policy| self.isolates(policy, container, direction))
-        });
-        opened.filter_map(|container| container.addresses.first().copied()).collect()
-    }
-
-    fn isolates(&self, policy: &Policy, container: &Container, direction: Direction) -> bool {
-        policy.isolates()
-            && policy.restricts(direction)
-            && container.labels.as_ref().is_some_and(|labels| policy.selects(labels, &self.namespaces))
     }
 
     /// Returns, for each of these packets, the policies that deny the connection that it opens, on whichever hosts its
@@ -205,7 +183,7 @@ pub(super) fn no_backend_error(balanced: &ServiceBackends, containers: &Containe
         containers.iter().filter(|container| container.labels.as_ref().is_some_and(|labels| service.selects(labels)));
     Some(match selected.flat_map(|container| &container.addresses).next() {
         Some(addr) => format!(
-            "connections are refused: {addr} has {labels}, but is in another subnet; add the service with --address net:SUBNET"
+            "connections are refused: {addr} has {labels}, but is in another subnet; add or apply the service again without an address"
         ),
         None => format!("connections are refused: no container that runs has {labels}"),
     })

@@ -1,9 +1,9 @@
 //! Queries of a peer. [`Status`] borrows the peer's parts, and combines their data in the API's types.
 
-mod consequences;
 mod default_ranges;
 mod descriptions;
 mod directory;
+mod object_warnings;
 mod paths;
 mod published_ports;
 mod report;

@@ -18,7 +18,7 @@ const INTERNET_CLIENTS: [IpAddr; 2] =
 
 impl Status<'_> {
     /// Returns the ingress addresses and ranges that distinguish outside clients from containers.
-    pub(super) fn outside(&self) -> Outside {
+    pub(crate) fn outside(&self) -> Outside {
         let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
         Outside {
             ingress: ingress.into_iter().map(|(_, addr)| addr).collect(),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use weft_api::codes::{Codes, Diagnosis, SurveyWithCodes, WithCodes};
+use weft_api::codes::{Code, Codes, Diagnosis, SurveyWithCodes, WithCodes};
 use weft_api::survey::{Host, Silence, Silent};
 use weft_api::{ContainerId, Report, report as out};
 use weft_router::frames::macs::table::ClaimKind;
+use weft_wire::PeerName;
 
 use super::Status;
 use crate::convert::{self, Diagnosed, RemedySettings};
@@ -120,7 +121,13 @@ impl Status<'_> {
         let nicknames = self.mesh.nicknames();
         let connections = self.connections(now);
         let (targets, target_diagnoses) = self.targets(&connections);
-        let (connections, connection_diagnoses) = connections;
+        let (connections, mut connection_diagnoses) = connections;
+        for (connection, diagnosis) in connections.iter().zip(&mut connection_diagnoses) {
+            let is_established = connection.state == out::ConnectionState::Established;
+            if !is_established && connection.peer.is_some_and(|peer| self.shares_no_ip_version(peer)) {
+                *diagnosis = Some(Code::Unneeded.into());
+            }
+        }
         let warnings = truncate_for_survey(self.own_warnings(now));
         let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
         let host = Host {
@@ -134,6 +141,13 @@ impl Status<'_> {
             codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses));
         codes.load = Some(self.upkeep.load);
         WithCodes::new(host, codes)
+    }
+
+    /// Returns whether a host has only IPv4 and this one only IPv6, or the reverse, so that a third must relay.
+    fn shares_no_ip_version(&self, host: PeerName) -> bool {
+        let [ours, theirs] = [Some(self.mesh.info()), self.mesh.links().info().get(&host)]
+            .map(|info| BTreeSet::from_iter(info.iter().flat_map(|info| &info.addresses).map(|addr| addr.is_ipv4())));
+        !ours.is_empty() && !theirs.is_empty() && ours.is_disjoint(&theirs)
     }
 
     /// Builds the part of this host's description that says who it is.

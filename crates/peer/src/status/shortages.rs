@@ -15,6 +15,8 @@ use crate::warning::{MAX_NAMED, Warning};
 
 /// The use of a subnet from which it is a problem.
 const FULL_PERCENT: u128 = 90;
+/// The health of a container whose first check is still to come. Its own settings say how long that may take.
+const STARTING: &str = "starting";
 
 impl Status<'_> {
     /// Returns a warning for each subnet in use here that is nearly full.
@@ -64,10 +66,11 @@ impl Status<'_> {
             let fewest =
                 service.spec().labels.iter().filter_map(|label| by_label.get(&label)).min_by_key(|list| list.len())?;
             let candidates = ContainerList::from(fewest.clone());
-            Some((
-                service.spec().name.as_str(),
-                no_backend_error(&balance(service, &candidates, &rules.lost), &candidates)?,
-            ))
+            let balanced = balance(service, &candidates, &rules.lost);
+            if balanced.unhealthy.values().any(|health| health == STARTING) {
+                return None;
+            }
+            Some((service.spec().name.as_str(), no_backend_error(&balanced, &candidates)?))
         });
         missing.collect()
     }

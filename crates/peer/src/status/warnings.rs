@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_api::report::{ConnectionState, Reach};
-use weft_desired::service::address_conflict_warning;
 use weft_desired::{Part, ReconcileFault, Subject};
 use weft_gossip::{Capability, Kind};
 use weft_ipam::Allocator;
@@ -240,49 +239,6 @@ impl Status<'_> {
         warnings
     }
 
-    /// Returns warnings about faulty gateways, and about containers that lack their gateway routes.
-    fn gateway_warnings(&self) -> Vec<Warning> {
-        let mut warnings = Vec::new();
-        for gateway in &self.derived.selectors.gateways {
-            let why = self.gateways.errors(gateway, self.mesh).join("; ");
-            if !why.is_empty() {
-                warnings.push(Warning::Gateway { name: gateway.spec().name.clone(), why });
-            }
-        }
-        for (container, why) in self.container_errors(Subject::Routes) {
-            warnings.push(Warning::GatewayUnused { container, why });
-        }
-        warnings
-    }
-
-    /// Returns warnings about faulty services, and about local clients that do not reach services.
-    fn service_warnings(&self) -> Vec<Warning> {
-        let services = &self.derived.selectors.services;
-        let mut warnings = Vec::new();
-        for service in services {
-            if let Some(why) = address_conflict_warning(service, services.iter()) {
-                warnings.push(Warning::ServiceAddressTaken { why });
-            }
-        }
-        warnings.extend(self.service_client_warnings());
-        warnings.extend_from_slice(&self.containers.declared.warnings);
-        warnings.extend(self.shared_service_names());
-        let mut missing = self.missing_backends();
-        for service in services {
-            let mut errors = self.service_errors(service);
-            errors.extend(
-                missing
-                    .remove(service.spec().name.as_str())
-                    .map(|why| format!("{why}; start or undrain a backend, or remove the service")),
-            );
-            let why = errors.join("; ");
-            if !why.is_empty() {
-                warnings.push(Warning::Service { name: service.spec().name.clone(), why });
-            }
-        }
-        warnings
-    }
-
     /// Returns warnings about other hosts whose own addresses this host routes to containers, because it is attached.
     fn hosts_in_exposed_subnets(&self, now: Now) -> Vec<Warning> {
         let exposed = self.exposure.cidrs();
@@ -338,7 +294,7 @@ impl Status<'_> {
         }
         for conflict in mesh.ipam().iter().flat_map(Allocator::conflicts) {
             warnings.push(Warning::AddressConflict {
-                container: conflict.container.to_string(),
+                container: self.name_of(&conflict.container),
                 address: conflict.addr.into(),
                 holder: conflict.holder,
             });

@@ -320,7 +320,7 @@ impl Trust {
         }
     }
 
-    fn authority(&self) -> Result<&Authority, Failure> {
+    pub(crate) fn authority(&self) -> Result<&Authority, Failure> {
         self.member.as_ref().map(|member| &member.authority).ok_or_else(no_certificates)
     }
 
@@ -329,7 +329,7 @@ impl Trust {
     }
 
     /// Returns whether a host's certificate was revoked because the host was reset.
-    fn has_left(&self, host: PeerName) -> bool {
+    pub(crate) fn has_left(&self, host: PeerName) -> bool {
         self.roster.revocations.get(&host).is_some_and(|revocation| revocation.has_left)
     }
 

@@ -13,7 +13,7 @@ use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::objects::trust::{Decree, HostRecord};
 use crate::state::KnownHosts;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::{KEY_REMEDY, MAX_NAMED, Warning};
 use crate::{Config, Now, Rule};
 
 /// The most hosts that get a warning for trusting other network keys, so that the status stays short.
@@ -115,12 +115,27 @@ impl TrustReport<'_> {
         if !self.may_have_admin(authority) {
             let removed = self.describe_hosts(authority.admins());
             warnings.push(Warning::NoAdmin { removed: removed.into_iter().map(|host| host.nickname).collect() });
+        } else if let Some(holder) = self.only_key_holder() {
+            if self.known.get(&holder).is_some_and(|known| known.is_removed) && !self.mesh.is_present(holder) {
+                warnings.push(Warning::KeyLost { host: self.trust.roster.display_name(holder, self.mesh) });
+            }
         }
         warnings
     }
 
+    /// Returns the host that holds the network key, if exactly one does.
+    fn only_key_holder(&self) -> Option<PeerName> {
+        let authority = self.trust.authority().ok()?;
+        let mut holders = self.trust.roster.admitted(authority).filter(|record| holds_key(record, authority));
+        let first = holders.next()?;
+        holders.next().is_none().then_some(first.subject.name)
+    }
+
     /// Returns the advice for a host that is down: the command that ends it, and where that works.
     pub(crate) fn remedy(&self, host: PeerName, name: &str) -> String {
+        if self.only_key_holder() == Some(host) {
+            return format!("if it is permanently gone, {KEY_REMEDY}, and then: weft host revoke {name}");
+        }
         let Some(admin) = self.revoker(host) else {
             return format!("if it is permanently gone: weft host remove {name}");
         };
@@ -147,7 +162,11 @@ impl TrustReport<'_> {
         let warnings = twins.filter_map(|record| {
             let id = record.subject.name;
             self.revoker(id)?;
-            Some(Warning::Predecessor { host: record.nickname.clone(), remedy: self.remedy(id, &id.to_string()) })
+            Some(Warning::Predecessor {
+                peer: id,
+                host: record.nickname.clone(),
+                remedy: self.remedy(id, &id.to_string()),
+            })
         });
         warnings.take(MAX_NAMED).collect()
     }

@@ -2,10 +2,11 @@
 //!
 //! The part that notices a fault returns the variant; `status::warnings` collects them.
 
+mod diagnosis;
+
 use std::net::IpAddr;
 
 use thiserror::Error;
-use weft_api::codes::{Code, Diagnosis};
 use weft_api::container_fault::ContainerFault;
 use weft_api::gateway_bridge;
 use weft_api::report::OPEN_WARNING;
@@ -17,9 +18,9 @@ use crate::project_faults::ProjectFault;
 /// The maximum number of hosts, ranges or objects that a warning names, and of warnings of one kind. It keeps the status
 /// readable in a large network.
 pub(crate) const MAX_NAMED: usize = 8;
-
-/// The subcode of the advice for a project name without a record.
-pub(crate) const PROJECT_UNRECORDED: &str = "project_unrecorded";
+/// The ways to get a network key once its only holder is gone.
+pub(crate) const KEY_REMEDY: &str =
+    "run `weft admin unlock --keep FILE` with a copy of the network key, or else `weft admin recover --replace`";
 
 /// A fault that only the daemon can notice.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
@@ -32,6 +33,19 @@ pub enum HostWarning {
     /// The resolver has stopped, or some clients cannot reach it. The text is its error.
     #[error("{0}")]
     Resolver(String),
+    /// None of the host's name servers answers. The text lists their addresses.
+    #[error(
+        "the host's name server {0} does not answer, so containers resolve no names outside weft: check /etc/resolv.conf and the way to that server"
+    )]
+    NameServers(String),
+    /// A backend has no socket at a target port of its service.
+    #[error("service {service}: {why}; correct the service's target port, or the program in the container")]
+    NoListener {
+        /// The service's name.
+        service: String,
+        /// A sentence about the backend's sockets.
+        why: String,
+    },
     /// A line of the settings file is probably a mistake. The text names the line.
     #[error("{0}")]
     SettingsFile(String),
@@ -59,7 +73,7 @@ pub(crate) enum Warning {
     #[error("{host} is down or unreachable; {remedy}")]
     HostDown { host: String, remedy: String },
     #[error("another host called {host} is down, and its certificate is still valid; {remedy}")]
-    Predecessor { host: String, remedy: String },
+    Predecessor { peer: PeerName, host: String, remedy: String },
     #[error(
         "hosts that are down hold {held} addresses of {range}, and the others only {left}: end those that are permanently gone, as `weft check` says, and invite short-lived hosts with --ephemeral"
     )]
@@ -172,10 +186,14 @@ pub(crate) enum Warning {
     )]
     RevokedHostHasKey { host: String },
     #[error(
-        "no admin host is left{}, so nobody can invite or revoke hosts, or change policies: run `weft admin unlock --keep FILE` with a copy of the network key, or else `weft admin recover --replace`",
+        "no admin host is left{}, so nobody can invite or revoke hosts, or change policies: {KEY_REMEDY}",
         if removed.is_empty() { String::new() } else { format!(" ({}: gone)", removed.join(", ")) }
     )]
     NoAdmin { removed: Vec<String> },
+    #[error(
+        "{host} was removed, and no other host holds the network key: {KEY_REMEDY}, and then `weft host revoke {host}`"
+    )]
+    KeyLost { host: String },
 
     // Scopes and claims
     #[error(
@@ -257,7 +275,7 @@ pub(crate) enum Warning {
     )]
     PolicyNotUnderstood { id: String, is_of_cluster: bool, why: String },
     #[error("{why}")]
-    PolicyBypass { why: String },
+    PolicyBypass { address: IpAddr, why: String },
 
     // Containers
     #[error(
@@ -267,7 +285,7 @@ pub(crate) enum Warning {
     #[error("the container at {address} {why}")]
     LabelsUnmatched { address: IpAddr, why: String },
     #[error("{why}")]
-    IgnoredSettings { why: String },
+    IgnoredSettings { network: String, why: String },
     #[error(
         "several Compose projects use one name: {names}. This host has other containers on the default network, which may reach any of them by it: use NAME.PROJECT.{domain} there, and give each project its own networks with `weft setup compose`"
     )]
@@ -317,11 +335,20 @@ pub(crate) enum Warning {
 
     // Gateways and services
     #[error("gateway {name}: {why}")]
-    Gateway { name: String, why: String },
+    Gateway { name: String, why: String, caused_by: Option<PeerName> },
     #[error("the container {container} does not use its gateway: {why}")]
     GatewayUnused { container: String, why: String },
     #[error("service {name}: {why}")]
-    Service { name: String, why: String },
+    Service { name: String, why: String, caused_by: Option<PeerName> },
+    #[error(
+        "the services {} and {} both publish {port}, and only one of them gets its connections: publish another port for one",
+        names[0], names[1]
+    )]
+    PortClash { names: [String; 2], port: String },
+    #[error(
+        "the name {name} leads to the addresses that an admin has given it, and not to {claimant}: rename the service, or remove the name with `weft dns remove`"
+    )]
+    NameTaken { name: String, claimant: String },
     #[error("the service {name:?}, which a container's labels declare: {why}")]
     DeclaredService { name: String, why: String },
     #[error(
@@ -329,95 +356,9 @@ pub(crate) enum Warning {
     )]
     ServiceSharesName { name: String, host: String },
     #[error("{why}")]
-    ServiceAddressTaken { why: String },
+    ServiceAddressTaken { name: String, why: String },
     #[error("the container {container} does not reach services: {why}")]
     ContainerWithoutServices { container: String, why: String },
     #[error("this host itself does not reach services: {why}")]
     HostWithoutServices { why: String },
-}
-
-impl Warning {
-    /// Returns the warning's machine-readable code, with the host that it is about, if any.
-    pub(crate) fn diagnosis(&self) -> Diagnosis {
-        let code = match self {
-            Self::Alone => Code::Alone,
-            Self::NotConnected { host, .. } => return Diagnosis::about(Code::NotConnected, host),
-            Self::Predecessor { .. } => Code::HostDown,
-            Self::RangeStranded { .. } => return Diagnosis::refining(Code::Limit, "range_stranded"),
-            Self::NoShare { .. } => return Diagnosis::refining(Code::Limit, "no_share"),
-            Self::DomainDiffers { .. } => Code::Resolver,
-            Self::HostDown { host, .. } => return Diagnosis::about(Code::HostDown, host),
-            Self::MoreHostsDown { .. } => Code::MoreHostsDown,
-            Self::UdpBlocked { .. } => Code::UdpBlocked,
-            Self::Lossy { .. } => Code::Lossy,
-            Self::OnBackup { .. } => Code::OnBackup,
-            Self::TcpBlocked { .. } => Code::TcpBlocked,
-            Self::Crowded { .. } => Code::Crowded,
-            Self::NameClash { .. } => Code::NameClash,
-            Self::MtuDiffers { .. } => Code::MtuDiffers,
-            Self::RangeDiffers { .. } => Code::RangeDiffers,
-            Self::RangeOverlap { .. } => Code::RangeOverlap,
-            Self::AddressConflict { .. } => Code::AddressConflict,
-            Self::HostInExposedSubnet { .. } => Code::HostInExposedSubnet,
-            Self::DuplicateMac { .. } => Code::DuplicateMac,
-            Self::MacTableFull { .. } => Code::MacTableFull,
-            Self::RangeFull { .. } => return Diagnosis::refining(Code::Limit, "range_full"),
-            Self::NoPassword => Code::NoPassword,
-            Self::PasswordReplaced { .. } => Code::PasswordReplaced,
-            Self::MissedRevocation { .. } => Code::MissedRevocation,
-            Self::InvalidCertificate { .. } => Code::InvalidCertificate,
-            Self::Converting => Code::Converting,
-            Self::KeysDiffer { host } => return Diagnosis::about(Code::KeysDiffer, host),
-            Self::UnknownKey { host } => return Diagnosis::about(Code::UnknownKey, host),
-            Self::NewKeyUnheard => Code::NewKeyUnheard,
-            Self::RevokedHostHasKey { host } => return Diagnosis::about(Code::RevokedHostHasKey, host),
-            Self::NoAdmin { .. } => Code::NoAdmin,
-            Self::OutsideScope { host, .. } | Self::HostUnlisted { host, .. } => {
-                return Diagnosis::about(Code::OutsideScope, host);
-            }
-            Self::TooOldForScopes { .. } | Self::SourcesUnchecked => Code::ScopeNotEnforced,
-            Self::NameRefused { host, .. } | Self::NicknameRefused { host, .. } | Self::AddressRefused { host, .. } => {
-                return Diagnosis::about(Code::ClaimRefused, host);
-            }
-            Self::StateCopied { .. } => Code::StateCopied,
-            Self::StateUnwritable { .. } => Code::StateUnwritable,
-            Self::Kernel { .. } => Code::Kernel,
-            Self::Conntrack { .. } => Code::Conntrack,
-            Self::Host(HostWarning::StateDirReplaced) => Code::StateDirReplaced,
-            Self::Host(HostWarning::AdvertisedName { .. }) => Code::Unresolved,
-            Self::Host(HostWarning::Resolver(_)) => Code::Resolver,
-            Self::Host(HostWarning::SettingsFile(_)) => Code::SettingsFile,
-            Self::Host(HostWarning::HalfMoved) => Code::HalfMoved,
-            Self::ChangeLost { .. } | Self::ObjectDropped { .. } => Code::ChangeLost,
-            Self::TooOldForNames { host } => return Diagnosis::about(Code::Version, host),
-            Self::ObjectNotUnderstood { .. } => Code::ObjectNotUnderstood,
-            Self::ObjectMissing { .. } => Code::ObjectMissing,
-            Self::PoliciesNotInForce { .. } => Code::PoliciesNotInForce,
-            Self::PoliciesClosed { .. } => Code::PoliciesClosed,
-            Self::PolicyNotUnderstood { .. } => Code::PolicyNotUnderstood,
-            Self::PolicyBypass { .. } => Code::PolicyBypass,
-            Self::Throttled { .. } => return Diagnosis::refining(Code::Other, "floods_throttled"),
-            Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
-            Self::PortsKeptApart { .. } => Code::Kernel,
-            Self::ProjectNetwork { .. } | Self::DockerNetwork { .. } => {
-                return Diagnosis::refining(Code::RangeDiffers, "project_differs");
-            }
-            Self::ProjectUnrecorded { .. } => return Diagnosis::refining(Code::Other, PROJECT_UNRECORDED),
-            Self::Project(fault) => return Diagnosis::refining(Code::Other, fault.code()),
-            Self::GatewayBridge(_) => return Diagnosis::refining(Code::Kernel, "gateway_bridge"),
-            Self::Container(_) => return Diagnosis::refining(Code::Kernel, "container_setting"),
-            Self::IgnoredSettings { .. } => Code::IgnoredSettings,
-            Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,
-            Self::KubernetesSilent { .. } => Code::KubernetesSilent,
-            Self::KubernetesNodeUnknown { .. } => Code::KubernetesNodeUnknown,
-            Self::KubernetesNodeDeleted { .. } | Self::KubernetesTakeoverWaits { .. } => Code::KubernetesNodeDeleted,
-            Self::KubernetesRange { .. } => Code::KubernetesRange,
-            Self::KubernetesPodsLost { .. } => Code::KubernetesPodsLost,
-            Self::Gateway { .. } => Code::Gateway,
-            Self::GatewayUnused { .. } => Code::GatewayUnused,
-            Self::Service { .. } | Self::DeclaredService { .. } | Self::ServiceAddressTaken { .. } => Code::Service,
-            Self::ContainerWithoutServices { .. } | Self::HostWithoutServices { .. } => Code::ServicesUnreached,
-        };
-        code.into()
-    }
 }

@@ -107,7 +107,7 @@ impl DeclaredServices {
     }
 
     /// Derives the services that these containers declare. Skips those for which `is_added` is true, because an
-    /// operator has added a service of that name.
+    /// operator has given that name to a service or to something outside.
     pub(super) fn find_running<'a>(
         &mut self,
         us: PeerName,

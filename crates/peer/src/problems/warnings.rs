@@ -1,0 +1,70 @@
+//! Turns the warnings of hosts into problems: one for each code and subject, however the hosts word it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_api::codes::{Code, Diagnosis};
+use weft_api::monitoring::{Problem, Subject, SubjectKind};
+
+use super::{Host, id_of_silence, problem};
+use crate::warning::MAX_NAMED;
+
+/// An open network and a project on weft's driver may be intended, and the comparison of hosts covers their MTUs.
+const NO_PROBLEMS: [Code; 3] = [Code::NoPassword, Code::ProjectUnrecorded, Code::MtuDiffers];
+
+/// The texts for one cause, each with the hosts that use it.
+type Wordings<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+/// Adds the hosts' warnings to the `problems`, except for those that follow from one of them.
+pub(super) fn add_to(problems: &mut Vec<Problem>, hosts: &[&Host]) {
+    let all = hosts.iter().flat_map(|host| host.diagnosed_warnings());
+    let typed: BTreeMap<&str, Diagnosis> = all.filter(|(_, diagnosis)| diagnosis.subject.is_some()).collect();
+
+    let mut causes = BTreeMap::<(Subject, String), Wordings<'_>>::new();
+    for host in hosts {
+        for (text, own) in host.diagnosed_warnings() {
+            // A host of an earlier release sends no subject, but another may have sent one with the same text.
+            let diagnosis = typed.get(text).unwrap_or(&own);
+            let cause = diagnosis.caused_by.map(id_of_silence);
+            if NO_PROBLEMS.contains(&diagnosis.exact())
+                || problems.iter().any(|known| Some(&known.id) == cause.as_ref())
+            {
+                continue;
+            }
+            let subject = diagnosis.subject.clone().unwrap_or_else(|| subject_of_old_release(text));
+            let wordings = causes.entry((subject, diagnosis.label().to_owned())).or_default();
+            wordings.entry(text).or_default().insert(&host.nickname);
+        }
+    }
+
+    for ((subject, code), wordings) in causes {
+        let hosts: BTreeSet<String> = wordings.values().flatten().map(ToString::to_string).collect();
+        let text = describe(&wordings, hosts.len());
+        let mut found = problem(Code::from_label(&code), subject, Vec::from_iter(hosts), text);
+        found.code = code;
+        match problems.iter_mut().find(|known| known.id == found.id) {
+            // The warning about a host that was reinstalled says more than its silence does.
+            Some(known) => known.problem = found.problem,
+            None => problems.push(found),
+        }
+    }
+}
+
+/// Joins the texts for one cause. A text that not all `hosts` use names those that do.
+fn describe(wordings: &Wordings<'_>, hosts: usize) -> String {
+    let mut texts = Vec::new();
+    for (text, users) in wordings.iter().take(MAX_NAMED) {
+        if users.len() == hosts {
+            texts.push((*text).to_owned());
+        } else {
+            texts.push(format!("{text} (on {})", Vec::from_iter(users.iter().copied()).join(", ")));
+        }
+    }
+    texts.join("; also, ")
+}
+
+/// Takes the text of a router before release 0.5.0 for its subject, without the numbers, which may change.
+fn subject_of_old_release(text: &str) -> Subject {
+    let words =
+        text.split_inclusive(' ').filter(|word| word.trim_end_matches([' ', ',', ';']).parse::<u128>().is_err());
+    SubjectKind::Other.named(words.collect::<String>())
+}
