@@ -183,11 +183,11 @@ impl Io {
             self.waiting.awaits_resolver = false;
         }
 
-        let upstream = self.resolver.as_ref().and_then(Resolver::upstream_warning);
+        let upstream = self.resolver.as_ref().and_then(Resolver::failing_upstream);
         if upstream != self.waiting.upstream_warning {
             let before = std::mem::replace(&mut self.waiting.upstream_warning, upstream.clone());
-            inputs.extend(before.map(HostWarning::Resolver).map(Input::WarningOver));
-            inputs.extend(upstream.map(HostWarning::Resolver).map(Input::Warning));
+            inputs.extend(before.map(HostWarning::NameServers).map(Input::WarningOver));
+            inputs.extend(upstream.map(HostWarning::NameServers).map(Input::Warning));
         }
         inputs
     }

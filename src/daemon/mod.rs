@@ -291,7 +291,7 @@ impl Daemon {
         info!("stopping");
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
         // Pending address messages are sent first.
-        self.peer.begin_stop();
+        self.peer.begin_stop(now());
         self.wait_for_disk().await;
         if self.peer.is_leaving() {
             self.peer.withdraw_from_gossip(now());

@@ -1,31 +1,31 @@
 //! Has the peer look for problems every few seconds, with the facts that only the host knows.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::mem::replace;
+use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::monitoring::Load;
-use weft_peer::{Failure, HostWarning, Input};
+use weft_desired::{Part, ServiceRules};
+use weft_peer::{Failure, HostWarning, Input, Situation};
 use weft_settings::Settings;
 
 use super::{Daemon, Handle};
+use crate::host::backends::Backends;
 
 /// The time between two reviews, and so the precision of a problem's beginning.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reviews until the router stops.
 pub(crate) async fn run(daemon: Handle) -> Result<(), Failure> {
-    let mut totals = Totals::default();
-    let mut raised = None;
+    let mut reviewer = Reviewer::default();
     loop {
         sleep(REVIEW_INTERVAL).await;
-        let (settings, latest) = daemon.call(|daemon, _| (daemon.settings.clone(), Totals::of(daemon))).await?;
-        let mut inputs = vec![Input::Load(latest.load_since(std::mem::replace(&mut totals, latest)))];
-        let warning = spawn_blocking(move || settings_warning(&settings)).await.unwrap_or_default();
-        if warning != raised {
-            inputs.extend(std::mem::replace(&mut raised, warning.clone()).map(Input::WarningOver));
-            inputs.extend(warning.map(Input::Warning));
-        }
+        let facts = daemon.call(|daemon, _| Facts::of(daemon)).await?;
+        let inputs;
+        (inputs, reviewer) =
+            spawn_blocking(move || (reviewer.review(facts), reviewer)).await.map_err(Failure::unavailable)?;
         let review = daemon.call(|daemon, now| {
             for input in inputs {
                 daemon.peer.handle(input, now);
@@ -33,6 +33,54 @@ pub(crate) async fn run(daemon: Handle) -> Result<(), Failure> {
             daemon.peer.problems(now);
         });
         review.await?;
+    }
+}
+
+/// What a review needs from the event loop.
+struct Facts {
+    settings: Settings,
+    totals: Totals,
+    situation: Situation,
+    services: Option<ServiceRules>,
+    /// A number that grows whenever objects or their containers change.
+    version: u64,
+}
+
+impl Facts {
+    fn of(daemon: &Daemon) -> Self {
+        let desired = daemon.peer.desired();
+        Self {
+            settings: daemon.settings.clone(),
+            totals: Totals::of(daemon),
+            situation: daemon.peer.situation(),
+            services: desired.containers.services.clone(),
+            version: Part::ALL.into_iter().map(|part| desired.version(part)).sum(),
+        }
+    }
+}
+
+/// What is kept from one review to the next.
+#[derive(Default)]
+struct Reviewer {
+    totals: Totals,
+    version: u64,
+    backends: Backends,
+    warnings: BTreeSet<HostWarning>,
+}
+
+impl Reviewer {
+    fn review(&mut self, facts: Facts) -> Vec<Input> {
+        let mut inputs = vec![Input::Load(facts.totals.load_since(replace(&mut self.totals, facts.totals)))];
+        if replace(&mut self.version, facts.version) != facts.version {
+            inputs.push(Input::Usage(facts.situation.usage()));
+            self.backends.set_services(&facts.services.unwrap_or_default());
+        }
+        let mut warnings = BTreeSet::from_iter(self.backends.review(&facts.situation, Instant::now()));
+        warnings.extend(settings_warning(&facts.settings));
+        inputs.extend(self.warnings.difference(&warnings).cloned().map(Input::WarningOver));
+        inputs.extend(warnings.difference(&self.warnings).cloned().map(Input::Warning));
+        self.warnings = warnings;
+        inputs
     }
 }
 

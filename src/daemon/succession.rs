@@ -71,7 +71,11 @@ impl Daemon {
         if !successor.commit(self.io.forwarder.hand_over(&self.peer)) {
             return Succession::Failed;
         }
-        info!("handed over to the next router");
+        if is_running {
+            info!("handed over to the next router");
+        } else {
+            info!("stopped; the service manager keeps the connections for the next start");
+        }
         if let Some(resolver) = self.io.resolver.take() {
             let _ = block_on(resolver.hand_over(is_running));
         }

@@ -12,7 +12,7 @@ use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::ContainerTraffic;
 use weft_api::paths::HostPaths;
 use weft_api::routes;
-use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, SurveyDetails};
+use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, Situation, SurveyDetails};
 use weft_wire::PeerName;
 
 use super::{Body, Reply, Segment, query};
@@ -55,11 +55,14 @@ async fn run_survey(
 
 async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
     let (survey, _) = run_survey(&daemon, Peer::survey).await?;
-    Ok(Json(daemon.call(|daemon, now| daemon.peer.judge(survey, now)).await?))
+    let mut survey = daemon.call(|daemon, now| daemon.peer.judge(survey, now)).await?;
+    let usage = daemon.examine(Peer::situation, Situation::usage).await?;
+    survey.notes = usage.notes(&survey);
+    Ok(Json(survey))
 }
 
 pub(super) async fn traffic(daemon: &Handle) -> Reply<Vec<ContainerTraffic>> {
-    Ok(daemon.examine(|peer| peer.status().local_containers(), |containers| traffic::read(containers)).await?)
+    Ok(daemon.examine(|peer| peer.status().traffic_ports(), |containers| traffic::read(containers)).await?)
 }
 
 pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {

@@ -4,12 +4,13 @@ use axum::extract::State;
 use axum::routing::{delete, get};
 use axum::{Json, Router};
 use weft_api::{ContainerId, gateway as api, routes};
-use weft_desired::gateway::{Gateway, GatewayError, check};
+use weft_desired::gateway::{GatewayError, check};
+use weft_desired::manifest::Manifest;
 use weft_gossip::Kind;
 use weft_peer::{Failure, GatewayView, Goal, Peer};
 
 use super::diagnosis::wait_for;
-use super::{Body, Reply, Segment, addresses, command};
+use super::{Body, Reply, Segment, command, manifests};
 use crate::daemon::Handle;
 
 pub(super) fn routes() -> Router<Handle> {
@@ -24,18 +25,10 @@ pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gatewa
     Ok(Json(api::Gateways { gateways: daemon.examine(view, GatewayView::describe_all).await? }))
 }
 
-async fn apply(State(daemon): State<Handle>, Body(mut spec): Body<api::Gateway>) -> Reply<Json<api::GatewayInfo>> {
+async fn apply(State(daemon): State<Handle>, Body(spec): Body<api::Gateway>) -> Reply<Json<api::GatewayInfo>> {
     check(&spec).map_err(refusal)?;
-    if spec.inner.is_none() {
-        let labels = spec.labels.clone();
-        daemon.command(move |peer, now| peer.find_selected(&labels, now)).await?;
-    }
-    let requested = spec.clone();
-    let chosen = daemon.query(move |peer| peer.choose_gateway_address(&requested)).await??;
-    spec.inner = Some(addresses::obtain(&daemon, |peer, now| peer.reserve(chosen, now)).await?);
     let name = spec.name.clone();
-    let gateway = Gateway::new(spec).map_err(refusal)?;
-    daemon.command(|peer, now| peer.apply_gateway(gateway, now)).await?;
+    manifests::make(&daemon, &[Manifest::Gateway(spec)], false).await?;
     wait_for(&daemon, Goal::Gateway(name.clone())).await?;
     let found = daemon.examine(view, move |view| view.describe(&name)).await?;
     Ok(Json(found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?))

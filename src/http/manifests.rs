@@ -1,20 +1,20 @@
-//! API handlers for `weft apply` and `weft export`.
+//! API handlers for `weft apply` and `weft export`, and the plans of all other changes.
 
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::routing::{delete, get};
+use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weft_api::manifest::{AppliedManifests, ApplyManifests};
+use weft_api::roster::Change;
 use weft_api::{Cidr, routes};
 use weft_desired::manifest::Manifest;
-use weft_desired::policy::{Direction, Labels};
 use weft_gossip::Kind;
-use weft_peer::{Batch, Failure, Goal, Peer, Pending};
+use weft_peer::{Batch, Failure, Peer, Pending, Plan};
 
-use super::diagnosis::wait_for;
 use super::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, addresses, command};
 use crate::daemon::Handle;
@@ -24,59 +24,51 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn routes() -> Router<Handle> {
     let remove_name = command(|peer, Segment::<String>(name), now| peer.remove(Kind::OutsideName, &name, now));
-    Router::new().route(routes::MANIFESTS, get(export).put(apply)).route(routes::OUTSIDE_NAME, delete(remove_name))
+    Router::new()
+        .route(routes::MANIFESTS, get(export).put(apply))
+        .route(routes::OUTSIDE_NAME, delete(remove_name))
+        .route(routes::CONSEQUENCES, post(consequences))
 }
 
 async fn export(State(daemon): State<Handle>) -> Reply<Json<Vec<Value>>> {
     Ok(Json(daemon.examine(Peer::export, |all| all.iter().map(Manifest::to_json).collect()).await?))
 }
 
-/// Makes a dry run first in any case, so that no address is reserved for documents with a mistake.
 async fn apply(
     State(daemon): State<Handle>,
     Body(UniqueKeys(request)): Body<UniqueKeys<ApplyManifests>>,
 ) -> Reply<Json<AppliedManifests>> {
-    let manifests = Manifest::admit(&request.manifests)
+    let ApplyManifests { manifests, prune, dry_run, .. } = request;
+    let manifests = spawn_blocking(move || Manifest::admit(&manifests))
+        .await
+        .map_err(Failure::unavailable)?
         .map_err(|rejected| Failure::bad(format!("document {}: {}", rejected.index + 1, rejected.error)))?;
-    let labels: Labels = manifests.iter().filter_map(selector).flat_map(Labels::clone).collect();
-    daemon.command(move |peer, now| peer.find_selected(&labels, now)).await?;
-
-    let mut applied = dry_run(&daemon, batch(&daemon, &manifests, request.prune, false).await?, request.prune).await?;
-    if !request.dry_run {
-        let batch = batch(&daemon, &manifests, request.prune, true).await?;
-        let changes = daemon.command(move |peer, now| {
-            let value = peer.differences(&batch)?;
-            Ok(Pending { value, ticket: peer.apply(&batch, now)?.ticket })
-        });
-        applied.changes = changes.await?;
-    }
-    applied.changed = !applied.changes.is_empty();
-    Ok(Json(applied))
+    let plan = if dry_run { plan(&daemon, &manifests, prune).await? } else { make(&daemon, &manifests, prune).await? };
+    Ok(Json(spawn_blocking(move || plan.outcome()).await.map_err(Failure::unavailable)?))
 }
 
-async fn dry_run(daemon: &Handle, batch: Batch, prunes: bool) -> Result<AppliedManifests, Failure> {
-    let mut applied = AppliedManifests::default();
-    let policies = batch.policies.clone();
-    applied.changes = daemon.query(move |peer| peer.differences(&batch)).await??;
-    if applied.changes.is_empty() {
-        return Ok(applied);
-    }
-    let policies = daemon.call(|daemon, now| daemon.peer.try_policies(&policies, now).map(|()| policies)).await??;
-    wait_for(daemon, Goal::Labels).await?;
-    let opened = daemon.examine(
-        |peer| peer.status().policy_view(),
-        move |view| [Direction::Ingress, Direction::Egress].map(|direction| view.opened(&policies, prunes, direction)),
-    );
-    [applied.opened_ingress, applied.opened_egress] = opened.await?;
-    Ok(applied)
+async fn consequences(State(daemon): State<Handle>, Body(change): Body<Change>) -> Reply<Json<Vec<String>>> {
+    let plan = daemon.call(move |daemon, now| daemon.peer.plan_command(&change, now)).await??;
+    Ok(Json(spawn_blocking(move || plan.consequences()).await.map_err(Failure::unavailable)?))
 }
 
-fn selector(manifest: &Manifest) -> Option<&Labels> {
-    match manifest {
-        Manifest::Service(whole) => Some(&whole.service.service.labels),
-        Manifest::Gateway(gateway) => Some(&gateway.labels),
-        Manifest::Policy(_) | Manifest::Scope(..) | Manifest::Name(_) => None,
-    }
+/// Tries manifests on a copy of the network.
+pub(super) async fn plan(daemon: &Handle, manifests: &[Manifest], prunes: bool) -> Result<Plan, Failure> {
+    let copy = manifests.to_vec();
+    daemon.command(move |peer, now| peer.prepare(&copy, now)).await?;
+    let batch = batch(daemon, manifests, prunes, false).await?;
+    daemon.call(move |daemon, now| daemon.peer.plan(&batch, now)).await?
+}
+
+/// Applies manifests. A first plan without addresses makes sure that none is reserved for documents with a mistake.
+pub(super) async fn make(daemon: &Handle, manifests: &[Manifest], prunes: bool) -> Result<Plan, Failure> {
+    plan(daemon, manifests, prunes).await?;
+    let batch = batch(daemon, manifests, prunes, true).await?;
+    let made = daemon.command(move |peer, now| {
+        let value = peer.plan(&batch, now)?;
+        Ok(Pending { value, ticket: peer.apply(&batch, now)?.ticket })
+    });
+    made.await
 }
 
 async fn batch(daemon: &Handle, manifests: &[Manifest], prunes: bool, reserves: bool) -> Result<Batch, Failure> {
@@ -87,15 +79,13 @@ async fn batch(daemon: &Handle, manifests: &[Manifest], prunes: bool, reserves: 
         Manifest::Gateway(gateway) => gateway.inner.is_none_or(|cidr| cidr == cidr.subnet()),
         Manifest::Policy(_) | Manifest::Scope(..) | Manifest::Name(_) => true,
     });
-    for manifest in manifests.iter_mut().filter(|manifest| selector(manifest).is_some()) {
+    for manifest in
+        manifests.iter_mut().filter(|manifest| matches!(manifest, Manifest::Service(_) | Manifest::Gateway(_)))
+    {
         let found = addresses_of(daemon, manifest.clone(), reserves)
             .await
             .map_err(|failure| failure.during(manifest.title()))?;
-        match manifest {
-            Manifest::Service(whole) => whole.service.service.addresses = found,
-            Manifest::Gateway(gateway) => gateway.inner = found.first().copied(),
-            Manifest::Policy(_) | Manifest::Scope(..) | Manifest::Name(_) => {}
-        }
+        manifest.set_addresses(found);
     }
     daemon.query(move |peer| peer.batch(manifests, prunes)).await?
 }

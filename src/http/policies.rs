@@ -11,6 +11,7 @@ use serde_json::Value;
 use tokio::task::spawn_blocking;
 use weft_api::bypass::Bypasses;
 use weft_api::{policy as api, routes};
+use weft_desired::manifest::Manifest;
 use weft_desired::nft::Element;
 use weft_desired::policy::{self, Packet, admit, denied};
 use weft_gossip::Kind;
@@ -19,7 +20,7 @@ use weft_peer::{Failure, Goal, Peer, PolicyInForce, PolicyView};
 
 use super::diagnosis::wait_for;
 use super::unique_keys::UniqueKeys;
-use super::{Body, Reply, Segment, command};
+use super::{Body, Reply, Segment, command, manifests};
 use crate::daemon::Handle;
 use crate::host::clock::now;
 use crate::metrics::Totals;
@@ -63,14 +64,13 @@ async fn apply(
         Failure::bad(format!("{}: {}", name.escape_debug(), rejected.error))
     })?;
     let described = if body.dry_run {
-        let policies = daemon.call(|daemon, now| daemon.peer.try_policies(&policies, now).map(|()| policies)).await??;
+        manifests::plan(&daemon, &Vec::from_iter(policies.iter().cloned().map(Manifest::Policy)), false).await?;
         let since = now().unix_seconds();
         let tried = policies.into_iter().map(move |policy| PolicyInForce {
             policy: Arc::new(policy),
             since,
             source: api::Source::Weft,
         });
-        wait_for(&daemon, Goal::Labels).await?;
         daemon.examine(view, |view| tried.map(|entry| view.describe(&entry)).collect()).await?
     } else {
         let names: BTreeSet<_> = policies.iter().map(|policy| policy.id.clone()).collect();

@@ -8,12 +8,13 @@ use axum::routing::{delete, get, put};
 use axum::{Json, Router};
 use weft_api::service::WithOptions;
 use weft_api::{ContainerId, routes, service as api};
-use weft_desired::service::{Service, check};
+use weft_desired::manifest::Manifest;
+use weft_desired::service::check;
 use weft_gossip::Kind;
 use weft_peer::{Failure, Goal, Peer, ServiceView};
 
 use super::diagnosis::wait_for;
-use super::{Body, Reply, Segment, addresses, command};
+use super::{Body, Reply, Segment, command, manifests};
 use crate::daemon::Handle;
 
 /// The longest time that the start of a container is delayed for services.
@@ -44,20 +45,9 @@ async fn apply(
     State(daemon): State<Handle>,
     Body(request): Body<WithOptions<api::Definition>>,
 ) -> Reply<Json<WithOptions<api::ServiceStatus>>> {
-    let mut definition = request.service;
-    check(&definition).map_err(Failure::bad)?;
-    if definition.service.addresses.is_empty() {
-        let labels = definition.service.labels.clone();
-        daemon.command(move |peer, now| peer.find_selected(&labels, now)).await?;
-    }
-    let requested = definition.service.clone();
-    definition.service.addresses.clear();
-    for chosen in daemon.query(move |peer| peer.choose_service_addresses(&requested)).await?? {
-        definition.service.addresses.push(addresses::obtain(&daemon, |peer, now| peer.reserve(chosen, now)).await?);
-    }
-    let name = definition.service.name.clone();
-    let service = Service::new(definition).map_err(Failure::bad)?.with_options(request.options);
-    daemon.command(|peer, now| peer.apply_service(service, now)).await?;
+    check(&request.service).map_err(Failure::bad)?;
+    let name = request.service.service.name.clone();
+    manifests::make(&daemon, &[Manifest::Service(request)], false).await?;
     let taken_ports = wait_for(&daemon, Goal::Service(name.clone())).await?;
     let mut found = daemon
         .examine(view, move |view| view.describe(&name))

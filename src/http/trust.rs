@@ -29,7 +29,6 @@ pub(super) fn routes() -> Router<Handle> {
     Router::new()
         .route(routes::TRUST, get(trust).post(convert))
         .route(routes::ROSTER, get(roster))
-        .route(routes::CONSEQUENCES, post(query(|peer, Body(change)| peer.status().consequences(&change))))
         .route(routes::DEPARTURE, post(depart))
         .route(routes::NETWORK_KEY, network_key)
         .route(routes::KEY_REPLACEMENT, post(replace_keys))

@@ -191,14 +191,11 @@ impl Resolver {
         self.results.borrow().faults.clone()
     }
 
-    /// Returns a warning if no upstream server answers.
-    pub(crate) fn upstream_warning(&self) -> Option<String> {
+    /// Lists the upstream servers if none of them answers.
+    pub(crate) fn failing_upstream(&self) -> Option<String> {
         let servers: Vec<String> =
             self.service.upstream.all_failing()?.iter().map(|server| server.ip().to_string()).collect();
-        Some(format!(
-            "the host's name server {} does not answer, so containers resolve no names outside weft: check /etc/resolv.conf and the way to that server",
-            servers.join(", ")
-        ))
+        Some(servers.join(", "))
     }
 
     /// Returns the upstream servers, in the order they are queried.

@@ -28,6 +28,7 @@ use super::quota::{Quota, Slot};
 use super::sockets::SocketPair;
 use super::tcp::{read_message, write_message};
 use super::upstream::Upstream;
+use super::upstream::exchange::ReplyRank;
 use super::{DnsConfig, QUERY_BUFFER_SIZE, StartError, plugin};
 use crate::handover::Sockets;
 
@@ -365,8 +366,13 @@ async fn answer_plugin(service: Arc<Service>, mut stream: UnixStream) -> io::Res
     // A gateway on any of the container's networks gives it a way to the outside.
     let addresses = origin.endpoints.iter().map(|endpoint| endpoint.address);
     let client = addresses.min_by_key(|addr| service.clients.load().outside.contains_key(addr));
-    let reply = service.reply(&query, client.ok_or(io::ErrorKind::InvalidData)?, Arrival::Plugin(&origin)).await;
-    write_message(&mut stream, &reply.ok_or(io::ErrorKind::InvalidData)?).await
+    let client = client.ok_or(io::ErrorKind::InvalidData)?;
+    let reply = service.reply(&query, client, Arrival::Plugin(&origin)).await.ok_or(io::ErrorKind::InvalidData)?;
+    let is_left_to_docker = ReplyRank::of(&reply) == ReplyRank::Refusal && docker::asks_for_dotted_name(&query);
+    if is_left_to_docker && !service.clients.load().outside.contains_key(&client) {
+        tokio::spawn(async move { service.upstream.probe().await });
+    }
+    write_message(&mut stream, &reply).await
 }
 
 /// The interval at which a query is tried again while it waits for names or for its client's project.

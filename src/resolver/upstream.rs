@@ -27,6 +27,10 @@ use self::exchange::{ReplyRank, exchange};
 use self::flights::PendingReplies;
 use self::silence::SilentServers;
 
+/// A query for the name servers of the root zone, which reveals nothing. Any reply to it will do.
+const PROBE: &[u8] = b"wf\x01\0\0\x01\0\0\0\0\0\0\0\0\x02\0\x01";
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The upstream servers.
 #[derive(Debug)]
 pub(super) struct Upstream {
@@ -40,6 +44,8 @@ pub(super) struct Upstream {
     silence: Arc<Mutex<SilentServers>>,
     /// Limits sockets, so that silent servers do not exhaust the process's file descriptors.
     sockets: Arc<Semaphore>,
+    /// Lets one [`Self::probe`] run at a time.
+    probes: Semaphore,
 }
 
 /// The list of servers as it was last read.
@@ -63,6 +69,7 @@ impl Upstream {
             list: Mutex::new(list),
             silence: Arc::default(),
             sockets: Arc::new(Semaphore::new(MAX_SOCKETS)),
+            probes: Semaphore::new(1),
         }
     }
 
@@ -100,6 +107,26 @@ impl Upstream {
             return Some(truncate_for_udp(reply, query));
         }
         self.ask_each(&servers, query, transport).await
+    }
+
+    /// Asks the servers until one replies. Docker asks them by itself, so their failure would go unnoticed otherwise.
+    pub(super) async fn probe(&self) {
+        let Ok(_only) = self.probes.try_acquire() else {
+            return;
+        };
+        let mut is_answered = false;
+        while !is_answered && !self.servers().is_empty() {
+            // One lost datagram is no failure.
+            is_answered = tokio::select! {
+                Some(_) = self.ask(PROBE, Transport::Udp) => true,
+                Some(_) = async {
+                    sleep(self.time_limit / 2).await;
+                    self.ask(PROBE, Transport::Udp).await
+                } => true,
+                else => false,
+            };
+            sleep(PROBE_INTERVAL).await;
+        }
     }
 
     async fn ask_each(&self, servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {

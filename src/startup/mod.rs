@@ -28,7 +28,7 @@ use weft_dataplane::{DataPlane, Forwarding};
 use weft_engines::docker::driver::former_addresses;
 use weft_linux::reconcile::Kernel;
 use weft_linux::system::executor;
-use weft_peer::{Handover, HostWarning, Input, Peer, Start, run_number};
+use weft_peer::{Handover, HostWarning, Input, LastRun, Peer, Start, run_number};
 use weft_router::Psk;
 use weft_settings::parse::LogFormat;
 use weft_settings::{Password, Settings};
@@ -227,7 +227,7 @@ impl Starter<'_> {
             };
             let is_running = successor.is_running();
             if !is_running {
-                router.daemon.peer.begin_stop();
+                router.daemon.peer.begin_stop(now());
             }
             runtime.block_on(router.daemon.come_to_rest())?;
             match router.daemon.hand_over(successor) {
@@ -308,6 +308,11 @@ impl Starter<'_> {
         };
         let mut config = Config::new(settings, self.launch.socket, run)?;
         config.peer.copied_state = loaded.set_aside.as_ref().map(|path| path.display().to_string());
+        let last_run = match &handover {
+            Some(_) => LastRun::HandedOver,
+            None if loaded.state.stopped_cleanly => LastRun::Stopped,
+            None => LastRun::Crashed,
+        };
         let disk_failure = loaded.begin_run(&config, handover.as_ref()).await?;
 
         let (events, mailbox) = mpsc::channel(MAX_EVENTS);
@@ -364,7 +369,7 @@ impl Starter<'_> {
         };
         let sources = Sources { mailbox, data_plane, kernel: started.reports };
         let mut daemon = Daemon::new(peer, io, sources, settings.clone());
-        daemon.peer.open_journal(journal, now());
+        daemon.peer.open_journal(journal, last_run, now());
         tokio::spawn(review::run(handle.clone()));
         Ok(Assembled { config, daemon, handle, listeners })
     }

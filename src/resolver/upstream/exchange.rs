@@ -66,7 +66,7 @@ fn is_reply(bytes: &[u8], query: &[u8]) -> bool {
 
 /// The usefulness of an upstream reply, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ReplyRank {
+pub(in crate::resolver) enum ReplyRank {
     /// The server does not serve us, or not this name.
     Refusal,
     /// The server tried and failed (SERVFAIL).
@@ -81,7 +81,7 @@ pub(super) enum ReplyRank {
 
 impl ReplyRank {
     /// Ranks a reply as the C libraries do: anything but an answer is a reason to try the next server.
-    pub(super) fn of(reply: &[u8]) -> Self {
+    pub(in crate::resolver) fn of(reply: &[u8]) -> Self {
         let Some([_, _, flags, flags_low, _, _, answers @ .., _, _, _, _]) = reply.first_chunk::<HEADER_LEN>() else {
             return Self::Refusal;
         };

@@ -7,6 +7,7 @@ use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 use weft_api::types::DEFAULT_PORT;
 use weft_linux::system::host_lookup::look_up;
@@ -98,6 +99,7 @@ impl Applicant<'_> {
                 Ok(verdict) => return Ok((address, verdict)),
                 Err(error) => match error.downcast::<Refusal>() {
                     Ok(refusal) => refusals.push((refusal, address)),
+                    Err(error) if error.is::<Elapsed>() => failures.push(format!("{address}: no answer")),
                     Err(error) => failures.push(format!("{address}: {error}")),
                 },
             }

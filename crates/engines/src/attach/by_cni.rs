@@ -69,5 +69,5 @@ pub(super) async fn replace_labels(
     }
     let mut notes = Vec::from_iter(relabel::lost_labels(target, &former, labels));
     notes.extend(policies_before.lost_policies(client, target).await);
-    Ok(Attached { addresses, names: Vec::new(), notes })
+    Ok(Attached { addresses, names: Vec::new(), notes, has_changed_interface: false })
 }

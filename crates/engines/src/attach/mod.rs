@@ -94,6 +94,8 @@ pub struct Attached {
     pub names: Vec<String>,
     /// Notes about anything unexpected.
     pub notes: Vec<String>,
+    /// True if the interface has got settings that the router does not know, such as a rate limit.
+    pub has_changed_interface: bool,
 }
 
 /// Puts a container on the network, or gives it further addresses. For a container that its engine attached through
@@ -207,20 +209,21 @@ pub async fn attach_found(
     let mut attachment = Attachment::begin(client, wanted, request).await?;
     let at_restart = container.docker.as_ref().map(|_| restart_settings(&attachment.attached.addresses, options));
     let create_and_confirm = async {
-        attachment.create_interface(Vec::new()).await?;
-        attachment.confirm(at_restart).await
+        let created = attachment.create_interface(Vec::new()).await?;
+        attachment.confirm(at_restart).await.map(|()| created.has_new_settings)
     };
-    if let Err(error) = create_and_confirm.await {
+    let created = create_and_confirm.await;
+    if created.is_err() {
         attachment.undo().await;
-        return Err(error);
     }
+    let has_changed_interface = created?;
 
     let mut attached = attachment.attached;
     if !options.labels.is_empty() {
         attached.notes.extend(relabel::lost_labels(target, &attached.former_labels, &options.labels));
         attached.notes.extend(policies_before.lost_policies(client, target).await);
     }
-    Ok(Attached { addresses: attached.addresses, names: attached.names, notes: attached.notes })
+    Ok(Attached { addresses: attached.addresses, names: attached.names, notes: attached.notes, has_changed_interface })
 }
 
 /// Sets the health label of a container on a Docker network. Any other label is refused, since those come from Docker.
@@ -239,7 +242,7 @@ async fn label_plugin_container(
     let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap_or_default();
     let addresses =
         views.iter().flat_map(addresses_of).filter(|cidr| updated.addresses.contains(&cidr.addr())).collect();
-    Ok(Attached { addresses, names: Vec::new(), notes: Vec::new() })
+    Ok(Attached { addresses, names: Vec::new(), notes: Vec::new(), has_changed_interface: false })
 }
 
 fn wanted_names(container: &Container, options: &AttachOptions, network: &Network) -> Names {

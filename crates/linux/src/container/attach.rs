@@ -88,6 +88,8 @@ pub struct Attached {
     pub mac: MacAddr,
     /// The name of the host's end: the requested one, or the existing one if the container was already attached.
     pub host_ifname: String,
+    /// True if the interface is new, or has got another rate limit or a route to multicast groups or the resolver.
+    pub has_new_settings: bool,
 }
 
 /// The name, MAC and addresses of a container's interface, as [`inspect`] reads them.
@@ -356,7 +358,7 @@ impl Attempt {
         if spec.hairpin {
             host.enable_hairpin(&host_ifname).await?;
         }
-        record::add(inside, mac, spec).await?;
+        let has_new_settings = record::add(inside, mac, spec).await?;
 
         wait_until_forwarding(host, &host_ifname).await;
         fdb_pin(host, mac, &host_ifname).await?;
@@ -364,7 +366,7 @@ impl Attempt {
         if let Err(error) = inside.announce(ifname, mac).await {
             warn!(ifname, %error, "the container's addresses were not announced by ARP");
         }
-        Ok(Attached { mac, host_ifname })
+        Ok(Attached { mac, host_ifname, has_new_settings })
     }
 
     async fn add_routes(&self, index: u32) -> Result<(), NetlinkError> {

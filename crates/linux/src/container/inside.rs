@@ -1,5 +1,6 @@
 //! Inspects a container of any engine: its network namespace, its listening sockets and its files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
 use std::net::{IpAddr, SocketAddr};
@@ -25,10 +26,13 @@ const UDP_UNCONNECTED: &str = "07";
 
 /// Opens the network namespace at the other end of one of the host's links, if it can be found.
 pub async fn namespace_behind(port: &str) -> Option<NetNs> {
-    let ports = [port.to_owned()].into();
-    let namespaces = netns_lookup::behind(&Netlink::new().ok()?, &ports).await.ok()?;
-    let (_, location) = namespaces.first()?;
-    location.open()
+    Some(namespaces_behind(&[port.to_owned()].into()).await?.pop()?.1)
+}
+
+/// Opens the network namespaces behind some of the host's links, each with the links that lead to it.
+pub async fn namespaces_behind(ports: &BTreeSet<String>) -> Option<Vec<(Vec<String>, NetNs)>> {
+    let namespaces = netns_lookup::behind(&Netlink::new().ok()?, ports).await.ok()?;
+    Some(namespaces.into_iter().filter_map(|(ports, location)| Some((ports, location.open()?))).collect())
 }
 
 /// Returns the addresses on which the sockets of a namespace listen.

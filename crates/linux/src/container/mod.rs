@@ -15,6 +15,7 @@ pub mod docker_queries;
 pub mod gateway_bridge;
 pub mod gateway_routes;
 pub mod inside;
+pub mod listeners;
 pub(crate) mod netns_lookup;
 pub mod own_address;
 pub mod poller;

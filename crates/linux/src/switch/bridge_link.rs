@@ -110,11 +110,11 @@ fn replace_file(file: &Path, text: &[u8]) -> io::Result<()> {
     files::replace(file, &file.with_extension("new"), 0o666, Durability::Synced, |file| file.write_all(text))
 }
 
-/// Joins a bridge to weft's bridge. Succeeds if it is already joined.
+/// Joins a bridge to weft's bridge. Returns false if it was joined already.
 ///
 /// # Errors
 /// See [`JoinError`].
-pub async fn join(netlink: &Netlink, list: &Path, (ours, other): (&str, &str)) -> Result<(), JoinError> {
+pub async fn join(netlink: &Netlink, list: &Path, (ours, other): (&str, &str)) -> Result<bool, JoinError> {
     if !is_kind(&netlink.link(other).await?, &InfoKind::Bridge) {
         return Err(JoinError::NotABridge(other.to_owned()));
     }
@@ -123,10 +123,11 @@ pub async fn join(netlink: &Netlink, list: &Path, (ours, other): (&str, &str)) -
     }
     connect(netlink, ours, other).await?;
     let mut bridges = read_list(list);
-    if bridges.insert(other.to_owned()) {
+    let is_new = bridges.insert(other.to_owned());
+    if is_new {
         write_list(list, &bridges)?;
     }
-    Ok(())
+    Ok(is_new)
 }
 
 /// Creates the veth pair between two bridges, or completes an existing one.

@@ -113,10 +113,10 @@ fn parse_route(text: &str) -> Option<(Cidr, IpAddr)> {
     Some((subnet.parse().ok()?, next_hop.parse().ok()?))
 }
 
-/// Adds an interface's new configuration to its existing record.
-pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Result<(), NetlinkError> {
+/// Adds an interface's new configuration to its existing record. Returns whether it has other settings.
+pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Result<bool, NetlinkError> {
     let before = Record::read(&inside.link(&spec.ifname).await?);
-    let mut record = before.unwrap_or_default();
+    let mut record = before.clone().unwrap_or_default();
     record.mac = mac;
     record.mtu = spec.mtu;
     record.addresses.retain(|old| !spec.addresses.iter().any(|new| new.addr() == old.addr()));
@@ -127,7 +127,9 @@ pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Re
     record.rate = spec.bandwidth.or(record.rate);
     record.routes.retain(|route| !spec.routes.contains(route));
     record.routes.extend(&spec.routes);
-    record.write(inside, &spec.ifname).await
+    record.write(inside, &spec.ifname).await?;
+    let settings = |record: &Record| (record.rate, record.multicast, record.dns, record.hairpin);
+    Ok(before.as_ref().map(settings) != Some(settings(&record)))
 }
 
 /// Removes these addresses from the record. Call this before removing them from the interface.

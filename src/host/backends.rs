@@ -1,0 +1,108 @@
+//! Finds the local backends that do not listen on their services' target ports.
+//!
+//! Nothing connects to a backend: its sockets are read from the kernel. That walks a table of the whole machine, so
+//! only a few backends are read in each review.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use weft_api::service::Protocol;
+use weft_desired::ServiceRules;
+use weft_desired::policy::ContainerList;
+use weft_desired::service::balance;
+use weft_linux::container::inside;
+use weft_linux::container::listeners::no_listener;
+use weft_linux::system::executor::block_on;
+use weft_peer::{HostWarning, Situation};
+
+/// The time that a program has to open its port. One that needs longer needs a health check.
+const START_TIME: Duration = Duration::from_secs(20);
+/// The most targets of one review that were fine or are new, and the most that were not.
+const TARGETS_PER_REVIEW: usize = 8;
+
+/// What is known of the sockets of local backends.
+#[derive(Default)]
+pub(crate) struct Backends(BTreeMap<Target, Finding>);
+
+/// A socket that a service expects.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Target {
+    service: String,
+    /// The host's end of the backend's interface.
+    port: String,
+    protocol: Protocol,
+    socket: SocketAddr,
+}
+
+#[derive(Default)]
+struct Finding {
+    read_at: Option<Instant>,
+    /// The time since which the socket is missing, and a sentence about that.
+    fault: Option<(Instant, String)>,
+}
+
+impl Backends {
+    /// Follows a change of the services or their backends.
+    pub(crate) fn set_services(&mut self, rules: &ServiceRules) {
+        let mut before = std::mem::take(&mut self.0);
+        let local =
+            ContainerList::from(Vec::from_iter(rules.reachable.iter().filter(|one| one.port.is_some()).cloned()));
+        for service in &rules.services {
+            let backends = balance(service, &local, &ContainerList::default()).backends;
+            for container in local.iter() {
+                // Many programs listen on IPv4 alone, to which clients fall back.
+                let addr = container.addresses.iter().filter(|addr| backends.binary_search(addr).is_ok()).min();
+                let Some((addr, port)) = addr.zip(container.port.as_ref()) else {
+                    continue;
+                };
+                for wanted in &service.spec().ports {
+                    let target = Target {
+                        service: service.spec().name.clone(),
+                        port: port.clone(),
+                        protocol: wanted.protocol,
+                        socket: (*addr, wanted.target).into(),
+                    };
+                    self.0.entry(target).or_insert_with_key(|target| before.remove(target).unwrap_or_default());
+                }
+            }
+        }
+    }
+
+    /// Reads the sockets that were read longest ago, and returns a warning for each service that misses one.
+    pub(crate) fn review(&mut self, situation: &Situation, now: Instant) -> Vec<HostWarning> {
+        let mut all = Vec::from_iter(&mut self.0);
+        all.sort_by_key(|(_, finding)| finding.read_at);
+        let (faulty, fine): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, finding)| finding.fault.is_some());
+        let due = [faulty, fine].into_iter().flat_map(|targets| targets.into_iter().take(TARGETS_PER_REVIEW));
+        read(due.collect(), situation, now);
+
+        let mut faults = BTreeMap::new();
+        for (target, finding) in &self.0 {
+            if let Some((_, why)) =
+                finding.fault.as_ref().filter(|(since, _)| finding.read_at >= Some(*since + START_TIME))
+            {
+                faults.entry(target.service.clone()).or_insert_with(|| why.clone());
+            }
+        }
+        faults.into_iter().map(|(service, why)| HostWarning::NoListener { service, why }).collect()
+    }
+}
+
+/// Updates the findings of some targets. A backend whose sockets cannot be read is given the benefit of the doubt.
+fn read(targets: Vec<(&Target, &mut Finding)>, situation: &Situation, now: Instant) {
+    let ports: BTreeSet<String> = targets.iter().map(|(target, _)| target.port.clone()).collect();
+    if ports.is_empty() {
+        return;
+    }
+    let namespaces = block_on(inside::namespaces_behind(&ports)).ok().flatten().unwrap_or_default();
+    for (target, finding) in targets {
+        let why = namespaces.iter().find(|(ports, _)| ports.contains(&target.port)).and_then(|(_, ns)| {
+            let sockets = inside::listeners(ns, target.protocol).ok()?;
+            let protocol = target.protocol.label().to_uppercase();
+            no_listener(&situation.name_at(target.socket.ip()), &sockets, &protocol, target.socket)
+        });
+        let since = finding.fault.as_ref().map_or(now, |(since, _)| *since);
+        *finding = Finding { read_at: Some(now), fault: why.map(|why| (since, why)) };
+    }
+}
