@@ -4,7 +4,9 @@ use std::io::{self, IsTerminal};
 
 use anyhow::ensure;
 use serde::Serialize;
+use serde_json::Value;
 use thiserror::Error;
+use weft_api::manifest::ApplyManifests;
 use weft_api::roster::Change;
 use weft_api::{CallError, Client};
 
@@ -93,6 +95,27 @@ impl Caller {
     /// Prints what a change would end. If that is anything, asks on a terminal whether to go on.
     pub(crate) async fn announce(&mut self, change: &Change) -> CommandResult {
         if self.note_consequences(change).await { self.confirm() } else { Ok(()) }
+    }
+
+    /// Announces the removal of objects of one kind.
+    pub(crate) async fn announce_removal(&mut self, kind: &str, names: &[String]) -> CommandResult {
+        self.announce(&Change::Remove { kind: kind.to_owned(), names: names.to_vec() }).await
+    }
+
+    /// Prints what applying these manifests would end or open. Unless it `is_dry_run`, asks on a terminal whether to go
+    /// on if that ends anything.
+    pub(crate) async fn announce_manifests(&mut self, manifests: Vec<Value>, is_dry_run: bool) -> CommandResult {
+        let mut request = ApplyManifests::default();
+        request.manifests = manifests;
+        request.dry_run = true;
+        // The command reports a refusal itself.
+        let Ok(plan) = self.client.apply_manifests(&request).await else {
+            return Ok(());
+        };
+        self.output.set_changed(plan.changed && !is_dry_run);
+        self.print_notes(&plan.losses);
+        self.print_notes(&plan.openings);
+        if is_dry_run || plan.losses.is_empty() { Ok(()) } else { self.confirm() }
     }
 
     /// Prints a value: as JSON with `--json`, and otherwise as `text` formats it.

@@ -239,6 +239,9 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> CommandResult 
             Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
         };
     caller.print_notes(&attached.notes);
+    if attached.has_changed_interface {
+        caller.output.set_changed(true);
+    }
 
     if let Target::Docker(name) = &target {
         let extra_hosts = &args.weave.add_host;
@@ -325,14 +328,17 @@ pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bo
     let other = bridge.as_str();
     let list = bridge_link::list_beside(caller.client.socket());
     if undo {
-        if !bridge_link::disconnect(&links, &list, other).await? {
+        let was_joined = bridge_link::disconnect(&links, &list, other).await?;
+        caller.output.set_changed(was_joined);
+        if !was_joined {
             let note = format!("{other} was not on the network");
             caller.output.note(&note);
         }
         return Ok(());
     }
     let network = caller.client.network().await?;
-    Ok(bridge_link::join(&links, &list, (&network.bridge, other)).await?)
+    caller.output.set_changed(bridge_link::join(&links, &list, (&network.bridge, other)).await?);
+    Ok(())
 }
 
 /// Awaits `work`, which allocates addresses for the container `id`. If that takes long, prints the reason.

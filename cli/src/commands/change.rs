@@ -1,4 +1,5 @@
-//! Tells scripts whether a command has changed anything, by comparing what it may change before and after.
+//! Tells scripts whether a command has changed anything. A change of objects has a plan that says so. For commands
+//! that set up a host in many steps, what they may change is compared before and after.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -22,8 +23,6 @@ use crate::caller::{Caller, CommandResult};
 
 /// What a command may change.
 enum Subject {
-    /// The policies, services, gateways, scopes and outside names.
-    Objects,
     /// The addresses, names and labels of this host's containers.
     Containers,
     /// The hosts, their rights and their ranges.
@@ -32,8 +31,8 @@ enum Subject {
     Router,
     /// These files, and the entries of these directories.
     Files(Vec<PathBuf>),
-    /// Something that cannot be read back. The command counts as a change, unless it says otherwise.
-    Unknown,
+    /// Nothing is compared: the command counts as a change, unless its plan says otherwise.
+    Own,
 }
 
 /// Runs a command. With `--json`, the result of one that may change something gets the key `changed`.
@@ -58,7 +57,7 @@ impl Subject {
         Some(match command {
             C::Policy(PolicyCommand::Apply(_) | PolicyCommand::Remove { .. })
             | C::Service(ServiceCommand::Add(_) | ServiceCommand::Remove { .. })
-            | C::Gateway(GatewayCommand::Add(_) | GatewayCommand::Remove { .. }) => Self::Objects,
+            | C::Gateway(GatewayCommand::Add(_) | GatewayCommand::Remove { .. }) => Self::Own,
             C::Attach(_) | C::Detach(_) | C::Service(ServiceCommand::Drain { .. } | ServiceCommand::Undrain { .. }) => {
                 Self::Containers
             }
@@ -75,8 +74,8 @@ impl Subject {
             C::Settings(args) if args.is_change() => Self::Router,
             C::Stop(_) => Self::Router,
             C::Reset(args) => Self::Files(vec![args.state_dir.clone()]),
-            C::Uninstall(_) => Self::Unknown,
-            C::Migrate(args) if !args.dry_run => Self::Unknown,
+            C::Uninstall(_) => Self::Own,
+            C::Migrate(args) if !args.dry_run => Self::Own,
             C::Setup(args) => Self::of_setup(args.what.as_ref()?)?,
             C::Earlier(command) => return Self::of_earlier(command),
             _ => return None,
@@ -91,7 +90,7 @@ impl Subject {
             E::Expose(_) | E::Hide(_) | E::DnsAdd(_) | E::DnsRemove(_) => Self::Containers,
             E::Set(_) => Self::Router,
             E::SetupCni(args) => Self::of_setup(&SetupCommand::Cni(args.clone()))?,
-            E::AttachBridge(_) | E::LogLevel(_) => Self::Unknown,
+            E::AttachBridge(_) | E::LogLevel(_) => Self::Own,
             _ => return None,
         })
     }
@@ -105,18 +104,13 @@ impl Subject {
             SetupCommand::Nomad(args) => vec![args.bin_dir.clone(), args.conf_dir.clone()],
             SetupCommand::Podman(args) => vec![args.driver_dir.clone()],
             SetupCommand::Weave(args) => vec![args.bin_dir.clone(), DAEMON_JSON.into()],
-            SetupCommand::DockerPlugin(_) => return Some(Self::Unknown),
+            SetupCommand::DockerPlugin(_) => return Some(Self::Own),
         }))
     }
 
     /// Returns the present state; `None` if it cannot be read.
     async fn read(&self, client: &Client) -> Option<Value> {
         match self {
-            Self::Objects => {
-                let services = client.service_statuses().await.ok()?.services;
-                let names: Vec<_> = services.into_iter().map(|status| status.info.service.name).collect();
-                Some(json!([client.manifests().await.ok()?, names]))
-            }
             Self::Containers => {
                 let mut local = client.containers().await.ok()?.containers;
                 local.retain(|container| container.port.is_some());
@@ -138,7 +132,7 @@ impl Subject {
             Self::Files(paths) => {
                 Some(paths.iter().flat_map(|path| entries(path)).map(|path| fingerprint(&path)).collect())
             }
-            Self::Unknown => None,
+            Self::Own => None,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `weft check`: shows the problems of all hosts, each on one line: where, what, and what to do.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use serde::Serialize;
@@ -9,7 +9,7 @@ use weft_api::codes::{Code, SurveyWithCodes};
 use weft_api::monitoring::Problem;
 use weft_api::report::ConnectionState;
 use weft_api::survey::Silence;
-use weft_peer::{find_problems, id_of_silence};
+use weft_peer::{find_problems, id_of_silence, settling_time};
 use weft_settings::parse::{duration, peer_name};
 
 use crate::caller::{Caller, CommandResult, NotFoundError, fail_silently_unless};
@@ -57,22 +57,36 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> CommandResult 
     }
 }
 
-/// Returns the problems that two surveys in a row show, which lets passing ones clear.
+/// Returns the problems that last. Each must be in two surveys in a row, and one that an ordinary start could explain
+/// is watched until it has passed or has outlasted such a start.
 async fn lasting_problems(caller: &Caller, args: &CheckArgs) -> anyhow::Result<CheckResult> {
     let mut outcome = survey(caller, args).await?;
-    for _ in 0..MAX_RECHECKS {
-        if outcome.findings.is_empty() {
+    let started = Instant::now();
+    let mut watched = outcome.findings.clone();
+    let mut rechecks = 0;
+    while !watched.is_empty() {
+        tokio::time::sleep(RECHECK_DELAY).await;
+        outcome = survey(caller, args).await?;
+        let (lasting, new): (Vec<_>, Vec<_>) =
+            outcome.findings.drain(..).partition(|problem| watched.iter().any(|before| before.id == problem.id));
+        if !lasting.is_empty() && lasting.iter().all(|problem| has_settled(problem, started.elapsed())) {
+            outcome.findings = lasting;
             break;
         }
-        tokio::time::sleep(RECHECK_DELAY).await;
-        let before: BTreeSet<String> = outcome.findings.into_iter().map(|problem| problem.id).collect();
-        outcome = survey(caller, args).await?;
-        if outcome.findings.iter().any(|problem| before.contains(&problem.id)) {
-            outcome.findings.retain(|problem| before.contains(&problem.id));
-            break;
+        watched = lasting;
+        // One cause can show as one problem after another, as when a host dies.
+        if watched.is_empty() && rechecks < MAX_RECHECKS {
+            rechecks += 1;
+            watched = new;
+            watched.retain(|problem| settling_time(problem).is_zero());
         }
     }
     Ok(outcome)
+}
+
+fn has_settled(problem: &Problem, watched_for: Duration) -> bool {
+    let age = problem.since.and_then(|since| UNIX_EPOCH.checked_add(Duration::from_secs(since))?.elapsed().ok());
+    age.unwrap_or_default().max(watched_for) >= settling_time(problem)
 }
 
 /// Prints this host's warnings.
@@ -104,6 +118,8 @@ pub(super) struct CheckResult {
     pub versions: BTreeMap<String, usize>,
     /// The problems found.
     pub findings: Vec<Problem>,
+    /// The findings that may be intended, which leave the exit code alone.
+    pub notes: Vec<Problem>,
 }
 
 impl CheckResult {
@@ -121,13 +137,18 @@ impl CheckResult {
         }
         // A router before release 0.4.0 leaves the verdict to its caller.
         let mut findings = survey.problems.take().unwrap_or_else(|| find_problems(&survey));
-        for silent in survey.silent.iter().filter(|host| host.why == Silence::Unreachable) {
+        // A host of the roster has its own remedy, which does more than `weft rmpeer`.
+        for silent in survey
+            .silent
+            .iter()
+            .filter(|host| host.why == Silence::Unreachable && !survey.remedies.contains_key(&host.name))
+        {
             let id = id_of_silence(silent.name);
             if let Some(found) = findings.iter_mut().find(|found| found.id == id) {
                 found.problem += &format!("{FOR_SCRIPTS} {}", found.hosts.concat());
             }
         }
-        Self { hosts: survey.hosts.len(), links: links.len(), versions, findings }
+        Self { hosts: survey.hosts.len(), links: links.len(), versions, findings, notes: survey.notes }
     }
 
     /// Analyses a survey and keeps the findings for one host, given by nickname or peer name; none if there is no such host.
@@ -143,7 +164,7 @@ impl CheckResult {
         let is_known = !nicknames.is_empty();
         // Findings name hosts that never answered as well.
         nicknames.push(host.to_owned());
-        let mut outcome = Self::new(survey);
+        let mut outcome = Self { notes: Vec::new(), ..Self::new(survey) };
         outcome.findings.retain(|finding| finding.hosts.iter().any(|host| nicknames.contains(host)));
         (is_known || !outcome.findings.is_empty()).then_some(outcome)
     }
@@ -159,6 +180,7 @@ impl CheckResult {
                 format!("{hosts}: {}\n", found.problem)
             };
         }
+        text += &lines(self.notes.iter().map(|note| format!("note: {}", note.problem)));
         let versions = self.versions.iter().map(|(version, hosts)| match self.versions.len() {
             1 => format!("weft {version}"),
             _ => format!("weft {version} on {hosts}"),

@@ -7,6 +7,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
 use weft_api::gateway::{Gateway, GatewayInfo};
+use weft_desired::manifest::Manifest;
 use weft_settings::parse::{Ifname, address};
 
 use crate::caller::{Caller, CommandResult, NotFoundError};
@@ -93,7 +94,9 @@ fn users(text: &str) -> Result<Users, String> {
 pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> CommandResult {
     match command {
         GatewayCommand::Add(args) => {
-            let added = caller.client.apply_gateway(&gateway(args)?).await?;
+            let gateway = gateway(args)?;
+            caller.announce_manifests(vec![Manifest::Gateway(gateway.clone()).to_json()], false).await?;
+            let added = caller.client.apply_gateway(&gateway).await?;
             if added.containers.is_empty() {
                 let name = &added.gateway.name;
                 let note = format!("no container uses {name} at present");
@@ -112,6 +115,7 @@ pub(super) async fn run(caller: &mut Caller, command: GatewayCommand) -> Command
             Ok(caller.output.json(&found)?)
         }
         GatewayCommand::Remove { names } => {
+            caller.announce_removal("gateway", &names).await?;
             for name in names {
                 caller.client.remove_gateway(&name).await?;
             }

@@ -96,10 +96,28 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult 
         become_service(caller).await;
         service::note_manual_start(&mut caller.output);
     }
+    note_firewall(caller).await;
     let hosts = if args.reusable { "any number of new hosts" } else { "one new host" };
     let time = super::admin::span(request.invite.seconds);
     caller.output.note(&format!("run this as root on {hosts} within {time}; it is a secret:"));
     caller.show(&invited, |invited| lines([format!("weft join {}", invited.token)]))
+}
+
+/// Prints the commands that open the router's port, if ufw is on and has no rule that names the port.
+async fn note_firewall(caller: &mut Caller) {
+    let [settings, rules] =
+        ["ufw.conf", "user.rules"].map(|file| std::fs::read_to_string(Path::new("/etc/ufw").join(file)));
+    if !settings.is_ok_and(|settings| settings.lines().any(|line| line == "ENABLED=yes")) {
+        return;
+    }
+    let Ok(port) = caller.client.status().await.map(|report| report.router.port.to_string()) else {
+        return;
+    };
+    if rules.is_ok_and(|rules| !rules.contains(&port)) {
+        caller.output.note(&format!(
+            "ufw has no rule for port {port}; unless it admits the new host otherwise, run here: ufw allow {port}/tcp && ufw allow {port}/udp"
+        ));
+    }
 }
 
 /// Hands this host's router over to systemd. Hosts that join start at boot, so the host that they dial must do so too.

@@ -40,9 +40,9 @@ const HIDDEN_LABEL_PREFIXES: [&str; 8] = [
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft ps             on this host
-  weft ps --all       on all hosts
-  weft ps --projects  Compose services by host, with their health
+  weft ps              on this host
+  weft ps --all        on all hosts
+  weft ps --projects   Compose services by host, with their health
   weft ps --all web   those with this name, or of this service or host")]
 pub struct PsArgs {
     /// List the containers of all hosts
@@ -121,9 +121,9 @@ async fn list_all_hosts(caller: &mut Caller, targets: &[ListTarget]) -> CommandR
         .collect();
     if !hosts_without_labels.is_empty() {
         let hosts = joined(hosts_without_labels, ", ");
-        caller
-            .output
-            .note(&format!("some labels are not known on {hosts}; routers of an older release do not report them"));
+        caller.output.note(&format!(
+            "some labels are not known on {hosts}: Docker has not reported them yet, or the host does not answer"
+        ));
     }
     caller.list(&containers, &Table::new(HEADINGS, containers.iter().map(|container| row(container, &nodes))))
 }

@@ -8,6 +8,7 @@ use weft_api::Cidr;
 use weft_api::service::{
     Balance, DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
 };
+use weft_desired::manifest::Manifest;
 use weft_desired::service::{check_clients, parse_address, parse_clients};
 use weft_engines::attach::health_override::set_health;
 
@@ -122,6 +123,7 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Command
             options.publish_local = args.publish_local;
             options.balance = args.balance;
             let request = WithOptions { options, service: Definition { service, publish } };
+            caller.announce_manifests(vec![Manifest::Service(request.clone()).to_json()], false).await?;
             let added = caller.client.define_service_with_options(&request).await?;
             MissedHosts::note(caller, "services").await;
             let added = [added];
@@ -130,6 +132,7 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Command
         ServiceCommand::List => list(caller).await,
         ServiceCommand::Show { name } => show(caller, &name).await,
         ServiceCommand::Remove { names } => {
+            caller.announce_removal("service", &names).await?;
             for name in names {
                 caller.client.remove_service(&name).await?;
             }

@@ -13,7 +13,7 @@ use weft_desired::manifest::Manifest;
 use super::missed::MissedHosts;
 use super::policy::documents::{self, Document};
 use super::policy::manifests::{ignored_rules, refusal};
-use crate::caller::{Caller, CommandResult};
+use crate::caller::{Caller, CommandResult, is_interactive};
 use crate::lookup::Names;
 use crate::output::{count, joined, lines};
 
@@ -76,10 +76,23 @@ pub(super) async fn run(caller: &mut Caller, args: &ApplyArgs) -> CommandResult 
     let mut request = ApplyManifests::default();
     request.manifests = manifests.iter().map(Manifest::to_json).collect();
     request.prune = args.prune;
-    request.dry_run = args.dry_run;
+    request.dry_run = args.dry_run || is_interactive();
     let names = Names::read(&caller.client).await?;
-    let applied =
-        caller.client.apply_manifests(&request).await.map_err(|error| located(error.into(), &manifests, &documents))?;
+    let client = caller.client.clone();
+    let send = async |request: &ApplyManifests| {
+        client.apply_manifests(request).await.map_err(|error| located(error.into(), &manifests, &documents))
+    };
+    let mut applied = send(&request).await?;
+    for notes in [&applied.notes, &applied.losses, &applied.openings] {
+        caller.print_notes(notes);
+    }
+    if request.dry_run && !args.dry_run {
+        if !applied.losses.is_empty() {
+            caller.confirm()?;
+        }
+        request.dry_run = false;
+        applied = send(&request).await?;
+    }
     if applied.changed {
         MissedHosts::note(caller, "changes").await;
     }

@@ -126,6 +126,7 @@ pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> CommandR
             Ok(caller.output.json(&found.manifest)?)
         }
         PolicyCommand::Remove { names } => {
+            caller.announce_removal("policy", &names).await?;
             for name in names {
                 caller.client.remove_policy(&name).await?;
             }
@@ -163,6 +164,8 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> CommandRe
     caller.print_notes(&notes);
 
     let request = ApplyPolicies { manifests: policies.iter().map(Policy::to_json).collect(), dry_run: args.dry_run };
+    let distinct: BTreeMap<_, _> = policies.iter().map(|policy| (&policy.id, policy.to_json())).collect();
+    caller.announce_manifests(distinct.into_values().collect(), args.dry_run).await?;
     let applied = caller.client.apply_policies(&request).await?;
     // On a terminal, the table says the same.
     let is_terminal = caller.output.is_terminal();

@@ -29,6 +29,7 @@ use weft_api::roster::OutsideScope;
 use weft_api::service::{Protocol, ServiceStatus};
 use weft_api::survey::Place;
 use weft_linux::Netlink;
+use weft_linux::container::listeners::{DOCKER_RESOLVER, no_listener};
 use weft_linux::switch::overlap::routes_to;
 use weft_wire::NetworkKey;
 
@@ -258,7 +259,7 @@ impl<'a> Trace<'a> {
                 "{name} cannot resolve {target}: the host's name server {servers} does not answer, or fails; check /etc/resolv.conf and the way to that server"
             );
         }
-        if resolver.servers.contains(&cause::DOCKER_RESOLVER) {
+        if resolver.servers.contains(&DOCKER_RESOLVER) {
             return format!(
                 "{name} cannot resolve {target}: the name server behind Docker's resolver does not answer, or fails; it is that of `--dns`, or else the host's in /etc/resolv.conf"
             );
@@ -553,7 +554,7 @@ impl<'a> Trace<'a> {
     async fn find_udp_socket(&mut self, to: SocketAddr, host: &str) -> CommandResult {
         let request = Inspect { container: to.ip(), protocol: Protocol::Udp, connection: None };
         let listeners = self.client.inspect(&request).await.ok().and_then(|seen| seen.listeners);
-        let found = match listeners.map(|all| cause::no_listener(&self.names.name_of(to.ip()), &all, "UDP", to)) {
+        let found = match listeners.map(|all| no_listener(&self.names.name_of(to.ip()), &all, "UDP", to)) {
             Some(Some(why)) => return self.no_listener(host, &why),
             Some(None) => "has a socket; no datagram is sent, so firewalls are not tried",
             None => "is not tried",

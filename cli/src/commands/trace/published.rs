@@ -13,10 +13,11 @@ use weft_api::Client;
 use weft_api::inspection::Inspect;
 use weft_api::policy::TestPolicies;
 use weft_api::service::{Options, Port, ServiceStatus, ServicesWithOptions};
+use weft_linux::container::listeners::no_listener;
 
+use super::MAX_TRIED_CONTAINERS;
 use super::paused::Paused;
 use super::steps::{Steps, blocked};
-use super::{MAX_TRIED_CONTAINERS, cause};
 use crate::caller::CommandResult;
 use crate::commands::ping;
 use crate::commands::policy::{Destination, verdict};
@@ -218,7 +219,7 @@ impl OutsideTrace<'_> {
             self.steps.pass(host, format!("no policy denies it at {name}, whose sockets are not visible"));
             return Ok(());
         };
-        if let Some(why) = cause::no_listener(&name, &listeners, &protocol, (to, port.target).into()) {
+        if let Some(why) = no_listener(&name, &listeners, &protocol, (to, port.target).into()) {
             return blocked(host, why);
         }
         self.steps
