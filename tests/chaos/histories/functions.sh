@@ -64,3 +64,38 @@ stop_docker() {
   local pid; pid=$(cat /run/docker.pid); kill "$@" "$pid"
   while [ -e "/proc/$pid" ]; do sleep 0.1; done
 }
+
+# A rolling update of a service beside short jobs, which leaves nothing behind.
+deploy() {
+  for version in 1 2 3; do
+    for _ in 1 2; do docker run --rm --net weft busybox true & done
+    run "app$version" weft -l weft.service=app -l weft.service.ports=80
+    [ $version = 1 ] || docker rm -f "app$((version - 1))"
+    wait
+  done
+  docker rm -f app3
+}
+add_planted() { weft service add planted --label "app=$1" --port "$2"; }
+mend_planted() {
+  add_planted planted 80
+  timeout 60 sh -c 'while weft check | grep planted; do sleep 1; done'
+  weft service remove planted; docker rm -f backend
+}
+break_target_port() { run backend weft -l app=planted; add_planted planted 80:81; }
+mend_target_port() { mend_planted; }
+break_selector() { run backend weft -l app=planted; add_planted misspelt 80; }
+mend_selector() { mend_planted; }
+break_gateway() { weft gateway add planted --to 192.0.2.0/24 --host misspelt; }
+mend_gateway() { weft gateway remove planted; }
+break_name() {
+  weft apply -f - <<<'{ apiVersion: weft/v1, kind: Name, metadata: { name: billing }, spec: { addresses: [192.0.2.7] } }'
+  run claimant weft -l weft.service=billing -l weft.service.ports=80
+}
+mend_name() { docker rm -f claimant; }
+drop() { nft "table inet cut { chain c { type filter hook prerouting priority -300; $* drop; }; }"; }
+break_name_server() { drop udp sport 53; docker run -d --name asker --net weft busybox sh -c 'while :; do nc -w 1 a.example 80; sleep 1; done'; }
+mend_name_server() { docker rm -f asker; heal; }
+break_udp() { drop ip saddr 10.77.0.2 udp dport 6783; }
+mend_udp() { heal; }
+break_router() { weft stop; }
+mend_router() { weft launch; }

@@ -9,6 +9,7 @@ use rand_core::{Rng, SeedableRng};
 
 use super::container::Container;
 use super::model::{LOCAL_NETWORK, service_of};
+use super::verdict::BREAKAGES;
 
 /// The first network of each of the containers `c1`, `c2` and so on.
 const FIRST_NETWORKS: [&str; 8] = ["weft", "weft", "weft", "mesh", "mesh", "mesh", "blog_default", "blog_default"];
@@ -74,6 +75,14 @@ impl Generator {
             }
             let hosts = if round < late_round { 2 } else { LATE_HOST };
             this.plan_round(hosts, &events);
+            if this.chance(35) {
+                let (breakage, _) = this.pick(&BREAKAGES);
+                this.add(format!("plant {breakage}"));
+            }
+            if this.chance(25) {
+                let host = 1 + this.below(2);
+                this.add(format!("deploy {host}"));
+            }
         }
         this
     }

@@ -7,6 +7,7 @@
 //! | `HOST LINE` | runs a shell line with the words of `functions.sh`; beside the next steps if it ends in `&` |
 //! | `HOST reboot`, `HOST power_cut`, `HOST restart_docker [-9]` | does that, and waits for the containers that come back |
 //! | `judge` | ends all outages, and waits until the [`model`] holds |
+//! | `plant BREAKAGE`, `deploy HOST` | tries the [`verdict`] with a breakage, or during healthy deployments |
 //! | `expect KIND` | waits until the model has this complaint, after a planted fault |
 //!
 //! The model reads from Docker what runs where, so any part of a history is a history too, and a failed one shrinks. With
@@ -19,6 +20,7 @@ mod model;
 mod play;
 mod probes;
 mod site;
+mod verdict;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

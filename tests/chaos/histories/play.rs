@@ -14,6 +14,7 @@ use super::addresses::KeptAddresses;
 use super::container::Container;
 use super::model::{Complaint, Facts, Model};
 use super::site::{STEP_TIMEOUT, Site};
+use super::verdict::Verdict;
 
 /// The steps after which a host refuses other steps for good reasons, until the next judgement.
 const OUTAGES: [&str; 3] = ["stop_router", "kill_router", "partition"];
@@ -120,6 +121,12 @@ impl Player<'_> {
         let Some((host, line)) = step.split_once(' ') else {
             return self.judge();
         };
+        match host {
+            "plant" | "deploy" if self.facts.is_reference => return Vec::new(),
+            "plant" => return Vec::from_iter(Verdict::new(&self.site).plant(line).err()),
+            "deploy" => return Vec::from_iter(Verdict::new(&self.site).deploy(line.parse().unwrap()).err()),
+            _ => {}
+        }
         let host = host.parse().unwrap();
         let words: Vec<&str> = line.split(' ').collect();
         if self.facts.hosts.contains_key(&host) == matches!(words[0], "launch" | "join") {

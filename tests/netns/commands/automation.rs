@@ -95,9 +95,12 @@ fn a_mistake_changes_nothing_and_pruning_names_what_it_opens() {
 #[ignore = "needs root"]
 fn a_command_says_whether_it_has_changed_anything_and_fails_in_json() {
     let lab = Lab::up("changed", 2, 1, &[]);
-    lab.sh("host1", &format!("echo '{POLICY}' >/run/policy"));
+    lab.sh("host1", &format!("echo '{POLICY}' >/run/policy; ip link add br9 type bridge"));
     for command in [
         "attach --label app=web netns:c1",
+        "attach --bandwidth 5M netns:c1",
+        "attach --bridge br9",
+        "detach --bridge br9",
         "attach --host",
         "detach --host",
         "dns add 192.0.2.7 --name printer",

@@ -3,6 +3,7 @@
 mod advice;
 mod automation;
 mod objects;
+mod plans;
 mod released_commands;
 mod settings;
 mod values;

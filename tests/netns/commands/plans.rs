@@ -1,0 +1,189 @@
+//! What a change says before it is made, and what `weft check` and `weft events` say about objects afterwards.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use support::lab::Lab;
+use support::{ensure, eventually};
+
+/// The time in which a problem or an event appears or ends.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Shell functions that print documents: `doc KIND NAME SPEC`, and `shield` for a policy that isolates `app=web`.
+const DOCUMENTS: &str = r#"
+doc() { echo "---"; echo "{apiVersion: weft/v1, kind: $1, metadata: {name: $2}, spec: $3}"; }
+shield() { echo '{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: shield},
+  spec: {podSelector: {matchLabels: {app: web}}}}'; }
+exec 2>&1"#;
+
+#[test]
+#[ignore = "needs root"]
+fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
+    let lab = Lab::up("plans", 2, 1, &[]);
+    lab.sh("host2", "weft attach --label app=web netns:c2");
+    says(&lab, "shield | weft apply -f -; weft service add web --port 80 --label app=web --publish 8000:80", &[]);
+    says(
+        &lab,
+        "weft gateway add out --to 198.18.0.0/24 --host host1; doc Scope host2 '{namespaces: [x]}' >/run/scope",
+        &[],
+    );
+    says(&lab, "doc Name c2 '{addresses: [192.0.2.7]}' >/run/name", &[]);
+    let export = lab.sh("host1", "weft export");
+    let of_scope = ["shield will no longer apply to c2", "8000/tcp of the service web will close on host2", "c1 to c2"];
+    for (command, parts) in [
+        ("apply -f /run/scope", &of_scope[..]),
+        ("admin scope host2 x", &of_scope),
+        ("apply --prune -f /run/name", &["shield", "the name c2 will no longer lead"]),
+        ("policy remove shield", &["to c2 on all ports"]),
+        ("service remove web", &["lose the backends c2"]),
+        ("gateway remove out", &["no longer serve"]),
+    ] {
+        says(
+            &lab,
+            &format!("echo n | script -qc 'weft {command}' /dev/null"),
+            &[parts, &["nothing was changed"]].concat(),
+        );
+    }
+    assert_eq!(lab.sh("host1", "weft export"), export);
+
+    for (documents, part) in [
+        ("doc Gateway g '{to: [192.0.2.0/24], hosts: [hots1]}'", "names the host hots1"),
+        ("shield | sed s/web/none/", "selects no container"),
+        ("doc Service s '{ports: [80], labels: {v: 1.10}}'", "this number is not a string"),
+        ("for n in $(seq 513); do doc Service s$n '{ports: [80], labels: {a: b}}'; done", "512, the maximum"),
+        (r#"doc Service s "{ports: [80], labels: {a: b}, addresses: [$(weft dns lookup c2)/12]}""#, "owned by c2"),
+    ] {
+        says(&lab, &format!("{documents} | weft apply --dry-run -f - || true"), &[part]);
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_address_follows_the_first_backend_unless_it_is_fixed_and_no_label_takes_a_name() {
+    let lab = Lab::up("follow", 2, 1, &[]);
+    let file = "(doc Service loose '{ports: [80], labels: {app: web}}'
+        doc Service fixed '{ports: [80], labels: {app: web}, addresses: [10.32.9.9/12]}'
+        doc Gateway out '{to: [198.18.0.0/24], hosts: [host1], labels: {app: web}}'
+        doc Name billing '{addresses: [192.0.2.7]}') | weft apply -f -";
+    says(&lab, &format!("{file}; weft stop; weft launch"), &[]);
+    lab.sh("host2", "weft detach netns:c2; weft attach --network shop --label app=web net:10.68.8.0/22 netns:c2");
+    soon_says(&lab, "weft dns lookup loose", "10.68.");
+    soon_says(&lab, "weft gateway show out", "10.68.");
+    says(&lab, &format!("{file}; weft dns lookup fixed"), &["no changes", "10.32.9.9"]);
+
+    lab.sh("host1", "weft attach --label weft.service=billing --label weft.service.ports=80 netns:c1");
+    says(
+        &lab,
+        &format!("{file}; ! weft service add billing --port 80 --label a=b"),
+        &["no changes", "something outside"],
+    );
+    lab.sh("host1", "weft service remove loose fixed");
+    wait_for_codes(&lab, &["name_taken"]);
+    assert_eq!(lab.sh("host2", "weft dns lookup billing"), "192.0.2.7\n");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_clash_from_a_partition_is_named_and_any_admin_ends_the_warning_of_a_lost_change() {
+    let lab = Lab::up("clash", 2, 1, &[]);
+    lab.sh("host1", "weft admin add host2");
+    soon_says(&lab, "weft check", "all is well");
+    eventually("host2 is an admin", VERDICT_TIMEOUT, || {
+        ensure(lab.exec("host2", &["weft", "invite"]).code == Some(0), "no")
+    });
+    for (n, other) in [(2, "host1"), (1, "host2")] {
+        lab.sh(other, "weft stop");
+        let change = format!(
+            "{DOCUMENTS}; weft launch || true; (doc Name printer '{{addresses: [192.0.2.{n}]}}'
+            doc Service s{n} '{{ports: [80], labels: {{a: b}}, publish: {{ports: [\"9000:80\"]}}}}') | weft apply -f -"
+        );
+        lab.sh(&format!("host{n}"), &change);
+    }
+    lab.sh("host2", "weft launch");
+    wait_for_codes(&lab, &["change_lost", "port_clash", "service", "service"]);
+    says(&lab, "weft export | weft apply -f -; weft service remove s1 s2", &["no changes"]);
+    wait_for_codes(&lab, &[]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn check_and_events_follow_objects_and_their_containers() {
+    let lab = Lab::up("effects", 2, 1, &[]);
+    lab.sh("host2", "weft attach --label app=web netns:c2");
+    says(
+        &lab,
+        "shield | weft apply -f -; for p in 80 81; do weft service add web --port $p --label app=web; done",
+        &[],
+    );
+    wait_for_codes(&lab, &["no_listener"]);
+    lab.sh("host2", "weft attach --label app=www netns:c2");
+    soon_says(&lab, "weft events", "service web: its backends went from 1 to 0");
+    lab.sh("host1", "weft service remove web");
+    soon_says(&lab, "weft check", "note: the policy default/shield selects no container");
+
+    lab.sh("host1", "weft admin rotate; weft restart; weft stop; weft launch; weft invite --reusable");
+    let events = [
+        "policy default/shield: applies to no container any more",
+        "service web: was changed in ports",
+        "network key: a new one is trusted",
+        "in place of the running router",
+        "host1: stopped weft",
+        "was created for any number of hosts",
+    ];
+    says(&lab, "weft events", &events);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_loss_of_the_only_network_key_is_named_until_it_is_mended() {
+    let lab = Lab::up("keyless", 2, 0, &[]);
+    lab.sh("host1", "weft admin add host2");
+    let key = lab.sh("host1", "weft admin export");
+    lab.sh("host2", &format!("printf %s '{key}' >/run/key; weft admin unlock --keep /run/key"));
+    lab.sh("host1", "weft admin export --remove >/run/key");
+    soon_says(&lab, "weft check", "all is well");
+    lab.sh("host2", "weft stop");
+    soon_says(&lab, "! weft check", "weft admin unlock --keep");
+    assert!(!lab.sh("host1", "! weft check").contains("rmpeer"));
+    says(&lab, "weft host remove host2; weft events", &["host2: was removed"]);
+    wait_for_codes(&lab, &["key_lost"]);
+    lab.sh("host1", "weft admin unlock --keep /run/key; weft host revoke host2");
+    wait_for_codes(&lab, &["revoked_host_has_key"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_invitation_names_the_rules_that_ufw_lacks_and_an_orderly_end_is_no_warning() {
+    let lab = Lab::up("orderly", 2, 0, &[]);
+    let with_ufw =
+        "mount -t tmpfs none /etc; mkdir /etc/ufw; cd /etc/ufw; echo ENABLED=yes >ufw.conf; touch user.rules";
+    says(&lab, &format!("unshare -m sh -ec '{with_ufw}; weft invite'"), &["ufw allow 6783/udp"]);
+    lab.sh("host2", "weft stop; weft launch");
+    soon_says(&lab, "weft check", "all is well");
+    lab.sh("host2", "weft reset --force");
+    let log = lab.sh("host1", "cat /var/lib/weft/weft.log");
+    assert!(!log.contains("WARN disconnected") && !log.contains("WARN refused"), "{log}");
+}
+
+/// Runs a script on the first host, and expects these parts in what it prints.
+#[track_caller]
+fn says(lab: &Lab, script: &str, parts: &[&str]) {
+    let said = lab.sh("host1", &format!("{DOCUMENTS}; {script}"));
+    assert!(parts.iter().all(|part| said.contains(part)), "{script} lacks one of {parts:?}: {said}");
+}
+
+#[track_caller]
+fn soon_says(lab: &Lab, script: &str, part: &str) {
+    eventually(&format!("{script} says {part}"), VERDICT_TIMEOUT, || {
+        let outcome = lab.exec("host1", &["sh", "-c", script]);
+        ensure(outcome.code == Some(0) && outcome.stdout.contains(part), format!("{outcome:?}"))
+    });
+}
+
+#[track_caller]
+fn wait_for_codes(lab: &Lab, codes: &[&str]) {
+    eventually(&format!("the check finds {codes:?}"), VERDICT_TIMEOUT, || {
+        let result: Value = lab.exec("host1", &["weft", "check", "--json"]).stdout.parse().unwrap();
+        let found = result["findings"].as_array().unwrap().iter().map(|problem| &problem["code"]);
+        ensure(found.eq(codes), result.to_string())
+    });
+}
