@@ -24,6 +24,9 @@ pub struct Placement {
     /// The hosts that follow from a constraint, or from what a service shares with another.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub derived: BTreeMap<String, Hosts>,
+    /// The services that get the discovery socket in place of Docker's.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub discovery: BTreeSet<String>,
 }
 
 impl Placement {

@@ -33,6 +33,7 @@ pub mod codes;
 pub mod compose;
 pub mod container_fault;
 pub mod directory;
+pub mod discovery;
 pub mod endpoint;
 pub mod gateway;
 pub mod gateway_bridge;

@@ -110,6 +110,10 @@ pub const BYPASSES: &str = "/bypasses";
 pub const PROJECT_NETWORKS: &str = "/project-networks";
 /// `PUT`: a list of [`ComposeService`](crate::compose::ComposeService); `GET`: those of all hosts.
 pub const COMPOSE_SERVICES: &str = "/compose-services";
+/// `PUT`: changes of this host's containers, for discovery.
+pub const DISCOVERY: &str = "/discovery";
+/// `GET`: the containers of all hosts for discovery, or `null` if they keep this version for some seconds.
+pub const DISCOVERED: &str = "/discovery/{version}";
 /// `GET`, `PUT`: a list of [`DockerBridge`](crate::project::DockerBridge).
 pub const DOCKER_BRIDGES: &str = "/docker-bridges";
 /// `PUT`: a list of [`Fault`](crate::gateway_bridge::Fault).
@@ -221,6 +225,7 @@ filled! {
     policy(name: &str) = POLICY;
     outside_name(name: &str) = OUTSIDE_NAME;
     events(after: u64) = EVENTS;
+    discovered(version: u64) = DISCOVERED;
     gateway(name: &str) = GATEWAY;
     service(name: &str) = SERVICE;
     service_client(container: &ContainerId) = SERVICE_CLIENT;

@@ -18,6 +18,8 @@ weft_wire::labelled! {
         KeptShares = "shares",
         /// The router resolves the network's names for outside addresses.
         OutsideNames = "names",
+        /// The router sends its containers to hosts that ask for discovery.
+        Discovery = "discovery",
     }
 }
 
@@ -31,6 +33,7 @@ impl Capability {
             | Self::ReuseConfirmation
             | Self::KeptShares
             | Self::OutsideNames => (0, 4),
+            Self::Discovery => (0, 5),
         };
         let mut numbers = version.split(['.', '-']).map_while(|part| part.parse::<u64>().ok());
         numbers.next().zip(numbers.next()).is_some_and(|release| release >= first)

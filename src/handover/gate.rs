@@ -39,6 +39,10 @@ impl Gate {
         self.is_closed.send_replace(is_closed);
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        *self.is_closed.borrow()
+    }
+
     /// Returns whether no call is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         self.busy.is_closed()

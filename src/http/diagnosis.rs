@@ -2,12 +2,14 @@
 //! and the wait after a change.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use axum::{Json, Router};
 use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::ContainersWithNodes;
+use weft_api::discovery::Listing;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::ContainerTraffic;
 use weft_api::paths::HostPaths;
@@ -15,15 +17,20 @@ use weft_api::routes;
 use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, Situation, SurveyDetails};
 use weft_wire::PeerName;
 
-use super::{Body, Reply, Segment, query};
+use super::{Body, Reply, Segment, command, query};
 use crate::daemon::Handle;
 use crate::host::{inspection, traffic};
+
+/// The longest wait for a change of the discovered containers, well within the patience of a client.
+const DISCOVERY_WAIT: Duration = Duration::from_secs(6);
 
 pub(super) fn routes() -> Router<Handle> {
     Router::new()
         .route(routes::SURVEY, get(survey))
         .route(routes::CONTAINERS, get(containers))
         .route(routes::SURVEY_CONTAINERS, get(survey_containers))
+        .route(routes::DISCOVERY, put(command(|peer, Body(report), now| peer.report_for_discovery(report, now))))
+        .route(routes::DISCOVERED, get(discovered))
         .route(routes::INSPECT, post(inspect))
         .route(routes::PATHS, get(paths))
         .route(routes::EVENTS, get(query(|peer, Segment(after)| Ok(peer.events(after)))))
@@ -80,6 +87,14 @@ async fn list(daemon: &Handle, answers: BTreeMap<PeerName, SurveyDetails>) -> Re
         |directory| ContainersWithNodes::new(directory.containers(reported.collect()), directory.nodes().clone()),
     );
     Ok(Json(listed.await?))
+}
+
+async fn discovered(State(daemon): State<Handle>, Segment(version): Segment<u64>) -> Reply<Json<Option<Listing>>> {
+    daemon.call(|daemon, now| daemon.peer.discover(now)).await?;
+    // A handover waits for all calls.
+    let gate = daemon.call(|daemon, _| daemon.io.gate.clone()).await?;
+    daemon.until(DISCOVERY_WAIT, move |peer| gate.is_closed() || peer.has_discovered_since(version)).await?;
+    Ok(Json(daemon.query(move |peer| peer.has_discovered_since(version).then(|| peer.discovered())).await?))
 }
 
 async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> Reply<Json<Inspection>> {

@@ -7,6 +7,7 @@ use hyper::Method;
 use super::{Called, Client, default_if_unsupported};
 use crate::compose::ComposeService;
 use crate::container_fault::ContainerFault;
+use crate::discovery;
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
 use crate::project::{DockerBridge, ProjectNetwork};
 use crate::{ContainerId, gateway_bridge, routes};
@@ -53,6 +54,16 @@ impl Client {
     /// Reports the services of this host's Compose projects on weft.
     pub async fn set_compose_services(&self, services: &[ComposeService]) -> Called<()> {
         default_if_unsupported(self.send(Method::PUT, routes::COMPOSE_SERVICES, Some(&services)).await)
+    }
+
+    /// Reports changes of this host's containers for discovery. A router that has had no complete report refuses others.
+    pub async fn report_for_discovery(&self, report: &discovery::Report) -> Called<()> {
+        default_if_unsupported(self.send(Method::PUT, routes::DISCOVERY, Some(report)).await)
+    }
+
+    /// Waits for some seconds until the containers of all hosts have another version than this, and returns them.
+    pub async fn discovered(&self, version: u64) -> Called<Option<discovery::Listing>> {
+        self.get(&routes::discovered(version)).await
     }
 
     /// Returns the Compose services of all hosts, sorted by project, service and host.

@@ -19,7 +19,10 @@ use weft_wire::resolution::announcement;
 use weft_wire::{Nickname, PeerName};
 
 use crate::admission::Admission;
-use crate::host_message::{self, DECIDED, PASSWORD_SUMMARY, QUESTION, REMOVED, REUSE_CONFIRMED, REVOCATION};
+use crate::discovery::Discovery;
+use crate::host_message::{
+    self, DECIDED, PAGE, PASSWORD_SUMMARY, QUESTION, REMOVED, REUSE_CONFIRMED, REVOCATION, WATCH,
+};
 use crate::journal::EventKind;
 use crate::mesh::{Event, Key, MeshError};
 use crate::objects::addresses::is_holder;
@@ -336,6 +339,7 @@ impl Peer {
                 self.gateways.forget(peer);
                 self.services.forget(peer);
                 self.datapaths.forget(peer);
+                self.discovery.forget(peer);
                 self.derived.confirmations.forget(peer);
                 self.containers.dry_run_labels.set(peer, None);
             }
@@ -441,7 +445,10 @@ impl Peer {
                     self.mesh.router.set_synced(peer, now.instant);
                 }
             }
-            RouterEvent::Established { peer } => info!(%peer, "established: frames flow"),
+            RouterEvent::Established { peer } => {
+                info!(%peer, "established: frames flow");
+                self.discovery.ask_again(peer);
+            }
             RouterEvent::Interrupted { peer } => warn!(%peer, "interrupted: frames no longer flow directly"),
             RouterEvent::Remote { peer, addr, .. } => {
                 debug!(%peer, %addr, "datagrams go to another address");
@@ -521,6 +528,12 @@ impl Peer {
                 Ok(removed) => self.forget_removed(removed, now),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
             },
+            WATCH | PAGE => {
+                let handle = if kind == WATCH { Discovery::handle_watch } else { Discovery::handle_page };
+                if let Err(error) = handle(&mut self.discovery, from, text) {
+                    debug!(peer = %from, %error, "malformed message for discovery");
+                }
+            }
             DECIDED => match serde_json::from_slice(text) {
                 Ok(decided) if self.may_decide(from) => self.objects.acknowledge(&decided),
                 Ok(_) | Err(_) => debug!(peer = %from, "a notice of a decision is ignored"),
@@ -552,7 +565,7 @@ impl Peer {
                 None => SurveyDetails::default(),
             },
             Ok(Topic::Containers) => {
-                SurveyDetails { containers: Some(status.containers_for_peers()), ..SurveyDetails::default() }
+                SurveyDetails { containers: Some(status.containers_for(requester.peer)), ..SurveyDetails::default() }
             }
             Ok(Topic::Progress(backends)) => status.progress(Some(&backends)),
             // The question has no topic, or one that only a later release knows.

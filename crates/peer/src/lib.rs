@@ -25,6 +25,7 @@ pub mod convert;
 mod counted;
 mod datapaths;
 mod derive;
+mod discovery;
 mod endpoints;
 mod events;
 mod exposure;
@@ -105,6 +106,7 @@ use self::admission::Admission;
 use self::containers::Containers;
 use self::datapaths::Datapaths;
 use self::derive::Derived;
+use self::discovery::Discovery;
 use self::endpoints::{AddressRequest, Attaches};
 use self::exposure::Exposure;
 use self::fleet::{Fleet, Shares};
@@ -189,6 +191,7 @@ pub struct Peer {
     /// The network's settings, once a target has reported settings that differ from this run's.
     adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
+    discovery: Discovery,
     journal: Journal,
     waits: Waits,
     /// The commands that wait for the allocator, with the address that each is about.
@@ -287,6 +290,7 @@ impl Peer {
             registrar: Registrar::default(),
             adopted: None,
             surveys: Surveys::default(),
+            discovery: Discovery::new(now),
             journal: Journal::default(),
             waits: Waits::default(),
             allocations: BTreeMap::new(),
@@ -458,6 +462,7 @@ impl Peer {
             gateways: &self.gateways,
             services: &self.services,
             datapaths: &self.datapaths,
+            discovery: &self.discovery,
             cluster: &self.cluster,
             passwords: &self.passwords,
             trust: &self.trust,

@@ -39,6 +39,8 @@ mod dataplane;
 mod decisions;
 #[cfg(test)]
 mod declared;
+#[cfg(test)]
+mod discovery;
 mod disk;
 mod effects;
 mod endpoints;

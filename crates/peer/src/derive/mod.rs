@@ -204,6 +204,7 @@ impl Peer {
         if self.derived.steps.fleet.begin(&inputs) {
             self.update_fleet(now);
         }
+        self.discovery.update(self.upkeep.refreshes, self.derived.is_up_to_date(), &mut self.mesh, at);
         self.update_saved_state();
         self.update_journal(now);
         self.announce_changes();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use weft_api::ContainerId;
 use weft_api::directory::Container;
+use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::report::Reach;
 use weft_dns::{Name, NameTable, Record};
@@ -15,6 +16,7 @@ use weft_wire::{Network, NetworkKey, PeerName};
 
 use super::Status;
 use crate::AttachPoint;
+use crate::discovery::may_read;
 
 /// The prefix of ids that hold addresses or names but are no containers, such as the host itself.
 const INTERNAL_ID_PREFIX: &str = "weft:";
@@ -81,11 +83,14 @@ impl Status<'_> {
     }
 
     /// Returns the local containers for a survey's answer. Beyond [`MAX_CONTAINER_LIST_BYTES`], they have no labels and
-    /// only their first name.
-    pub(crate) fn containers_for_peers(&self) -> Vec<Container> {
+    /// only their first name. A host with a scope gets no labels from outside it.
+    pub(crate) fn containers_for(&self, asker: PeerName) -> Vec<Container> {
         let mut containers = self.local_containers();
         let mut total_size = 0;
         for container in &mut containers {
+            if let Some(labels) = container.labels.as_mut().filter(|labels| !may_read(asker, labels, self.mesh)) {
+                labels.retain(|key, _| key == NAMESPACE_LABEL);
+            }
             let label_texts = container.labels.iter().flatten().flat_map(|(key, value)| [key, value]);
             // In JSON, each text has two quotes and a separator.
             let size: usize = label_texts.chain(&container.names).map(|text| text.len() + 3).sum();

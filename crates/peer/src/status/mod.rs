@@ -35,6 +35,7 @@ pub use self::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, Serv
 use crate::containers::Containers;
 use crate::datapaths::Datapaths;
 use crate::derive::Derived;
+use crate::discovery::Discovery;
 use crate::endpoints::Endpoint;
 use crate::exposure::Exposure;
 use crate::gateways::{self, Gateways};
@@ -60,6 +61,7 @@ pub struct Status<'a> {
     pub(crate) gateways: &'a Gateways,
     pub(crate) services: &'a Services,
     pub(crate) datapaths: &'a Datapaths,
+    pub(crate) discovery: &'a Discovery,
     pub(crate) cluster: &'a Cluster,
     pub(crate) passwords: &'a Passwords,
     pub(crate) trust: &'a Trust,

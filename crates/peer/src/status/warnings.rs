@@ -219,6 +219,7 @@ impl Status<'_> {
             self.config.dns.as_ref().and_then(|dns| projects::warning(&self.containers.endpoints, mesh, &dns.domain)),
         );
         warnings.extend(self.cluster.warnings(mesh, self.config, now));
+        warnings.extend(self.discovery.warnings(mesh));
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());
         let throttled = self.container_errors(Subject::Floods).take(MAX_NAMED);

@@ -311,6 +311,13 @@ pub(crate) enum Warning {
     #[error("{0}")]
     Container(ContainerFault),
 
+    #[error(
+        "the container {container} has the discovery socket of a plugin that was killed, so it learns of no change: run `docker restart {container}`"
+    )]
+    DiscoverySocket { container: String },
+    #[error("{host} is too old to show its containers to the discovery socket: upgrade weft there")]
+    TooOldForDiscovery { host: String },
+
     // Kubernetes
     #[error(
         "the Kubernetes API server {server} sent no news of {kinds} for {seconds} s: {why}; the last known state stays in force"
