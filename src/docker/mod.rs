@@ -1,6 +1,7 @@
 //! The two processes that Docker talks to: the network plugin, and the proxy for Docker's API.
 
 pub mod compose;
+pub mod discovery;
 mod names;
 pub mod plugin;
 pub mod proxy;

@@ -77,7 +77,10 @@ pub fn run(config: &PluginConfig) -> anyhow::Result<()> {
 async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     let path = &config.socket;
     let role = if config.is_for_swarm { Role::Swarm } else { Role::Host };
-    // This socket comes first, since a predecessor stops serving both once the other is replaced.
+    // These sockets come first, since a predecessor stops serving all once the main one is replaced.
+    if role == Role::Host {
+        super::discovery::start(Client::new(&config.router));
+    }
     let for_bridges = (role == Role::Host).then(|| listen(&socket_for_bridges(path))).transpose();
     let for_bridges = for_bridges.with_context(|| format!("cannot make a socket beside {}", path.display()))?;
     let (listener, inode) =

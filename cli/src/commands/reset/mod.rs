@@ -18,6 +18,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use weft_api::{CallError, Client, ContainerId, routes};
 use weft_daemon::docker::compose::ComposeFolder;
+use weft_daemon::docker::discovery;
 use weft_daemon::process::stop::wait_until_stopped;
 use weft_engines::attach::HOST_PREFIX;
 use weft_engines::attach::list::list;
@@ -149,6 +150,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     let docker = docker_socket(&proxy);
     notes.extend(remove_plugin(&args.plugin_socket, args.bridge.as_str(), docker).await?);
     ComposeFolder::beside(client.socket()).remove()?;
+    discovery::remove_sockets(client.socket())?;
     // The proxy outlives the router. Our own Docker calls may have used it up to this point.
     place::remove_proxy(&proxy);
     notes.extend(restore_advice(client.socket()));

@@ -6,6 +6,7 @@
 mod call;
 pub(crate) mod compose;
 mod daemon;
+mod discovery;
 pub(crate) mod model;
 mod names;
 mod process;
@@ -114,6 +115,10 @@ pub struct ListedContainer {
     pub service: Option<Claim>,
     /// The container's part in a Compose project.
     pub(crate) replica: Option<Replica>,
+    /// What discovery shows of the container.
+    pub(crate) description: weft_api::discovery::Container,
+    /// True if the container mounts the discovery socket.
+    pub(crate) uses_discovery: bool,
     /// The weft service that the container's labels declare.
     pub declared_service: Option<String>,
     /// The container's interfaces on Docker's networks.
@@ -737,6 +742,7 @@ pub fn socket(docker_host: Option<&str>) -> Result<PathBuf, DockerError> {
 /// Converts an entry of Docker's container list; returns `None` if it has no id.
 fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError>> {
     let replica = Replica::parse(&summary);
+    let description = discovery::describe(&summary);
     let id = match ContainerId::new(summary.id?) {
         Ok(id) => id,
         Err(error) => return Some(Err(error.into())),
@@ -767,6 +773,8 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         health: health(&summary.status),
         service: project_service(&summary.labels),
         replica,
+        description,
+        uses_discovery: summary.mounts.iter().any(|mount| mount.source.ends_with(weft_api::discovery::SOCKET)),
         declared_service: summary.labels.get(NAME_LABEL).filter(|_| !is_one_off(&summary.labels)).cloned(),
         endpoints,
         has_resolver,

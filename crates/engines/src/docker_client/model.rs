@@ -36,6 +36,7 @@ objects! {
         state: String = "State",
         status: String = "Status",
         created: i64 = "Created",
+        image: String = "Image",
         mounts: Vec<Mount> = "Mounts",
         ports: Vec<Port> = "Ports",
         labels: BTreeMap<String, String> = "Labels",
@@ -46,6 +47,7 @@ objects! {
     struct Port {
         host_address: String = "IP",
         host_port: u16 = "PublicPort",
+        container_port: u16 = "PrivatePort",
         protocol: String = "Type",
     }
 

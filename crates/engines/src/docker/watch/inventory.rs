@@ -40,7 +40,10 @@ impl Inventory {
         let mut has_news = false;
         for container in listed {
             let is_wanted = if container.running {
-                container.has_resolver || container.namespace_owner.is_some() || self.is_attached(container)
+                container.has_resolver
+                    || container.uses_discovery
+                    || container.namespace_owner.is_some()
+                    || self.is_attached(container)
             } else {
                 container.has_resolver && container.endpoints.iter().any(|end| other_networks.contains(&end.network))
             };
@@ -92,6 +95,10 @@ impl Inventory {
     /// Returns the names of a container, if it has been described.
     pub(super) fn names_of(&self, container: &ListedContainer) -> Option<&DockerNames> {
         Some(&self.containers.get(container)?.names)
+    }
+
+    pub(super) fn pid_of(&self, container: &ListedContainer) -> Option<u32> {
+        self.containers.get(container)?.pid
     }
 
     pub(super) fn network_of(&self, endpoint: &Endpoint) -> Option<&Network> {

@@ -26,6 +26,7 @@ use crate::attach::HOST_PREFIX;
 use crate::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
 
 mod claims;
+mod discovery;
 mod failed_starts;
 mod inventory;
 mod labels;
@@ -127,6 +128,7 @@ struct Watch {
     naming: Naming,
     labelling: Labelling,
     inventory: Inventory,
+    discovery: discovery::Reported,
     /// The channel to the forwarder of containers' queries.
     local_names: watch::Sender<LocalNames>,
     /// The channel to the plugin, for each list of containers.
@@ -145,6 +147,7 @@ impl Watch {
             naming: Naming::default(),
             labelling: Labelling::default(),
             inventory: Inventory::default(),
+            discovery: discovery::Reported::default(),
             local_names: watch::Sender::default(),
             lists: watch::Sender::default(),
             members: watch::Sender::default(),
@@ -240,6 +243,7 @@ impl Watch {
         self.naming.reconcile(&self.router, &records, &containers, &self.inventory).await?;
         // This follows the names, since it ends the wait of services that will look them up.
         self.members.send_replace(containers.iter().filter_map(|found| Member::of(found, &self.inventory)).collect());
+        self.discovery.reconcile(&self.router, &containers, &self.inventory).await;
 
         let synced =
             self.router.sync(&report(&records, &containers, addresses_in_use(&self.router).await?, ended)).await?;

@@ -97,7 +97,7 @@ fn describe(members: &[&Member], host: &HostFiles) -> Option<Vec<ComposeService>
     let mut blank = ComposeService::default();
     blank.project.clone_from(&newest.project);
     blank.file = host.read(&newest.file).map(checksum);
-    blank.placement = recorded.map(checksum);
+    blank.placement = recorded.filter(|_| placement.as_ref().is_none_or(|all| !all.hosts().is_empty())).map(checksum);
 
     let mut services = BTreeMap::new();
     for Member { name, replica, local_networks, .. } in members {
