@@ -15,6 +15,7 @@ mod absence;
 mod bridges;
 mod comparison;
 mod deployments;
+mod discovery;
 mod docker_network;
 mod engines;
 mod example;

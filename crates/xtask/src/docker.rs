@@ -35,6 +35,7 @@ pub(crate) fn test(options: &Options) -> Result<(), String> {
         ("WEFT_TEST_PODMAN", engines::podman()?.into()),
         ("WEFT_TEST_CONDA", engines::nomad_and_compose()?.into()),
         ("WEFT_TEST_SERVERS", engines::servers()?.into()),
+        ("WEFT_TEST_DISCOVERERS", engines::discoverers()?.into()),
         ("WEFT_TEST_APPLICATIONS", engines::applications()?.into()),
         ("WEFT_TEST_FIREWALLS", engines::firewalls()?.into()),
         // Docker 28 comes with containerd 2.

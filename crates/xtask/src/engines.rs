@@ -32,6 +32,11 @@ pub(crate) fn applications() -> Result<PathBuf, String> {
     conda::programs("applications", &["postgresql=17"])
 }
 
+/// Returns a folder with Traefik and Prometheus.
+pub(crate) fn discoverers() -> Result<PathBuf, String> {
+    conda::programs("discoverers", &["traefik=3", "prometheus=3"])
+}
+
 /// Returns a folder with the `docker-compose` of this major version.
 pub(crate) fn compose(release: &str) -> Result<PathBuf, String> {
     conda::programs(&format!("compose-{release}"), &[&format!("docker-compose={release}")])

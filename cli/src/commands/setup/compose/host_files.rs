@@ -8,6 +8,7 @@
 //!   .weft/_hosts/on-HOST.yaml   scales the services of other hosts to 0, and adds the providers
 //! ```
 //!
+//! If no service is placed, `services.yaml` has the `additions` itself.
 //! The other folders are named after projects, whose names cannot begin with `_`.
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use weft_api::routes::DEFAULT_SOCKET;
 use weft_api::values::decoded;
 use weft_daemon::docker::compose::{ComposeFolder, HOST_VARIABLE, variable_of};
 
+use super::additions;
 use super::files::{self, Edit};
 use super::folder::{Folder, NONE, SERVICES, SERVICES_SELECTOR};
 use super::plan::{OTHER_HOSTS, Plan};
@@ -41,10 +43,26 @@ pub(super) fn read(folder: &Folder) -> anyhow::Result<Placement> {
 /// Replaces the files, and fails unless Compose then runs on each host only what the plan says.
 pub(super) fn write(folder: &Folder, plan: &Plan<'_>, edit: &mut Edit) -> anyhow::Result<()> {
     let hosts = plan.placement.hosts();
-    if hosts.is_empty() {
+    let for_all = plan.services_for(OTHER_HOSTS);
+    if hosts.is_empty() && for_all.is_empty() {
         remove(folder, edit)?;
         return folder.prepare(edit);
     }
+    let texts = if hosts.is_empty() { [(SERVICES.to_owned(), as_yaml(&for_all))].into() } else { by_host(plan) };
+    edit.write(&record(folder), format!("{}\n", serde_json::to_string_pretty(plan.placement)?).as_bytes())?;
+    for (name, text) in &texts {
+        folder.write(name, text, edit)?;
+    }
+    for former in in_hosts(folder).iter().filter(|path| !texts.keys().any(|name| path.ends_with(name))) {
+        edit.remove(former)?;
+    }
+    folder.prepare(edit)?;
+    plan.hosts().try_for_each(|host| check_loaded(plan, host))
+}
+
+/// Returns the files of a project with placed services, by name.
+fn by_host(plan: &Plan<'_>) -> BTreeMap<String, String> {
+    let hosts = plan.placement.hosts();
     let run = ComposeFolder::beside(Path::new(DEFAULT_SOCKET));
     let run = format!("${{WEFT_COMPOSE_FOLDER:-{}}}", run.path().display());
     let includes = format!(
@@ -60,16 +78,7 @@ pub(super) fn write(folder: &Folder, plan: &Plan<'_>, edit: &mut Edit) -> anyhow
         ("_hosts/select.yaml".to_owned(), format!("include: [\"{}\"]\n", file_of(&choice))),
     ]);
     texts.extend(plan.hosts().map(|host| (format!("_hosts/{}", file_of(host)), as_yaml(&plan.services_for(host)))));
-
-    edit.write(&record(folder), format!("{}\n", serde_json::to_string_pretty(plan.placement)?).as_bytes())?;
-    for (name, text) in &texts {
-        folder.write(name, text, edit)?;
-    }
-    for former in in_hosts(folder).iter().filter(|path| !texts.keys().any(|name| path.ends_with(name))) {
-        edit.remove(former)?;
-    }
-    folder.prepare(edit)?;
-    plan.hosts().try_for_each(|host| check_loaded(plan, host))
+    texts
 }
 
 /// Removes all of the files.
@@ -80,7 +89,11 @@ pub(super) fn remove(folder: &Folder, edit: &mut Edit) -> anyhow::Result<()> {
 }
 
 fn check_loaded(plan: &Plan<'_>, host: &str) -> anyhow::Result<()> {
-    for (name, service) in Project::read_with_services(&format!("_hosts/{}", file_of(host)))?.services {
+    let file =
+        if plan.placement.hosts().is_empty() { SERVICES.to_owned() } else { format!("_hosts/{}", file_of(host)) };
+    let merged = Project::read_with_services(&file)?;
+    additions::check_loaded(&merged, &plan.placement.discovery)?;
+    for (name, service) in merged.services {
         ensure!(
             plan.runs_on(&name, host) || service.scale == Some(0),
             "Compose would start {name} on other hosts too: move its number of replicas in front of weft's lines in the override file"

@@ -6,6 +6,7 @@
 //!
 //! Invariant: the files change only if Compose then has the networks on weft, with all their settings.
 
+mod additions;
 mod files;
 mod folder;
 mod hook;
@@ -42,6 +43,12 @@ pub struct SetupComposeArgs {
     /// Run a service only on these hosts, as in web=node01,node02; without hosts, on any again
     #[arg(long, value_name = "SERVICE=HOSTS", value_parser = Place::parse, conflicts_with = "undo")]
     pub place: Vec<Place>,
+    /// Give a service a read-only socket with the containers of all hosts, in place of Docker's
+    #[arg(long, value_name = "SERVICE", conflicts_with = "undo")]
+    pub discovery: Vec<String>,
+    /// Give a service Docker's socket back
+    #[arg(long, value_name = "SERVICE", conflicts_with = "undo")]
+    pub no_discovery: Vec<String>,
     /// Move a project from weft's network driver to Docker's bridges, at its next `docker compose up -d`
     #[arg(long = "move", conflicts_with = "undo")]
     pub moves: bool,
@@ -102,13 +109,19 @@ impl Setup {
                 && (on_driver.is_of_0_4_0() && !surroundings.has_router() || surroundings.has_on_driver(&project));
         let stays_on_driver = is_on_driver && !args.moves;
         if stays_on_driver && self.form != Some(Form::Folder) {
-            ensure!(args.place.is_empty(), "the files of release 0.4.0 cannot hold a placement: add --move");
+            ensure!(
+                args.place.is_empty() && args.discovery.is_empty(),
+                "the files of release 0.4.0 cannot hold a placement or discovery: add --move"
+            );
             caller.print_notes(&Plan::new(&project, &Placement::default()).gaps());
             self.keep_on_driver(caller, &project, &on_driver, &surroundings)?;
             return Ok(caller.output.changed(self.edit.has_changes())?);
         }
 
-        let placement = placement::decide(&project, host_files::read(&self.folder)?, &args.place)?;
+        let recorded = host_files::read(&self.folder)?;
+        let discovery = additions::decide(&project, recorded.discovery.clone(), args)?;
+        let mut placement = placement::decide(&project, recorded, &args.place)?;
+        placement.discovery = discovery;
         if stays_on_driver {
             self.keep_on_driver(caller, &project, &on_driver, &surroundings)?;
         } else {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use weft_api::compose::Placement;
 
+use super::additions;
 use super::placement::groups;
 use super::project::Project;
 use super::service::{Dependency, Service};
@@ -83,7 +84,7 @@ impl<'a> Plan<'a> {
 
     /// Returns what a host adds to the project's `services`.
     pub(super) fn services_for(&self, host: &str) -> BTreeMap<String, Value> {
-        let mut services = BTreeMap::new();
+        let mut services = additions::services(self.project, &self.placement.discovery);
         for (name, service) in &self.project.services {
             let mut options: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             for need in self.kept.iter().filter(|need| need.host == host && need.service == name) {
@@ -92,11 +93,13 @@ impl<'a> Plan<'a> {
             }
             if !self.runs_on(name, host) {
                 // `up` reads the one number and `start` the other, and Compose refuses them if they differ.
-                services
-                    .insert(name.clone(), json!({ "scale": 0, "deploy": { "replicas": 0 }, "pull_policy": "never" }));
+                let absent = services.entry(name.clone()).or_default();
+                absent["scale"] = 0.into();
+                absent["deploy"]["replicas"] = 0.into();
+                absent["pull_policy"] = "never".into();
             } else if !options.is_empty() {
                 let provider = format!("weft-before-{name}");
-                services.insert(name.clone(), json!({ "depends_on": [provider] }));
+                services.entry(name.clone()).or_default()["depends_on"] = json!([provider]);
                 let definition =
                     json!({ "provider": { "type": "weft", "options": options }, "profiles": service.profiles });
                 services.insert(provider, definition);
@@ -120,7 +123,7 @@ impl<'a> Plan<'a> {
 
     /// Returns a sentence for each thing that the plan does not ensure.
     pub(super) fn gaps(&self) -> Vec<String> {
-        let mut notes = Vec::new();
+        let mut notes = additions::gaps(self.project, &self.placement.discovery);
         for Need { host, service, wait, .. } in &self.dropped {
             let other = &wait.service;
             notes.push(format!(

@@ -23,7 +23,8 @@ pub(super) struct Service {
     pid: String,
     ipc: String,
     volumes_from: Vec<String>,
-    links: Vec<String>,
+    pub(super) links: Vec<String>,
+    hostname: String,
     labels: BTreeMap<String, IgnoredAny>,
     deploy: Value,
 }
@@ -33,6 +34,8 @@ pub(super) struct Service {
 pub(super) struct Endpoint {
     pub(super) ipv4_address: Option<IpAddr>,
     pub(super) ipv6_address: Option<IpAddr>,
+    #[serde(default)]
+    aliases: Vec<String>,
 }
 
 /// An item of a service's `volumes`.
@@ -43,6 +46,7 @@ pub(super) struct Mount {
     pub(super) kind: String,
     /// The name of the volume or the path on the host; empty for an anonymous volume.
     pub(super) source: String,
+    pub(super) target: String,
     pub(super) read_only: bool,
 }
 
@@ -71,6 +75,17 @@ impl Service {
         namespaces.chain(lenders.map(|lender| ("volumes_from", lender))).collect()
     }
 
+    /// Returns the mounts of sockets that answer as Docker does.
+    pub(super) fn docker_sockets(&self) -> impl Iterator<Item = &Mount> {
+        self.volumes.iter().filter(|mount| mount.source.ends_with("/docker.sock"))
+    }
+
+    /// Returns whether the service's settings give its containers this name.
+    pub(super) fn is_called(&self, name: &str) -> bool {
+        let aliases = self.networks.values().flatten().flat_map(|endpoint| &endpoint.aliases);
+        aliases.chain([&self.container_name, &self.hostname]).any(|own| own == name)
+    }
+
     /// Returns the host of the service's constraint `node.hostname == HOST`.
     pub(super) fn constrained_host(&self) -> Option<&str> {
         self.constraints().find_map(host_in)
@@ -84,16 +99,6 @@ impl Service {
         }
         for constraint in self.constraints().filter(|constraint| host_in(constraint).is_none()) {
             notes.push(format!("the constraint `{constraint}` has no effect: use `--place {name}=HOSTS`"));
-        }
-        if self.volumes.iter().any(|mount| mount.source.ends_with("/docker.sock")) {
-            notes.push(format!("{name} reads Docker's socket, so it finds only the containers of its own host"));
-        }
-        for (other, alias) in
-            self.links.iter().filter_map(|link| link.split_once(':')).filter(|(other, alias)| other != alias)
-        {
-            notes.push(format!(
-                "{name} knows {other} as {alias} only on one host: add {alias} to the `aliases` of {other}"
-            ));
         }
         if self.networks.len() > 1 && self.labels.contains_key(NAME_LABEL) && !self.labels.contains_key(SUBNET_LABEL) {
             notes.push(format!(
