@@ -18,7 +18,6 @@ pub(super) struct Container {
     pub(super) name: String,
     /// The container's folder in `/proc`, while it runs.
     pub(super) process: Option<PathBuf>,
-    pub(super) has_run: bool,
     /// The error of the last start.
     pub(super) error: String,
     pub(super) restart_policy: String,
@@ -74,7 +73,6 @@ impl Container {
             id,
             name,
             process,
-            has_run: state["Status"] != "created",
             error: text(&state["Error"]).to_owned(),
             restart_policy: text(&found["HostConfig"]["RestartPolicy"]["Name"]).to_owned(),
             labels: fields(&found["Config"]["Labels"])

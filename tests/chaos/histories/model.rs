@@ -39,6 +39,8 @@ pub(super) struct Facts {
     pub(super) is_published: bool,
     /// The ids of the containers that their restart policies must keep running.
     pub(super) due: BTreeSet<String>,
+    /// The ids of the containers that have run during a judgement.
+    pub(super) judged: BTreeSet<String>,
     /// Every name that a container has had.
     pub(super) names: BTreeSet<String>,
 }
@@ -231,10 +233,14 @@ impl Model<'_> {
             return None;
         }
         let served: BTreeSet<_> = self.running().filter_map(|found| found.label("weft.service")).collect();
-        let mut wanted: BTreeSet<_> =
-            self.all.iter().filter(|found| found.has_run).filter_map(|found| found.label("weft.service")).collect();
+        let mut wanted: BTreeSet<_> = self
+            .all
+            .iter()
+            .filter(|found| found.is_running() || self.facts.judged.contains(&found.id))
+            .filter_map(|found| found.label("weft.service"))
+            .collect();
         wanted.extend(self.facts.is_published.then_some("vip-weft"));
-        // A container that has never run may or may not have declared its service.
+        // A container that has run only between two judgements may or may not have declared its service.
         let is_open =
             self.all.iter().filter_map(|found| found.label("weft.service")).any(|name| !served.contains(name));
         let checked = self.site.run(1, "weft check");

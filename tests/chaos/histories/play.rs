@@ -266,6 +266,8 @@ impl Player<'_> {
             None => {
                 let mut complaints = self.settle(<[Complaint]>::is_empty);
                 self.kept.handle_resolved();
+                let running = self.containers.iter().filter(|found| found.is_running());
+                self.facts.judged.extend(running.map(|found| found.id.clone()));
                 complaints.extend(self.look());
                 complaints
             }
