@@ -1,4 +1,4 @@
-# Runs `.ci/run` for each change.
+# Runs the stages of `.ci/run` side by side for each change.
 name: CI
 
 on:
@@ -14,6 +14,9 @@ jobs:
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    strategy:
+      matrix:
+        stage: [lint, readme, namespaces, engines, simulation]
     # The tasks take their tools from Debian. The tests create namespaces and cgroups and run Docker daemons, whose
     # storage cannot lie on the container's own overlay file system.
     container:
@@ -31,4 +34,8 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install -y kmod && modprobe br_netfilter
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.stage }}
+          cache-directories: ~/.cache/weft
+      - run: .ci/run ${{ matrix.stage }}
