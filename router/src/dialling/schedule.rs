@@ -58,6 +58,8 @@ pub(crate) struct DialOutcome {
     pub(crate) connected_for: Option<Duration>,
     /// True if the address leads to this router itself.
     pub(crate) is_own_address: bool,
+    /// True if the peer has announced that its router exits.
+    pub(crate) has_exited: bool,
     /// The minimum delay before the next dial.
     pub(crate) min_delay: Duration,
 }
@@ -65,7 +67,14 @@ pub(crate) struct DialOutcome {
 impl DialOutcome {
     /// Returns an outcome that calls for an ordinary retry.
     pub(crate) fn because(why: Reason) -> Self {
-        Self { why, reason: None, connected_for: None, is_own_address: false, min_delay: Duration::ZERO }
+        Self {
+            why,
+            reason: None,
+            connected_for: None,
+            is_own_address: false,
+            has_exited: false,
+            min_delay: Duration::ZERO,
+        }
     }
 }
 

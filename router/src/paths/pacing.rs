@@ -149,7 +149,8 @@ impl Paths {
         let quality = &path.liveness.quality;
         let clean_run =
             if path.budget.has_reserve(now) { CLEAN_PERIOD.div_duration_f32(usual) as u32 } else { LONG_CLEAN_RUN };
-        let may_be_repaired = !self.is_metered() && quality.is_recovering(clean_run);
+        // A stream hides its losses, so its clean runs say little.
+        let may_be_repaired = !path.is_tcp() && !self.is_metered() && quality.is_recovering(clean_run);
         if may_be_repaired || is_in_question && (has_frames || path.budget.has_tokens(now)) {
             QUICK_SAMPLE_INTERVAL
         } else if has_frames && quality.loss() != Loss::Tolerable {

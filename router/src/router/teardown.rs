@@ -301,7 +301,8 @@ impl Router {
         self.discovery.peer_disconnected(peer, outcome, &mut self.rng, now);
         self.peers_changed(now);
         if announced {
-            self.events.push_back(Event::Disconnected { peer, why: outcome.why.to_string(), reason: outcome.reason });
+            let reason = outcome.reason.or(outcome.has_exited.then_some(RefusalReason::Stopping));
+            self.events.push_back(Event::Disconnected { peer, why: outcome.why.to_string(), reason });
         }
     }
 
@@ -345,6 +346,7 @@ fn dial_outcome(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> Dia
     DialOutcome {
         why,
         reason,
+        has_exited: link.up().is_some_and(|up| up.is_exiting),
         connected_for: link.up().map(|up| now.saturating_duration_since(up.since)),
         // A cleartext refusal can be forged; only the key proves that we dialled ourselves.
         is_own_address: reason == Some(RefusalReason::OwnAddress) && link.key.as_ref() == Some(our_key),
