@@ -239,7 +239,7 @@ impl Kernel {
             .await?;
         let translation_changed = kernel.translation_changed.clone();
         kernel.start_part(Part::Flows, |all| &all.flows, |context| Flows::new(context, translation_changed)).await?;
-        kernel.start_part(Part::Ranges, |all| &all.ranges, Ranges).await?;
+        kernel.start_part(Part::Ranges, |all| &all.ranges, Ranges::new).await?;
         kernel.start_part(Part::Listeners, |all| &all.listeners, |_| Listeners).await?;
         let translation_changed = kernel.translation_changed.clone();
         kernel

@@ -2,6 +2,7 @@
 //!
 //! A VPN, another LAN or a Docker network may appear at any time, so the routes are checked periodically.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,18 +14,30 @@ use super::Context;
 use super::driver::{Outcome, Pace, Reconcile};
 use crate::switch::overlap::overlapping_routes;
 
-/// The shortest interval between two checks for overlapping routes.
+/// The interval between two checks while no route overlaps.
 const OVERLAP_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The time in which weft joins a new bridge of Docker's, whose route looks foreign until then.
+const JOINING_TIME: Duration = Duration::from_secs(5);
 
 /// The part of the driver that checks weft's address ranges against the host's routes.
-pub(super) struct Ranges(pub(super) Context);
+pub(super) struct Ranges {
+    context: Context,
+    /// The time from which each present overlap counts; `None` before the first check, whose findings count at once.
+    overlaps: Option<BTreeMap<String, Instant>>,
+}
+
+impl Ranges {
+    pub(super) fn new(context: Context) -> Self {
+        Self { context, overlaps: None }
+    }
+}
 
 impl Reconcile for Ranges {
     type Spec = Vec<Cidr>;
     const PACE: Pace = Pace::every(OVERLAP_CHECK_INTERVAL);
 
     async fn reconcile(&mut self, ranges: &Versioned<Vec<Cidr>>) -> Outcome {
-        let Context { config, netlink, .. } = &self.0;
+        let Context { config, netlink, .. } = &self.context;
         let started = Instant::now();
         let mut overlaps = Vec::new();
         for range in ranges.iter() {
@@ -35,8 +48,14 @@ impl Reconcile for Ranges {
                 Err(error) => debug!(%error, "the host's routes cannot be read"),
             }
         }
+        let due = if self.overlaps.is_some() { started + JOINING_TIME } else { started };
+        let known = self.overlaps.get_or_insert_default();
+        known.retain(|overlap, _| overlaps.contains(overlap));
+        overlaps.retain(|overlap| *known.entry(overlap.clone()).or_insert(due) <= started);
+
+        let interval = if known.is_empty() { Self::PACE.interval } else { JOINING_TIME };
         // A very large routing table takes a while to read.
-        let pause = Self::PACE.interval.max(started.elapsed() * 100);
+        let pause = interval.max(started.elapsed() * 100);
         Outcome { next: Some(Instant::now() + pause), ..Outcome::with_errors(overlaps) }
     }
 }
