@@ -109,6 +109,10 @@ fn three_hosts() -> Bed {
     for host in ["node02", "node03"] {
         deploy(&bed, host, &format!("{setup}; docker compose create"), 1);
     }
+    // A project without a network of its own can be placed too.
+    bed.on_all(|bed, host| {
+        drop(within(bed, host, "blog", "weft setup compose --place web=node01,node02,node03; weft setup compose"))
+    });
     bed
 }
 

@@ -79,13 +79,18 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupComposeArgs) -> Command
 
 impl Setup {
     fn undo(&mut self, caller: &mut Caller) -> CommandResult {
-        if host_files::read(&self.folder).is_ok_and(|placement| !placement.hosts().is_empty()) {
+        let placement = host_files::read(&self.folder).unwrap_or_default();
+        for service in &placement.discovery {
+            caller.output.note(&format!("{service} loses the discovery socket, and gets the one that its file names"));
+        }
+        if !placement.hosts().is_empty() {
             caller.output.note("no service is placed any more, so `docker compose up -d` starts all on each host: run it only on the host that has the data");
         }
         hook::remove_all(&mut self.edit)?;
         host_files::remove(&self.folder, &mut self.edit)?;
         self.folder.remove(&mut self.edit)?;
         caller.output.note("the project has Docker's own networks from its next `docker compose up -d` on");
+        caller.print_notes(Project::read().ok().and_then(|project| project.advice_on_links()).as_slice());
         Ok(caller.output.changed(self.edit.has_changes())?)
     }
 
@@ -98,6 +103,12 @@ impl Setup {
         }
         caller.print_notes(&self.hook.hidden_overrides());
         let project = Project::read_without_weft()?;
+        let has_other_use = !args.place.is_empty() || !args.discovery.is_empty() || self.form == Some(Form::Folder);
+        ensure!(
+            has_other_use || project.own_networks().next().is_some(),
+            "the project has no network of its own to put on weft: {}",
+            project.limitations().join("; ")
+        );
         let surroundings = Surroundings::survey(&compose::router(&caller.client).await, &project).await?;
         let on_driver = match self.form {
             Some(Form::SingleFile) => Networks::read(Path::new(FILE))?,

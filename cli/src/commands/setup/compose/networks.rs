@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use saphyr::{LoadableYamlNode, Yaml};
 use weft_api::Cidr;
 use weft_api::values::decoded;
@@ -83,11 +83,6 @@ impl Networks {
             let carrier = Carrier::Driver { clears_mtu, is_fallback: is_fallback && network.driver != DRIVER };
             networks.insert(name.clone(), Definition { carrier, subnets });
         }
-        ensure!(
-            !networks.is_empty(),
-            "the project has no network of its own to put on weft: {}",
-            project.limitations().join("; ")
-        );
         Ok(Self(networks))
     }
 
@@ -198,7 +193,8 @@ impl Definition {
 
 impl fmt::Display for Networks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{HEADING}, which keeps no edits but those of subnets. All hosts need the same file.\nnetworks:")?;
+        writeln!(f, "{HEADING}, which keeps no edits but those of subnets. All hosts need the same file.")?;
+        writeln!(f, "networks:{}", if self.0.is_empty() { " {}" } else { "" })?;
         for (name, definition) in &self.0 {
             let (driver, ipam, options) = definition.settings(name);
             writeln!(f, "  {name:?}:\n    driver: {driver}")?;

@@ -147,6 +147,7 @@ impl Surroundings {
                 "on each host, the next `docker compose up -d` restarts {} at new addresses; until all hosts have done so, those that have do not reach the others",
                 Vec::from_iter(restarted).join(", ")
             ));
+            notes.extend(project.advice_on_links());
             notes.push(
                 "that keeps all volumes, whereas `docker compose down` would leave the anonymous ones behind"
                     .to_owned(),
