@@ -32,7 +32,7 @@ fn a_router_at_rest_takes_little_time_and_memory() {
             spent <= one_percent * allowed,
             "{host}: {spent} ticks of {TICKS_PER_SECOND} a second in {MEASURING_TIME:?}"
         );
-        assert!(memory < 8 * 1024, "{host}: {memory} KiB of its own");
+        assert!(memory < 6 * 1024, "{host}: {memory} KiB of its own");
     }
 }
 
@@ -45,11 +45,9 @@ fn cpu_ticks(lab: &Lab, host: &str, pid: &str) -> u64 {
     [14, 15].into_iter().map(|field| fields[field - 3].parse::<u64>().unwrap()).sum()
 }
 
-/// Returns the resident anonymous memory of a process, in KiB. Mapped pages of the program file do not count: the
-/// kernel can reclaim them, and a debug build has many.
+/// Returns the anonymous memory that a process can write to, in KiB. The pages of the program and its relocations do not
+/// count, since a debug build has megabytes of them.
 fn anonymous_memory_kib(lab: &Lab, host: &str, pid: &str) -> u64 {
-    let status = lab.ok(host, &["cat", &format!("/proc/{pid}/status")]);
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-    let (kib, _) = line.unwrap().trim().split_once(' ').unwrap();
-    kib.parse().unwrap()
+    let sum = "/^[0-9a-f]+-/ { access = $2 } /^Anonymous:/ && access ~ /w/ { sum += $2 } END { print sum }";
+    lab.ok(host, &["awk", sum, &format!("/proc/{pid}/smaps")]).trim().parse().unwrap()
 }
