@@ -37,7 +37,7 @@ pub struct AppliedManifests {
     /// Sentences about the connections that policies have denied, and allow from then on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub openings: Vec<String>,
-    /// Sentences about documents that have no effect at present.
+    /// Sentences about documents that have no effect at present, and about connections that policies restrict.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::monitoring::Load;
 use weft_desired::{Part, ServiceRules};
-use weft_peer::{Failure, HostWarning, Input, Situation};
+use weft_peer::{Failure, HostWarning, Input, Situation, Usage};
 use weft_settings::Settings;
 
 use super::{Daemon, Handle};
@@ -26,7 +26,11 @@ pub(crate) async fn run(daemon: Handle) -> Result<(), Failure> {
         let inputs;
         (inputs, reviewer) =
             spawn_blocking(move || (reviewer.review(facts), reviewer)).await.map_err(Failure::unavailable)?;
+        let usage = reviewer.new_usage.take();
         let review = daemon.call(|daemon, now| {
+            if let Some(usage) = usage {
+                daemon.peer.record_usage(usage, now);
+            }
             for input in inputs {
                 daemon.peer.handle(input, now);
             }
@@ -64,6 +68,7 @@ impl Facts {
 struct Reviewer {
     totals: Totals,
     version: u64,
+    new_usage: Option<Usage>,
     backends: Backends,
     warnings: BTreeSet<HostWarning>,
 }
@@ -72,7 +77,7 @@ impl Reviewer {
     fn review(&mut self, facts: Facts) -> Vec<Input> {
         let mut inputs = vec![Input::Load(facts.totals.load_since(replace(&mut self.totals, facts.totals)))];
         if replace(&mut self.version, facts.version) != facts.version {
-            inputs.push(Input::Usage(facts.situation.usage()));
+            self.new_usage = Some(facts.situation.usage());
             self.backends.set_services(&facts.services.unwrap_or_default());
         }
         let mut warnings = BTreeSet::from_iter(self.backends.review(&facts.situation, Instant::now()));

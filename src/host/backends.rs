@@ -12,12 +12,14 @@ use weft_desired::ServiceRules;
 use weft_desired::policy::ContainerList;
 use weft_desired::service::balance;
 use weft_linux::container::inside;
-use weft_linux::container::listeners::no_listener;
+use weft_linux::container::listeners::{DOCKER_RESOLVER, no_listener};
 use weft_linux::system::executor::block_on;
 use weft_peer::{HostWarning, Situation};
 
-/// The time that a program has to open its port. One that needs longer needs a health check.
-const START_TIME: Duration = Duration::from_secs(20);
+/// The time that a program has to open its first port. One that needs longer needs a health check.
+const START_TIME: Duration = Duration::from_secs(120);
+/// The time for which a program that has started may lack the port.
+const GAP_TIME: Duration = Duration::from_secs(15);
 /// The most targets of one review that were fine or are new, and the most that were not.
 const TARGETS_PER_REVIEW: usize = 8;
 
@@ -38,6 +40,8 @@ struct Target {
 #[derive(Default)]
 struct Finding {
     read_at: Option<Instant>,
+    /// True once the backend has listened on any port.
+    has_started: bool,
     /// The time since which the socket is missing, and a sentence about that.
     fault: Option<(Instant, String)>,
 }
@@ -79,8 +83,9 @@ impl Backends {
 
         let mut faults = BTreeMap::new();
         for (target, finding) in &self.0 {
+            let patience = if finding.has_started { GAP_TIME } else { START_TIME };
             if let Some((_, why)) =
-                finding.fault.as_ref().filter(|(since, _)| finding.read_at >= Some(*since + START_TIME))
+                finding.fault.as_ref().filter(|(since, _)| finding.read_at >= Some(*since + patience))
             {
                 faults.entry(target.service.clone()).or_insert_with(|| why.clone());
             }
@@ -99,10 +104,14 @@ fn read(targets: Vec<(&Target, &mut Finding)>, situation: &Situation, now: Insta
     for (target, finding) in targets {
         let why = namespaces.iter().find(|(ports, _)| ports.contains(&target.port)).and_then(|(_, ns)| {
             let sockets = inside::listeners(ns, target.protocol).ok()?;
+            if !finding.has_started && sockets.iter().any(|socket| socket.ip() != DOCKER_RESOLVER) {
+                *finding = Finding { has_started: true, ..Finding::default() };
+            }
             let protocol = target.protocol.label().to_uppercase();
             no_listener(&situation.name_at(target.socket.ip()), &sockets, &protocol, target.socket)
         });
         let since = finding.fault.as_ref().map_or(now, |(since, _)| *since);
-        *finding = Finding { read_at: Some(now), fault: why.map(|why| (since, why)) };
+        finding.read_at = Some(now);
+        finding.fault = why.map(|why| (since, why));
     }
 }

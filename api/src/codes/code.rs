@@ -47,7 +47,6 @@ macro_rules! codes {
                     $(Self::$Frozen)|+ => self,
                     Self::RangeFull | Self::RangeStranded | Self::NoShare => Self::Limit,
                     Self::ProjectDiffers => Self::RangeDiffers,
-                    Self::DomainDiffers => Self::Resolver,
                     _ => Self::Other,
                 }
             }
@@ -266,8 +265,6 @@ codes! {
         NamesDiffer = "names_differ",
         /// Hosts have different policies, services or gateways.
         ObjectsDiffer = "objects_differ",
-        /// Hosts have different DNS domains.
-        DomainDiffers = "domain_differs",
         /// The only host with the network key was removed.
         KeyLost = "key_lost",
         /// Docker's gateway bridge does not suit its containers or the host's firewall.

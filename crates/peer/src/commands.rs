@@ -373,7 +373,7 @@ impl Peer {
     }
 
     pub(crate) fn forget_removed(&mut self, host: PeerName, now: Now) {
-        if self.mesh.down().contains(&host) {
+        if self.mesh.other_hosts().contains(&host) && !self.mesh.is_present(host) {
             self.journal.record(
                 EventKind::Host,
                 &self.mesh.display_names([host].into_iter()).concat(),

@@ -1,7 +1,6 @@
 //! Routes events of the host and of the mesh to the parts that they concern.
 
 use std::error::Error;
-use std::net::IpAddr;
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -77,7 +76,6 @@ impl Peer {
             Input::Cluster(view) => self.cluster.set_view(*view, &mut self.mesh, &self.config, at),
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
-            Input::Usage(usage) => self.journal.observe_usage(usage, now),
             Input::Load(load) => self.upkeep.load = load,
             Input::Inspected(requester, inspection) => {
                 self.answer(requester, SurveyDetails { inspection, ..SurveyDetails::default() }, now)
@@ -473,10 +471,9 @@ impl Peer {
             {
                 debug!(%remote, "refused: {text}");
             }
-            RouterEvent::Refused { remote, reason: RefusalReason::Certificate, .. }
-                if self.is_leaving_at(remote.ip()) =>
-            {
-                debug!(%remote, "refused: the host has left");
+            // This is also how the connection of a host ends that leaves in order. Otherwise that host has the warning.
+            RouterEvent::Refused { remote, reason: RefusalReason::Certificate, text, by_peer: false } => {
+                info!(%remote, "refused: {text}");
             }
             RouterEvent::Refused { remote, reason, text, by_peer } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
@@ -494,12 +491,6 @@ impl Peer {
             RouterEvent::FastDatapath { peer, event } => self.on_fast_datapath(peer, event),
             event => self.effects.push_back(Effect::Router(event)),
         }
-    }
-
-    /// Returns whether a host with this address has asked for its own revocation.
-    fn is_leaving_at(&self, addr: IpAddr) -> bool {
-        let mut leaving = self.mesh.links().info().iter().filter(|(host, _)| self.trust.has_left(**host));
-        leaving.any(|(_, info)| info.addresses.iter().any(|own| own.ip() == addr.to_canonical()))
     }
 
     fn on_fast_datapath(&mut self, peer: PeerName, event: FastDatapathEvent) {

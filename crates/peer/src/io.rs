@@ -71,8 +71,6 @@ pub enum Input {
     HostName(Nickname),
     /// The traffic of the last seconds.
     Load(Load),
-    /// The result of [`crate::Situation::usage`], which takes too long for the event loop.
-    Usage(crate::Usage),
     /// The addresses that [`MeshConfig::advertised_names`] stand for now.
     AdvertisedNames(Vec<SocketAddr>),
     /// Randomness that no copy of this machine's memory has.

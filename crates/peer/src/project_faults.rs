@@ -25,11 +25,11 @@ pub enum ProjectFault {
     )]
     TwoNames { project: String, names: [String; 2] },
     #[error(
-        "the files of the Compose project {project} differ between {versions}: give all hosts the same Compose file and folder .weft, and run `docker compose up -d` on each"
+        "the files of the Compose project {project} differ between {versions}: give all hosts the same Compose file and folder .weft, and run `docker compose up -d` on each; if that moves a service with a volume, copy its data first"
     )]
     FilesDiffer { project: String, versions: String },
     #[error(
-        "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: `docker compose up -d` on {host} removes its containers, and keeps their volumes"
+        "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: `docker compose up -d` on {host} removes its containers; their volumes stay there, so copy the data first"
     )]
     WrongHost { project: String, service: String, host: String, placed_on: String },
     #[error(

@@ -9,7 +9,7 @@ use weft_api::monitoring::{Event, Problem, SubjectKind};
 
 use crate::journal::{EventKind, has_lasted};
 use crate::problems::{find_problems, id, id_of_silence, settling_time};
-use crate::{Now, Peer, SavedJournal};
+use crate::{Now, Peer, SavedJournal, Usage};
 
 /// The codes of problems that no part of the peer has a warning for.
 const WITHOUT_WARNING: [Code; 4] = [Code::AddressAwaited, Code::PathMtu, Code::Relayed, Code::NoFastDatapath];
@@ -82,6 +82,11 @@ impl Peer {
             LastRun::Crashed => " after a crash or a loss of power",
         };
         self.record_own_event(&format!("started weft {}{how}", self.config.version), now);
+    }
+
+    /// Records how the containers of objects have changed. Counting them takes too long for the event loop.
+    pub fn record_usage(&mut self, usage: Usage, now: Now) {
+        self.journal.observe_usage(usage, now);
     }
 
     pub(crate) fn record_own_event(&mut self, text: &str, now: Now) {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use weft_api::{Cidr, ContainerId};
 use weft_desired::gateway::Gateway;
 use weft_desired::manifest::OutsideName;
+use weft_desired::policy::Container;
 use weft_desired::service::{Publishing, Service};
 use weft_desired::{ByHost, ServiceRules};
 use weft_gossip::{Entry, Kind, Topic};
@@ -45,6 +46,8 @@ pub(crate) struct Services {
     /// The unreachable hosts that have containers, each with the time at which its backends expire; `None` once they
     /// have.
     lost: BTreeMap<PeerName, Option<Instant>>,
+    /// The containers that each unreachable host had, also after gossip has forgotten them.
+    pub(crate) last_containers: BTreeMap<PeerName, Arc<Vec<Arc<Container>>>>,
     /// The number of times that the backends of an unreachable host have expired.
     expired_hosts: u64,
     /// True if the host or a container may have a table of services.
@@ -215,7 +218,14 @@ impl Services {
 
     /// Sets the unreachable hosts that have containers. The timeout of a host's backends starts when it is first
     /// listed.
-    pub(crate) fn set_lost(&mut self, hosts: BTreeSet<PeerName>, now: Instant) {
+    pub(crate) fn set_lost(&mut self, hosts: BTreeSet<PeerName>, containers: &Containers, mesh: &Mesh, now: Instant) {
+        if !self.last_containers.is_empty() {
+            let unreachable = &mesh.other_hosts() - &mesh.reachable();
+            self.last_containers.retain(|host, _| unreachable.contains(host));
+        }
+        for host in hosts.iter().filter(|host| !self.lost.contains_key(host)) {
+            self.last_containers.extend(containers.lists_of(|other| other == host).map(|list| (*host, list)));
+        }
         let before = std::mem::take(&mut self.lost);
         for host in hosts {
             let expiry = before.get(&host).copied().unwrap_or(Some(now + LOST_BACKEND_TIMEOUT));

@@ -41,7 +41,7 @@ fn a_share_comes_with_the_join_grows_with_use_and_serves_a_host_that_boots_alone
     assert!(!lab.sh("host2", "weft network ranges").contains("elector"));
     wait_for_output(&lab, "host2", "weft check --local || true", "hosts that are down hold 56 addresses");
     wait_for_output(&lab, "host2", "weft host list", "has been down for");
-    wait_for_output(&lab, "host2", "weft check || true", "weft host remove host1");
+    wait_for_output(&lab, "host2", "weft check || true", "weft admin recover --replace");
 }
 
 #[test]

@@ -6,6 +6,8 @@ use serde_json::Value;
 use support::lab::Lab;
 use support::{ensure, eventually};
 
+use crate::monitoring::verdict::LISTEN;
+
 /// The time in which a problem or an event appears or ends.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shell functions that print documents: `doc KIND NAME SPEC`, and `shield` for a policy that isolates `app=web`.
@@ -35,6 +37,8 @@ fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
         ("apply --prune -f /run/name", &["shield", "the name c2 will no longer lead"]),
         ("policy remove shield", &["to c2 on all ports"]),
         ("service remove web", &["lose the backends c2"]),
+        ("gateway add out --to 198.18.0.0/24 --host hots1", &["will have no host"]),
+        ("gateway add out --to 198.18.0.0/30 --host host1", &["all of 198.18.0.0/24"]),
         ("gateway remove out", &["no longer serve"]),
     ] {
         says(
@@ -44,6 +48,8 @@ fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
         );
     }
     assert_eq!(lab.sh("host1", "weft export"), export);
+    let add = "weft service add web --port 80 --label app=web --publish 8000:80";
+    says(&lab, &format!("{add} --publish-from 192.0.2.0/24; {add}"), &["will open to further clients"]);
 
     for (documents, part) in [
         ("doc Gateway g '{to: [192.0.2.0/24], hosts: [hots1]}'", "names the host hots1"),
@@ -108,6 +114,7 @@ fn a_clash_from_a_partition_is_named_and_any_admin_ends_the_warning_of_a_lost_ch
 #[ignore = "needs root"]
 fn check_and_events_follow_objects_and_their_containers() {
     let lab = Lab::up("effects", 2, 1, &[]);
+    lab.sh("c2", LISTEN);
     lab.sh("host2", "weft attach --label app=web netns:c2");
     says(
         &lab,
@@ -162,6 +169,25 @@ fn an_invitation_names_the_rules_that_ufw_lacks_and_an_orderly_end_is_no_warning
     lab.sh("host2", "weft reset --force");
     let log = lab.sh("host1", "cat /var/lib/weft/weft.log");
     assert!(!log.contains("WARN disconnected") && !log.contains("WARN refused"), "{log}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_restored_host_spares_the_addresses_of_services_and_a_dead_backend_is_its_hosts_problem() {
+    let lab = Lab::up("spared", 2, 1, &[]);
+    let script =
+        "ip netns add a; ip netns add b; weft attach net:10.40.0.0/24 netns:a; cd /var/lib/weft; cp state.json /run/
+        weft service add s --port 80 --label a=b --address net:10.40.0.0/24
+        weft stop; cp /run/state.json .; weft launch";
+    lab.sh("host1", script);
+    soon_says(&lab, "weft dns lookup s", "10.40.0.");
+    assert_ne!(lab.sh("host1", "weft attach net:10.40.0.0/24 netns:b"), lab.sh("host1", "weft dns lookup s"));
+
+    lab.sh("host2", "weft attach --label a=b net:10.40.0.0/24 netns:c2");
+    soon_says(&lab, "weft service list", "1 container");
+    lab.sh("host2", "weft stop");
+    soon_says(&lab, "! weft check", "This affects the service s");
+    wait_for_codes(&lab, &["host_down"]);
 }
 
 /// Runs a script on the first host, and expects these parts in what it prints.

@@ -70,7 +70,7 @@ fn check_reports_blocked_udp_a_narrow_path_a_wrong_target_and_a_dead_host() {
     lab.ok("host1", &["weft", "forget", "198.18.99.99"]);
 
     lab.crash("host3");
-    eventually("the dead host is named", DETECTION_TIMEOUT, || expect_output(check(), 1, "weft rmpeer host3"));
+    eventually("the dead host is named", DETECTION_TIMEOUT, || expect_output(check(), 1, "weft host revoke host3"));
 }
 
 /// Returns a command's stdout if it contains `text` and the command exited with `code`.

@@ -5,4 +5,4 @@ mod breakages;
 mod diagnosis;
 mod history;
 mod trace;
-mod verdict;
+pub(crate) mod verdict;

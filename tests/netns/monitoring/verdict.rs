@@ -10,6 +10,9 @@ use support::{ensure, eventually};
 use weft_api::monitoring::Problem;
 
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(90);
+/// A line that listens on the ports 80 and 5432 in the background.
+pub(crate) const LISTEN: &str = "setsid -f /usr/bin/python3 -c 'import socket, time
+kept = [socket.create_server((str(), port)) for port in (80, 5432)]; time.sleep(3600)' >/dev/null 2>&1";
 /// Defines the shell function that makes the LAN drop the matching packets.
 const CUT: &str = "cut() {
     nft add table bridge cut
@@ -195,7 +198,9 @@ fn breakages_of_services_get_one_verdict() {
             remedy: &["host1: weft gateway add out --to 198.18.0.0/24 --host host1 --interface eth0"],
         },
     ];
-    try_each(&Lab::up("verdict-services", 2, 1, &[]), &breakages);
+    let lab = Lab::up("verdict-services", 2, 1, &[]);
+    lab.sh("c2", LISTEN);
+    try_each(&lab, &breakages);
 }
 
 #[test]

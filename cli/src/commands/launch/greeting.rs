@@ -141,13 +141,13 @@ fn is_answered(router: &Router) -> bool {
     router.peers.iter().filter(|peer| peer.name != router.name).any(|peer| peer.version.is_some())
 }
 
-/// Returns whether a connection over a trusted subnet has neither the fast datapath nor a reason against it yet.
+/// Returns whether a connection over a trusted subnet lacks the fast datapath so far.
 fn awaits_fast_datapath(router: &Router, connection: &Connection) -> bool {
     let Ok(address) = connection.address.parse::<SocketAddr>() else {
         return false;
     };
     let is_trusted = router.trusted_subnets.iter().any(|subnet| subnet.contains(address.ip()));
-    is_trusted && connection.overlay == Some(Overlay::Udp) && connection.info.is_empty()
+    is_trusted && connection.overlay == Some(Overlay::Udp)
 }
 
 /// Returns whether frames flow to a target, which is a little later than its connection is made.

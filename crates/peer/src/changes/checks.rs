@@ -57,7 +57,9 @@ impl Peer {
             if after.outside_names.iter().any(|outside| outside.name == *name) {
                 let failure =
                     Failure::taken(format!("service {name}: an admin has given this name to something outside"));
-                return Err(failure.hint("choose another name, or remove that one with `weft dns remove`"));
+                return Err(
+                    failure.hint("choose another name, or remove that one with `weft dns remove ADDRESS --name NAME`")
+                );
             }
             self.check_service(&service, &services, &after.gateways)
                 .map_err(|failure| failure.during(format_args!("service {name}")))?;

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use weft_api::Cidr;
 use weft_api::manifest::{AppliedManifests, Difference};
 use weft_api::project::CLAIM_ADDRESS;
 use weft_desired::gateway::rank;
 use weft_desired::manifest::Manifest;
-use weft_desired::policy::{Direction, End, Opening, Relabelled, compile, namespace, openings};
+use weft_desired::policy::{Direction, End, Opening, Relabelled, namespace, openings};
+use weft_desired::service::Service;
 use weft_dns::{Name, docker};
 use weft_gossip::Kind;
 use weft_wire::PeerName;
@@ -15,9 +18,13 @@ use weft_wire::PeerName;
 use super::Situation;
 use super::situation::list;
 use crate::Object;
+use crate::warning::MAX_NAMED;
 
 /// The most sentences about newly allowed connections.
 const MAX_OPENINGS: usize = 64;
+
+/// A published port as users write it, and a host that has it.
+type Place = (String, PeerName);
 
 /// The network before and after a change. Comparing them takes too long for the event loop.
 #[derive(Debug)]
@@ -51,6 +58,7 @@ impl Plan {
                 Direction::ALL.map(|direction| self.unprotected(direction));
             outcome.losses = self.losses();
             outcome.openings = self.openings();
+            outcome.notes.extend(self.closings());
             outcome.notes.extend((!self.may_apply).then(|| "only an admin host can make these changes".to_owned()));
         }
         outcome
@@ -72,9 +80,6 @@ impl Plan {
 
     fn lost_users(&self) -> Vec<String> {
         let mut remaining = self.after.users();
-        for gateway in self.after.gateways.iter().filter(|gateway| self.loses_all_hosts(&gateway.spec().hosts)) {
-            remaining.remove(&(Kind::Gateway, gateway.id()));
-        }
         let mut losses = Vec::new();
         for (object, before) in self.before.users() {
             let before = BTreeSet::from_iter(before);
@@ -82,6 +87,7 @@ impl Plan {
             let (kind, id) = object;
             // A service that is switched to other backends goes on serving.
             if before.is_subset(&after) || kind == Kind::Service && !after.is_subset(&before) {
+                losses.extend(self.lost_reach(kind, &id).filter(|_| !before.is_empty()));
                 continue;
             }
             let verb = if kind == Kind::Policy {
@@ -96,21 +102,60 @@ impl Plan {
         losses
     }
 
-    fn loses_all_hosts(&self, named: &[String]) -> bool {
-        self.before.hosts_among(named).next().is_some() && self.after.hosts_among(named).next().is_none()
+    /// Describes what a gateway or a service that keeps its containers no longer does for them.
+    fn lost_reach(&self, kind: Kind, id: &str) -> Option<String> {
+        let both = [&self.before, &self.after];
+        if kind == Kind::Service {
+            let [old, new] =
+                both.map(|one| one.all_services().map(|service| service.spec()).find(|spec| spec.name == id));
+            let (old, new) = old.zip(new)?;
+            let address = old.addresses.iter().find(|cidr| !new.addresses.contains(cidr))?.addr();
+            return Some(format!(
+                "the service {id} will no longer answer at {address}, which its clients may have kept"
+            ));
+        }
+        let [old, new] = both.map(|one| one.gateways.iter().map(|gateway| gateway.spec()).find(|spec| spec.name == id));
+        let (old, new) = old.zip(new).filter(|_| kind == Kind::Gateway)?;
+        if self.before.hosts_among(&old.hosts).next().is_some() && self.after.hosts_among(&new.hosts).next().is_none() {
+            return Some(format!("the gateway {id} will have no host that is up"));
+        }
+        let lost = old.to.iter().find(|subnet| !covers(&new.to, **subnet))?;
+        Some(format!("the gateway {id} will no longer lead to all of {lost}"))
     }
 
     fn closed_ports(&self) -> Vec<String> {
         let [before, after] = [&self.before, &self.after].map(published_ports);
-        let mut losses = Vec::new();
-        for (port, (service, mut hosts)) in before {
-            hosts.retain(|host| after.get(&port).is_none_or(|(_, remaining)| !remaining.contains(host)));
-            if !hosts.is_empty() {
-                let hosts = list(hosts.iter().map(|host| self.before.nickname(*host)));
-                losses.push(format!("the published port {port} of the service {service} will close on {hosts}"));
-            }
+        let closed = before.iter().filter(|(place, _)| !after.contains_key(place));
+        self.describe_ports(closed, "close")
+    }
+
+    /// Describes the published ports that exist already, and get further hosts or clients.
+    fn widened_ports(&self) -> Vec<String> {
+        let [before, after] = [&self.before, &self.after].map(published_ports);
+        let existing: BTreeSet<_> = before.keys().map(|(port, _)| port).collect();
+        let widened = after.iter().filter(|(place, new)| {
+            let Some(old) = before.get(place) else {
+                return existing.contains(&place.0);
+            };
+            let [old, new] = [old, new].map(|service| &service.options().publish_from);
+            !old.is_empty() && (new.is_empty() || new.iter().any(|clients| !covers(old, *clients)))
+        });
+        self.describe_ports(widened, "open to further clients")
+    }
+
+    fn describe_ports<'a>(
+        &self,
+        ports: impl Iterator<Item = (&'a Place, &'a Arc<Service>)>,
+        verb: &str,
+    ) -> Vec<String> {
+        let mut hosts = BTreeMap::<_, Vec<_>>::new();
+        for ((port, host), service) in ports {
+            hosts.entry((port, service.id())).or_default().push(self.before.nickname(*host));
         }
-        losses
+        let sentences = hosts.into_iter().map(|((port, service), hosts)| {
+            format!("the published port {port} of the service {service} will {verb} on {}", list(hosts.into_iter()))
+        });
+        sentences.collect()
     }
 
     fn lost_hosts(&self) -> Vec<String> {
@@ -192,11 +237,10 @@ impl Plan {
                 containers.extend(old.addresses.iter().map(|&address| Relabelled { address, labels }));
             }
         }
-        let verdicts = [&self.before, &self.after]
-            .map(|one| compile(one.all_policies(), &[], &one.namespaces).with_outside(one.outside.clone()));
-        let (found, are_all) = openings(verdicts, &containers);
+        let (found, are_all) = openings([&self.before, &self.after].map(Situation::verdicts), &containers);
 
-        let mut sentences = Vec::from_iter(found.iter().take(MAX_OPENINGS).map(|opening| self.describe(opening)));
+        let mut sentences =
+            Vec::from_iter(found.iter().take(MAX_OPENINGS).map(|opening| self.describe("allow", opening)));
         if !are_all || found.len() > MAX_OPENINGS {
             sentences.push(
                 "policies may allow more connections than can be listed: `weft policy test` tries one".to_owned(),
@@ -207,17 +251,29 @@ impl Plan {
             sentences
                 .push(format!("policies will allow what the labels ask for, since a scope no longer cuts off {names}"));
         }
+        sentences.extend(self.widened_ports());
         sentences
     }
 
-    fn describe(&self, Opening { from, to, ports }: &Opening) -> String {
+    /// Describes some of the connections that policies allow before the change, and deny after it.
+    fn closings(&self) -> Vec<String> {
+        let mut containers = Vec::new();
+        for ((_, old), (_, new)) in self.before.containers.iter().zip(&self.after.containers) {
+            let labels = [new.labels.as_ref(), old.labels.as_ref()];
+            containers.extend(old.addresses.iter().map(|&address| Relabelled { address, labels }));
+        }
+        let (found, _) = openings([&self.after, &self.before].map(Situation::verdicts), &containers);
+        found.iter().take(MAX_NAMED).map(|closing| self.describe("restrict", closing)).collect()
+    }
+
+    fn describe(&self, verb: &str, Opening { from, to, ports }: &Opening) -> String {
         let [from, to] = [from, to].map(|ends| {
             list(ends.iter().map(|end| match end {
                 End::Container(addr) => self.before.name_at(*addr),
                 End::Outside => "outside".to_owned(),
             }))
         });
-        format!("policies will allow connections from {from} to {to} on {ports}")
+        format!("policies will {verb} connections from {from} to {to} on {ports}")
     }
 
     /// Returns a note for each host that a manifest names and that nobody knows.
@@ -247,23 +303,25 @@ impl Plan {
     }
 }
 
-/// Returns each published port with a service that has it, and with the hosts on which it is open.
-fn published_ports(situation: &Situation) -> BTreeMap<String, (String, BTreeSet<PeerName>)> {
+/// Returns the service behind each port that is published on a host that is up.
+fn published_ports(situation: &Situation) -> BTreeMap<Place, Arc<Service>> {
     let mut ports = BTreeMap::new();
     for service in &situation.services {
         let Some(publication) = service.publication() else {
             continue;
         };
-        let place = publication.address.map(|addr| format!(" at {addr}")).unwrap_or_default();
-        for port in &publication.ports {
-            let entry = ports.entry(format!("{}/{}{place}", port.port, port.protocol));
-            entry
-                .or_insert_with(|| (service.id(), BTreeSet::new()))
-                .1
-                .extend(situation.hosts_among(&publication.hosts));
+        let address = publication.address.map(|addr| format!(" at {addr}")).unwrap_or_default();
+        for host in situation.hosts_among(&publication.hosts) {
+            for port in &publication.ports {
+                ports.insert((format!("{}/{}{address}", port.port, port.protocol), host), service.clone());
+            }
         }
     }
     ports
+}
+
+fn covers(subnets: &[Cidr], inner: Cidr) -> bool {
+    subnets.iter().any(|outer| outer.prefix() <= inner.prefix() && outer.contains(inner.addr()))
 }
 
 /// Returns the names that hide containers of the same name.

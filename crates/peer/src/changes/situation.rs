@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_desired::gateway::{Gateway, rank};
 use weft_desired::manifest::{Manifest, OutsideName};
-use weft_desired::policy::{Container, Labels, Namespaces, Outside, Policy};
+use weft_desired::policy::{Container, Labels, Namespaces, Outside, Policy, Verdicts, compile};
 use weft_desired::service::Service;
 use weft_dns::{Domain, NameTable};
 use weft_gossip::Kind;
@@ -101,6 +101,11 @@ impl Situation {
 
     pub(super) fn all_policies(&self) -> impl Iterator<Item = &Policy> + Clone {
         self.policies.iter().chain(&self.kubernetes_policies).map(Arc::as_ref)
+    }
+
+    /// Returns the evaluator of the policies, without containers.
+    pub(super) fn verdicts(&self) -> Verdicts {
+        compile(self.all_policies(), &[], &self.namespaces).with_outside(self.outside.clone())
     }
 
     pub(super) fn all_services(&self) -> impl Iterator<Item = &Arc<Service>> {

@@ -546,7 +546,7 @@ impl Peer {
         if has_services {
             lost_hosts.extend(self.containers.hosts().filter(|peer| !self.derived.reachable.contains(peer)));
         }
-        self.services.set_lost(lost_hosts, now);
+        self.services.set_lost(lost_hosts, &self.containers, &self.mesh, now);
 
         // A declared service leaves no tombstone, so the host and any container that is older than this run may have a
         // table.

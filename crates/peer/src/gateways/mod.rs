@@ -323,7 +323,7 @@ pub(crate) fn missing_hosts(hosts: &[String], mesh: &Mesh) -> Vec<String> {
         match nicknames.iter().find(|(name, nickname)| *nickname == host || name.to_string() == *host) {
             None => errors.push(format!("no host {host} is known: `weft host list` lists the known hosts")),
             Some((name, _)) if mesh.reach(*name) == Reach::Unreachable => {
-                errors.push(format!("{host} is not connected"))
+                errors.push(format!("{host} is not connected: bring it back, or name other hosts"))
             }
             Some(_) => {}
         }

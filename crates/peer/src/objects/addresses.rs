@@ -90,6 +90,10 @@ impl Reservations {
             // The call fails for the many addresses that other peers hold.
             let _ = ipam.free(id, cidr.addr().into(), now);
         }
+        // A host whose state is from a backup may own an address that it has yet to claim again.
+        for (_, cidr) in of_objects.difference(&self.of_objects) {
+            ipam.give_out_last(cidr.addr().into());
+        }
         self.of_objects = of_objects;
     }
 

@@ -4,6 +4,7 @@ use weft_api::codes::Code;
 use weft_api::monitoring::{Problem, SubjectKind};
 
 use super::{Host, most_common, problem};
+use crate::warning::DNS_DOMAIN;
 
 /// The tolerated clock skew: slow responses can look like this much skew.
 const MAX_CLOCK_SKEW_MS: u64 = 5000;
@@ -21,7 +22,7 @@ pub(super) fn problems(hosts: &[&Host]) -> Vec<Problem> {
     problems.extend(clock_skews(hosts));
     // Another domain, of which hosts warn, explains other names.
     let mut warnings = hosts.iter().flat_map(|host| host.diagnosed_warnings());
-    if !warnings.any(|(_, diagnosis)| diagnosis.exact() == Code::DomainDiffers) {
+    if !warnings.any(|(_, diagnosis)| diagnosis.subject == Some(SubjectKind::Router.named(DNS_DOMAIN))) {
         problems.extend(minority(
             hosts,
             Code::NamesDiffer,

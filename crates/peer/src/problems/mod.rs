@@ -46,7 +46,7 @@ pub fn settling_time(problem: &Problem) -> Duration {
         | Code::NoFastDatapath
         | Code::AddressAwaited => 3,
         Code::NamesDiffer | Code::ObjectsDiffer => 5,
-        Code::Service | Code::NoShare | Code::ProjectFilesDiffer => 10,
+        Code::Service | Code::Gateway | Code::NoShare | Code::ProjectFilesDiffer => 10,
         Code::ServicesUnreached | Code::GatewayUnused => 15,
         _ => 0,
     })

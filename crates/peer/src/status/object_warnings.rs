@@ -96,13 +96,13 @@ impl Status<'_> {
     }
 
     fn down_hosts(&self) -> DownHosts {
-        let down = self.mesh.down();
+        let down = &self.mesh.other_hosts() - &self.mesh.reachable();
         self.mesh.nicknames().into_iter().filter(|(host, _)| down.contains(host)).collect()
     }
 
     fn down_backend_host(&self, service: &Service, down: &DownHosts) -> Option<PeerName> {
         down.keys().copied().find(|host| {
-            let mut lists = self.containers.lists_of(|other| other == host);
+            let mut lists = self.services.last_containers.get(host).into_iter();
             lists.any(|list| list.iter().filter_map(|one| one.labels.as_ref()).any(|labels| service.selects(labels)))
         })
     }

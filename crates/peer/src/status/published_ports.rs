@@ -66,8 +66,8 @@ impl Status<'_> {
                     groups.iter().find_map(|group| denying_policies(&verdicts, group, *to, (protocol, port.target)))
                 {
                     return Some(format!(
-                        "its published port {}/{} is shut by the policy {policies} at the backend {to}: admit clients from outside by a rule `from: [podSelector: {{matchLabels: {{{OUTSIDE_LABEL}: \"true\"}}}}]`",
-                        port.port, port.protocol
+                        "its published port {}/{} is shut by the policy {policies} at the backend {to}: if its port {} is the right one, admit clients from outside by a rule `from: [podSelector: {{matchLabels: {{{OUTSIDE_LABEL}: \"true\"}}}}]`",
+                        port.port, port.protocol, port.target
                     ));
                 }
             }

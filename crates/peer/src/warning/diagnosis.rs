@@ -5,7 +5,7 @@ use weft_api::monitoring::Subject;
 use weft_api::monitoring::SubjectKind::{Address, Container, Host, Name, Network, Object, Project, Router};
 use weft_gossip::Kind;
 
-use super::{HostWarning, Warning};
+use super::{DNS_DOMAIN, HostWarning, Warning};
 
 impl Warning {
     /// Returns the warning's machine-readable form.
@@ -41,7 +41,7 @@ impl Warning {
             Self::Predecessor { peer, .. } => (Code::HostDown, Host.named(peer)),
             Self::RangeStranded { range, .. } => (Code::RangeStranded, Address.named(range)),
             Self::NoShare { range } => (Code::NoShare, Address.named(range)),
-            Self::DomainDiffers { .. } => (Code::DomainDiffers, router),
+            Self::DomainDiffers { .. } => (Code::Resolver, Router.named(DNS_DOMAIN)),
             Self::MoreHostsDown { .. } => (Code::MoreHostsDown, router),
             Self::UdpBlocked { .. } => (Code::UdpBlocked, router),
             Self::Lossy { host, .. } => (Code::Lossy, Host.named(host)),

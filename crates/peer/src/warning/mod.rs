@@ -18,6 +18,8 @@ use crate::project_faults::ProjectFault;
 /// The maximum number of hosts, ranges or objects that a warning names, and of warnings of one kind. It keeps the status
 /// readable in a large network.
 pub(crate) const MAX_NAMED: usize = 8;
+/// The subject of the warning that hosts have different DNS domains.
+pub(crate) const DNS_DOMAIN: &str = "dns-domain";
 /// The ways to get a network key once its only holder is gone.
 pub(crate) const KEY_REMEDY: &str =
     "run `weft admin unlock --keep FILE` with a copy of the network key, or else `weft admin recover --replace`";
@@ -353,7 +355,7 @@ pub(crate) enum Warning {
     )]
     PortClash { names: [String; 2], port: String },
     #[error(
-        "the name {name} leads to the addresses that an admin has given it, and not to {claimant}: rename the service, or remove the name with `weft dns remove`"
+        "the name {name} leads to the addresses that an admin has given it, and not to {claimant}: rename the service, or remove the name with `weft dns remove ADDRESS --name {name}`"
     )]
     NameTaken { name: String, claimant: String },
     #[error("the service {name:?}, which a container's labels declare: {why}")]
