@@ -1,27 +1,34 @@
 //! The traffic of local containers, as the kernel counts it on their ports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::directory::Container;
 use weft_api::monitoring::ContainerTraffic;
+use weft_linux::container::inside::ports_by_namespace;
+use weft_linux::system::executor::block_on;
 
-/// Returns the totals of those containers whose ports exist.
-pub(crate) fn read(containers: &[(Container, Vec<String>)]) -> Vec<ContainerTraffic> {
+/// Returns the totals of those containers whose ports exist. A container's first interface on weft also stands for
+/// those to other networks, such as Docker's gateway bridge.
+pub(crate) fn read(containers: &[Container]) -> Vec<ContainerTraffic> {
     let table = std::fs::read("/proc/thread-self/net/dev").unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
     let lines: BTreeMap<&str, &str> = table.lines().filter_map(|line| line.trim_start().split_once(':')).collect();
     let mut all = Vec::new();
-    for (container, ports) in containers {
+    let mut namespaces = block_on(ports_by_namespace()).ok().flatten().unwrap_or_default();
+    let on_weft: BTreeSet<&String> = containers.iter().flat_map(|container| &container.port).collect();
+    for container in containers {
+        let Some(port) = container.port.as_ref().filter(|port| lines.contains_key(port.as_str())) else {
+            continue;
+        };
+        let beside = namespaces.iter_mut().find(|ports| ports.contains(port)).map(std::mem::take).unwrap_or_default();
         let mut traffic = ContainerTraffic::default();
         traffic.name.clone_from(&container.name);
         traffic.addresses.clone_from(&container.addresses);
-        let existing: Vec<_> = ports.iter().filter_map(|port| lines.get(port.as_str())).collect();
-        for line in &existing {
+        let ports = beside.iter().filter(|other| !on_weft.contains(other)).chain([port]);
+        for line in ports.filter_map(|port| lines.get(port.as_str())) {
             add(&mut traffic, line);
         }
-        if !existing.is_empty() {
-            all.push(traffic);
-        }
+        all.push(traffic);
     }
     all
 }

@@ -69,7 +69,7 @@ async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
 }
 
 pub(super) async fn traffic(daemon: &Handle) -> Reply<Vec<ContainerTraffic>> {
-    Ok(daemon.examine(|peer| peer.status().traffic_ports(), |containers| traffic::read(containers)).await?)
+    Ok(daemon.examine(|peer| peer.status().local_containers(), |containers| traffic::read(containers)).await?)
 }
 
 pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {

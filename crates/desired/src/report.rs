@@ -125,8 +125,6 @@ pub struct OtherLink {
     pub network: String,
     /// The interface's first address.
     pub address: Cidr,
-    /// The host's end of the interface, if it has one.
-    pub port: Option<String>,
 }
 
 /// A gateway's status on this host.

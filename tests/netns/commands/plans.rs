@@ -190,6 +190,17 @@ fn a_restored_host_spares_the_addresses_of_services_and_a_dead_backend_is_its_ho
     wait_for_codes(&lab, &["host_down"]);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_containers_traffic_includes_its_other_interfaces() {
+    let lab = Lab::up("uplink", 1, 1, &[]);
+    lab.sh("host1", "ip link add out up type veth peer name out netns c1; ip addr add 192.0.2.1/24 dev out");
+    lab.sh("c1", "ip addr add 192.0.2.2/24 dev out; ip link set out up");
+    lab.sh("c1", "bash -c 'for _ in $(seq 1000); do printf %1000s >/dev/udp/192.0.2.1/9; done'");
+    let traffic: Value = lab.sh("host1", "weft ps --traffic --json").parse().unwrap();
+    assert!(traffic[0]["sent_bytes"].as_u64() > Some(50_000), "{traffic}");
+}
+
 /// Runs a script on the first host, and expects these parts in what it prints.
 #[track_caller]
 fn says(lab: &Lab, script: &str, parts: &[&str]) {

@@ -1,6 +1,6 @@
 //! Inspects a container of any engine: its network namespace, its listening sockets and its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
 use std::net::{IpAddr, SocketAddr};
@@ -12,6 +12,7 @@ use weft_api::service::Protocol;
 
 use crate::Netlink;
 use crate::container::netns_lookup;
+use crate::net::links::{name_of, peer_namespace_of};
 use crate::net::netns::{NetNs, run_in};
 use crate::system::process::pids;
 
@@ -33,6 +34,17 @@ pub async fn namespace_behind(port: &str) -> Option<NetNs> {
 pub async fn namespaces_behind(ports: &BTreeSet<String>) -> Option<Vec<(Vec<String>, NetNs)>> {
     let namespaces = netns_lookup::behind(&Netlink::new().ok()?, ports).await.ok()?;
     Some(namespaces.into_iter().filter_map(|(ports, location)| Some((ports, location.open()?))).collect())
+}
+
+/// Groups the host's ends of veth pairs by the namespace that they lead to.
+pub async fn ports_by_namespace() -> Option<Vec<Vec<String>>> {
+    let mut groups = BTreeMap::<_, Vec<String>>::new();
+    for link in Netlink::new().ok()?.all_links().await.ok()? {
+        if let Some(namespace) = peer_namespace_of(&link) {
+            groups.entry(namespace).or_default().push(name_of(&link).to_owned());
+        }
+    }
+    Some(groups.into_values().collect())
 }
 
 /// Returns the addresses on which the sockets of a namespace listen.

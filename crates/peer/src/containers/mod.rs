@@ -162,11 +162,6 @@ impl Containers {
         self.other_links = links;
     }
 
-    /// Returns the host's ends of the interfaces that the container behind a port has to other networks.
-    pub(crate) fn other_ports(&self, port: &str) -> impl Iterator<Item = &String> {
-        self.other_links.get(port).into_iter().flatten().filter_map(|link| link.port.as_ref())
-    }
-
     /// Sets or removes a container that another peer publishes.
     pub(crate) fn set_remote(&mut self, peer: PeerName, id: String, entry: Option<ContainerEntry>) {
         let new = entry.map(|ContainerEntry { labels, addresses }| {

@@ -146,25 +146,6 @@ impl Status<'_> {
         own.map_or_else(|| container.to_string(), |record| without_suffix(&record.name, &self.name_suffix()))
     }
 
-    /// Returns each interface of a local container with the ports that count its traffic. A container's first interface
-    /// also stands for those to other networks, such as Docker's gateway bridge.
-    pub fn traffic_ports(&self) -> Vec<(Container, Vec<String>)> {
-        let mut counted = BTreeSet::new();
-        let mut all = Vec::new();
-        for container in self.local_containers() {
-            let others = container.port.iter().flat_map(|port| self.containers.other_ports(port));
-            let ports = container
-                .port
-                .iter()
-                .chain(others)
-                .filter(|port| counted.insert(String::clone(port)))
-                .cloned()
-                .collect();
-            all.push((container, ports));
-        }
-        all
-    }
-
     fn name_suffix(&self) -> String {
         let dns = self.config.dns.as_ref();
         dns.map(|dns| format!(".{}", dns.domain)).unwrap_or_default()

@@ -31,11 +31,7 @@ pub(crate) async fn other_links(
             continue;
         }
         let bridge = link_at(host, end.as_ref().and_then(master_of)).await?;
-        found.push(OtherLink {
-            network: name_of(bridge.as_ref().unwrap_or(link)).to_owned(),
-            address,
-            port: end.map(|end| name_of(&end).to_owned()),
-        });
+        found.push(OtherLink { network: name_of(bridge.as_ref().unwrap_or(link)).to_owned(), address });
         if found.len() == MAX_OTHER_LINKS {
             break;
         }
