@@ -34,7 +34,7 @@ pub(crate) fn applications() -> Result<PathBuf, String> {
 
 /// Returns a folder with Traefik and Prometheus.
 pub(crate) fn discoverers() -> Result<PathBuf, String> {
-    conda::programs("discoverers", &["traefik=3", "prometheus=3"])
+    conda::programs("discoverers", &["traefik=3", "prometheus=2"])
 }
 
 /// Returns a folder with the `docker-compose` of this major version.

@@ -50,6 +50,9 @@ impl View {
             container.networks.retain(|name, theirs| {
                 networks.get(name).into_iter().flatten().any(|own| theirs.iter().any(|cidr| own.contains(cidr.addr())))
             });
+            if let Some(first) = container.networks.keys().min_by_key(|name| **name != container.network_mode) {
+                container.network_mode.clone_from(first);
+            }
             if !container.networks.is_empty() || container.owner().is_some_and(|id| view.containers.contains_key(id)) {
                 view.containers.entry(container.id.clone()).or_insert(container);
             }
