@@ -122,6 +122,18 @@ fn flows_are_shown_only_after_their_section_is_expanded() {
 }
 
 #[test]
+fn on_a_phone_no_cell_lies_outside_the_screen_and_events_have_their_signer() {
+    let mut report = report(5, true);
+    report["events"] =
+        json!([{ "time": 1, "kind": "object", "subject": "service web", "text": "was added", "by": "host1" }]);
+    let count = "document.body.style.width = '360px'; const edge = document.body.getBoundingClientRect().right;
+        document.body.dataset.outside = [...document.querySelectorAll('td')].filter(td => td.getBoundingClientRect().right > edge).length";
+    let screenshot = format!("--screenshot={}/page-phone.png", env!("CARGO_TARGET_TMPDIR"));
+    let page = browse(serve(report, count), &["--window-size=500,1400", &screenshot]);
+    assert!(page.contains(r#"data-outside="0""#) && page.contains("was added, signed by host1"), "{page}");
+}
+
+#[test]
 fn names_from_users_stay_text() {
     let mut report = report(2, false);
     report["router"]["peers"][1]["nickname"] = json!("<b>bold</b>");

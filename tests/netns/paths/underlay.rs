@@ -55,6 +55,23 @@ fn the_underlay_may_be_of_ipv6_or_of_both_families() {
 
 #[test]
 #[ignore = "needs root"]
+fn hosts_without_a_common_family_are_no_problem_while_a_third_relays() {
+    let lab = Lab::bare("families", 3, 0);
+    lab.task("host1", &["add-address", "eth0", "fd00:6::1/64"]);
+    lab.task("host3", &["add-address", "eth0", "fd00:6::3/64"]);
+    lab.task("host3", &["del-address", "eth0", "198.18.0.3/24"]);
+    lab.ok("host1", &["weft", "launch"]);
+    lab.join("host2", &[]);
+    lab.join("host3", &[]);
+    eventually("the two try in vain to reach each other", PROPAGATION_TIMEOUT * 3, || {
+        let shown = ["host2", "host3"].map(|host| lab.sh(host, "weft debug connections")).concat();
+        ensure(shown.contains("waiting for a UDP heartbeat") && shown.matches("established").count() == 2, shown)
+    });
+    lab.sh("host1", "weft check");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn peers_dial_the_advertised_address() {
     let lab = Lab::bare("advert", 3, 0);
     // host2 advertises an address in a second subnet, which it shares only with host3.
