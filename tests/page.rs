@@ -129,7 +129,10 @@ fn on_a_phone_no_cell_lies_outside_the_screen_and_events_have_their_signer() {
     let count = "document.body.style.width = '360px'; const edge = document.body.getBoundingClientRect().right;
         document.body.dataset.outside = [...document.querySelectorAll('td')].filter(td => td.getBoundingClientRect().right > edge).length";
     let screenshot = format!("--screenshot={}/page-phone.png", env!("CARGO_TARGET_TMPDIR"));
-    let page = browse(serve(report, count), &["--window-size=500,1400", &screenshot]);
+    let page = browse(
+        serve(report, &format!("setTimeout(() => {{ {count} }}, 500)")),
+        &["--window-size=500,1400", &screenshot],
+    );
     assert!(page.contains(r#"data-outside="0""#) && page.contains("was added, signed by host1"), "{page}");
 }
 
