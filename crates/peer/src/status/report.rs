@@ -143,10 +143,13 @@ impl Status<'_> {
         WithCodes::new(host, codes)
     }
 
-    /// Returns whether a host has only IPv4 and this one only IPv6, or the reverse, so that a third must relay.
+    /// Returns whether a host's links have only IPv4 and this one's only IPv6, or the reverse.
     fn shares_no_ip_version(&self, host: PeerName) -> bool {
-        let [ours, theirs] = [Some(self.mesh.info()), self.mesh.links().info().get(&host)]
-            .map(|info| BTreeSet::from_iter(info.iter().flat_map(|info| &info.addresses).map(|addr| addr.is_ipv4())));
+        let links = self.mesh.links();
+        let [ours, theirs] = [Vec::from_iter(links.published()), Vec::from_iter(links.of(host))].map(|links| {
+            let established = links.into_iter().filter(|(_, link)| link.established);
+            BTreeSet::from_iter(established.map(|(_, link)| link.address.ip().to_canonical().is_ipv4()))
+        });
         !ours.is_empty() && !theirs.is_empty() && ours.is_disjoint(&theirs)
     }
 
