@@ -40,8 +40,15 @@ pub(crate) fn plans(seed: u64, broken: Broken) -> World {
             .invite_hosts(ADMIN, InviteHosts::from(Invite { seconds: 3600, reusable: false, addresses: Vec::new() }));
         world.join(n, ADMIN, &token).unwrap();
     }
+    world.run_secs(15);
     let mut story = Story { world, containers: Vec::new() };
     for _ in 0..25 {
+        if story.world.chance(150) {
+            let n = story.world.pick(HOSTS);
+            story.world.count_fault("restarts");
+            story.world.restart(n);
+            story.world.run_secs(10);
+        }
         story.replace_a_container();
         let denied = story.denied();
         let said = if story.world.chance(700) { story.apply_a_file() } else { story.run_a_command() };
@@ -85,8 +92,9 @@ impl Story {
             request.interface = Some(Interface::new(new.mac, port(c), Vec::new()));
             request.labels.operator = Some(labels.into_iter().map(|(key, value)| (key.into(), value.into())).collect());
             self.world.command(n, Request::Attach(c, None), |peer, now| peer.endpoints(now).attach(new.id, request));
-            self.world.run_until("the attach is answered", |world| world.is_idle(n));
-            self.containers.extend(self.world.model.address(c).map(|_| c));
+            self.world.run_secs(1);
+            // A scope may refuse the container.
+            if self.world.model.address(c).is_some() { self.containers.push(c) } else { self.world.remove(c) }
         }
         self.world.run_secs(3);
     }
