@@ -28,7 +28,7 @@ pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gatewa
 async fn apply(State(daemon): State<Handle>, Body(spec): Body<api::Gateway>) -> Reply<Json<api::GatewayInfo>> {
     check(&spec).map_err(refusal)?;
     let name = spec.name.clone();
-    manifests::make(&daemon, &[Manifest::Gateway(spec)], false).await?;
+    manifests::apply_one(&daemon, Manifest::Gateway(spec)).await?;
     wait_for(&daemon, Goal::Gateway(name.clone())).await?;
     let found = daemon.examine(view, move |view| view.describe(&name)).await?;
     Ok(Json(found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?))

@@ -60,8 +60,16 @@ pub(super) async fn plan(daemon: &Handle, manifests: &[Manifest], prunes: bool) 
     daemon.call(move |daemon, now| daemon.peer.plan(&batch, now)).await?
 }
 
+/// Applies one manifest for a caller that needs no plan.
+pub(super) async fn apply_one(daemon: &Handle, manifest: Manifest) -> Result<(), Failure> {
+    let copy = [manifest.clone()];
+    daemon.command(move |peer, now| peer.prepare(&copy, now)).await?;
+    let batch = batch(daemon, &[manifest], false, true).await?;
+    daemon.command(move |peer, now| peer.apply(&batch, now)).await
+}
+
 /// Applies manifests. A first plan without addresses makes sure that none is reserved for documents with a mistake.
-pub(super) async fn make(daemon: &Handle, manifests: &[Manifest], prunes: bool) -> Result<Plan, Failure> {
+async fn make(daemon: &Handle, manifests: &[Manifest], prunes: bool) -> Result<Plan, Failure> {
     plan(daemon, manifests, prunes).await?;
     let batch = batch(daemon, manifests, prunes, true).await?;
     let made = daemon.command(move |peer, now| {

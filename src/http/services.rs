@@ -47,7 +47,7 @@ async fn apply(
 ) -> Reply<Json<WithOptions<api::ServiceStatus>>> {
     check(&request.service).map_err(Failure::bad)?;
     let name = request.service.service.name.clone();
-    manifests::make(&daemon, &[Manifest::Service(request)], false).await?;
+    manifests::apply_one(&daemon, Manifest::Service(request)).await?;
     let taken_ports = wait_for(&daemon, Goal::Service(name.clone())).await?;
     let mut found = daemon
         .examine(view, move |view| view.describe(&name))

@@ -4,6 +4,8 @@
 //! replaces when the first appears in another subnet. That happens only once. A published port would otherwise turn to
 //! another project with the same labels whenever its own containers are down.
 
+use std::collections::HashSet;
+
 use weft_api::Cidr;
 use weft_desired::gateway::Gateway;
 use weft_desired::manifest::Manifest;
@@ -70,7 +72,17 @@ impl Peer {
         if self.objects.has_staged() || self.outbox.disk.failure().is_some() {
             return;
         }
-        let awaiting = self.objects.awaiting_containers();
+        let mut awaiting = self.objects.awaiting_containers();
+        if awaiting.is_empty() {
+            return;
+        }
+        // One pass over the containers rules out the services that still have none.
+        let containers = self.containers.all();
+        let present: HashSet<_> = containers.iter().flat_map(|container| container.labels.iter().flatten()).collect();
+        awaiting.retain(|(kind, id)| {
+            let service = self.objects.get::<Service>(id).filter(|_| *kind == Kind::Service);
+            service.is_none_or(|service| service.spec().labels.iter().all(|label| present.contains(&label)))
+        });
         let edits = awaiting.into_iter().filter_map(|(kind, id)| self.follow(kind, &id, now)).collect();
         self.objects.stage(None, edits, now);
     }

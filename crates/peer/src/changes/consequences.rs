@@ -1,6 +1,6 @@
 //! Says what a change does, by comparing the network before it with the network after it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -29,13 +29,24 @@ type Place = (String, PeerName);
 /// The network before and after a change. Comparing them takes too long for the event loop.
 #[derive(Debug)]
 pub struct Plan {
-    pub(super) before: Situation,
-    pub(super) after: Situation,
+    before: Situation,
+    after: Situation,
     /// False on a host that is no admin.
-    pub(super) may_apply: bool,
+    may_apply: bool,
 }
 
 impl Plan {
+    /// Pairs two situations. If hosts and containers stay as they are, the services that do so too are left out, so
+    /// that adding one costs little among hundreds.
+    pub(super) fn new(mut before: Situation, mut after: Situation, may_apply: bool) -> Self {
+        if before.hosts == after.hosts && before.scopes == after.scopes {
+            let [old, new] = [&before, &after].map(|one| HashSet::<_>::from_iter(one.services.iter().map(Arc::as_ptr)));
+            before.services.retain(|service| !new.contains(&Arc::as_ptr(service)));
+            after.services.retain(|service| !old.contains(&Arc::as_ptr(service)));
+        }
+        Self { before, after, may_apply }
+    }
+
     /// Returns the objects that differ, and all consequences.
     pub fn outcome(&self) -> AppliedManifests {
         let mut outcome = AppliedManifests::default();
@@ -81,13 +92,13 @@ impl Plan {
     fn lost_users(&self) -> Vec<String> {
         let mut remaining = self.after.users();
         let mut losses = Vec::new();
-        for (object, before) in self.before.users() {
+        for (object, before) in self.before.users().into_iter().filter(|(_, users)| !users.is_empty()) {
             let before = BTreeSet::from_iter(before);
             let after: BTreeSet<_> = remaining.remove(&object).into_iter().flatten().collect();
             let (kind, id) = object;
             // A service that is switched to other backends goes on serving.
             if before.is_subset(&after) || kind == Kind::Service && !after.is_subset(&before) {
-                losses.extend(self.lost_reach(kind, &id).filter(|_| !before.is_empty()));
+                losses.extend(self.lost_reach(kind, &id));
                 continue;
             }
             let verb = if kind == Kind::Policy {

@@ -92,7 +92,7 @@ impl Peer {
         for host in self.scopes_after(&Batch::default()).keys().chain(scopes.keys()) {
             after.set_scope(*host, self.trust.unique_name(*host), scopes.get(host).cloned());
         }
-        Ok(Plan { before: self.situation(), after, may_apply: self.may_decide(self.mesh.name()) })
+        Ok(Plan::new(self.situation(), after, self.may_decide(self.mesh.name())))
     }
 
     /// Tries the change of a command that takes no manifest.
@@ -131,7 +131,7 @@ impl Peer {
             }
             _ => return Err(Failure::bad("this router cannot foresee such a change")),
         }
-        Ok(Plan { before: self.situation(), after, may_apply: true })
+        Ok(Plan::new(self.situation(), after, true))
     }
 
     /// Applies a batch, all or none. The reply waits until its policies are in force here.

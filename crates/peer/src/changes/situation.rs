@@ -13,10 +13,10 @@ use weft_dns::{Domain, NameTable};
 use weft_gossip::Kind;
 use weft_wire::PeerName;
 
-use crate::Peer;
 use crate::objects::Edit;
 use crate::scope::Scope;
 use crate::warning::MAX_NAMED;
+use crate::{Object, Peer};
 
 /// The network as it is, or as it would be after a change.
 #[derive(Debug)]
@@ -55,9 +55,11 @@ impl Peer {
         let us = self.mesh.name();
         let services: Vec<Arc<Service>> = self.objects.all_after(edits);
         let outside_names: Vec<Arc<OutsideName>> = self.objects.all_after(edits);
-        let mut taken: BTreeSet<&String> = services.iter().map(|service| &service.spec().name).collect();
-        taken.extend(outside_names.iter().map(|outside| &outside.name));
-        let declared = self.containers.declared.services.iter().filter(|service| !taken.contains(&service.spec().name));
+        let mut declared_services = self.containers.declared.services.clone();
+        let added = edits.iter().flat_map(Edit::decoded::<Service>).map(|service| service.id());
+        for name in added.chain(edits.iter().flat_map(Edit::decoded::<OutsideName>).map(|outside| outside.name)) {
+            declared_services.retain(|service| service.spec().name != name);
+        }
         let scopes = self.mesh.scopes().scoped.iter().map(|(&host, (scope, _))| {
             (host, (scope.clone(), (!self.mesh.is_ephemeral(host)).then(|| self.trust.unique_name(host))))
         });
@@ -66,7 +68,7 @@ impl Peer {
         Situation {
             policies: self.objects.all_after(edits),
             kubernetes_policies: self.cluster.policies().iter().map(|entry| entry.policy.clone()).collect(),
-            declared_services: declared.cloned().collect(),
+            declared_services,
             services,
             gateways: self.objects.all_after(edits),
             outside_names,

@@ -21,7 +21,6 @@ pub(crate) mod signing;
 pub(crate) mod trust;
 
 use std::any::Any;
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -94,6 +93,7 @@ pub(crate) struct Objects {
     own_changes: BTreeMap<String, BTreeMap<String, SharedState>>,
     /// The holders of the addresses that this host has chosen before their objects had any container.
     awaiting_containers: BTreeSet<ContainerId>,
+    awaiting_changes: u64,
     /// Objects whose change on this host has lost to one made elsewhere at the same time.
     overruled: BTreeSet<(Kind, String)>,
     /// The stored objects that some peer has published with a signature that this host does not trust.
@@ -144,6 +144,7 @@ impl Objects {
             staged: Staged::new(),
             own_changes: state.history.changes.clone(),
             awaiting_containers: state.history.awaiting_containers.clone(),
+            awaiting_changes: 0,
             overruled: BTreeSet::new(),
             signed_by_others: BTreeSet::new(),
             dropped: BTreeSet::new(),
@@ -295,13 +296,14 @@ impl Objects {
         Edit::Revisions(kind, ids.into_iter().filter_map(|id| set.removal(id, now.unix_seconds())).collect())
     }
 
-    /// Makes edits on a copy of the store, and returns its objects of one kind.
+    /// Returns the objects of one kind as they will be after these edits, the changed ones last.
     pub(crate) fn all_after<T: Object>(&self, edits: &[Edit]) -> Vec<Arc<T>> {
-        let mut set = Cow::Borrowed(self.set(T::KIND));
-        for (id, revision) in edits.iter().flat_map(|edit| edit.revisions_of(T::KIND)) {
-            set.to_mut().merge(id, revision.clone());
-        }
-        set.iter().filter_map(|(_, stored)| downcast(stored)).collect()
+        let edited: BTreeSet<&String> =
+            edits.iter().flat_map(|edit| edit.revisions_of(T::KIND)).map(|(id, _)| id).collect();
+        let kept = self.set(T::KIND).iter().filter(|(id, _)| !edited.contains(id));
+        kept.filter_map(|(_, stored)| downcast(stored))
+            .chain(edits.iter().flat_map(Edit::decoded).map(Arc::new))
+            .collect()
     }
 
     /// Returns a copy of a kind's set as it will be once all staged commands are in force.
@@ -328,7 +330,7 @@ impl Objects {
     /// Records whether the addresses of an object are to move to its first containers.
     pub(crate) fn set_awaits_containers(&mut self, holder: &ContainerId, awaits: bool) {
         let all = &mut self.awaiting_containers;
-        self.changes += u64::from(if awaits { all.insert(holder.clone()) } else { all.remove(holder) });
+        self.awaiting_changes += u64::from(if awaits { all.insert(holder.clone()) } else { all.remove(holder) });
     }
 
     /// Returns the objects that await their first containers, unless another host has changed them since.
@@ -516,7 +518,7 @@ impl Objects {
 
     /// Counts the changes of the data that [`Self::save`] writes.
     pub(crate) fn saved_changes(&self) -> u64 {
-        self.changes + self.staged.changes()
+        self.changes + self.awaiting_changes + self.staged.changes()
     }
 
     /// Publishes the revisions that this peer has become responsible for, and withdraws the others.
