@@ -102,7 +102,10 @@ fn project_hosts() -> Bed {
             host,
             &format!("mkdir /run/shop; cd /run/shop; cat >compose.yaml <<'END'{FILE}END\nweft setup compose 2>&1"),
         );
-        assert!(notes.contains("job and web share the volume data") && notes.contains("on the host of web"), "{notes}");
+        assert!(
+            notes.contains("web share the volume data, what `network_mode` takes from web: run them on"),
+            "{notes}"
+        );
     });
     bed
 }
