@@ -159,14 +159,14 @@ nft add rule inet other in iifname lo accept";
         let peers = lab.ok("host1", &["weft", "status", "peers"]);
         ensure(!peers.contains("(host2)"), peers)
     });
-    checked.wait_for_report("host1", &["weft host revoke host2\n"]);
+    checked.wait_for_report("host1", &["weft rmpeer host2\n"]);
     let ping = lab.exec("host1", &["weft", "ping", "host2"]).failure(1);
     assert!(ping.contains("host2 is down or unreachable"), "{ping}");
     lab.ok("host2", &["nft", "delete", "table", "inet", "other"]);
     checked.wait_until_healthy();
 
     lab.crash("host3");
-    checked.wait_for_report("host1", &["host3: ", "is weft running on it", "weft host revoke host3\n"]);
+    checked.wait_for_report("host1", &["host3: ", "is weft running on it", "weft rmpeer host3\n"]);
     eventually("containers there are gone", DETECTION_TIMEOUT, || {
         let records = lab.ok("host1", &["weft", "status", "dns"]);
         ensure(!records.lines().any(|line| line.starts_with("c3 ")), records)
