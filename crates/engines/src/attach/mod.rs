@@ -346,7 +346,7 @@ mod tests {
             assert_eq!((binding.mac, &binding.addresses[..]), (interface.mac, &[one, other][..]));
             assert!(weft_linux::Netlink::new().unwrap().exists(&binding.port).await.unwrap());
             let again = attach(&router.client, target, &wanted, &options).await;
-            assert_eq!(again.unwrap(), attached);
+            assert_eq!(again.unwrap(), Attached { has_changed_interface: false, ..attached });
             assert_eq!(router.bindings(), std::slice::from_ref(binding));
         });
     }

@@ -185,7 +185,7 @@ fn a_second_attach_only_adds_addresses() {
         let ns = NetNs::create().unwrap();
         let first = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         let again = attach(&ns, &spec(2, &["10.32.0.1/12", "10.32.0.2/12"])).await.unwrap();
-        assert_eq!(again, first);
+        assert_eq!(again, Attached { has_new_settings: false, ..first });
         assert!(!netlink.exists("weftpl2").await.unwrap());
         let view = inspect(&ns, "ethwe").await.unwrap().remove(0);
         assert_eq!(view.addresses, [cidr("10.32.0.1/12"), cidr("10.32.0.2/12")]);
@@ -312,7 +312,10 @@ fn a_container_whose_bridge_went_away_is_plugged_in_again() {
         let first = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         netlink.del_link("weft").await.unwrap();
         create_bridge(&netlink).await;
-        assert_eq!(attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap(), first);
+        assert_eq!(
+            attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap(),
+            Attached { has_new_settings: false, ..first }
+        );
         let port = netlink.link("weftpl1").await.unwrap();
         assert_eq!(master_of(&port), Some(netlink.link_index("weft").await.unwrap()));
     });
