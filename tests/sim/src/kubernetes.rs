@@ -238,6 +238,10 @@ impl Cluster {
         }
         self.world.start(0);
         self.run(2 * TIMES.takeover.as_secs());
+        // Its pods may fill its share, and no other node is there to give it more.
+        for pod in self.world.model.containers_on(0) {
+            self.world.remove(pod);
+        }
         self.start_pod(0);
     }
 
