@@ -4,15 +4,22 @@ use serde_json::json;
 use weft_desired::service::Service;
 use weft_ipam::Subnet;
 
-use super::Year;
+use super::{PERMANENT, Year};
 
 impl Year {
     /// Starts a container in a new range on one host, and publishes a port of it on all hosts.
     pub(super) fn start_a_project(&mut self) {
+        let n = self.any_host(|_, _| true);
+        // A new range needs a majority of this machine and those that it dials, whether or not those are hosts.
+        let machines = 1 + self.world.peers[n].settings.targets.len();
+        let Some(spare) = self.roles.range(..PERMANENT).count().checked_sub(machines / 2 + 1) else {
+            return;
+        };
         let number = self.ranges.len();
         let range: Subnet = format!("172.16.{}.0/22", 4 * number).parse().unwrap();
-        let n = self.any_host(|_, _| true);
-        self.begin_absence(&[n, self.holder]);
+        if spare > 0 {
+            self.begin_absence(&[n, self.holder]);
+        }
         self.check_that_an_address_comes_in(n, Some(range));
         self.ranges.push(range);
 
