@@ -103,7 +103,7 @@ impl Year {
         self.world.model.count_checks(self.roles.len());
     }
 
-    fn peer_name(&self, n: usize) -> PeerName {
+    pub(super) fn peer_name(&self, n: usize) -> PeerName {
         self.world.peers[n].name
     }
 

@@ -73,6 +73,11 @@ impl Year {
         // A recipient of the host's addresses that is cut off would never learn of them.
         self.wait_until_absence_is_noticed();
         self.world.run_command(n, |peer, now| peer.prepare_reset(now));
+        // Published ports want an address for as long as the router runs.
+        self.world.run_secs(5);
+        let owners = self.world.peers[n].up().ipam().iter().flat_map(|pool| pool.status().owners);
+        let has_share = owners.filter(|owner| owner.addresses > 0).any(|owner| owner.peer == self.peer_name(n));
+        assert!(!has_share, "a reset leaves addresses to n{n} {}", self.world.replay_hint());
         self.world.run_command(n, |peer, now| peer.depart(now));
         let has_departed = self.world.peers[n].up().status().has_departed();
         assert!(has_departed, "no admin has ended the certificate of n{n} {}", self.world.replay_hint());
