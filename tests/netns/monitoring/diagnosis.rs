@@ -158,8 +158,11 @@ fn capture_writes_a_containers_frames_as_pcapng() {
         let is_pcapng = file.stdout.starts_with(" 0a 0d 0d 0a");
         ensure(is_pcapng && file.stdout.contains(&address), file.stdout)
     });
-    let output = lab.ok("host1", &["cat", "/run/said"]);
-    assert!(output.contains("2 frames"), "{output}");
+    eventually("the counted capture ends", PROPAGATION_TIMEOUT, || {
+        lab.ping("c1", "c2")?;
+        let output = lab.exec("host1", &["cat", "/run/said"]).stdout;
+        ensure(output.contains("2 frames"), output)
+    });
     let unknown = lab.exec("host1", &["weft", "capture", "nobody", "-w", "/run/x"]);
     assert!(unknown.failure(1).contains("nobody"));
 }
