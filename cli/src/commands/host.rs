@@ -33,7 +33,8 @@ Examples:
   weft host list            all hosts, and how each is reached
   weft host paths host2     why frames to host2 take their current path
   weft host connect host3
-  weft host remove host3    host3 is permanently gone")]
+  weft host revoke host3    host3 is permanently gone, and was invited
+  weft host remove host3    the same in a network with a password")]
 pub enum HostCommand {
     /// List all hosts, including those that are down
     ///
@@ -52,7 +53,7 @@ pub enum HostCommand {
     Connect(ConnectArgs),
     /// Undo `connect`; open connections stay up
     Forget(ForgetArgs),
-    /// Remove hosts that are permanently gone, and take over their addresses
+    /// Take over the addresses of hosts that are gone, without banning them
     ///
     /// Use this only if the host's containers and state directory will never come back. If they do, its containers
     /// lose the addresses that were given out again. The host's certificate stays valid unless you use

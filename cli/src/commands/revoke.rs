@@ -22,7 +22,7 @@ use crate::commands::missed::MissedHosts;
 use crate::commands::password::read_or_generate;
 use crate::output::lines;
 
-/// Ban compromised hosts for good
+/// Ban hosts that are permanently gone or compromised
 ///
 /// The hosts' addresses are taken over. With certificates nothing else changes, and hosts that are down learn of it when they
 /// return. With a password, all other reachable hosts get a new one, which is printed; those that are down must be
