@@ -12,10 +12,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::ErrorKind;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use serde_json::Value;
+use toml::de::{DeTable, DeValue};
 use weft_linux::system::files;
 
 use crate::definition::Syntax;
@@ -26,17 +28,20 @@ use crate::value::Source;
 const CONFIG_PATH_VARIABLE: &str = "WEFT_CONFIG";
 /// The path of the configuration file, unless `WEFT_CONFIG` names another.
 pub const DEFAULT_CONFIG_PATH: &str = "/etc/weft/weft.toml";
-/// The maximum nesting depth of the file. Settings need a depth of one; the margin lets an ordinary mistake get the
-/// more helpful error that names its key.
-const MAX_NESTING_DEPTH: usize = 16;
 
 /// The file's settings, by key. It has no `Debug`, since it may hold the password.
 #[derive(Clone, Default)]
 pub struct ConfigFile {
     path: PathBuf,
-    settings: BTreeMap<String, Vec<OsString>>,
-    /// The line number of each key.
-    lines: BTreeMap<String, usize>,
+    settings: BTreeMap<String, Entry>,
+}
+
+/// One setting of the file.
+#[derive(Clone)]
+struct Entry {
+    values: Vec<OsString>,
+    /// The numbers of the lines on which it stands.
+    lines: RangeInclusive<usize>,
 }
 
 impl ConfigFile {
@@ -65,40 +70,40 @@ impl ConfigFile {
     /// The text is not valid TOML, or has a key that is not a setting.
     pub fn parse(path: &Path, text: &str) -> anyhow::Result<Self> {
         let file = path.display();
-        if let Some(line) = find_deep_nesting(text) {
-            bail!("{file}:{line}: this is nested too deeply: a setting is one value, or a list");
-        }
+        // The parser's own text would quote the line, which may hold the password.
+        let parsed = DeTable::parse(text).map_err(|error| match error.span() {
+            Some(span) => anyhow!("{file}: {} (line {})", error.message(), line_at(text, span.start)),
+            None => anyhow!("{file}: {}", error.message()),
+        })?;
 
-        let parsed: BTreeMap<String, Value> = basic_toml::from_str(text).with_context(|| file.to_string())?;
-        let mut settings = BTreeMap::<String, _>::new();
-        let lines = lines_of_keys(text);
-        for (written, value) in parsed {
+        let mut settings = BTreeMap::new();
+        for (written, value) in parsed.get_ref() {
+            let line = line_at(text, written.span().start);
+            let written = written.get_ref();
             let key = written.replace('_', "-");
-            let line = line_suffix(&lines, &key);
-            let values = value_texts(&value).with_context(|| {
-                format!("{file}: {written} is neither a string, a number, true, false, nor a list of them{line}")
+            let values = value_texts(value.get_ref()).with_context(|| {
+                format!(
+                    "{file}: {written} is neither a string, a number, true, false, nor a list of them (line {line})"
+                )
             })?;
-            if settings.insert(key, values).is_some() {
-                bail!("{file}: {written} is set twice, with - and with _{line}: remove one");
+            if table::find(&key).is_err() {
+                bail!(
+                    "{file}: {key} is not a setting (line {line}): its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
+                );
+            }
+            let lines = line..=line_at(text, value.span().end);
+            if settings.insert(key, Entry { values, lines }).is_some() {
+                bail!("{file}: {written} is set twice, with - and with _ (line {line}): remove one");
             }
         }
-
-        if let Some(key) = settings.keys().find(|key| table::find(key).is_err()) {
-            let line = line_suffix(&lines, key);
-            bail!(
-                "{file}: {key} is not a setting{line}: its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
-            );
-        }
-        Ok(Self { path: path.to_owned(), settings, lines })
+        Ok(Self { path: path.to_owned(), settings })
     }
 
     /// Returns the file's values for a key, as they would be typed, and their source.
     pub fn get(&self, key: &str) -> Option<(&[OsString], Source)> {
-        let values = self.settings.get(key)?;
-        Some((
-            values,
-            Source::File { key: key.to_owned(), path: self.path.clone(), line: self.lines.get(key).copied() },
-        ))
+        let entry = self.settings.get(key)?;
+        let source = Source::File { key: key.to_owned(), path: self.path.clone(), line: Some(*entry.lines.start()) };
+        Some((&entry.values, source))
     }
 }
 
@@ -106,10 +111,11 @@ impl ConfigFile {
 /// Relative paths among the values are resolved against `directory`.
 ///
 /// # Errors
-/// The result is not a valid file, for example because a replaced setting spanned several lines.
+/// The text is not a valid configuration file.
 pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> anyhow::Result<String> {
-    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    let key_lines = lines_of_keys(text);
+    let file = ConfigFile::parse(Path::new(DEFAULT_CONFIG_PATH), text)?;
+    let mut lines: BTreeMap<usize, String> = (1..).zip(text.lines().map(str::to_owned)).collect();
+    let mut added = Vec::new();
     for value in values {
         let definition = value.definition;
         let mut items = value.public_items();
@@ -122,72 +128,22 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
             _ => Value::from(items),
         };
         let line = format!("{} = {written}", definition.name);
-        match key_lines.get(definition.name).and_then(|number| lines.get_mut(number - 1)) {
-            Some(old) => *old = line,
-            None => lines.push(line),
+        match file.settings.get(definition.name) {
+            Some(old) => {
+                lines.retain(|number, _| !old.lines.contains(number));
+                lines.insert(*old.lines.start(), line);
+            }
+            None => added.push(line),
         }
     }
-    let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    ConfigFile::parse(Path::new(DEFAULT_CONFIG_PATH), &text)?;
+    let text: String = lines.into_values().chain(added).map(|line| line + "\n").collect();
+    ConfigFile::parse(&file.path, &text)?;
     Ok(text)
 }
 
-/// Returns the number of the last line that begins with each key or table, since the TOML parser reports no positions.
-fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
-    let mut lines = BTreeMap::new();
-    for (line, number) in text.lines().zip(1..) {
-        if let Some((key, _)) = line.split_once(['=', '.', ']']) {
-            let key = key.trim_matches([' ', '\t', '[', '"', '\'']);
-            lines.insert(key.replace('_', "-"), number);
-        }
-    }
-    lines
-}
-
-/// Returns ` (line N)` for a key's error message, or an empty string if its line is unknown.
-fn line_suffix(lines: &BTreeMap<String, usize>, key: &str) -> String {
-    lines.get(key).map(|line| format!(" (line {line})")).unwrap_or_default()
-}
-
-/// Returns the number of the first line that nests lists, tables or parts of a key deeper than [`MAX_NESTING_DEPTH`]. The TOML
-/// parser recurses for each level, and could overflow the stack.
-fn find_deep_nesting(text: &str) -> Option<usize> {
-    let mut depth = 0_usize;
-    let mut rest = text;
-    let mut dots = 0;
-    while let Some(c) = rest.chars().next() {
-        let mut length = c.len_utf8();
-        match c {
-            '"' | '\'' => length = string_length(rest),
-            '#' => length = rest.find('\n').unwrap_or(rest.len()),
-            '[' | '{' => depth += 1,
-            ']' | '}' => depth = depth.saturating_sub(1),
-            '.' => dots += 1,
-            '\n' | ',' => dots = 0,
-            _ => {}
-        }
-        rest = &rest[length..];
-        if depth + dots > MAX_NESTING_DEPTH {
-            return Some(text[..text.len() - rest.len()].lines().count());
-        }
-    }
-    None
-}
-
-/// Returns the length of the TOML string that `text` begins with, including its quotation marks.
-fn string_length(text: &str) -> usize {
-    let marks = ["\"\"\"", "'''", "\"", "'"];
-    let mark = marks.into_iter().find(|mark| text.starts_with(mark)).unwrap_or_default();
-    let mut chars = text.char_indices().skip(mark.len());
-    while let Some((at, c)) = chars.next() {
-        if text[at..].starts_with(mark) {
-            return at + mark.len();
-        }
-        if c == '\\' && mark.starts_with('"') {
-            chars.next();
-        }
-    }
-    text.len()
+/// Returns the number of the line that has this byte of the text.
+fn line_at(text: &str, offset: usize) -> usize {
+    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
 fn is_missing(path: &Path) -> bool {
@@ -195,23 +151,26 @@ fn is_missing(path: &Path) -> bool {
 }
 
 /// Converts a scalar or a list of scalars to the text that would be typed for each. Returns `None` for other values.
-fn value_texts(value: &Value) -> Option<Vec<OsString>> {
-    match value {
-        Value::String(text) => Some(vec![text.into()]),
-        Value::Bool(_) | Value::Number(_) => Some(vec![value.to_string().into()]),
-        Value::Array(list) => {
+fn value_texts(value: &DeValue<'_>) -> Option<Vec<OsString>> {
+    let scalar = match value {
+        DeValue::String(text) => text.to_string(),
+        DeValue::Boolean(flag) => flag.to_string(),
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).ok()?.to_string(),
+        DeValue::Float(number) => serde_json::Number::from_f64(number.as_str().parse().ok()?)?.to_string(),
+        DeValue::Array(list) => {
             let mut texts = Vec::new();
             for item in list {
-                let item_texts = value_texts(item)?;
+                let item_texts = value_texts(item.get_ref())?;
                 if item_texts.len() != 1 {
                     return None;
                 }
                 texts.extend(item_texts);
             }
-            Some(texts)
+            return Some(texts);
         }
-        Value::Null | Value::Object(_) => None,
-    }
+        DeValue::Datetime(_) | DeValue::Table(_) => return None,
+    };
+    Some(vec![scalar.into()])
 }
 
 #[cfg(test)]
@@ -232,7 +191,8 @@ mod tests {
             "# ours\ndns-ttl = \"5\"\nmtu = 1300\npeers = [\"a\",\"b\"]\nresolv-conf = \"/root/dns.conf\"\n"
         );
         assert_eq!(with_values(&after, &values.each_ref(), Path::new("/root")).unwrap(), after);
-        assert!(with_values("peers = [\n\"c\",\n]", &values.each_ref(), Path::new("/")).is_err());
+        let after = with_values("peers = [\n\"c\",\n]\nmtu = 1300", &[&values[1]], Path::new("/")).unwrap();
+        assert_eq!(after, "peers = [\"a\",\"b\"]\nmtu = 1300\n");
     }
 
     #[test]
@@ -248,12 +208,19 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_found_outside_strings_and_comments() {
-        for deep in ["[", "{a=", "a.", r#"["]\"]","#] {
-            assert_eq!(find_deep_nesting(&format!("\nx = {}", deep.repeat(99))), Some(2));
+    fn a_parse_error_gives_the_line_without_quoting_it() {
+        let error = ConfigFile::parse(Path::new("weft.toml"), "mtu = 1300\npassword = secret").err().unwrap();
+        let said = format!("{error:#}");
+        assert!(said.contains("line 2") && !said.contains("secret"), "{said}");
+    }
+
+    #[test]
+    fn deep_nesting_is_refused_without_overflowing_the_stack() {
+        for deep in ["[", "{a=", "{a.a.a.a=", "a."] {
+            for start in ["", "mtu = "] {
+                let text = format!("{start}{}a = 1", deep.repeat(20_000));
+                assert!(ConfigFile::parse(Path::new("weft.toml"), &text).is_err());
+            }
         }
-        let many = "[.".repeat(99);
-        let flat = format!("a = '{many}' # {many}\nb = [\"{many}\", '''it's {many}''']");
-        assert_eq!(find_deep_nesting(&flat), None);
     }
 }

@@ -111,7 +111,7 @@ fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
         ("weft policy apply /dev/zero", too_long),
         ("(echo [; yes 1, | head -c 15000000) | weft policy apply -", "too many values"),
         ("yes - | head -n 100000 | tr '\\n' ' ' | weft policy apply -", "<stdin>:1: this is nested"),
-        ("(printf a=; yes [ | head -n 100000) | WEFT_CONFIG=/dev/stdin weft launch", "nested too deeply"),
+        ("(printf a=; yes [ | head -n 100000) | WEFT_CONFIG=/dev/stdin weft launch", "recursion depth"),
     ] {
         let script = format!("ulimit -d 200000; {command}");
         let outcome = lab.exec("host1", &["sh", "-c", &script]);
