@@ -109,6 +109,8 @@ pub struct Ports {
     pub version: u64,
     /// The ports that exist.
     pub present: BTreeSet<String>,
+    /// The ports whose other ends are in a container. An engine may keep that end on the host during a slow start.
+    pub in_containers: BTreeSet<String>,
     /// The ports that the driver would create again if they were deleted, or that vanished a moment ago and may be
     /// replaced.
     pub restorable: BTreeSet<String>,

@@ -219,6 +219,7 @@ impl Peer {
             }
             Report::Addresses(addresses) => self.set_addresses(addresses),
             Report::Ports(ports) => {
+                self.kernel.ports_in_containers.clone_from(&ports.in_containers);
                 if self.containers.endpoints.set_ports(ports) {
                     self.effects.push_back(Effect::Forwarding);
                 }

@@ -1,6 +1,6 @@
 //! The desired state of the kernel, and how much of it has been applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_desired::{Applied, Desired, Part, ReconcileFault, Subject, Tracker};
 
@@ -13,6 +13,8 @@ pub(crate) struct Kernel {
     reports: BTreeMap<Part, u64>,
     /// The fill level of each table of tracked flows, in percent.
     pub(crate) tracking: BTreeMap<Tracker, u8>,
+    /// The ports whose other ends are in a container.
+    pub(crate) ports_in_containers: BTreeSet<String>,
 }
 
 impl Kernel {

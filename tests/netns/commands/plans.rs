@@ -159,6 +159,21 @@ fn the_loss_of_the_only_network_key_is_named_until_it_is_mended() {
 
 #[test]
 #[ignore = "needs root"]
+fn an_endpoint_whose_container_is_slow_to_start_is_no_problem() {
+    let lab = Lab::up("slow-start", 1, 1, &[]);
+    lab.sh("c1", LISTEN);
+    lab.sh("host1", "weft attach --label app=web netns:c1; weft service add web --port 80 --label app=web");
+    lab.sh("host1", "setsid -f weft plugin --no-docker-network --plugin-socket /run/p.sock >/dev/null 2>&1");
+    let call = "curl -s --unix-socket /run/p.sock p/NetworkDriver";
+    let network = r#""NetworkID": "0123456789abcdef""#;
+    soon_says(&lab, &format!("{call}.CreateNetwork -d '{{{network}}}'"), "{}");
+    let endpoint = r#""EndpointID": "fedcba9876543210", "Interface": {"Address": "10.32.9.1/12"}"#;
+    says(&lab, &format!("{call}.CreateEndpoint -d '{{{network}, {endpoint}}}'"), &["MacAddress"]);
+    says(&lab, "weft check", &["all is well"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn an_invitation_names_the_rules_that_ufw_lacks_and_an_orderly_end_is_no_warning() {
     let lab = Lab::up("orderly", 2, 0, &[]);
     let with_ufw =

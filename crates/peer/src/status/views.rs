@@ -197,14 +197,17 @@ impl Status<'_> {
         warnings
     }
 
-    /// Returns the id and the kernel's error of each container that has one. `subject` builds the error's subject from
-    /// a port.
+    /// Returns the name and the kernel's error of each container that has one. `subject` builds the error's subject
+    /// from a port. An interface that is in no container yet, or no longer, has nobody who could miss anything.
     pub(super) fn container_errors(&self, subject: fn(String) -> Subject) -> impl Iterator<Item = (String, String)> {
-        self.containers.endpoints.interfaces().filter_map(move |interface| {
-            let why = self.kernel.error(Part::Containers, &subject(interface.port.clone()))?;
-            let name = interface.addresses.first().and_then(|addr| self.name_at(*addr));
-            Some((name.unwrap_or_else(|| interface.container.to_string()), why.to_owned()))
-        })
+        let interfaces = self.containers.endpoints.interfaces();
+        interfaces.filter(|interface| self.kernel.ports_in_containers.contains(&interface.port)).filter_map(
+            move |interface| {
+                let why = self.kernel.error(Part::Containers, &subject(interface.port.clone()))?;
+                let name = interface.addresses.first().and_then(|addr| self.name_at(*addr));
+                Some((name.unwrap_or_else(|| interface.container.to_string()), why.to_owned()))
+            },
+        )
     }
 
     /// Returns a message for each fault of a service that this host can detect.

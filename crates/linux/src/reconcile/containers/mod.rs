@@ -366,6 +366,7 @@ impl Containers {
             version,
             containers: attached.map(|container| container.port.alias.clone()).collect(),
             present: self.port_names(Container::is_present),
+            in_containers: self.port_names(|container| container.namespace_id().is_some()),
             restorable: self.port_names(Container::may_return),
             big_tcp: self.port_names(|container| container.is_present() && container.port.allows_big_tcp),
         };
