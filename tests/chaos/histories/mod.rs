@@ -55,6 +55,9 @@ pub(crate) struct Options {
     /// The seconds until the model must hold
     #[arg(long, default_value_t = 90)]
     patience: u64,
+    /// Leave out the breakages and deployments that try `weft check`, which take a third of the time
+    #[arg(long)]
+    no_verdict: bool,
     /// Leave weft out, to test the model against Docker's bridges
     #[arg(long)]
     reference: bool,

@@ -122,7 +122,7 @@ impl Player<'_> {
             return self.judge();
         };
         match host {
-            "plant" | "deploy" if self.facts.is_reference => return Vec::new(),
+            "plant" | "deploy" if self.facts.is_reference || self.options.no_verdict => return Vec::new(),
             "plant" => return Vec::from_iter(Verdict::new(&self.site).plant(line).err()),
             "deploy" => return Vec::from_iter(Verdict::new(&self.site).deploy(line.parse().unwrap()).err()),
             _ => {}
