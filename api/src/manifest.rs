@@ -37,7 +37,10 @@ pub struct AppliedManifests {
     /// Sentences about the connections that policies have denied, and allow from then on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub openings: Vec<String>,
-    /// Sentences about documents that have no effect at present, and about connections that policies restrict.
+    /// Sentences about some of the connections that policies have allowed, and deny from then on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub closings: Vec<String>,
+    /// Sentences about documents that have no effect at present.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

@@ -102,7 +102,7 @@ impl Caller {
         self.announce(&Change::Remove { kind: kind.to_owned(), names: names.to_vec() }).await
     }
 
-    /// Prints what applying these manifests would end or open. Unless it `is_dry_run`, asks on a terminal whether to go
+    /// Prints what applying these manifests would end, open or close. Unless it `is_dry_run`, asks on a terminal whether to go
     /// on if that ends anything.
     pub(crate) async fn announce_manifests(&mut self, manifests: Vec<Value>, is_dry_run: bool) -> CommandResult {
         let mut request = ApplyManifests::default();
@@ -113,8 +113,9 @@ impl Caller {
             return Ok(());
         };
         self.output.set_changed(plan.changed && !is_dry_run);
-        self.print_notes(&plan.losses);
-        self.print_notes(&plan.openings);
+        for notes in [&plan.losses, &plan.openings, &plan.closings] {
+            self.print_notes(notes);
+        }
         if is_dry_run || plan.losses.is_empty() { Ok(()) } else { self.confirm() }
     }
 

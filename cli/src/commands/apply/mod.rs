@@ -83,7 +83,7 @@ pub(super) async fn run(caller: &mut Caller, args: &ApplyArgs) -> CommandResult 
         client.apply_manifests(request).await.map_err(|error| located(error.into(), &manifests, &documents))
     };
     let mut applied = send(&request).await?;
-    for notes in [&applied.notes, &applied.losses, &applied.openings] {
+    for notes in [&applied.notes, &applied.losses, &applied.openings, &applied.closings] {
         caller.print_notes(notes);
     }
     if request.dry_run && !args.dry_run {

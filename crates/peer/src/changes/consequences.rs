@@ -69,15 +69,15 @@ impl Plan {
                 Direction::ALL.map(|direction| self.unprotected(direction));
             outcome.losses = self.losses();
             outcome.openings = self.openings();
-            outcome.notes.extend(self.closings());
+            outcome.closings = self.closings();
             outcome.notes.extend((!self.may_apply).then(|| "only an admin host can make these changes".to_owned()));
         }
         outcome
     }
 
-    /// Returns a sentence for each protection or thing in use that ends, and for the connections that open.
+    /// Returns a sentence for each protection or thing in use that ends, and for the connections that open or close.
     pub fn consequences(&self) -> Vec<String> {
-        [self.losses(), self.openings()].concat()
+        [self.losses(), self.openings(), self.closings()].concat()
     }
 
     fn losses(&self) -> Vec<String> {
