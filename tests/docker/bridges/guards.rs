@@ -91,6 +91,10 @@ fn an_address_that_docker_holds_is_not_given_out_again_though_no_port_has_it() {
     }
     let fixed = bed.on(host, &["sh", "-c", &format!("docker run -d --net shop --ip {first} {SERVER}")]);
     assert!(fixed.stderr.contains("already owned"), "{fixed:?}");
+    let service = "{apiVersion: weft/v1, kind: Service, metadata: {name: s},
+        spec: {ports: [80], labels: {a: b}, addresses: [172.16.4.1/22]}}";
+    let tried = bed.on(host, &["sh", "-c", &format!("echo '{service}' | weft apply --dry-run -f -")]);
+    assert!(tried.failure(1).contains("the gateway of Docker's network shop"));
 
     bed.sh(host, "docker rm -f first");
     eventually("the address is free", COMMAND_TIMEOUT, || {

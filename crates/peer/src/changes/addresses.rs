@@ -130,11 +130,14 @@ impl Peer {
         let addr = cidr.addr();
         ensure_assignable(addr, &self.config)?;
         let status = self.status();
-        let Some(place) = status.locate(addr).places.pop() else {
+        let holder = if let Some(place) = status.locate(addr).places.pop() {
+            format!("{} on {}", status.name_at(addr).as_deref().unwrap_or("a container"), place.nickname)
+        } else if let Some(bridge) = status.docker_bridges().iter().find(|bridge| bridge.gateways.contains(&cidr)) {
+            format!("the gateway of Docker's network {}", bridge.network)
+        } else {
             return Ok(());
         };
-        let holder = status.name_at(addr).unwrap_or_else(|| "a container".to_owned());
-        let error = format!("address {addr} is already owned by {holder} on {}", place.nickname);
+        let error = format!("address {addr} is already owned by {holder}");
         Err(Failure::taken(error).hint("leave the address out, and a free one is chosen"))
     }
 
