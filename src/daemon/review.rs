@@ -46,6 +46,7 @@ struct Facts {
     totals: Totals,
     situation: Situation,
     services: Option<ServiceRules>,
+    paused_ports: BTreeSet<String>,
     /// A number that grows whenever objects or their containers change.
     version: u64,
 }
@@ -58,6 +59,7 @@ impl Facts {
             totals: Totals::of(daemon),
             situation: daemon.peer.situation(),
             services: desired.containers.services.clone(),
+            paused_ports: daemon.peer.status().paused_ports(),
             version: Part::ALL.into_iter().map(|part| desired.version(part)).sum(),
         }
     }
@@ -80,7 +82,8 @@ impl Reviewer {
             self.new_usage = Some(facts.situation.usage());
             self.backends.set_services(&facts.services.unwrap_or_default());
         }
-        let mut warnings = BTreeSet::from_iter(self.backends.review(&facts.situation, Instant::now()));
+        let mut warnings =
+            BTreeSet::from_iter(self.backends.review(&facts.situation, &facts.paused_ports, Instant::now()));
         warnings.extend(settings_warning(&facts.settings));
         inputs.extend(self.warnings.difference(&warnings).cloned().map(Input::WarningOver));
         inputs.extend(warnings.difference(&self.warnings).cloned().map(Input::Warning));

@@ -1,4 +1,4 @@
-//! Finds the local backends that do not listen on their services' target ports.
+//! Finds the local backends that do not listen on their services' target ports, or are paused.
 //!
 //! Nothing connects to a backend: its sockets are read from the kernel. That walks a table of the whole machine, so
 //! only a few backends are read in each review.
@@ -74,12 +74,17 @@ impl Backends {
     }
 
     /// Reads the sockets that were read longest ago, and returns a warning for each service that misses one.
-    pub(crate) fn review(&mut self, situation: &Situation, now: Instant) -> Vec<HostWarning> {
+    pub(crate) fn review(
+        &mut self,
+        situation: &Situation,
+        paused_ports: &BTreeSet<String>,
+        now: Instant,
+    ) -> Vec<HostWarning> {
         let mut all = Vec::from_iter(&mut self.0);
         all.sort_by_key(|(_, finding)| finding.read_at);
         let (faulty, fine): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, finding)| finding.fault.is_some());
         let due = [faulty, fine].into_iter().flat_map(|targets| targets.into_iter().take(TARGETS_PER_REVIEW));
-        read(due.collect(), situation, now);
+        read(due.collect(), situation, paused_ports, now);
 
         let mut faults = BTreeMap::new();
         for (target, finding) in &self.0 {
@@ -95,7 +100,7 @@ impl Backends {
 }
 
 /// Updates the findings of some targets. A backend whose sockets cannot be read is given the benefit of the doubt.
-fn read(targets: Vec<(&Target, &mut Finding)>, situation: &Situation, now: Instant) {
+fn read(targets: Vec<(&Target, &mut Finding)>, situation: &Situation, paused_ports: &BTreeSet<String>, now: Instant) {
     let ports: BTreeSet<String> = targets.iter().map(|(target, _)| target.port.clone()).collect();
     if ports.is_empty() {
         return;
@@ -107,8 +112,12 @@ fn read(targets: Vec<(&Target, &mut Finding)>, situation: &Situation, now: Insta
             if !finding.has_started && sockets.iter().any(|socket| socket.ip() != DOCKER_RESOLVER) {
                 *finding = Finding { has_started: true, ..Finding::default() };
             }
-            let protocol = target.protocol.label().to_uppercase();
-            no_listener(&situation.name_at(target.socket.ip()), &sockets, &protocol, target.socket)
+            let name = situation.name_at(target.socket.ip());
+            if paused_ports.contains(&target.port) {
+                return Some(format!("{name} is paused, so it answers no request: `docker unpause` resumes it"));
+            }
+            let why = no_listener(&name, &sockets, &target.protocol.label().to_uppercase(), target.socket)?;
+            Some(format!("{why}; correct the service's target port, or the program in the container"))
         });
         let since = finding.fault.as_ref().map_or(now, |(since, _)| *since);
         finding.read_at = Some(now);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use support::lab::Lab;
 use support::{ensure, eventually};
+use weft_api::service::PAUSED_LABEL;
 
 use crate::monitoring::verdict::LISTEN;
 
@@ -22,7 +23,11 @@ exec 2>&1"#;
 fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
     let lab = Lab::up("plans", 2, 1, &[]);
     lab.sh("host2", "weft attach --label app=web netns:c2");
-    says(&lab, "shield | weft apply -f -; weft service add web --port 80 --label app=web --publish 8000:80", &[]);
+    for command in ["apply --dry-run -f -", "policy apply -"] {
+        says(&lab, &format!("shield | weft {command}"), &["restrict connections from", "c1 to c2"]);
+    }
+    says(&lab, "weft service add web --port 80 --label app=web --publish 8000:80", &[]);
+    soon_says(&lab, "! weft check", "at the backend c2");
     says(
         &lab,
         "weft gateway add out --to 198.18.0.0/24 --host host1; doc Scope host2 '{namespaces: [x]}' >/run/scope",
@@ -122,6 +127,10 @@ fn check_and_events_follow_objects_and_their_containers() {
         &[],
     );
     wait_for_codes(&lab, &["no_listener"]);
+    lab.sh("host1", "weft service add web --port 80 --label app=web");
+    wait_for_codes(&lab, &[]);
+    lab.sh("host2", &format!("weft attach --label app=web --label {PAUSED_LABEL}=true netns:c2"));
+    soon_says(&lab, "! weft check", "c2 is paused");
     lab.sh("host2", "weft attach --label app=www netns:c2");
     soon_says(&lab, "weft events", "service web: its backends went from 1 to 0");
     lab.sh("host1", "weft service remove web");
@@ -141,6 +150,21 @@ fn check_and_events_follow_objects_and_their_containers() {
 
 #[test]
 #[ignore = "needs root"]
+fn an_endpoint_whose_container_is_slow_to_start_is_no_problem() {
+    let lab = Lab::up("slow-start", 1, 1, &[]);
+    lab.sh("c1", LISTEN);
+    lab.sh("host1", "weft attach --label app=web netns:c1; weft service add web --port 80 --label app=web");
+    lab.sh("host1", "setsid -f weft plugin --no-docker-network --plugin-socket /run/p.sock >/dev/null 2>&1");
+    let call = "curl -s --unix-socket /run/p.sock p/NetworkDriver";
+    let network = r#""NetworkID": "0123456789abcdef""#;
+    soon_says(&lab, &format!("{call}.CreateNetwork -d '{{{network}}}'"), "{}");
+    let endpoint = r#""EndpointID": "fedcba9876543210", "Interface": {"Address": "10.32.9.1/12"}"#;
+    says(&lab, &format!("{call}.CreateEndpoint -d '{{{network}, {endpoint}}}'"), &["MacAddress"]);
+    says(&lab, "weft check", &["all is well"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn the_loss_of_the_only_network_key_is_named_until_it_is_mended() {
     let lab = Lab::up("keyless", 2, 0, &[]);
     lab.sh("host1", "weft admin add host2");
@@ -155,21 +179,6 @@ fn the_loss_of_the_only_network_key_is_named_until_it_is_mended() {
     wait_for_codes(&lab, &["key_lost"]);
     lab.sh("host1", "weft admin unlock --keep /run/key; weft host revoke host2");
     wait_for_codes(&lab, &["revoked_host_has_key"]);
-}
-
-#[test]
-#[ignore = "needs root"]
-fn an_endpoint_whose_container_is_slow_to_start_is_no_problem() {
-    let lab = Lab::up("slow-start", 1, 1, &[]);
-    lab.sh("c1", LISTEN);
-    lab.sh("host1", "weft attach --label app=web netns:c1; weft service add web --port 80 --label app=web");
-    lab.sh("host1", "setsid -f weft plugin --no-docker-network --plugin-socket /run/p.sock >/dev/null 2>&1");
-    let call = "curl -s --unix-socket /run/p.sock p/NetworkDriver";
-    let network = r#""NetworkID": "0123456789abcdef""#;
-    soon_says(&lab, &format!("{call}.CreateNetwork -d '{{{network}}}'"), "{}");
-    let endpoint = r#""EndpointID": "fedcba9876543210", "Interface": {"Address": "10.32.9.1/12"}"#;
-    says(&lab, &format!("{call}.CreateEndpoint -d '{{{network}, {endpoint}}}'"), &["MacAddress"]);
-    says(&lab, "weft check", &["all is well"]);
 }
 
 #[test]

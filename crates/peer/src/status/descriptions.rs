@@ -140,7 +140,7 @@ impl ServiceView {
         let mut errors = Vec::new();
         // The errors of a service that is down already explain why it has no backends.
         if !state.is_down {
-            errors.extend(no_backend_error(&balanced, &self.rules.reachable));
+            errors.extend(no_backend_error(&balanced, &self.rules.reachable, |addr| addr.to_string()));
         }
         for (addr, health) in balanced.unhealthy.iter().take(MAX_LISTED_UNHEALTHY) {
             errors.push(format!("{addr} gets no new connections: its weft.health is {health}"));
@@ -169,7 +169,11 @@ impl ServiceView {
 }
 
 /// Explains why a service has no backend among these containers; `None` if it has one.
-pub(super) fn no_backend_error(balanced: &ServiceBackends, containers: &ContainerList) -> Option<String> {
+pub(super) fn no_backend_error(
+    balanced: &ServiceBackends,
+    containers: &ContainerList,
+    name_at: impl Fn(IpAddr) -> String,
+) -> Option<String> {
     if !balanced.backends.is_empty() {
         return None;
     }
@@ -183,7 +187,8 @@ pub(super) fn no_backend_error(balanced: &ServiceBackends, containers: &Containe
         containers.iter().filter(|container| container.labels.as_ref().is_some_and(|labels| service.selects(labels)));
     Some(match selected.flat_map(|container| &container.addresses).next() {
         Some(addr) => format!(
-            "connections are refused: {addr} has {labels}, but is in another subnet; add or apply the service again without an address"
+            "connections are refused: {} has {labels}, but is in another subnet; add or apply the service again without an address",
+            name_at(*addr)
         ),
         None => format!("connections are refused: no container that runs has {labels}"),
     })

@@ -10,6 +10,7 @@ use weft_api::directory::Container;
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::report::Reach;
+use weft_api::service::PAUSED_LABEL;
 use weft_dns::{Name, NameTable, Record};
 use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
@@ -137,6 +138,19 @@ impl Status<'_> {
     /// Returns the name by which users know the container at an address, if it has one.
     pub(crate) fn name_at(&self, addr: IpAddr) -> Option<String> {
         Some(without_suffix(&self.mesh.names().reverse(addr).into_iter().next()?, &self.name_suffix()))
+    }
+
+    /// Returns the name of the container at an address, or else the address.
+    pub(crate) fn name_or_address(&self, addr: IpAddr) -> String {
+        self.name_at(addr).unwrap_or_else(|| addr.to_string())
+    }
+
+    /// Returns the ports of the local containers that are paused.
+    pub fn paused_ports(&self) -> BTreeSet<String> {
+        let paused = self.containers.endpoints.interfaces().filter(|interface| {
+            self.containers.labels(&interface.container).is_some_and(|labels| labels.contains_key(PAUSED_LABEL))
+        });
+        paused.map(|interface| interface.port.clone()).collect()
     }
 
     /// Returns the name by which users know a local container, or else its id.

@@ -88,8 +88,7 @@ impl Status<'_> {
         });
         let declared = self.containers.local().filter_map(|container| {
             let name = self.objects.get::<OutsideName>(container.labels.as_ref()?.get(NAME_LABEL)?)?.id();
-            let addr = container.addresses.first()?;
-            let container = self.name_at(*addr).unwrap_or_else(|| addr.to_string());
+            let container = self.name_or_address(*container.addresses.first()?);
             Some(Warning::NameTaken { name, claimant: format!("the service that {container} declares") })
         });
         added.chain(declared)

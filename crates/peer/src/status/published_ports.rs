@@ -65,8 +65,9 @@ impl Status<'_> {
                 if let Some(policies) =
                     groups.iter().find_map(|group| denying_policies(&verdicts, group, *to, (protocol, port.target)))
                 {
+                    let backend = self.name_or_address(*to);
                     return Some(format!(
-                        "its published port {}/{} is shut by the policy {policies} at the backend {to}: if its port {} is the right one, admit clients from outside by a rule `from: [podSelector: {{matchLabels: {{{OUTSIDE_LABEL}: \"true\"}}}}]`",
+                        "its published port {}/{} is shut by the policy {policies} at the backend {backend}: if its port {} is the right one, admit clients from outside by a rule `from: [podSelector: {{matchLabels: {{{OUTSIDE_LABEL}: \"true\"}}}}]`",
                         port.port, port.protocol, port.target
                     ));
                 }

@@ -70,7 +70,8 @@ impl Status<'_> {
             if balanced.unhealthy.values().any(|health| health == STARTING) {
                 return None;
             }
-            Some((service.spec().name.as_str(), no_backend_error(&balanced, &candidates)?))
+            let why = no_backend_error(&balanced, &candidates, |addr| self.name_or_address(addr))?;
+            Some((service.spec().name.as_str(), why))
         });
         missing.collect()
     }

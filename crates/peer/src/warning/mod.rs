@@ -40,12 +40,12 @@ pub enum HostWarning {
         "the host's name server {0} does not answer, so containers resolve no names outside weft: check /etc/resolv.conf and the way to that server"
     )]
     NameServers(String),
-    /// A backend has no socket at a target port of its service.
-    #[error("service {service}: {why}; correct the service's target port, or the program in the container")]
+    /// A backend has no socket at a target port of its service, or is paused.
+    #[error("service {service}: {why}")]
     NoListener {
         /// The service's name.
         service: String,
-        /// A sentence about the backend's sockets.
+        /// A sentence about the backend, with the remedy.
         why: String,
     },
     /// A line of the settings file is probably a mistake. The text names the line.
