@@ -104,6 +104,9 @@ pub(super) async fn run(caller: &mut Caller, args: &ComposeArgs) -> CommandResul
             return Err(error);
         }
     }
+    for wait in conditions.require.iter().filter(|wait| wait.condition == Condition::Only) {
+        wait.warn_of_absent_data(caller, &args.project_name).await?;
+    }
     for wait in &conditions.prefer {
         if let Err(error) = wait.run(caller, &args.project_name, SHORT_TIMEOUT).await {
             tell(caller, "info", &format!("going on, though {}", with_causes(&error)))?;
@@ -154,6 +157,28 @@ impl Wait {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Warns if a host that is down has the service's data, and leaves time to interrupt. That is no refusal, since a
+    /// standby must be able to take over.
+    async fn warn_of_absent_data(&self, caller: &mut Caller, project: &str) -> CommandResult {
+        let mut copies = caller.client.compose_services().await?;
+        copies.retain(|copy| copy.project == project && copy.service == self.service);
+        if copies.iter().any(|copy| copy.is_on(&self.hosts)) {
+            return Ok(());
+        }
+        if let Some(Obstacle { why, .. }) = self.former_copy(&copies) {
+            let seconds = SHORT_TIMEOUT.as_secs();
+            tell(
+                caller,
+                "info",
+                &format!(
+                    "WARNING: {why}; that host is down, so it starts here in {seconds} s: interrupt unless you want that"
+                ),
+            )?;
+            sleep(SHORT_TIMEOUT).await;
+        }
+        Ok(())
     }
 
     fn obstacle(&self, copies: &[ComposeService], absence: Duration) -> Option<Obstacle> {

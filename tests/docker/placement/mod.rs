@@ -91,6 +91,23 @@ fn outdated_files_and_a_host_without_weft_start_no_database_and_none_of_it_needs
     assert_eq!(hosts_with_database(&bed), ["node01"]);
 }
 
+#[test]
+fn a_checkout_without_the_placement_and_a_standby_are_warned_of_a_second_database() {
+    let bed = hosts(2);
+    bed.on_all(|bed, host| write(bed, host, "shop", "services: {db: *server}"));
+    within(&bed, "node01", "shop", "weft setup compose --place db=node01; docker compose up -d");
+    wait_for_text(&bed, "node02", "weft ps --projects", "running");
+    let said = within(&bed, "node02", "shop", "weft setup compose");
+    assert!(said.contains("node01 runs this project with a placement"), "{said}");
+
+    bed.sh("node01", "weft stop");
+    wait_for_text(&bed, "node02", "weft ps --projects", "host down");
+    let said =
+        within(&bed, "node02", "shop", "weft setup compose --place db=node02; docker compose --progress plain up -d");
+    assert!(said.contains("WARNING: db has a container on node01"), "{said}");
+    assert_eq!(hosts_with_database(&bed), ["node01", "node02"]);
+}
+
 /// Starts three hosts that have the project's file.
 fn shop() -> Bed {
     let bed = hosts(3);

@@ -293,7 +293,7 @@ pub(crate) enum Warning {
     )]
     SharedName { names: String, domain: String },
     #[error(
-        "the network {network} of the Compose project {project} {why}: run `weft setup compose`, give all hosts the same files, and run `docker compose up -d` for that host's services, without -f"
+        "the network {network} of the Compose project {project} {why}: give all hosts the files that `weft setup compose` has written on one of them, and run `docker compose up -d` for that host's services, without -f"
     )]
     ProjectNetwork { project: String, network: String, why: String },
     #[error(

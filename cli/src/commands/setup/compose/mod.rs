@@ -125,6 +125,7 @@ impl Setup {
                 "the files of release 0.4.0 cannot hold a placement or discovery: add --move"
             );
             caller.print_notes(&Plan::new(&project, &Placement::default()).gaps());
+            caller.output.note("these files are of release 0.4.0, so `--place` and `--discovery` need `--move` too");
             self.keep_on_driver(caller, &project, &on_driver, &surroundings)?;
             return Ok(caller.output.changed(self.edit.has_changes())?);
         }

@@ -100,13 +100,20 @@ impl Surroundings {
         self.has_router() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
     }
 
-    /// Names the hosts of a placement that are unknown, and the data that it leaves behind.
+    /// Names the hosts of a placement that are unknown, the data that it leaves behind, and another host's placement
+    /// if it has none.
     pub(super) fn describe_placement(&self, placement: &Placement) -> Vec<String> {
         let mut notes = Vec::new();
         for host in placement.hosts().into_iter().filter(|host| self.has_router() && !self.hosts.contains(*host)) {
             let known = joined(&self.hosts, ", ");
             notes.push(format!(
                 "no host is called {host}, so nobody runs its services until it joins; there are {known}"
+            ));
+        }
+        let placing = self.services.iter().find(|found| found.placement.is_some());
+        if let Some(ComposeService { host, .. }) = placing.filter(|_| placement.hosts().is_empty()) {
+            notes.push(format!(
+                "{host} runs this project with a placement that these files lack: copy its files, or `docker compose up -d` starts its services here too"
             ));
         }
         for found @ ComposeService { service, host, .. } in self.services.iter().filter(|found| found.has_data) {
