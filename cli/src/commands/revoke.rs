@@ -160,11 +160,13 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Command
     // The router spares a host that has replaced a namesake, since a script may only be repeating its line.
     let mut untouched = Vec::new();
     for spared in caller.client.roster().await?.hosts.iter().filter(|host| request.hosts.contains(&host.nickname)) {
+        let is_new = newly_revoked.iter().any(|host| host.nickname == spared.nickname);
+        let when = if is_new { "now" } else { "already" };
         caller.output.note(&format!(
-            "an earlier {} is revoked, but the one that is up is not: to ban it too, run `weft host revoke {}`",
+            "an earlier {} is revoked {when}, but the one that is up is not: to ban it too, run `weft host revoke {}`",
             spared.nickname, spared.name
         ));
-        if !newly_revoked.iter().any(|host| host.nickname == spared.nickname) {
+        if !is_new {
             untouched.push(spared.name.to_string());
         }
     }
