@@ -4,12 +4,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::net::UnixStream;
+use tokio::time::{sleep, timeout};
 use weft_daemon::docker::plugin;
 use weft_engines::docker::driver::{is_our_driver, remove_docker_network};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker_client::{Docker, DockerError};
+use weft_linux::system::process;
 use weft_settings::weave::uses_weave_names;
+
+/// The time in which the plugin notices that its socket is gone, and finishes its calls.
+const PLUGIN_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
 /// is Docker's own socket.
@@ -38,8 +43,22 @@ pub(super) async fn remove_plugin(
         }
         Err(error) => notes.push(not_removed(network, &error.to_string())),
     }
+    let pid = pid_behind(socket).await;
     stop_plugin(socket, bridge)?;
+    // Until it exits, the plugin restores the tables of the gateway bridge.
+    let _ = timeout(PLUGIN_EXIT_TIMEOUT, async {
+        while pid.is_some_and(process::is_alive) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
     Ok(notes)
+}
+
+/// Returns the process that listens on a socket, if it is in this namespace of processes.
+async fn pid_behind(socket: &Path) -> Option<u32> {
+    let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
+    pid.try_into().ok().filter(|pid| *pid != 0)
 }
 
 /// Stops the plugin by deleting its sockets.

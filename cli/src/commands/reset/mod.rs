@@ -26,7 +26,7 @@ use weft_engines::docker::driver::{ADDRESS_BOOK_FILE, Leases};
 use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
 use weft_engines::docker::runtime::late;
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
-use weft_linux::container::docker_ports;
+use weft_linux::container::{docker_ports, gateway_bridge};
 use weft_linux::firewall::forward;
 use weft_linux::resolver_address::remove_dns_address;
 use weft_linux::switch::bridge::network_alias_prefix;
@@ -297,6 +297,9 @@ pub(super) async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>
         "cannot disable the IP forwarding that weft has enabled: set this setting to 0 on the host, and reset again",
     )?;
     reconcile::remove_tables()?;
+    if !links.exists(gateway_bridge::BRIDGE).await? {
+        gateway_bridge::remove_tables()?;
+    }
     reconcile::restore_host_timeout(&args.state_dir.join(reconcile::HOST_TIMEOUT_FILE));
     reconcile::remove_routing_rules(&links, bridge).await?;
     // The rules are identified by their table; the address was removed with the bridge.
