@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use weft_api::compose::{ComposeService, Hosts, State};
+use weft_api::report::Reach;
 use weft_api::{CallError, Client};
 use weft_daemon::docker::compose::ComposeFolder;
 
@@ -159,23 +160,23 @@ impl Wait {
         }
     }
 
-    /// Warns if a host that is down has the service's data, and leaves time to interrupt. That is no refusal, since a
-    /// standby must be able to take over.
+    /// Warns before a service's first container while a host is down, and leaves time to interrupt. Nobody knows what
+    /// that host has, and a refusal would keep a standby from taking over.
     async fn warn_of_absent_data(&self, caller: &mut Caller, project: &str) -> CommandResult {
-        let mut copies = caller.client.compose_services().await?;
-        copies.retain(|copy| copy.project == project && copy.service == self.service);
-        if copies.iter().any(|copy| copy.is_on(&self.hosts)) {
+        let service = &self.service;
+        let all = caller.client.compose_services().await?;
+        if all.iter().any(|copy| copy.project == project && copy.service == *service && copy.is_on(&self.hosts)) {
             return Ok(());
         }
-        if let Some(Obstacle { why, .. }) = self.former_copy(&copies) {
+        let router = caller.client.status().await?.router;
+        let down = router.hosts().filter(|(.., reach)| *reach == Reach::Unreachable).map(|(_, nickname, _)| nickname);
+        let down = joined(down, " and ");
+        if !down.is_empty() {
             let seconds = SHORT_TIMEOUT.as_secs();
-            tell(
-                caller,
-                "info",
-                &format!(
-                    "WARNING: {why}; that host is down, so it starts here in {seconds} s: interrupt unless you want that"
-                ),
-            )?;
+            let warning = format!(
+                "WARNING: the data of {service} may be on {down}, which is down: interrupt within {seconds} s unless {service} should start here without it"
+            );
+            tell(caller, "info", &warning)?;
             sleep(SHORT_TIMEOUT).await;
         }
         Ok(())

@@ -101,10 +101,10 @@ fn a_checkout_without_the_placement_and_a_standby_are_warned_of_a_second_databas
     assert!(said.contains("node01 runs this project with a placement"), "{said}");
 
     bed.sh("node01", "weft stop");
-    wait_for_text(&bed, "node02", "weft ps --projects", "host down");
+    wait_for_text(&bed, "node02", "cat /var/lib/weft/weft.log", "a peer is gone");
     let said =
         within(&bed, "node02", "shop", "weft setup compose --place db=node02; docker compose --progress plain up -d");
-    assert!(said.contains("WARNING: db has a container on node01"), "{said}");
+    assert!(said.contains("WARNING: the data of db may be on node01"), "{said}");
     assert_eq!(hosts_with_database(&bed), ["node01", "node02"]);
 }
 
