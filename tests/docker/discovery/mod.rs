@@ -58,7 +58,7 @@ fn restarts_lose_no_request_and_a_rolling_update_no_more_than_on_plain_docker() 
 fn the_socket_changes_nothing_shows_no_secret_and_keeps_to_networks_and_scopes() {
     let bed = hosts(2);
     let file = "services:
-  web: {<<: *server, environment: [KEY=secret], labels: [role=web], networks: [default, back]}
+  web: {<<: *server, environment: [KEY=secret], labels: [role=web], networks: {default: {aliases: [a.example]}, back: }}
   db: {<<: *server, networks: [back]}
   proxy: {<<: *server, volumes: [/data, /var/run/docker.sock:/var/run/docker.sock], links: ['web:site']}
 networks: {back: }";
@@ -82,7 +82,8 @@ networks: {back: }";
         assert!(refusal.contains("discovery socket") || refusal.contains("No such container"), "{refusal}");
     }
 
-    bed.sh("node01", "weft restart; weft admin scope node02 edge");
+    let said = bed.sh("node01", "weft restart; weft admin scope node02 edge 2>&1");
+    assert!(said.contains("the names with dots of shop-web-1"), "{said}");
     wait_for_text(&bed, "node01", &names, "[shop-proxy-1]");
     assert!(!bed.sh("node02", "weft ps --all --json").contains(r#"service": "proxy""#));
     bed.sh("node01", "weft admin scope node02 --none");

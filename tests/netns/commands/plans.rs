@@ -160,7 +160,7 @@ fn an_endpoint_whose_container_is_slow_to_start_is_no_problem() {
     soon_says(&lab, &format!("{call}.CreateNetwork -d '{{{network}}}'"), "{}");
     let endpoint = r#""EndpointID": "fedcba9876543210", "Interface": {"Address": "10.32.9.1/12"}"#;
     says(&lab, &format!("{call}.CreateEndpoint -d '{{{network}, {endpoint}}}'"), &["MacAddress"]);
-    says(&lab, "weft check", &["all is well"]);
+    says(&lab, "weft check; weft ps --all", &["all is well", "Docker has not reported them yet"]);
 }
 
 #[test]
@@ -212,6 +212,7 @@ fn a_restored_host_spares_the_addresses_of_services_and_a_dead_backend_is_its_ho
     lab.sh("host2", "weft stop");
     soon_says(&lab, "! weft check", "This affects the service s");
     wait_for_codes(&lab, &["host_down"]);
+    says(&lab, "! weft check", &["no longer at 198.18.0.2", "weft host connect ADDRESS"]);
 }
 
 #[test]
