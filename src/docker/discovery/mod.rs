@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Query, Request};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::serve::Listener;
 use futures_util::stream;
@@ -51,6 +51,8 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(30);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time between two requests to the router.
 const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// The most bytes of a request's body that are read before it is refused.
+const MAX_BODY: usize = 64 << 10;
 const MAX_CONNECTIONS: usize = 256;
 const MAX_LISTED_VIEWS: usize = 16;
 
@@ -139,15 +141,17 @@ fn namespace_of(client: &UnixStream) -> Option<u64> {
 
 impl Session {
     async fn respond(self, request: Request<Incoming>) -> Result<Response, Infallible> {
+        // A client that is still sending would get a broken pipe in place of the refusal.
+        let (head, body) = request.into_parts();
+        let _ = timeout(CLIENT_TIMEOUT, to_bytes(Body::new(body), MAX_BODY)).await;
         let answer = self
-            .answer(request)
+            .answer(&head.method, &head.uri)
             .await
             .map_err(|(status, why)| (status, Json(json!({ "message": format!("weft's discovery socket: {why}") }))));
         Ok(([("Api-Version", API_VERSION), ("Ostype", "linux")], answer).into_response())
     }
 
-    async fn answer(mut self, request: Request<Incoming>) -> Result<Response, Refusal> {
-        let (method, uri) = (request.method(), request.uri());
+    async fn answer(mut self, method: &Method, uri: &Uri) -> Result<Response, Refusal> {
         let path = Vec::from_iter(uri.path().split('/').skip_while(|part| part.is_empty() || part.starts_with("v1.")));
         let Query(Parameters { filters }) = Query::try_from_uri(uri).map_err(bad_request)?;
         Ok(match (method, path.as_slice()) {
