@@ -135,7 +135,7 @@ impl Plugin {
 
     /// Holds an address that a container of this host has had. Returns false if somebody else has it now.
     async fn hold_again(&self, router: &Client, pool: &Pool, addr: IpAddr) -> Result<bool, PluginError> {
-        if self.reclaim(|_, kept| (kept == addr).then_some(())).await?.is_some() {
+        if self.reclaim_exactly(addr).await? {
             return Ok(true);
         }
         let cidr = Cidr::of(addr, pool.range.prefix());

@@ -134,7 +134,7 @@ impl Plugin {
         let holder = new_holder(owner(pool, shared))?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
         router.add_pool(pool.subnet).await?;
-        if !shared && self.reclaim(|_, kept| (kept == addr).then_some(())).await?.is_some() {
+        if !shared && self.reclaim_exactly(addr).await? {
             return Ok(());
         }
         self.reserved_addresses.mark_in_flight(&holder);

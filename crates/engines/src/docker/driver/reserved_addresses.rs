@@ -148,6 +148,12 @@ impl Plugin {
         Ok(kept)
     }
 
+    /// Reuses one particular address if it is kept, and returns whether it was. An earlier plugin may have kept it.
+    pub(super) async fn reclaim_exactly(&self, addr: IpAddr) -> Result<bool, PluginError> {
+        self.reserved_addresses.request_scan();
+        Ok(self.reclaim(|_, kept| (kept == addr).then_some(())).await?.is_some())
+    }
+
     /// Reuses the kept address with the lowest rank. `rank` gets the id of the address's record too, and returns `None`
     /// for an address that does not fit.
     pub(super) async fn reclaim<R: Ord>(

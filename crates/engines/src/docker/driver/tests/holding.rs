@@ -286,3 +286,18 @@ fn a_kept_address_that_was_asked_for_by_number_goes_to_no_other_container() {
         assert_eq!(dockerd.address(&pool, "10.32.7.7").await, fixed);
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_address_that_an_earlier_plugin_has_kept_can_be_asked_for() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let earlier = Dockerd::of(&router);
+        let pool = earlier.network().await;
+        let fixed = earlier.address(&pool, "10.32.7.7").await;
+        earlier.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        earlier.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.7.7")).await;
+        assert_eq!(Dockerd::of(&router).address(&pool, "10.32.7.7").await, fixed);
+        assert_eq!(router.held().len(), 1);
+    });
+}
