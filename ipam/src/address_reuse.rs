@@ -2,7 +2,7 @@
 //!
 //! The allocator has no reuse delay, only an order: addresses that were never used go first, then the freed ones,
 //! oldest first ([`FreedAddresses`]). Stale neighbour and DNS caches thus point at nobody for as long as possible.
-//! If no other address is left, a freed one is reused at once.
+//! If no other address is left, a freed one is reused at once. Other peers are granted freed addresses last too.
 //!
 //! Two timers affect reuse:
 //!
@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::addr::Addr;
+use crate::addr::{Addr, Span};
 
 /// The time after a router's restart in which every freed address stays reusable on this host, even without a lease.
 /// Ten minutes leave a container engine time to restart its containers after a boot.
@@ -56,6 +56,14 @@ impl FreedAddresses {
 
     pub(crate) fn contains(&self, addr: Addr) -> bool {
         self.sequence_by_addr.contains_key(&addr)
+    }
+
+    /// Returns the freed addresses of a range, in ascending order.
+    pub(crate) fn within(&self, span: Span) -> impl Iterator<Item = Addr> + use<'_> {
+        span.ends()
+            .into_iter()
+            .flat_map(|(first, last)| self.sequence_by_addr.range(first..=last))
+            .map(|(addr, _)| *addr)
     }
 
     pub(crate) fn oldest_first(&self) -> impl Iterator<Item = Addr> + use<'_> {

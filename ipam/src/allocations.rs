@@ -213,6 +213,11 @@ impl Allocations {
         if has_host_address { parts } else { Vec::new() }
     }
 
+    /// Returns the parts of `own` that lie between the freed addresses.
+    pub(crate) fn without_freed(&self, own: &[Span]) -> Vec<Span> {
+        own.iter().flat_map(|span| runs_between(*span, self.freed.within(*span))).collect()
+    }
+
     fn first_unused(&self, span: Span, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         (span.start..span.end).map(Addr::from_bits).find(|addr| {
             !self.used.contains_key(addr)
@@ -234,17 +239,21 @@ impl Allocations {
 
     /// Returns the runs of free addresses in a range.
     fn gaps(&self, span: Span) -> Vec<Span> {
-        let busy = self.busy_in(span).into_iter().map(Addr::to_bits);
-        let mut start = span.start;
-        let mut gaps = Vec::new();
-        for end in busy.chain([span.end]) {
-            if start < end {
-                gaps.push(Span { start, end });
-            }
-            start = end + 1;
-        }
-        gaps
+        runs_between(span, self.busy_in(span).into_iter())
     }
+}
+
+/// Returns what is left of a range without some of its addresses, which come in ascending order.
+fn runs_between(span: Span, addresses: impl Iterator<Item = Addr>) -> Vec<Span> {
+    let mut start = span.start;
+    let mut runs = Vec::new();
+    for end in addresses.map(Addr::to_bits).chain([span.end]) {
+        if start < end {
+            runs.push(Span { start, end });
+        }
+        start = end + 1;
+    }
+    runs
 }
 
 /// Returns the position at which a peer starts to search a subnet. It differs between peers, so that peers that

@@ -188,13 +188,20 @@ impl Allocator {
         }
 
         let usable = self.usable(now);
+        let allocations = &self.replica.allocations;
         let spare = if self.replica.config.shared {
             // A peer that shares the pool with another system does not allocate from it, so it grants all that is free.
-            self.replica.allocations.free_parts(&usable, subnet)
-        } else if self.replica.listing.grants_small_shares {
-            Vec::from_iter(self.next_share(&ring, from, &usable, subnet))
+            allocations.free_parts(&usable, subnet)
         } else {
-            Vec::from_iter(self.replica.allocations.spare(&usable, subnet))
+            // A stopped container may come back for an address that it has freed.
+            let part = [allocations.without_freed(&usable), usable.clone()].iter().find_map(|own| {
+                if self.replica.listing.grants_small_shares {
+                    self.next_share(&ring, from, own, subnet)
+                } else {
+                    allocations.spare(own, subnet)
+                }
+            });
+            Vec::from_iter(part)
         };
         // One granted part satisfies the request, even if the ring has no capacity for the others.
         let granted = spare.into_iter().map(|span| ring.grant(span, us, from));

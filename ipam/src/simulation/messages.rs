@@ -161,6 +161,30 @@ fn a_message_about_another_ring_is_answered_with_ours_and_does_nothing() {
 }
 
 #[test]
+fn a_freed_address_is_granted_only_when_no_other_is_left() {
+    for grants_small_shares in [false, true] {
+        let config = config(0, pool(), BootstrapMode::Seed(vec![name(0)]), 1);
+        let mut allocator = Allocator::new(config, None, [0; 32], start()).unwrap();
+        allocator.set_reachable(BTreeSet::from([name(1)]), start());
+        allocator.prime(RequestId(1), start());
+        allocator.replica.listing.grants_small_shares = grants_small_shares;
+        let former = addr("10.0.0.250");
+        allocator.replica.allocations.give_out_last(former);
+
+        let ring = |allocator: &Allocator| allocator.replica.ring.clone().unwrap();
+        let request = Message::Space { ring: ring(&allocator).id(), subnet: pool() };
+        for _ in 0..100 {
+            deliver(&mut allocator, 1, &request);
+            if ring(&allocator).owner_of(former) != Some(name(0)) {
+                break;
+            }
+        }
+        let hosts = (1..=254).map(|last| addr(&format!("10.0.0.{last}")));
+        assert_eq!(hosts.filter(|host| ring(&allocator).owner_of(*host) == Some(name(0))).count(), 0);
+    }
+}
+
+#[test]
 fn a_claim_denial_is_accepted_only_from_the_owner() {
     let (mut allocator, ring) = taken_over();
     let id = ring.id();
