@@ -51,8 +51,6 @@ struct Player<'a> {
     kept: KeptAddresses,
     /// The containers as they were after the last step.
     containers: Vec<Container>,
-    /// The hosts that run the last release, which keeps no container's address.
-    old_hosts: BTreeSet<usize>,
     has_outage: bool,
     background: Vec<thread::JoinHandle<Outcome>>,
 }
@@ -66,7 +64,6 @@ pub(super) fn play(options: &Options, mut next_step: impl FnMut(&[Container]) ->
         facts: Facts { is_reference: options.reference, ..Facts::default() },
         kept: KeptAddresses::default(),
         containers: Vec::new(),
-        old_hosts: BTreeSet::new(),
         has_outage: false,
         background: Vec::new(),
     };
@@ -215,8 +212,8 @@ impl Player<'_> {
             }
         }
         match words {
-            ["launch" | "join", "old"] => drop(self.old_hosts.insert(host)),
-            ["upgrade" | "reboot" | "power_cut"] => drop(self.old_hosts.remove(&host)),
+            ["launch" | "join", "old"] => drop(self.facts.old_hosts.insert(host)),
+            ["upgrade" | "reboot" | "power_cut"] => drop(self.facts.old_hosts.remove(&host)),
             ["policy" | "no_policy"] if has_succeeded => self.facts.has_policy = words == ["policy"],
             ["publish" | "no_publish"] if has_succeeded => self.facts.is_published = words == ["publish"],
             _ => {}
@@ -232,7 +229,7 @@ impl Player<'_> {
                 self.facts.due.insert(container.id.clone());
             }
         }
-        let is_promised = |found: &&Container| !self.facts.is_reference && !self.old_hosts.contains(&found.host);
+        let is_promised = |found: &&Container| !self.facts.is_reference && !self.facts.old_hosts.contains(&found.host);
         self.kept.update(&Vec::from_iter(self.containers.iter().filter(is_promised)))
     }
 
