@@ -33,6 +33,7 @@ const TOOLS: &[(&str, &str)] = &[
     ("nft", "nftables"),
     ("iptables", "iptables"),
     ("ip", "iproute2"),
+    ("conntrack", "conntrack"),
     ("ethtool", "ethtool"),
     ("sysctl", "procps"),
     ("strace", "strace"),

@@ -64,7 +64,7 @@ fn check(table: &Table) {
     }
 
     for step in table.chains.values().flat_map(|chain| &chain.rules).flat_map(|rule| &rule.steps) {
-        if let Step::Lookup { key, set, .. } | Step::Record { key, set, .. } = step {
+        if let Step::Lookup { key, set, .. } | Step::Record { key, set, .. } | Step::Delete { key, set } = step {
             assert_eq!(table.sets[set].key.len(), key.len(), "{step:?}");
         } else if let Step::Vmap(_, Map::Named(map)) = step {
             assert_eq!(table.sets[map].key.len(), 1, "{step:?}");

@@ -78,6 +78,40 @@ fn a_backend_that_closes_its_port_before_it_is_drained_costs_no_connection() {
     assert_eq!(String::from_utf8(clients.wait_with_output().unwrap().stdout).unwrap(), "connected\n".repeat(20));
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_drain_deletes_the_unanswered_connections_to_its_backend_and_no_others() {
+    let lab = Lab::bare("service-unanswered", 2, 2);
+    lab.launch(2, &["--ipalloc-range=10.32.0.0/16,fd57:1::/64"]);
+    lab.sh("host1", "weft attach netns:c1");
+    let services = [("c3", "web", 7), ("c4", "db", 8)];
+    for (backend, name, n) in services {
+        lab.sh("host2", &format!("weft attach --label app={name} netns:{backend}"));
+        lab.sh(
+            backend,
+            "nft 'table inet deaf { chain in { type filter hook input priority 0; tcp dport 80 drop; }; }'",
+        );
+        let addresses = format!("--address 10.32.7.{n}/16 --address fd57:1::7:{n}/64");
+        lab.sh("host1", &format!("weft service add {name} --port 80 --port 81 --label app={name} {addresses}"));
+    }
+    let wait_for = |script: &str, expected: &str| {
+        eventually(script, PROPAGATION_TIMEOUT, || {
+            let found = lab.ok("c1", &["bash", "-c", &format!("{script}; true")]);
+            ensure(found == expected, found)
+        });
+    };
+    wait_for("nft list table inet weft_service | grep -c 'dport 80 dnat'", "4\n");
+
+    // The backends refuse port 81, which is an answer.
+    let connect = "for to in 10.32.7.{7,8}/8{0,1} fd57:1::7:{7,8}/8{0,1}; do timeout 0.5 bash -c \": </dev/tcp/$to\" & done; wait";
+    lab.ok("c1", &["bash", "-c", connect]);
+    wait_for("nft list table inet weft_service | grep -oE ' [.] 8[01] ' | tr -d ' .\n'", "80808080");
+    let flows = "for ip in ipv4 ipv6; do conntrack -L -f $ip -p tcp --state SYN_SENT; done | grep -oE 'dst=[^ ]*7[.:][78] ' | sort -u | tr -d '\n'";
+    wait_for(flows, "dst=10.32.7.7 dst=10.32.7.8 dst=fd57:1::7:7 dst=fd57:1::7:8 ");
+    lab.sh("host2", "weft attach --label app=web --label weft.health=no netns:c3");
+    wait_for(flows, "dst=10.32.7.8 dst=fd57:1::7:8 ");
+}
+
 mod timed {
     use super::*;
 

@@ -253,6 +253,7 @@ pub enum Step {
     Match { field: Field, test: Test, is_negated: bool },
     Lookup { key: Vec<Field>, set: Name, is_negated: bool },
     Record { key: Vec<Field>, set: Name, refreshes: bool, counts: bool },
+    Delete { key: Vec<Field>, set: Name },
     OverRate { key: Vec<Field>, set: Name, per_second: u32 },
     Assign(Field, Source),
     MarkBits { mask: u32, value: u32 },
@@ -452,6 +453,11 @@ impl Rule {
     /// Adds or refreshes an element of a dynamic set, and counts the packet for it: `update @set { key counter }`.
     pub fn update_counting(self, set: impl Into<Name>, key: impl Into<Vec<Field>>) -> Self {
         self.record(set.into(), key.into(), true, true)
+    }
+
+    /// Deletes an element of a dynamic set, if it is there: `delete @set { key }`.
+    pub fn delete_from(self, set: impl Into<Name>, key: impl Into<Vec<Field>>) -> Self {
+        self.step(Step::Delete { key: key.into(), set: set.into() })
     }
 
     fn record(self, set: Name, key: Vec<Field>, refreshes: bool, counts: bool) -> Self {

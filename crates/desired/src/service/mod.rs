@@ -23,4 +23,4 @@ pub(crate) use inputs::PublishedService;
 pub use inputs::{Publishing, ReturnRoute, ServiceRules};
 pub(crate) use object::is_name;
 pub use object::{Service, ServiceError, check, check_clients, parse_address, parse_clients};
-pub use table::{Builder, TABLE, USE_MEMORY, idle_table, used_set};
+pub use table::{Builder, TABLE, USE_MEMORY, idle_table, unanswered_set, used_set};

@@ -16,6 +16,9 @@
 //!
 //! A map leads from each service's address to a chain of its own, so a backend that comes or goes changes only the
 //! chains of its services.
+//!
+//! A backend that leaves makes only two kinds of flow stale: unanswered TCP connections, and those of other protocols.
+//! A container's table records each of the former, and the services of the latter, so that its flows are rarely listed.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -27,6 +30,7 @@ use weft_api::Cidr;
 use weft_api::service::{Port, Protocol};
 
 use crate::gateway::TO_CONTAINERS;
+use crate::nft::protocol::TCP;
 use crate::nft::{
     Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Table, TableId, Type, Verdict, versioned,
 };
@@ -53,12 +57,21 @@ const MAX_ACCEPTING_BACKENDS: u32 = 65_536;
 
 /// The time for which a container's table remembers that it has used a service. `nft` cannot load a much longer one.
 pub const USE_MEMORY: Duration = Duration::from_secs(20 * 24 * 3600);
-/// The most service addresses that a container's table remembers: far more than there can be services.
-const MAX_USED_ADDRESSES: u32 = 65_536;
+/// The time for which a container's table remembers an unanswered connection: longer than the kernel tracks one.
+const UNANSWERED_MEMORY: Duration = Duration::from_secs(600);
+/// The most elements of the sets in which a container's table records its flows: far more than there can be services.
+const MAX_RECORDS: u32 = 65_536;
 
-/// Returns the name of the set in which a container's table records the addresses of the services that it has used.
+/// Returns the name of the set in which a container's table records the addresses of the services that it has used
+/// with other protocols than TCP.
 pub fn used_set(ip: Ip) -> Name {
     versioned("used", ip)
+}
+
+/// Returns the name of the set in which a container's table records its unanswered TCP connections to services, each by
+/// the address and port of the client and those of the service.
+pub fn unanswered_set(ip: Ip) -> Name {
+    versioned("unanswered", ip)
 }
 
 /// Builds the table without any service. Open connections are translated only as long as a table exists.
@@ -127,12 +140,7 @@ impl Builder {
             table.add_set(versioned("services", ip), map);
             table.add_set(versioned("addresses", ip), addresses);
             if rules.host.is_none() {
-                table.add_set(used_set(ip), Set::dynamic([Type::Addr(ip)], USE_MEMORY, MAX_USED_ADDRESSES));
-                connect.push(
-                    Rule::new()
-                        .in_set([Field::Daddr(ip)], versioned("addresses", ip))
-                        .update(used_set(ip), [Field::Daddr(ip)]),
-                );
+                record_flows(&mut table, ip, &mut connect, &mut handshake);
             }
             // A NAT chain needs connection tracking, which the kernel enables only if a rule uses it.
             connect.push(Rule::new().ct_new().vmap(Field::Daddr(ip), Map::named(versioned("services", ip))));
@@ -183,6 +191,19 @@ impl Builder {
         self.lost.clone_from(&rules.lost);
         has_changed || !old.is_empty()
     }
+}
+
+/// Adds the sets [`used_set`] and [`unanswered_set`], with the rules for a flow's first packet and for its answer.
+fn record_flows(table: &mut Table, ip: Ip, connect: &mut Vec<Rule>, handshake: &mut Vec<Rule>) {
+    let to_service = Rule::new().in_set([Field::Daddr(ip)], versioned("addresses", ip));
+    table.add_set(used_set(ip), Set::dynamic([Type::Addr(ip)], USE_MEMORY, MAX_RECORDS));
+    connect.push(to_service.clone().ne(Field::L4proto, TCP).update(used_set(ip), [Field::Daddr(ip)]));
+
+    let request = [Field::Saddr(ip), Field::Sport, Field::Daddr(ip), Field::Dport];
+    let answer = [Field::Daddr(ip), Field::Dport, Field::OriginalDaddr(ip), Field::OriginalDport];
+    table.add_set(unanswered_set(ip), Set::dynamic(request.map(Field::kind), UNANSWERED_MEMORY, MAX_RECORDS));
+    connect.push(to_service.tcp().update(unanswered_set(ip), request));
+    handshake.push(Rule::new().tcp().delete_from(unanswered_set(ip), answer));
 }
 
 /// One service's part of the table.

@@ -115,22 +115,70 @@ pub(crate) fn sweep(mut is_stale: impl FnMut(&Flow) -> bool) -> Result<(), Sweep
     let mut outcome = Ok(());
     // A host may track millions of flows, so they are not collected. The listing occupies a second socket meanwhile.
     Socket::open()?.list(&request(GET, DUMP, None), |listed| {
-        if !read_flow(listed).is_some_and(|flow| is_stale(&flow)) {
-            return;
-        }
-        // Read the flow again: a connection may have been answered since it was listed.
-        let Ok(current) = socket.query(&request(GET, ACK, Some(listed))) else {
-            return;
-        };
-        if !current.messages().filter_map(read_flow).any(|flow| is_stale(&flow)) {
-            return;
-        }
-        match socket.query(&request(DELETE, ACK, Some(listed))) {
-            Ok(_) | Err(Errno::ENOENT) => {}
-            Err(errno) => outcome = Err(errno.into()),
+        // A stale flow is read again, since a connection may have been answered after it was listed.
+        if read_flow(listed).is_some_and(|flow| is_stale(&flow)) {
+            outcome = outcome.and(delete_if_stale(&socket, &request(GET, ACK, Some(listed)), &mut is_stale));
         }
     })?;
     outcome
+}
+
+/// Does the same as [`sweep`] for these TCP connections alone, each given by its client and its original destination.
+/// The cost does not depend on the size of the kernel's table.
+///
+/// # Errors
+/// The kernel refuses.
+pub(crate) fn sweep_connections(
+    connections: &[(SocketAddr, SocketAddr)],
+    mut is_stale: impl FnMut(&Flow) -> bool,
+) -> Result<(), SweepError> {
+    let socket = Socket::open()?;
+    for (client, destination) in connections {
+        delete_if_stale(&socket, &connection_request(*client, *destination), &mut is_stale)?;
+    }
+    Ok(())
+}
+
+/// Deletes the flow that a request asks for, if it exists and is stale.
+fn delete_if_stale(
+    socket: &Socket,
+    get: &Messages,
+    is_stale: &mut impl FnMut(&Flow) -> bool,
+) -> Result<(), SweepError> {
+    let deleted = socket.query(get).and_then(|current| {
+        match current.messages().find(|message| read_flow(*message).is_some_and(|flow| is_stale(&flow))) {
+            Some(stale) => socket.query(&request(DELETE, ACK, Some(stale))).map(drop),
+            None => Ok(()),
+        }
+    });
+    match deleted {
+        Ok(()) | Err(Errno::ENOENT) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Builds the request for the flow of one TCP connection.
+fn connection_request(client: SocketAddr, destination: SocketAddr) -> Messages {
+    let family = if client.is_ipv4() { libc::NFPROTO_IPV4 } else { libc::NFPROTO_IPV6 };
+    let mut request = Messages::default();
+    request.message(GET, ACK, family as u8, |out| {
+        out.nested(TUPLE_ORIG, |out| {
+            out.nested(TUPLE_IP, |out| {
+                for (end, v4, v6) in [(client, IP_V4_SRC, IP_V6_SRC), (destination, IP_V4_DST, IP_V6_DST)] {
+                    match end.ip() {
+                        IpAddr::V4(addr) => out.bytes(v4, &addr.octets()),
+                        IpAddr::V6(addr) => out.bytes(v6, &addr.octets()),
+                    };
+                }
+            });
+            out.nested(TUPLE_PROTO, |out| {
+                out.bytes(PROTO_NUM, &[TCP]);
+                out.bytes(PROTO_SRC_PORT, &client.port().to_be_bytes());
+                out.bytes(PROTO_DST_PORT, &destination.port().to_be_bytes());
+            });
+        });
+    });
+    request
 }
 
 /// Builds a request about one listed flow, or about all flows if `flow` is `None`.

@@ -102,6 +102,14 @@ impl CompiledRule {
                     }
                 });
             }
+            Step::Delete { key, set } => {
+                /// `NFT_DYNSET_OP_DELETE` in linux/netfilter/nf_tables.h.
+                const DELETE: u32 = 2;
+                self.load(key);
+                self.expression("dynset", |out| {
+                    out.text(1, set).number(3, DELETE).number(4, REGISTER);
+                });
+            }
             Step::OverRate { key, set, per_second } => {
                 self.load(key);
                 self.expression("dynset", |out| {

@@ -1,13 +1,13 @@
 //! The table of services in containers, and their tracked flows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
 use tracing::debug;
 use weft_desired::flows::{ServiceFlows, Stage};
-use weft_desired::nft::{Ip, Table};
+use weft_desired::nft::{Element, Ip, Table, Value};
 use weft_desired::service::{self, Builder, Destinations};
 use weft_desired::{ReconcileFault, ServiceRules};
 use weft_wire::Network;
@@ -15,6 +15,9 @@ use weft_wire::Network;
 use crate::firewall::nftables::conntrack::{self, SweepError};
 use crate::firewall::nftables::{self, Batches, Synced, TableWriter};
 use crate::reconcile::refused::RefusedObjects;
+
+/// The most unanswered connections that are looked up one by one. For more, listing all flows is cheaper.
+const MAX_LOOKUPS: usize = 256;
 
 /// A table of services, and the rules that it was built from.
 pub(super) struct ServiceTable {
@@ -88,16 +91,35 @@ impl ServiceTables {
     }
 }
 
+/// The flows of a container that a change of its table may have made stale.
+enum Suspects {
+    /// These TCP connections, each by its client and its service.
+    Connections(Vec<(SocketAddr, SocketAddr)>),
+    All,
+}
+
+impl Suspects {
+    const NONE: Self = Self::Connections(Vec::new());
+
+    fn add(&mut self, more: Self) {
+        match (&mut *self, more) {
+            (Self::Connections(known), Self::Connections(more)) => known.extend(more),
+            (Self::All, _) | (_, Self::All) => *self = Self::All,
+        }
+    }
+}
+
 /// The table of services and the tracked flows of one container. Call its methods in the container's namespace.
 pub(super) struct ServiceClient {
     writer: TableWriter,
     has_written: bool,
     /// The table that was written last.
     written: Option<Arc<ServiceTable>>,
-    /// The time of the last sweep, and the services to which it found flows. The table records those used since.
-    last_sweep: Option<(Instant, BTreeSet<IpAddr>)>,
-    /// The table against which the container's flows have yet to be swept.
-    unswept: Option<Arc<ServiceTable>>,
+    /// The time at which all flows were last listed, and the services to which there were movable ones. The table has
+    /// recorded the later flows.
+    last_listing: Option<(Instant, BTreeSet<IpAddr>)>,
+    /// The flows that have yet to be compared with the table that was written last.
+    unswept: Suspects,
     /// True if the kernel cannot list the container's flows.
     pub(super) lacks_netlink: bool,
     /// The container's original timeout for half-closed connections, while the table needs a longer one.
@@ -110,8 +132,8 @@ impl ServiceClient {
             writer: TableWriter::new(service::TABLE),
             has_written: false,
             written: None,
-            last_sweep: None,
-            unswept: None,
+            last_listing: None,
+            unswept: Suspects::NONE,
             lacks_netlink: false,
             own_timeout: None,
         }
@@ -130,18 +152,18 @@ impl ServiceClient {
         }
         let synced = self.writer.sync_shared(table.as_ref(), batches)?;
         let before = self.written.replace(services.clone());
-        let may_have_stale_flows = match synced {
+        let suspects = match synced {
+            _ if self.lacks_netlink => Suspects::All,
             // An earlier run may have ended between writing and sweeping.
-            Synced::Unchanged => table.is_some() && !self.has_written,
-            Synced::Updated if table.is_none() => true,
-            Synced::Updated => before
+            Synced::Unchanged if table.is_some() && !self.has_written => Suspects::All,
+            Synced::Unchanged => Suspects::NONE,
+            Synced::Updated if table.is_some() => before
                 .and_then(|before| services.destinations.narrowed_since(&before.destinations))
-                .is_none_or(|narrowed| self.may_have_used(&narrowed, batches)),
-            Synced::Repaired => true,
+                .and_then(|narrowed| self.unanswered_connections(&narrowed, batches))
+                .map_or(Suspects::All, Suspects::Connections),
+            Synced::Updated | Synced::Repaired => Suspects::All,
         };
-        if may_have_stale_flows || self.lacks_netlink || self.unswept.is_some() {
-            self.unswept = Some(services.clone());
-        }
+        self.unswept.add(suspects);
 
         if table.is_some() {
             if synced != Synced::Updated || self.own_timeout.is_none() {
@@ -154,43 +176,71 @@ impl ServiceClient {
         Ok(table.is_some())
     }
 
-    /// Returns whether the container may have flows to the services with these addresses. Listing its flows instead would
-    /// make the kernel walk those of the whole machine.
-    fn may_have_used(&self, services: &[IpAddr], batches: &Batches) -> bool {
-        let Some((_, found)) = self.last_sweep.as_ref().filter(|(at, _)| at.elapsed() < service::USE_MEMORY) else {
-            return true;
-        };
-        Ip::ALL.into_iter().filter(|ip| services.iter().any(|addr| Ip::of(*addr) == *ip)).any(|ip| {
-            let Some(used) = batches.elements_just_written(service::TABLE, &service::used_set(ip)) else { return true };
-            services
-                .iter()
-                .any(|addr| found.contains(addr) || used.iter().any(|element| element.key == [(*addr).into()]))
-        })
+    /// Returns the container's unanswered connections to the services with these addresses; `None` if it may have other
+    /// movable flows to them. Listing its flows instead would make the kernel walk those of the whole machine.
+    fn unanswered_connections(&self, services: &[IpAddr], batches: &Batches) -> Option<Vec<(SocketAddr, SocketAddr)>> {
+        let (_, listed) = self.last_listing.as_ref().filter(|(at, _)| at.elapsed() < service::USE_MEMORY)?;
+        let mut connections = Vec::new();
+        for ip in Ip::ALL.into_iter().filter(|ip| services.iter().any(|addr| Ip::of(*addr) == *ip)) {
+            let used = batches.elements_just_written(service::TABLE, &service::used_set(ip))?;
+            let unanswered = batches.elements_just_written(service::TABLE, &service::unanswered_set(ip))?;
+            let is_used =
+                |addr: &IpAddr| listed.contains(addr) || used.iter().any(|found| found.key == [(*addr).into()]);
+            if unanswered.len() > MAX_LOOKUPS || services.iter().any(is_used) {
+                return None;
+            }
+            connections.extend(unanswered.iter().filter_map(connection));
+        }
+        connections.retain(|(_, service)| services.contains(&service.ip()));
+        Some(connections)
     }
 
     pub(super) fn is_swept(&self) -> bool {
-        self.unswept.is_none()
+        matches!(&self.unswept, Suspects::Connections(connections) if connections.is_empty())
     }
 
     /// Deletes the tracked flows that contradict the table that was written last.
     pub(super) fn sweep(&mut self) {
-        let Some(services) = self.unswept.take() else {
+        let Some(services) = self.written.clone().filter(|_| !self.is_swept()) else {
             return;
         };
-        // Built only if the container has any flows.
-        let mut service_flows = None;
-        let mut found = BTreeSet::new();
-        let swept = conntrack::sweep(|flow| {
-            found.extend(Some(flow.original_destination.ip()).filter(|addr| services.destinations.contains(*addr)));
-            service_flows.get_or_insert_with(|| ServiceFlows::new(&services.rules)).is_stale(flow)
-        });
-        self.last_sweep = swept.is_ok().then(|| (Instant::now(), found));
-        self.lacks_netlink = swept == Err(SweepError::NoNetlink) && services.table.is_some();
+        let swept = match std::mem::replace(&mut self.unswept, Suspects::NONE) {
+            Suspects::Connections(connections) => {
+                let mut service_flows = ServiceFlows::new(&services.rules);
+                conntrack::sweep_connections(&connections, |flow| service_flows.is_stale(flow))
+            }
+            Suspects::All => self.sweep_all(&services),
+        };
         if let Err(SweepError::Refused(error)) = swept {
             debug!(%error, "a container's flows are compared with its services at the next visit");
-            self.unswept = Some(services);
+            self.unswept = Suspects::All;
         }
     }
+
+    fn sweep_all(&mut self, services: &ServiceTable) -> Result<(), SweepError> {
+        // Built only if the container has any flows.
+        let mut service_flows = None;
+        let mut listed = BTreeSet::new();
+        let swept = conntrack::sweep(|flow| {
+            let destination = flow.original_destination.ip();
+            if flow.stage == Stage::Movable && services.destinations.contains(destination) {
+                listed.insert(destination);
+            }
+            service_flows.get_or_insert_with(|| ServiceFlows::new(&services.rules)).is_stale(flow)
+        });
+        self.last_listing = swept.is_ok().then(|| (Instant::now(), listed));
+        self.lacks_netlink = swept == Err(SweepError::NoNetlink) && services.table.is_some();
+        swept
+    }
+}
+
+/// Reads the client and the service from an element of the set of unanswered connections.
+fn connection(element: &Element) -> Option<(SocketAddr, SocketAddr)> {
+    let [Value::Addr(client), Value::Number(client_port), Value::Addr(service), Value::Number(port)] = element.key[..]
+    else {
+        return None;
+    };
+    Some((SocketAddr::new(client, client_port.try_into().ok()?), SocketAddr::new(service, port.try_into().ok()?)))
 }
 
 /// Returns whether a TCP connection that a service has translated is open, or may be.
