@@ -149,6 +149,41 @@ fn vxlan_packets_from_a_container_that_spoofs_a_peers_address_are_dropped() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_container_cannot_send_vxlan_packets_to_another_host_through_its_own() {
+    let lab = Lab::up("through", 3, 1, &TRUST_LAN);
+    wait_for_overlay(&lab, Overlay::Fastdp, FASTDP_TIMEOUT);
+    // An engine's own network on host2, which masquerades as Docker's do, and a second address of host1.
+    lab.sh("host1", "ip address add 198.18.0.77/32 dev eth0");
+    lab.sh(
+        "host2",
+        "ip netns add guest; ip link add engine0 up type veth peer name eth0 netns guest
+        ip address add 172.30.0.1/24 dev engine0; ip -n guest address add 172.30.0.2/24 dev eth0
+        ip -n guest link set eth0 up; ip -n guest route add default via 172.30.0.1
+        sysctl -w net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.engine0.rp_filter=0
+        nft 'table ip engine { chain out { type nat hook postrouting priority 100; ip saddr 172.30.0.0/24 masquerade; }; }'",
+    );
+    lab.sh(
+        "host1",
+        "nft 'table ip seen { chain in { type filter hook prerouting priority -400; udp length 15 counter; }; }'",
+    );
+    let send = |port| {
+        let each = format!("for to in 198.18.0.1 198.18.0.77; do echo forged >/dev/udp/$to/{port}; done");
+        lab.ok("host2", &["ip", "netns", "exec", "guest", "bash", "-c", &each]);
+    };
+    send(6784);
+    lab.sh("host2", "ip -n guest address add 198.18.0.3/32 dev eth0; ip -n guest route replace default via 172.30.0.1 src 198.18.0.3");
+    send(6784);
+    // Packets to any other port take the same way and arrive.
+    send(6785);
+    let seen = eventually("the last packets arrive", PROPAGATION_TIMEOUT, || {
+        let seen = lab.sh("host1", "nft list table ip seen");
+        ensure(!seen.contains("packets 0 ") && !seen.contains("packets 1 "), &seen).map(|()| seen)
+    });
+    assert!(seen.contains("packets 2 "), "{seen}");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn without_trust_at_both_ends_or_if_switched_off_frames_go_sealed_and_both_ends_say_why() {
     let lab = Lab::bare("sealed", 2, 1);
     let trust = &TRUST_LAN[..];

@@ -19,6 +19,9 @@
 //!
 //! Older kernels check reverse paths only before routing. There a chain `spoofed` does it, for every packet.
 //!
+//! A container could also send to the port of another host, through its own. So a host forwards no packet to the port
+//! with a peer's forged address, nor one that masquerading has given its own.
+//!
 //! The VXLAN varies its source port with the inner flow, so each connection between containers would take two entries
 //! in the host's connection table. Its packets to and from peers are therefore not tracked.
 
@@ -26,8 +29,8 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::nft::Field::{Daddr, DaddrType, Dport, Iif, ReversePath, Saddr};
-use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, Table, TableId, Type};
+use crate::nft::Field::{Daddr, DaddrType, Dport, Iif, Mark, ReversePath, Saddr, SaddrType};
+use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Set, Table, TableId, Type};
 
 /// The id of the nftables table that guards the VXLAN's port.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft");
@@ -36,6 +39,8 @@ pub const ADMITTED: &str = "fast";
 
 /// `RTN_UNICAST`: the type of other hosts' addresses.
 const UNICAST: u32 = 1;
+/// The bit of the mark of a packet to the port that this host forwards.
+const FORWARDED: u32 = 0x0080_0000;
 /// The time for which a sender that passed the reverse path check is accepted without another check. A host that loses
 /// its admission is accepted for that long too, so it is short.
 const VERIFIED_SENDER_LIFETIME: Duration = Duration::from_secs(1);
@@ -80,11 +85,13 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
     let to_port = Rule::new().udp().eq(Dport, port);
     let from_peer = to_port.clone().in_set([Saddr(Ip::V4)], ADMITTED);
     let spoofed = to_port.clone().eq(ReversePath, 0_u32);
+    let forged = from_peer.clone().eq(ReversePath, 0_u32).drop();
     let mut input = match variant.check {
         SenderCheck::Cached => {
             let pair = [Saddr(Ip::V4), Iif];
             let types = pair.map(|field| field.kind());
             table.add_set("verified", Set::dynamic(types, VERIFIED_SENDER_LIFETIME, MAX_VERIFIED_SENDERS));
+            refuse_masqueraded(&mut table, &to_port, vec![forged]);
             vec![
                 // This rule need not look at the port: the chain accepts all other ports anyway.
                 Rule::new().in_set(pair, "verified").accept(),
@@ -95,7 +102,8 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
         SenderCheck::Prerouting => {
             // Packets for other hosts pass this hook too.
             let rule = spoofed.ne(DaddrType, UNICAST).drop();
-            table.add_chain("spoofed", Chain::filter(Hook::Prerouting, -200, [rule]));
+            table.add_chain("spoofed", Chain::filter(Hook::Prerouting, -200, [rule, forged]));
+            refuse_masqueraded(&mut table, &to_port, Vec::new());
             vec![from_peer.clone().accept()]
         }
         SenderCheck::Address => vec![from_peer.clone().accept()],
@@ -110,4 +118,15 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
         table.add_chain("untracked_out", Chain::filter(Hook::Output, -300, [to_peer.notrack()]));
     }
     table
+}
+
+/// Adds the chains that drop forwarded packets to the port if they would leave with an address of this host. The rules
+/// in `forward` come first.
+fn refuse_masqueraded(table: &mut Table, to_port: &Rule, mut forward: Vec<Rule>) {
+    forward.push(to_port.clone().set_mark_bits(FORWARDED));
+    table.add_chain("forwarded", Chain::filter(Hook::Forward, -200, forward));
+    let marked = to_port.clone().masked_ne(Mark, FORWARDED, 0);
+    let leave = [marked.clone().eq(SaddrType, LOCAL).drop(), marked.clear_mark_bits(FORWARDED)];
+    // Sources are translated at priority 100.
+    table.add_chain("masqueraded", Chain::filter(Hook::Postrouting, 200, leave));
 }
