@@ -19,6 +19,7 @@ use support::{ensure, eventually};
 use weft_linux::net::netns::{NetNs, run_in};
 
 use super::policies::{app_selector, apply};
+use super::yardstick::exceeds;
 
 /// The numbers of containers, services and policies that the bounds are for.
 pub(super) const FULL: u16 = 500;
@@ -27,10 +28,12 @@ pub(super) const AWAIT: &str = "await";
 /// The argument that makes this program run [`hold_in_all`].
 pub(super) const HOLD: &str = "hold";
 
-/// The time within which a drain must be in force in all containers.
-const MAX_DRAIN_SECONDS: f64 = 2.0;
-/// The processor time that an attach may cost another host.
-const MAX_ATTACH_MILLIS: f64 = 50.0;
+/// The time within which a drain must be in force in all containers, in process starts.
+const MAX_DRAIN: u32 = 2000;
+/// The processor time that a drain may cost another host, in process starts.
+const MAX_DRAIN_COST: u32 = 2000;
+/// The processor time that an attach may cost another host, in process starts.
+const MAX_ATTACH_COST: u32 = 50;
 
 const DRAINS: usize = 5;
 const IDLE_TIME: Duration = Duration::from_secs(20);
@@ -62,12 +65,15 @@ pub(super) fn measure(count: u16) -> (usize, Vec<String>) {
          (at most {slowest:.2} s) and costs it {cost:.0} ms of processor time, an attach elsewhere {attach:.0} ms; idle {idle:.1} %"
     );
 
-    let bounds = [
-        (slowest <= MAX_DRAIN_SECONDS, format!("a drain takes {slowest:.2} s")),
-        (attach < MAX_ATTACH_MILLIS, format!("an attach costs {attach:.0} ms")),
-    ];
-    let violations = bounds.iter().filter(|(holds, _)| !holds).map(|(_, what)| format!("{count} containers: {what}"));
-    (bounds.len(), violations.collect())
+    let checks = [
+        ("a drain", slowest, MAX_DRAIN),
+        ("the work for a drain", cost / 1000.0, MAX_DRAIN_COST),
+        ("the work for an attach", attach / 1000.0, MAX_ATTACH_COST),
+    ]
+    .map(|(what, seconds, limit)| {
+        exceeds(&format!("{count} containers: {what}"), Duration::from_secs_f64(seconds), limit)
+    });
+    (checks.len(), checks.into_iter().flatten().collect())
 }
 
 fn fill(lab: &Lab, count: u16) {

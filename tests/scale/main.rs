@@ -22,6 +22,7 @@ mod bounds;
 mod changes;
 mod names;
 mod policies;
+mod yardstick;
 
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
@@ -47,8 +48,8 @@ const CHURN_DURATION: Duration = Duration::from_secs(15);
 
 /// The bytes a second that an idle router may send to each neighbour.
 const MAX_IDLE_BYTES_PER_NEIGHBOUR: f64 = 200.0;
-/// The time within which all routers must know a new name or a relaunched router.
-const MAX_PROPAGATION_SECONDS: f64 = 5.0;
+/// The time within which all routers must know a new name or a relaunched router, in process starts.
+const MAX_PROPAGATION: u32 = 5000;
 /// The resident memory that a router may use.
 const MAX_MEMORY_MB: f64 = 60.0;
 
@@ -230,12 +231,8 @@ impl Row {
     /// Describes the bounds that did not hold, and the counts that are zero.
     fn violations(&self) -> Vec<String> {
         let per_neighbour = self.rest.bytes / f64::from(self.peers - 1);
-        let name = self.name.as_secs_f64();
-        let newcomer = self.newcomer.as_secs_f64();
-        let bounds: [_; BOUNDS] = [
+        let bounds = [
             ("bytes/s per neighbour at rest", per_neighbour, MAX_IDLE_BYTES_PER_NEIGHBOUR),
-            ("s until a name is known", name, MAX_PROPAGATION_SECONDS),
-            ("s until a router is known", newcomer, MAX_PROPAGATION_SECONDS),
             ("MB of memory", self.memory, MAX_MEMORY_MB),
         ];
         let counts: [_; COUNTS] = [
@@ -244,7 +241,15 @@ impl Row {
             ("gossip under churn", self.churn.gossip),
             ("memory", self.memory),
         ];
-        violations("routers", self.peers.into(), &bounds, &counts)
+        let mut found = violations("routers", self.peers.into(), &bounds, &counts);
+        for (what, time) in [("a name", self.name), ("a router", self.newcomer)] {
+            found.extend(yardstick::exceeds(
+                &format!("{} routers: spreading {what}", self.peers),
+                time,
+                MAX_PROPAGATION,
+            ));
+        }
+        found
     }
 }
 

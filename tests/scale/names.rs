@@ -6,15 +6,17 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use support::lab::Lab;
 
+use super::yardstick::exceeds;
+
 const NAMES: usize = 10_000;
 /// The number of times that a container is attached and detached.
 const ATTACHES: u32 = 20;
-/// The time within which a relaunched router must answer for all its names.
-const MAX_RESTART_SECONDS: f64 = 2.0;
-/// The event loop's time that one attach and the detach after it may cost.
-const MAX_ATTACH_MILLIS: f64 = 20.0;
+/// The time within which a relaunched router must answer for all its names, in process starts.
+const MAX_RESTART: u32 = 2000;
+/// The event loop's time that one attach and the detach after it may cost, in process starts.
+const MAX_ATTACH: u32 = 20;
 /// The same on a host with a certificate, which hashes all its names to sign each change.
-const MAX_SIGNED_ATTACH_MILLIS: f64 = 30.0;
+const MAX_SIGNED_ATTACH: u32 = 30;
 
 /// Measures and prints the cost of a restart and of an attach. Returns the number of checks, and the violated bounds.
 pub(super) fn measure(has_certificate: bool) -> (usize, Vec<String>) {
@@ -22,9 +24,9 @@ pub(super) fn measure(has_certificate: bool) -> (usize, Vec<String>) {
     lab.ok("host1", &["weft", "launch"]);
     let (case, max_attach) = if has_certificate {
         lab.invite(&[]);
-        (format!("{NAMES} signed names"), MAX_SIGNED_ATTACH_MILLIS)
+        (format!("{NAMES} signed names"), MAX_SIGNED_ATTACH)
     } else {
-        (format!("{NAMES} names"), MAX_ATTACH_MILLIS)
+        (format!("{NAMES} names"), MAX_ATTACH)
     };
     lab.ok("host1", &["weft", "dns-add", "10.99.0.1", "--name", "name0"]);
     lab.ok("host1", &["weft", "stop"]);
@@ -34,24 +36,20 @@ pub(super) fn measure(has_certificate: bool) -> (usize, Vec<String>) {
     lab.ok("host1", &["weft", "launch"]);
     let last = format!("name{}", NAMES - 1);
     lab.ok("host1", &["weft", "dns-lookup", &last]);
-    let restart = started.elapsed().as_secs_f64();
+    let restart = started.elapsed();
 
     let before = event_loop_time(&lab);
     for _ in 0..ATTACHES {
         lab.ok("host1", &["weft", "attach", "netns:c1"]);
         lab.ok("host1", &["weft", "detach", "netns:c1"]);
     }
-    let attach = (event_loop_time(&lab) - before).as_secs_f64() * 1000.0 / f64::from(ATTACHES);
-    println!("{case} on one host: launched anew in {restart:.2} s, {attach:.1} ms of the event loop for an attach");
-    let bounds = [
-        (restart, MAX_RESTART_SECONDS, "s until it is launched anew"),
-        (attach, max_attach, "ms of the event loop for an attach"),
+    let attach = (event_loop_time(&lab) - before) / ATTACHES;
+    println!("{case} on one host: launched anew in {restart:.2?}, {attach:.1?} of the event loop for an attach");
+    let checks = [
+        exceeds(&format!("{case}: a launch"), restart, MAX_RESTART),
+        exceeds(&format!("{case}: an attach"), attach, max_attach),
     ];
-    let violations = bounds
-        .iter()
-        .filter(|(value, limit, _)| value > limit)
-        .map(|(value, limit, what)| format!("{case}: {value:.2} {what}, but at most {limit} are allowed"));
-    (bounds.len(), violations.collect())
+    (checks.len(), checks.into_iter().flatten().collect())
 }
 
 /// Writes the names into the state of host 1, whose router is stopped.

@@ -11,12 +11,14 @@ use support::{ensure, eventually};
 
 use super::SETTLE_TIME;
 
+use super::yardstick::exceeds;
+
 /// The number of containers, half of them on each host, and of policies. The first two containers are the stream's
 /// ends.
 const COUNT: usize = 1000;
 const ROUNDS: usize = 3;
-/// The time within which a changed policy must be in force.
-const MAX_DELAY_SECONDS: f64 = 2.0;
+/// The time within which a changed policy must be in force, in process starts.
+const MAX_DELAY: u32 = 2000;
 /// The share of its throughput without policies that a stream must keep.
 const MIN_THROUGHPUT_SHARE: f64 = 0.95;
 
@@ -45,12 +47,11 @@ pub(super) fn measure() -> (usize, Vec<String>) {
         "{COUNT} policies and containers: a change is in force after {delay:.2} s, throughput is {share:.2} of that without"
     );
 
-    let bounds = [
-        (delay <= MAX_DELAY_SECONDS, format!("a change takes {delay:.2} s")),
-        (share >= MIN_THROUGHPUT_SHARE, format!("{share:.2} of the throughput is left")),
+    let checks = [
+        exceeds(&format!("{COUNT} policies: a change"), Duration::from_secs_f64(delay), MAX_DELAY),
+        (share < MIN_THROUGHPUT_SHARE).then(|| format!("{COUNT} policies: {share:.2} of the throughput is left")),
     ];
-    let violations = bounds.iter().filter(|(holds, _)| !holds).map(|(_, what)| format!("{COUNT} policies: {what}"));
-    (bounds.len(), violations.collect())
+    (checks.len(), checks.into_iter().flatten().collect())
 }
 
 /// Launches the routers and attaches all containers, number N with the label `app=aN`. Returns the address of the
