@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
+use weft_wire::NetworkKey;
 
 /// The response to `GET /paths/{host}`: the route to a host, and the paths of the direct link with it. Costs are in
 /// milliseconds.
@@ -19,6 +20,9 @@ pub struct HostPaths {
     pub link_cost: Option<u32>,
     /// The paths of the direct link, the best first; empty if the host is not a neighbour.
     pub paths: Vec<Path>,
+    /// The networks whose frames to the host take the fast datapath, in clear; empty from a router before 0.5.0.
+    #[serde(default)]
+    pub fastdp_networks: Vec<NetworkKey>,
 }
 
 /// One address of a neighbour with one transport. Only a working path has measurements.

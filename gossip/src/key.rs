@@ -9,6 +9,7 @@
 //!  mac/<network>/<mac>              registered=0|1 addresses=a,b
 //!  groups                           macs=a,b
 //!  net/<network>                    (empty)
+//!  fastdp/<network>                 (empty)
 //!  password/<id>                    since=.. key=<hex>, without a key once it is removed
 //!  policy/<namespace/name>          since=.. manifest=<json> after=a,b, without a manifest once it is removed
 //!  gateway/<name>                   the same
@@ -82,6 +83,8 @@ pub enum Entry {
     Groups(Groups),
     /// A non-default network that the peer's containers are in.
     Network(NetworkKey),
+    /// A non-default network whose frames the peer's kernel accepts on the fast datapath.
+    FastNetwork(NetworkKey),
     /// A cluster password that the peer knows, with its id of eight hex digits.
     Password(String, PasswordEntry),
     /// The peer's revision of a cluster-wide object, with the object's kind and name.
@@ -162,6 +165,8 @@ pub enum Topic {
     Groups,
     /// A non-default network that the peer's containers are in.
     Network(NetworkKey),
+    /// A non-default network that the peer has on the fast datapath.
+    FastNetwork(NetworkKey),
     /// The cluster password with this id.
     Password(String),
     /// The cluster-wide object of this kind and name.
@@ -221,6 +226,7 @@ impl Entry {
             }
             Self::Mac(network, mac, _) => Topic::Mac(*network, *mac),
             Self::Network(network) => Topic::Network(network.clone()),
+            Self::FastNetwork(network) => Topic::FastNetwork(network.clone()),
             Self::Password(id, _) => Topic::Password(id.clone()),
             Self::Shared(kind, id, _) => Topic::Shared(*kind, id.clone()),
             Self::Container(id, _) => Topic::Container(id.clone()),
@@ -281,6 +287,7 @@ impl Entry {
             }
             Topic::Mac(network, mac) => Self::Mac(network, mac, Binding::parse(&fields)?),
             Topic::Network(network) => Self::Network(network),
+            Topic::FastNetwork(network) => Self::FastNetwork(network),
             Topic::Password(id) => Self::Password(id, PasswordEntry::parse(&fields)?),
             Topic::Shared(kind, id) => Self::Shared(kind, id, Revision::parse(&fields)?),
             Topic::Container(id) => Self::Container(id, ContainerEntry::parse(&fields)?),
@@ -312,7 +319,7 @@ impl Entry {
             Self::Link(_, link) => link.to_string(),
             Self::Ring(_, digest) => format!("digest={digest}"),
             Self::Name { primary: true, .. } => "primary=1".to_owned(),
-            Self::Name { .. } | Self::Network(_) | Self::Ingress(_) => String::new(),
+            Self::Name { .. } | Self::Network(_) | Self::FastNetwork(_) | Self::Ingress(_) => String::new(),
             Self::Declared(_, record) | Self::ProjectNetwork(_, record) | Self::ComposeService(_, record) => {
                 format!("record={}", escape(record))
             }
@@ -343,6 +350,7 @@ impl Topic {
             }
             Self::Mac(network, mac) => format!("mac/{network}/{mac}"),
             Self::Network(network) => format!("net/{}", escape(&network.to_string())),
+            Self::FastNetwork(network) => format!("fastdp/{}", escape(&network.to_string())),
             Self::Password(id) => format!("password/{}", escape(id)),
             Self::Shared(kind, id) => format!("{}/{}", kind.label(), escape(id)),
             Self::Container(id) => format!("container/{}", escape(id)),
@@ -375,7 +383,8 @@ impl Topic {
             "ring" => unescape(rest).map(Self::Ring),
             "name" => Self::parse_name(rest),
             "mac" => Self::parse_mac(rest),
-            "net" => Self::parse_network(rest),
+            "net" => Self::parse_network(rest).map(Self::Network),
+            "fastdp" => Self::parse_network(rest).map(Self::FastNetwork),
             "password" => Self::parse_password(rest),
             "container" => unescape(rest).map(Self::Container),
             "labels" => Some(Self::WantedLabels),
@@ -403,10 +412,9 @@ impl Topic {
         }
     }
 
-    /// Parses the rest of a `net/` key. The default network is rejected: every peer has it, so it is never published.
-    fn parse_network(rest: &str) -> Option<Self> {
-        let network = unescape(rest)?.parse().ok()?;
-        if network == NetworkKey::Default { None } else { Some(Self::Network(network)) }
+    /// Parses the network in a key. The default network is rejected: every peer has it, so it is never published.
+    fn parse_network(rest: &str) -> Option<NetworkKey> {
+        unescape(rest)?.parse().ok().filter(|network| *network != NetworkKey::Default)
     }
 
     fn parse_password(rest: &str) -> Option<Self> {

@@ -245,6 +245,7 @@ pub(crate) fn mesh(settings: &Settings, password: bool) -> Result<MeshConfig, Co
         trusted,
         trusted_subnets,
         ciphers: settings.ciphers.clone(),
+        fast_networks: settings.fastdp_networks.clone(),
         fast_port: (!settings.no_fastdp).then_some(fast_port),
         mtu: settings.mtu,
         mac_gossip: !settings.no_mac_gossip,

@@ -8,9 +8,10 @@ use super::{Daemon, Handle};
 use crate::{config, log};
 
 /// The settings that can change without a restart, each with the peer's name for it if it concerns the peer.
-const RELOADABLE: [(&str, Option<Changed>); 5] = [
+const RELOADABLE: [(&str, Option<Changed>); 6] = [
     ("advertise-address", Some(Changed::Advertised)),
     ("conn-limit", Some(Changed::ConnLimit)),
+    ("fastdp-networks", Some(Changed::FastNetworks)),
     ("log-level", None),
     ("peers", Some(Changed::Targets)),
     ("trusted-subnets", Some(Changed::Trusted)),

@@ -6,13 +6,14 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::Instant;
-use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Router};
+use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Report, Router};
 use weft_api::roster::{HostRole, ListedHost};
 use weft_api::types::Connect;
-use weft_wire::PeerName;
+use weft_wire::{NetworkKey, PeerName};
 
 use super::admin::span;
 use super::host_paths::{self, PathsArgs};
+use super::network;
 use super::revoke::{self, RevokeArgs};
 use crate::caller::{Caller, CommandResult};
 use crate::commands::launch::greeting::{is_named, outcomes};
@@ -101,6 +102,9 @@ pub(super) async fn run(caller: &mut Caller, command: HostCommand) -> CommandRes
     }
 }
 
+/// The name of the fast datapath as a transport.
+const FASTDP: &str = "fastdp";
+
 /// A row of `weft host list`: a host, or a target that has not answered yet.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Host {
@@ -112,6 +116,12 @@ pub(super) struct Host {
     address: Option<String>,
     /// The transport of frames to the host: `encrypted`, `encrypted over TCP`, `fastdp` or `via HOST`.
     transport: Option<String>,
+    /// The networks that take the fast datapath to the host.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fastdp_networks: Vec<String>,
+    /// The networks of both hosts that stay encrypted beside the fast datapath.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    encrypted_networks: Vec<String>,
     rtt_us: Option<u64>,
     mtu: Option<u16>,
     version: Option<String>,
@@ -136,15 +146,31 @@ struct Record {
 }
 
 pub(super) async fn list(caller: &mut Caller) -> CommandResult {
-    let hosts = with_roster(&caller.client, &caller.client.status().await?.router).await?;
+    let hosts = with_roster(&caller.client, &caller.client.status().await?).await?;
     caller.list(&hosts, &table(&hosts))
 }
 
 /// Returns a row for each host that the router knows or the roster lists.
-pub(super) async fn with_roster(client: &weft_api::Client, router: &Router) -> anyhow::Result<Vec<Host>> {
-    let mut hosts = hosts(router);
+pub(super) async fn with_roster(client: &weft_api::Client, report: &Report) -> anyhow::Result<Vec<Host>> {
+    let mut hosts = hosts(&report.router);
+    for host in &mut hosts {
+        if let Some(id) = host.id.filter(|_| host.transport.as_deref() == Some(FASTDP)) {
+            let in_clear = fastdp_networks(client, id).await;
+            let shared = report.networks.iter().filter(|found| found.bridge.is_some() && found.peers.contains(&id));
+            let encrypted = shared.map(|found| &found.key).filter(|key| !in_clear.contains(key));
+            host.encrypted_networks = encrypted.map(network::name).collect();
+            host.fastdp_networks = in_clear.iter().map(network::name).collect();
+        }
+    }
     add_roster(&mut hosts, client.roster().await?.hosts);
     Ok(hosts)
+}
+
+/// Returns the networks that take the fast datapath to a host which is reached that way. An older router does not tell,
+/// and has only the default one there.
+pub(super) async fn fastdp_networks(client: &weft_api::Client, host: PeerName) -> Vec<NetworkKey> {
+    let told = client.paths(&host.to_string()).await.map(|paths| paths.fastdp_networks);
+    told.ok().filter(|networks| !networks.is_empty()).unwrap_or_else(|| vec![NetworkKey::Default])
 }
 
 /// Adds each host's roster record to its row, and adds a row for each host that only the roster lists.
@@ -216,14 +242,14 @@ fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
         mtu: live.and_then(|live| live.mtu),
         version: router.peers.iter().find(|peer| peer.name == id).and_then(|peer| peer.version.clone()),
         note: best.map(|connection| connection.info.clone()).filter(|info| !info.is_empty()),
-        record: None,
+        ..Host::default()
     }
 }
 
 /// Returns the name of the transport of an established connection.
 pub(super) fn transport(connection: &Connection) -> &'static str {
     match connection.overlay {
-        Some(Overlay::Fastdp) => "fastdp",
+        Some(Overlay::Fastdp) => FASTDP,
         Some(Overlay::Udp) | None if connection.over_tcp => "encrypted over TCP",
         Some(Overlay::Udp) | None => "encrypted",
     }
@@ -252,7 +278,7 @@ pub(super) fn table(hosts: &[Host]) -> Table {
             let scope = host.record.as_ref().map(|record| record.namespaces.join(","));
             cells.push(or_dash(scope.filter(|scope| !scope.is_empty())));
         }
-        (cells, absence(host).into_iter().chain(host.note.clone()).collect())
+        (cells, [absence(host), networks_in_clear(host), host.note.clone()].into_iter().flatten().collect())
     });
 
     const HEADINGS: &[&str] =
@@ -265,6 +291,18 @@ pub(super) fn table(hosts: &[Host]) -> Table {
         7
     };
     Table::with_notes(&HEADINGS[..columns], rows)
+}
+
+/// Says which networks take the fast datapath to a host, unless the two hosts share only the default one.
+fn networks_in_clear(host: &Host) -> Option<String> {
+    let in_clear = format!("unencrypted: {}", host.fastdp_networks.join(", "));
+    if host.encrypted_networks.is_empty() {
+        return (host.fastdp_networks.len() > 1).then_some(in_clear);
+    }
+    Some(format!(
+        "{in_clear}; encrypted: {} (not in --fastdp-networks of both hosts)",
+        host.encrypted_networks.join(", ")
+    ))
 }
 
 /// Says for how long a host of the roster has been down, with its id, which tells it from a namesake.

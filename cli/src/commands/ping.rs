@@ -18,8 +18,8 @@ use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Report};
 use weft_api::service::Protocol;
 use weft_api::survey::Place;
 use weft_linux::container::poller::Poller;
-use weft_wire::PeerName;
 use weft_wire::frame::ETHERNET_HEADER;
+use weft_wire::{NetworkKey, PeerName};
 
 use super::{host, network};
 use crate::caller::{Caller, CommandResult};
@@ -120,7 +120,7 @@ pub(super) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
             return Ok(vec![Pong {
                 address: None,
                 host: report.router.host_name(peer),
-                path: path(report, peer, reach)?,
+                path: path(report, peer, reach, true)?,
                 answer_us: None,
                 full_frame_us: None,
                 mtu: report.network.mtu,
@@ -152,7 +152,9 @@ pub(super) async fn container(client: &Client, report: &Report, place: &Place) -
     let address = place.address;
     let host = place.nickname.clone();
     let mtu = report.network.mtu;
-    let path = path(report, place.peer, place.reachable)?;
+    let may_be_fast = place.network == NetworkKey::Default
+        || host::fastdp_networks(client, place.peer).await.contains(&place.network);
+    let path = path(report, place.peer, place.reachable, may_be_fast)?;
     let Some(bridge) = &place.bridge else {
         let network = network::name(&place.network);
         bail!(
@@ -192,7 +194,7 @@ async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Er
     // The router may have noticed more by now.
     let report = client.status().await?;
     let known = report.router.hosts().find(|(id, ..)| *id == place.peer);
-    path(&report, place.peer, known.map_or(Reach::Unreachable, |(.., reach)| reach))?;
+    path(&report, place.peer, known.map_or(Reach::Unreachable, |(.., reach)| reach), false)?;
     Ok(match inspected {
         Ok(_) => {
             let port = report.router.port;
@@ -204,11 +206,11 @@ async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Er
     })
 }
 
-/// Describes the path to a host.
+/// Describes the path to a host, for a network that `may_be_fast` or else stays off the fast datapath.
 ///
 /// # Errors
 /// The host is unreachable.
-fn path(report: &Report, peer: PeerName, reach: Reach) -> anyhow::Result<Path> {
+fn path(report: &Report, peer: PeerName, reach: Reach, may_be_fast: bool) -> anyhow::Result<Path> {
     let router = &report.router;
     let links = |to: PeerName| router.connections.iter().filter(move |c| c.peer == Some(to));
     let (mut text, mut way, next_hop) = match reach {
@@ -227,11 +229,13 @@ fn path(report: &Report, peer: PeerName, reach: Reach) -> anyhow::Result<Path> {
 
     let is_up = |link: &&Connection| link.state == ConnectionState::Established;
     if let Some(link) = next_hop.and_then(|hop| links(hop).find(is_up)) {
-        text += &format!(", {}", host::transport(link));
-        way += match link.overlay {
-            Some(Overlay::Fastdp) => ", by the kernel (fastdp)",
-            Some(Overlay::Udp) | None => ", encrypted",
+        let (transport, manner) = match link.overlay {
+            Some(Overlay::Fastdp) if may_be_fast && reach == Reach::Direct => ("fastdp", "by the kernel (fastdp)"),
+            Some(Overlay::Fastdp) => ("encrypted", "encrypted"),
+            Some(Overlay::Udp) | None => (host::transport(link), "encrypted"),
         };
+        text += &format!(", {transport}");
+        way += &format!(", {manner}");
         if let Some(rtt) = link.rtt_us.map(ms) {
             text += &format!(", rtt {rtt}");
             way += &format!(", {rtt} away");
@@ -264,7 +268,7 @@ mod tests {
     fn path_description_matches_the_reachability_of_each_host() {
         let report = busy();
         for (peer, nickname, reach) in report.router.hosts() {
-            match (reach, path(&report, peer, reach)) {
+            match (reach, path(&report, peer, reach, true)) {
                 (Reach::Us, Ok(path)) => assert_eq!(path.way, "on this host"),
                 (Reach::Direct, Ok(path)) => assert!(path.way.starts_with("direct"), "{path:?}"),
                 (Reach::Via(_), Ok(path)) => {

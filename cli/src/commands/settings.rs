@@ -40,7 +40,7 @@ enum SettingsCommand {
 /// Arguments of `settings set`.
 #[derive(Debug, Clone, Args)]
 pub struct SetArgs {
-    /// advertise-address, conn-limit, log-level, peers or trusted-subnets
+    /// advertise-address, conn-limit, fastdp-networks, log-level, peers or trusted-subnets
     #[arg(value_name = "SETTING")]
     name: String,
     /// New value, written as for `weft launch`

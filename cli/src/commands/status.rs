@@ -50,7 +50,7 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Comma
     let shown = match part {
         None if weave::is_called_as_weave() => output.show(&report, |report, _| weave::status::overview(report)),
         None if output.is_terminal() && !output.is_json() => {
-            let hosts = host::table(&host::with_roster(&caller.client, router).await?).text(true);
+            let hosts = host::table(&host::with_roster(&caller.client, &report).await?).text(true);
             output.show(&report, |report, paint| status::terminal::overview(report, &hosts, paint))
         }
         None => output.show(&report, |report, paint| status::overview(report, paint)),

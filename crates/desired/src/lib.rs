@@ -29,7 +29,9 @@ use std::sync::Arc;
 pub use by_host::ByHost;
 pub use flows::HostFlows;
 pub use gateway::GatewayRules;
-pub use parts::{ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement};
+pub use parts::{
+    ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement, vxlan_beside,
+};
 pub use policy::PolicyRules;
 pub use report::{
     Applied, GatewayFault, GatewayStatus, InterfaceAddresses, OtherLink, Ports, ReconcileFault, Report, Subject,
@@ -65,7 +67,7 @@ pub struct Desired {
     pub links: Versioned<Links>,
     /// The rules that let frames through the host's packet filter, and the rules of an exposed host.
     pub filter: Versioned<HostFilter>,
-    /// The VXLAN, and the table that guards its port.
+    /// The VXLANs, and the table that guards their port.
     pub fast_datapath: Versioned<FastDatapath>,
     /// The inputs of the nftables table that enforces network policies.
     pub policies: Versioned<PolicyRules>,

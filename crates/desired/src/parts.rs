@@ -52,13 +52,20 @@ pub struct HostFilter {
     pub exposed: Option<Exposed>,
 }
 
-/// The desired state of the VXLAN, which exists only while some host is admitted and the guard of its port is in place.
+/// The desired state of the VXLANs, which exist only while some host is admitted and the guard of their port is in place.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FastDatapath {
-    /// True if the fast datapath is enabled. If not, the VXLAN of an earlier run is removed at once, not adopted.
+    /// True if the fast datapath is enabled. If not, the VXLANs of an earlier run are removed at once, not adopted.
     pub is_enabled: bool,
-    /// The addresses of the hosts that may send to the VXLAN's port.
+    /// The addresses of the hosts that may send to the VXLANs' port.
     pub admitted: BTreeSet<Ipv4Addr>,
+    /// The networks that get a VXLAN beside the default one, each with its number.
+    pub networks: BTreeMap<NetworkKey, Network>,
+}
+
+/// Returns the name of the VXLAN of a network other than the default one, from the name of weft's bridge for it.
+pub fn vxlan_beside(own_bridge: &str) -> String {
+    format!("{own_bridge}v")
 }
 
 /// The desired state of one gateway for which this host is a candidate.
@@ -119,7 +126,7 @@ pub enum Placement {
         /// True if an earlier run's entry on the VXLAN stays, because the peer's datapath is not decided yet.
         may_adopt: bool,
     },
-    /// The frames go through the VXLAN, or to the router while that is not possible.
+    /// The frames go through the network's VXLAN, or to the router while that is not possible.
     Vxlan {
         /// The underlay address and VXLAN port of the peer.
         to: (Ipv4Addr, u16),

@@ -31,6 +31,8 @@ pub enum Report {
     Gateways(BTreeMap<String, GatewayStatus>),
     /// The number of the port behind which a bridge has learned a MAC that the peer asked about.
     Learned(NetworkKey, MacAddr, Option<u32>),
+    /// The networks whose VXLANs accept frames.
+    Vxlans(BTreeSet<NetworkKey>),
     /// A frame from the VXLAN that looks like a probe.
     VxlanProbe(Vec<u8>),
     /// The fill level of a connection tracking table, in percent.

@@ -10,7 +10,7 @@ use weft_ipam::{BootstrapMode, LeaseTimes, SafetyRules, Subnet};
 use weft_router::{Identity, NetworkSettings, Psk, Target};
 use weft_trust::{Subject, Verify};
 use weft_wire::control::{PathOptions, Suite};
-use weft_wire::{Nickname, PeerName, PeerUid};
+use weft_wire::{NetworkPattern, Nickname, PeerName, PeerUid};
 
 use crate::Failure;
 
@@ -75,6 +75,8 @@ pub struct MeshConfig {
     pub trusted_subnets: Vec<Subnet>,
     /// The ciphers in order of preference.
     pub ciphers: Vec<Suite>,
+    /// The networks that may take the fast datapath, beside the default one.
+    pub fast_networks: Vec<NetworkPattern>,
     /// The port of the fast datapath, unless it is switched off.
     pub fast_port: Option<u16>,
     /// The MTU of containers' interfaces.

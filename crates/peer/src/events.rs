@@ -15,7 +15,7 @@ use weft_router::frames::macs::local::Port;
 use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
 use weft_wire::resolution::announcement;
-use weft_wire::{Nickname, PeerName};
+use weft_wire::{NetworkKey, Nickname, PeerName};
 
 use crate::admission::Admission;
 use crate::discovery::Discovery;
@@ -240,6 +240,10 @@ impl Peer {
                     self.mesh.handle_port((number, mac), port.map(Port), at);
                 }
             }
+            Report::Vxlans(networks) => {
+                self.datapaths.networks.set_devices(networks);
+                self.derive_fast_datapath(now);
+            }
             Report::VxlanProbe(frame) => self.mesh.router.handle_vxlan_probe(&frame, at),
         }
     }
@@ -269,6 +273,10 @@ impl Peer {
             Setting::ConnLimit => {
                 config.conn_limit = new.conn_limit;
                 self.mesh.router.set_conn_limit(new.conn_limit, at);
+            }
+            Setting::FastNetworks => {
+                config.fast_networks = new.fast_networks;
+                self.derive_fast_datapath(now);
             }
             Setting::Targets => {
                 let mut removed = std::mem::replace(&mut config.targets, new.targets.clone());
@@ -356,15 +364,30 @@ impl Peer {
     /// Updates the bridge's entry for a MAC, if this host is in the MAC's network.
     pub(crate) fn place(&mut self, key: Key) {
         let (number, mac) = key;
-        let placement = self.datapaths.place(key, &self.mesh);
-        if let (Some(network), Some(placement)) = (self.networks.key(number), placement) {
+        let network = self.networks.key(number);
+        let placement = self.datapaths.place(key, network, &self.mesh);
+        if let (Some(network), Some(placement)) = (network, placement) {
             self.effects.push_back(Effect::Place(network.clone(), mac, placement));
+        }
+    }
+
+    /// Updates the bridge's entries for the remote MACs of a network, if this host is in it.
+    pub(crate) fn place_network(&mut self, network: &NetworkKey) {
+        let number = self.networks.bridge(network).and(self.networks.numbers().number(network));
+        let remote = self.mesh.macs().table().iter().filter(|entry| entry.location.peer().is_some());
+        let macs = remote.filter(|entry| Some(entry.network) == number).map(|entry| (entry.network, entry.mac));
+        for key in macs.collect::<Vec<_>>() {
+            self.place(key);
         }
     }
 
     fn on_published(&mut self, peer: PeerName, entry: Entry, now: Now) {
         match entry {
             Entry::Network(key) => self.networks.add_peer(peer, &key),
+            Entry::FastNetwork(key) => {
+                self.datapaths.networks.add_remote(peer, key.clone());
+                self.place_network(&key);
+            }
             Entry::Grant(grant) => self.trust.handle_grant(*grant, self.config.verify),
             Entry::Trust(entry) => {
                 if entry.is_leaving {
@@ -409,6 +432,10 @@ impl Peer {
     fn on_withdrawn(&mut self, peer: PeerName, entry: Entry, now: Now) {
         match entry {
             Entry::Network(key) => self.networks.remove_peer(peer, &key),
+            Entry::FastNetwork(key) => {
+                self.datapaths.networks.remove_remote(peer, &key);
+                self.place_network(&key);
+            }
             Entry::Trust(_) => self.trust.set_peer(peer, None, now.instant),
             Entry::Password(id, _) => self.passwords.handle_withdrawn(peer, &id),
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),

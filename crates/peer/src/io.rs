@@ -133,6 +133,8 @@ pub enum Setting {
     Advertised,
     /// The connection limit: [`MeshConfig::conn_limit`].
     ConnLimit,
+    /// The networks on the fast datapath: [`MeshConfig::fast_networks`].
+    FastNetworks,
     /// The peers to dial: [`MeshConfig::targets`].
     Targets,
     /// The trusted subnets: [`MeshConfig::trusted`].

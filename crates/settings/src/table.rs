@@ -180,6 +180,11 @@ const CONNECTIONS: &[Definition] = &[
             "The default is all that are fast on this host, ordered by a measurement at startup. Two hosts use the \
              one that ranks highest with both.",
         ),
+    Definition::value("fastdp-networks", "NAME,...", Syntax::Plain)
+        .variable("WEFT_FASTDP_NETWORKS")
+        .arity(Arity::List)
+        .help("Networks beside the default one whose traffic goes unencrypted on trusted subnets, or `all`")
+        .details("Two hosts must both list a network. `weft network list` shows the names, such as shop_default."),
     Definition::value("fastdp-port", "PORT", Syntax::Plain)
         .variable("WEFT_FASTDP_PORT")
         .default("6784")

@@ -50,7 +50,7 @@ pub use error::Malformed;
 pub use frame::{Frame, Network};
 pub use mac::{MacAddr, ParseMacError};
 pub use mask::{masked, masked_v4, masked_v6};
-pub use network::{Label, NetworkKey, NetworkKeyError};
+pub use network::{Label, NetworkKey, NetworkKeyError, NetworkPattern};
 pub use peer::{Nickname, ParsePeerNameError, PeerName, PeerUid};
 pub use protocol::Protocol;
 pub use subnet::{PrefixFault, Subnet, SubnetError, UnfitRange};

@@ -27,6 +27,15 @@ pub enum NetworkKey {
     Swarm(Label),
 }
 
+/// One item of a user's list of networks: `all`, or a network's name or key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NetworkPattern {
+    /// Every network, also those that are created later.
+    All,
+    /// One network.
+    Key(NetworkKey),
+}
+
 /// A name or id in a key: letters, digits, `.`, `_` and `-`, at most [`Label::MAX`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(String);
@@ -84,6 +93,24 @@ impl NetworkKey {
         } else {
             Err(NetworkKeyError::Subnet(format!("{first}/{prefix}")))
         }
+    }
+}
+
+impl NetworkPattern {
+    /// Returns whether the pattern stands for this network.
+    pub fn matches(&self, key: &NetworkKey) -> bool {
+        match self {
+            Self::All => true,
+            Self::Key(own) => own == key,
+        }
+    }
+}
+
+impl FromStr for NetworkPattern {
+    type Err = NetworkKeyError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "all" { Ok(Self::All) } else { NetworkKey::from_user_input(text).map(Self::Key) }
     }
 }
 

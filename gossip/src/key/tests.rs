@@ -197,6 +197,7 @@ fn entry() -> impl Strategy<Value = Entry> {
         ("\\PC{0,60}", "\\PC{0,40}", any::<IpAddr>())
             .prop_map(|(fqdn, container, addr)| { Entry::Name { fqdn, container, addr, primary: addr.is_ipv4() } }),
         mac_entry(),
+        "name:[a-z0-9._-]{1,64}".prop_map(|key| Entry::FastNetwork(key.parse().unwrap())),
         "(name|swarm):[a-z0-9._-]{1,64}|subnet:10\\.[1-9]\\.0\\.0/16"
             .prop_map(|key| Entry::Network(key.parse().unwrap())),
         ("[0-9a-f]{8}", proptest::option::of("[0-9a-f]{64}"), any::<u64>()).prop_map(|(id, key, since)| {

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use support::bed::INTERNET;
+use support::bed::{Bed, INTERNET};
 
 use super::{SERVER, address, create_line, inside, isolate, joined_hosts, serve};
 use crate::groups::{Member, assert_each_receives_only_its_own_network};
@@ -10,31 +10,34 @@ use crate::projects::wait_for_text;
 
 #[test]
 fn policies_hold_between_hosts_and_towards_the_outside_and_dockers_ports_stay_open() {
-    let bed = joined_hosts();
-    let web = serve(&bed, "node01", "web", "-p 8080:80 -l weft.service=app -l weft.service.ports=80");
-    serve(&bed, "node01", "near", "");
-    serve(&bed, "node02", "db", "");
-    serve(&bed, "node02", "proxy", "");
+    assert_policies_hold(&joined_hosts());
+}
+
+pub(super) fn assert_policies_hold(bed: &Bed) {
+    let web = serve(bed, "node01", "web", "-p 8080:80 -l weft.service=app -l weft.service.ports=80");
+    serve(bed, "node01", "near", "");
+    serve(bed, "node02", "db", "");
+    serve(bed, "node02", "proxy", "");
     bed.wait_for_ping("node01", "web", INTERNET);
     let [from, to] = ["proxy", "db"].map(|role| format!("[podSelector: {{matchLabels: {{role: {role}}}}}]"));
-    isolate(&bed, "web", &format!("ingress: [from: {from}], egress: [to: {to}]"));
+    isolate(bed, "web", &format!("ingress: [from: {from}], egress: [to: {to}]"));
 
-    wait_for_text(&bed, "node01", &format!("weft trace web {INTERNET}:80"), "denied by egress of default/web");
+    wait_for_text(bed, "node01", &format!("weft trace web {INTERNET}:80"), "denied by egress of default/web");
     assert!(bed.ping("node01", "web", INTERNET).is_err());
     assert!(bed.ping("node01", "web", "proxy").is_err());
     assert!(bed.ping("node01", "near", "web").is_err());
     assert!(bed.ping("node02", "db", "web").is_err());
     bed.wait_for_ping("node01", "web", "db");
-    wait_for_text(&bed, "node02", "docker exec proxy timeout 2 wget -qO- app", "web");
-    wait_for_text(&bed, "node02", "weft trace db app:80", "denied by ingress of default/web");
+    wait_for_text(bed, "node02", "docker exec proxy timeout 2 wget -qO- app", "web");
+    wait_for_text(bed, "node02", "weft trace db app:80", "denied by ingress of default/web");
     assert_eq!(bed.sh("node02", "curl -sm5 node01:8080"), "web\n");
     assert_eq!(bed.sh("node01", &format!("curl -sm5 127.0.0.1:8080 {web}")), "web\nweb\n");
-    wait_for_text(&bed, "node01", "weft check", "all is well");
+    wait_for_text(bed, "node01", "weft check", "all is well");
 
     // Neither the gateway nor another container's address leads past the policy.
     bed.sh("node01", &format!("{} ip route add {web} via 172.16.4.1", inside("near")));
     assert!(bed.ping("node01", "near", &web).is_err());
-    let proxy = address(&bed, "node02", "proxy");
+    let proxy = address(bed, "node02", "proxy");
     let near = inside("near");
     bed.sh("node01", &format!("{near} ip route del {web}; {near} ip address add {proxy}/32 dev eth0"));
     let received = "docker exec web grep -A1 ^Icmp: /proc/net/snmp";

@@ -9,13 +9,16 @@ use crate::projects::wait_for_text;
 
 #[test]
 fn another_hosts_container_reaches_neither_this_host_nor_anything_behind_it() {
-    let bed = joined_hosts();
-    serve(&bed, "node01", "web", "");
-    serve(&bed, "node02", "intruder", "");
+    assert_host_is_closed(&joined_hosts());
+}
+
+pub(super) fn assert_host_is_closed(bed: &Bed) {
+    serve(bed, "node01", "web", "");
+    serve(bed, "node02", "intruder", "");
     // The first host also gets an address of its own in the network, and a machine that is plugged into its bridge.
     bed.sh("node01", "weft service add www --label role=web --port 80 --publish 8001:80");
-    wait_for_text(&bed, "node02", "curl -sm2 node01:8001", "web");
-    let bridge = bridge(&bed, "node01");
+    wait_for_text(bed, "node02", "curl -sm2 node01:8001", "web");
+    let bridge = bridge(bed, "node01");
     bed.sh(
         "node01",
         &format!(

@@ -1,6 +1,7 @@
 //! Networks on Docker's own bridges, which weft joins. `comparison` and `hardened` compare them with plain Docker.
 
 mod crowd;
+mod fast;
 mod features;
 mod guards;
 mod restarts;

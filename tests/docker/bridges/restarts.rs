@@ -24,21 +24,24 @@ mod timed {
 
 #[test]
 fn containers_are_back_with_their_policies_after_each_restart() {
-    let mut bed = joined_hosts();
-    start_containers(&bed);
+    assert_containers_come_back(&mut joined_hosts(), "");
+}
 
-    bed.sh(HOST, "weft stop; weft launch");
-    assert_served(&bed);
+pub(super) fn assert_containers_come_back(bed: &mut Bed, launch_flags: &str) {
+    start_containers(bed);
+
+    bed.sh(HOST, &format!("weft stop; weft launch {launch_flags}"));
+    assert_served(bed);
     bed.sh(HOST, "nft delete table bridge weft_docker; nft delete table inet weft_docker");
-    wait_for_text(&bed, HOST, "nft list tables | grep -c weft_docker", "2");
+    wait_for_text(bed, HOST, "nft list tables | grep -c weft_docker", "2");
     bed.stop_docker(HOST);
     bed.start_docker(HOST);
-    assert_served(&bed);
+    assert_served(bed);
     bed.power_off(HOST);
     bed.power_on(HOST);
-    bed.sh(HOST, "weft launch");
+    bed.sh(HOST, &format!("weft launch {launch_flags}"));
     bed.start_docker(HOST);
-    assert_served(&bed);
+    assert_served(bed);
 }
 
 #[test]

@@ -8,6 +8,8 @@ use support::lab::{Lab, PROPAGATION_TIMEOUT, shared_file};
 use support::tasks::read_capture;
 use support::{ensure, eventually};
 
+use crate::frames::fast_networks::{ALL_FAST, wait_for_fast_networks};
+
 /// The subnet of both networks. Sharing it shows that addresses are not what separates them.
 const SUBNET: &str = "net:10.50.0.0/16";
 /// The hosts and containers of the blue network, one container on each host.
@@ -17,10 +19,23 @@ const RED: [(&str, &str); 3] = [("host1", "c2"), ("host2", "c4"), ("host3", "c6"
 #[test]
 #[ignore = "needs root"]
 fn two_networks_with_one_subnet_on_the_same_hosts_are_isolated() {
-    let lab = Lab::bare("networks", 3, 2);
-    launch(&lab);
+    assert_networks_are_isolated("networks", &[]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn two_networks_with_one_subnet_are_isolated_on_the_fast_datapath() {
+    assert_networks_are_isolated("networks-fast", &ALL_FAST);
+}
+
+fn assert_networks_are_isolated(name: &str, flags: &[&str]) {
+    let lab = Lab::bare(name, 3, 2);
+    launch(&lab, flags);
     let blue = attach_all(&lab, "blue", &BLUE);
     let red = attach_all(&lab, "red", &RED);
+    if flags == ALL_FAST {
+        wait_for_fast_networks(&lab, "host1", "default, blue, red");
+    }
     for network in [&blue, &red] {
         assert_all_reach_each_other(&lab, network);
     }
@@ -32,14 +47,14 @@ fn two_networks_with_one_subnet_on_the_same_hosts_are_isolated() {
 
     // A relaunched router restores both networks by itself.
     lab.crash("host2");
-    lab.ok("host2", &["weft", "launch", "host1"]);
+    lab.ok("host2", &[&["weft", "launch", "host1"], flags].concat());
     assert_all_reach_each_other(&lab, &blue);
     assert_none_reachable(&lab, "c1", &red);
     assert_bridges_go_with_their_last_container(&lab, &red);
 }
 
-fn launch(lab: &Lab) {
-    lab.launch(3, &[]);
+fn launch(lab: &Lab, flags: &[&str]) {
+    lab.launch(3, flags);
     assert_eq!(lab.task("host1", &["add-pool", "10.50.0.0/16"]), ["10.50.0.0/16"]);
     for host in ["host2", "host3"] {
         eventually("the pool is known", PROPAGATION_TIMEOUT, || {

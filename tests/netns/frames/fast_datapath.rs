@@ -55,7 +55,7 @@ fn unicast_frames_between_trusting_hosts_take_the_fast_datapath() {
 }
 
 /// Pings `to` from c1 repeatedly for `duration`, and returns the number of unanswered pings.
-fn count_lost_pings(lab: &Lab, to: &str, duration: Duration) -> u32 {
+pub(super) fn count_lost_pings(lab: &Lab, to: &str, duration: Duration) -> u32 {
     let mut lost = 0;
     let deadline = Instant::now() + duration;
     while Instant::now() < deadline {
@@ -313,7 +313,7 @@ fn frames_captured(lab: &Lab, host: &str) -> u64 {
 }
 
 /// Makes the LAN drop the packets that match an nftables expression.
-fn drop_on_lan(lab: &Lab, matching: &str) {
+pub(super) fn drop_on_lan(lab: &Lab, matching: &str) {
     let rules = format!(
         "nft -f - <<E
 add table bridge narrow
@@ -324,7 +324,7 @@ E"
     lab.ok("lan", &["sh", "-c", &rules]);
 }
 
-fn stop_dropping(lab: &Lab) {
+pub(super) fn stop_dropping(lab: &Lab) {
     lab.ok("lan", &["nft", "delete", "table", "bridge", "narrow"]);
 }
 

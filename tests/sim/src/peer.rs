@@ -225,6 +225,7 @@ impl Peer {
                 trusted: Vec::new(),
                 trusted_subnets: Vec::new(),
                 ciphers: Suite::ALL.to_vec(),
+                fast_networks: Vec::new(),
                 fast_port: Some(PORT + 1),
                 mtu: 1376,
                 mac_gossip: true,

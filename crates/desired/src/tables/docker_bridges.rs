@@ -3,7 +3,7 @@
 //! ```text
 //!   Docker's gateway ── Docker's bridge ── leg ══ weft's own bridge ── weft's gateways and published ports
 //!                        │           │
-//!                    container      TAP
+//!                    container      TAP, VXLAN
 //! ```
 //!
 //! A container's port is closed until it has the link group [`ADOPTED`], which it gets once its policies hold. Docker's
@@ -20,6 +20,7 @@ use crate::nft::Field::{
 };
 use crate::nft::protocol::{ICMP, ICMPV6};
 use crate::nft::{Chain, Family, Hook, LOCAL, Rule, Table, TableId, Test};
+use crate::vxlan_beside;
 
 /// The ids of the tables.
 pub const TABLES: [TableId; 2] =
@@ -50,6 +51,13 @@ pub struct JoinedBridge {
     pub is_routed: bool,
 }
 
+impl JoinedBridge {
+    /// Returns the names of the ports that lead to other hosts.
+    fn remote_ports(&self) -> [String; 2] {
+        [self.tap.clone(), vxlan_beside(&self.own_bridge)]
+    }
+}
+
 /// Returns the names of the veth pair between the two bridges: the end on weft's own, and the end on Docker's.
 pub fn leg(own_bridge: &str) -> [String; 2] {
     ['w', 'd'].map(|side| format!("{own_bridge}{side}"))
@@ -75,9 +83,11 @@ fn close_ports(table: &mut Table, bridges: &[JoinedBridge]) {
         let [_, leg] = leg(&bridge.own_bridge);
         closed.extend([Iifname, Oifname].map(|end| Rule::new().eq(end, &leg).drop()));
         // This also keeps other hosts from any further port, such as one to the LAN, which would close a loop.
-        for (end, other_group, other_name) in [(Iifname, Oifgroup, Oifname), (Oifname, Iifgroup, Iifname)] {
-            let unadopted = Rule::new().ne(other_group, ADOPTED).eq(end, &bridge.tap).ne(other_name, &leg);
-            forward.push(unadopted.is_not(other_name, Test::StartsWith(PORT_PREFIX.to_owned())).drop());
+        for port in bridge.remote_ports() {
+            for (end, other_group, other_name) in [(Iifname, Oifgroup, Oifname), (Oifname, Iifgroup, Iifname)] {
+                let unadopted = Rule::new().ne(other_group, ADOPTED).eq(end, &port).ne(other_name, &leg);
+                forward.push(unadopted.is_not(other_name, Test::StartsWith(PORT_PREFIX.to_owned())).drop());
+            }
         }
         for subnet in bridge.docker.subnets() {
             closed.push(Rule::new().in_subnet(Saddr, subnet).drop());
@@ -103,7 +113,7 @@ fn keep_gateway_local(table: &mut Table, bridges: &[JoinedBridge]) {
     let mut output = Vec::new();
     for bridge in bridges {
         let [own_end, docker_end] = leg(&bridge.own_bridge);
-        for port in [&bridge.tap, &docker_end] {
+        for port in bridge.remote_ports().iter().chain([&docker_end]) {
             input.push(Rule::new().eq(Iifname, port).drop());
             output.push(Rule::new().eq(Oifname, port).drop());
         }

@@ -1,11 +1,12 @@
-//! The VXLAN device, and the table that restricts its port to admitted hosts.
+//! The VXLAN devices of the networks, and the table that restricts their port to admitted hosts.
 //!
-//! The device exists only while a host is admitted. One that an earlier run left is adopted unchanged, since it may be
-//! forwarding frames right now, and the hosts that it admitted stay admitted for a while.
+//! The devices exist only while a host is admitted. Those that an earlier run left are adopted unchanged, since they may
+//! be forwarding frames right now, and the hosts that it admitted stay admitted for a while. The default network's
+//! device also carries the probes, which speak for all.
 //!
-//! Invariant: the device comes up only behind its guard, and the guard goes only after the device.
+//! Invariant: a device comes up only behind the guard, and the guard goes only after all devices.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -20,46 +21,57 @@ use tracing::{debug, info, warn};
 use weft_desired::nft::Value;
 use weft_desired::tables::vxlan_guard::{self, SenderCheck, Variant};
 use weft_desired::{self as desired, Report, Versioned};
-use weft_wire::Network;
 use weft_wire::fast_datapath::PROBE_ETHERTYPE;
+use weft_wire::{Network, NetworkKey};
 
 use super::driver::{Outcome, Pace, Reconcile, Reports};
-use super::{Context, publish};
-use crate::Netlink;
+use super::links::Switches;
+use super::{Context, KernelConfig, publish};
 use crate::firewall::nftables::{self, Synced, TableWriter};
 use crate::net::notices::NotificationSocket;
 use crate::sockets::packet::PacketReceiver;
+use crate::switch::bridge::network_alias_prefix;
 use crate::switch::ownership;
-use crate::switch::vxlan::{self, VxlanConfig};
+use crate::switch::vxlan::{self, VxlanConfig, VxlanError};
+use crate::{Netlink, NetlinkError};
 
-/// The state of the VXLAN device while it is up.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Device {
-    pub(super) index: u32,
-    /// The time at which the device was last set up, which may have cleared its entries.
-    pub(super) opened_at: Instant,
+/// The VXLAN devices that are up, and the hosts that may send to them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Vxlans {
+    pub(super) devices: BTreeMap<NetworkKey, Device>,
     pub(super) admitted: BTreeSet<Ipv4Addr>,
 }
 
-/// The part of the driver that maintains the VXLAN device and its guard.
+/// A VXLAN device that is up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Device {
+    pub(super) config: VxlanConfig,
+    pub(super) index: u32,
+    /// The time at which the device was last set up, which may have cleared its entries.
+    pub(super) opened_at: Instant,
+}
+
+/// The part of the driver that maintains the VXLAN devices and their guard.
 pub(super) struct FastDatapath {
+    config: Arc<KernelConfig>,
     netlink: Netlink,
     reports: Reports,
-    config: VxlanConfig,
-    bridge: String,
-    published: watch::Sender<Versioned<Option<Device>>>,
-    device: Option<Device>,
-    /// The task that receives probes until the bridge goes down.
+    switches: watch::Receiver<Versioned<Switches>>,
+    published: watch::Sender<Versioned<Vxlans>>,
+    vxlans: Vxlans,
+    /// The names of the devices that may exist, whether they are up or not.
+    names: BTreeSet<String>,
+    /// The task that receives probes until the default bridge goes down.
     listener: JoinSet<()>,
     link_notices: NotificationSocket,
     guard: TableWriter,
     /// The best variant of the guard table that this kernel supports; `None` until one has been written.
     variant: Option<Variant>,
-    /// True if the device or its guard may exist.
+    /// True if a device or the guard may exist.
     is_in_use: bool,
     /// The hosts that an earlier run admitted, and until when they stay admitted.
     inherited: Option<(BTreeSet<Ipv4Addr>, Instant)>,
-    /// The error from opening the device, and the time of the next attempt.
+    /// The error from opening a device, and the time of the next attempt.
     failure: Option<(String, Instant)>,
 }
 
@@ -70,9 +82,15 @@ impl Reconcile for FastDatapath {
 
     async fn reconcile(&mut self, spec: &Versioned<Self::Spec>) -> Outcome {
         self.link_notices.drain();
-        if self.published.borrow().version() == 0 {
-            if let Err(error) = self.adopt(spec.is_enabled).await {
-                info!("the VXLAN of an earlier run is removed: {error}");
+        let switches = self.switches.borrow_and_update().clone();
+        if switches.version() == 0 {
+            return Outcome { is_deferred: true, ..Outcome::default() };
+        }
+        let wanted = self.wanted(spec, &switches);
+        let is_first = self.published.borrow().version() == 0;
+        if is_first {
+            if let Err(error) = self.adopt(wanted.get(&NetworkKey::Default).filter(|_| spec.is_enabled)).await {
+                info!("the VXLANs of an earlier run are removed: {error}");
                 self.close().await;
             }
         }
@@ -84,15 +102,19 @@ impl Reconcile for FastDatapath {
         admitted.extend(self.inherited.iter().flat_map(|(hosts, _)| hosts));
         if !spec.is_enabled || admitted.is_empty() || self.failure.is_some() {
             self.close().await;
-        } else if let Err(error) = self.open(admitted).await {
+        } else if let Err(error) = self.open(wanted, admitted).await {
             // A missing bridge is repaired in a moment, so retry soon.
-            let has_bridge = self.netlink.link_index(&self.bridge).await.is_ok();
+            let has_bridge = self.netlink.link_index(&self.config.links.bridge).await.is_ok();
             let pause = if has_bridge { FAST_DATAPATH_RETRY_DELAY } else { BRIDGE_REPAIR_DELAY };
             self.failure = Some((error.to_string(), Instant::now() + pause));
             self.close().await;
         }
 
-        publish(&self.published, self.device.clone());
+        let has_other_networks = !self.published.borrow().devices.keys().eq(self.vxlans.devices.keys());
+        publish(&self.published, self.vxlans.clone());
+        if is_first || has_other_networks {
+            self.reports.send(Report::Vxlans(self.vxlans.devices.keys().cloned().collect())).await;
+        }
         let inherited = self.inherited.as_ref().map(|(_, until)| *until);
         Outcome {
             next: self.failure.as_ref().map(|(_, until)| *until).or(inherited),
@@ -102,6 +124,7 @@ impl Reconcile for FastDatapath {
 
     async fn disturbed(&mut self) {
         tokio::select! {
+            Ok(()) = self.switches.changed() => {}
             () = self.guard.disturbed(), if self.is_in_use => {}
             () = self.link_notices.next(), if self.is_in_use => {}
             Some(_) = self.listener.join_next() => {}
@@ -117,15 +140,17 @@ impl Reconcile for FastDatapath {
 impl FastDatapath {
     pub(super) fn new(
         Context { config, netlink, reports }: Context,
-        published: watch::Sender<Versioned<Option<Device>>>,
+        switches: watch::Receiver<Versioned<Switches>>,
+        published: watch::Sender<Versioned<Vxlans>>,
     ) -> Self {
         Self {
+            config,
             netlink,
             reports,
-            config: VxlanConfig { name: config.vxlan.clone(), network: Network::DEFAULT, port: config.vxlan_port },
-            bridge: config.links.bridge.clone(),
+            switches,
             published,
-            device: None,
+            vxlans: Vxlans::default(),
+            names: BTreeSet::new(),
             listener: JoinSet::new(),
             link_notices: NotificationSocket::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32)
                 .unwrap_or_default(),
@@ -137,17 +162,39 @@ impl FastDatapath {
         }
     }
 
-    /// Adopts the device and the admitted hosts of an earlier run. An error says why the device cannot stay.
-    async fn adopt(&mut self, is_enabled: bool) -> Result<(), Box<dyn Error>> {
-        let name = &self.config.name;
-        self.is_in_use = matches!(ownership::is_ours(&self.netlink, name).await, Ok(Some(true)));
+    /// Returns the devices of the default network, and of those of the listed ones that are up.
+    fn wanted(&self, spec: &desired::FastDatapath, switches: &Switches) -> BTreeMap<NetworkKey, VxlanConfig> {
+        let mut wanted = BTreeMap::new();
+        for (key, number) in spec.networks.iter().chain([(&NetworkKey::Default, &Network::DEFAULT)]) {
+            if let Some(switch) = switches.get(key) {
+                let config = VxlanConfig {
+                    name: switch.vxlan.clone(),
+                    alias: switch.alias.clone(),
+                    bridge: switch.bridge_of_ports().to_owned(),
+                    network: *number,
+                    port: self.config.vxlan_port,
+                };
+                wanted.insert(key.clone(), config);
+            }
+        }
+        wanted
+    }
+
+    /// Adopts the devices and the admitted hosts of an earlier run. `default` is the default network's device, unless
+    /// the fast datapath is off. An error says why the devices cannot stay.
+    async fn adopt(&mut self, default: Option<&VxlanConfig>) -> Result<(), Box<dyn Error>> {
+        let name = &self.config.vxlan;
+        if matches!(ownership::is_ours(&self.netlink, name).await, Ok(Some(true))) {
+            self.names.insert(name.clone());
+        }
+        let others = vxlan::with_alias_prefix(&self.netlink, &network_alias_prefix(&self.config.links.bridge)).await;
+        self.names.extend(others.into_iter().flatten());
+        self.is_in_use = !self.names.is_empty();
         if !self.is_in_use {
             return Ok(());
         }
-        if !is_enabled {
-            return Err("the fast datapath is switched off".into());
-        }
-        if !vxlan::exists_as_configured(&self.netlink, &self.config).await? {
+        let default = default.ok_or("the fast datapath is switched off")?;
+        if !vxlan::exists_as_configured(&self.netlink, default).await? {
             return Err(format!("{name} differs from the requested configuration").into());
         }
 
@@ -167,26 +214,62 @@ impl FastDatapath {
         Ok(())
     }
 
-    /// Writes the guard for the admitted hosts, and then sets the VXLAN device up.
-    async fn open(&mut self, admitted: BTreeSet<Ipv4Addr>) -> Result<(), Box<dyn Error>> {
+    /// Writes the guard for the admitted hosts, and then sets these devices up and removes all others.
+    async fn open(
+        &mut self,
+        wanted: BTreeMap<NetworkKey, VxlanConfig>,
+        admitted: BTreeSet<Ipv4Addr>,
+    ) -> Result<(), Box<dyn Error>> {
         self.is_in_use = true;
         self.write_guard(&admitted)
             .map_err(|error| format!("the VXLAN port cannot be closed to non-members: {error}"))?;
+        self.vxlans.admitted = admitted;
+        self.vxlans.devices.retain(|key, device| wanted.get(key) == Some(&device.config));
+        self.remove_devices_except(wanted.values().map(|config| &config.name).collect()).await?;
 
-        let index = vxlan::index_if_up(&self.netlink, &self.config.name).await?;
-        if let Some(device) = &mut self.device {
-            if Some(device.index) == index && !self.listener.is_empty() {
-                device.admitted = admitted;
-                return Ok(());
+        for (key, config) in wanted {
+            self.names.insert(config.name.clone());
+            let bridge = config.bridge.clone();
+            if let Err(error) = self.open_device(&key, config).await {
+                // Docker deletes its bridge before weft learns that the network is gone.
+                if key == NetworkKey::Default || self.netlink.exists(&bridge).await? {
+                    return Err(error.into());
+                }
             }
         }
 
-        let index = vxlan::ensure_vxlan(&self.netlink, &self.config, &self.bridge).await?;
-        let bridge = self.netlink.link_index(&self.bridge).await?;
-        let receiver = PacketReceiver::open(bridge, PROBE_ETHERTYPE)
-            .map_err(|error| format!("cannot listen on the bridge: {error}"))?;
-        self.listener = JoinSet::from_iter([receive_probes(receiver, self.reports.clone())]);
-        self.device = Some(Device { index, opened_at: Instant::now(), admitted });
+        if self.listener.is_empty() {
+            let bridge = self.netlink.link_index(&self.config.links.bridge).await?;
+            let receiver = PacketReceiver::open(bridge, PROBE_ETHERTYPE)
+                .map_err(|error| format!("cannot listen on the bridge: {error}"))?;
+            self.listener.spawn(receive_probes(receiver, self.reports.clone()));
+        }
+        Ok(())
+    }
+
+    /// Sets one device up, unless it is as it was left.
+    async fn open_device(&mut self, key: &NetworkKey, config: VxlanConfig) -> Result<(), VxlanError> {
+        let known = self.vxlans.devices.remove(key);
+        let index = vxlan::index_if_plugged(&self.netlink, &config).await?;
+        let device = match known.filter(|device| Some(device.index) == index) {
+            Some(device) => device,
+            None => {
+                if *key == NetworkKey::Default {
+                    // The bridge may be a new one.
+                    self.listener = JoinSet::new();
+                }
+                Device { index: vxlan::ensure_vxlan(&self.netlink, &config).await?, config, opened_at: Instant::now() }
+            }
+        };
+        self.vxlans.devices.insert(key.clone(), device);
+        Ok(())
+    }
+
+    async fn remove_devices_except(&mut self, kept: BTreeSet<&String>) -> Result<(), NetlinkError> {
+        for name in self.names.clone().iter().filter(|name| !kept.contains(name)) {
+            vxlan::remove(&self.netlink, name).await?;
+            self.names.remove(name);
+        }
         Ok(())
     }
 
@@ -196,7 +279,7 @@ impl FastDatapath {
         let mut result = Ok(());
         let known_variant = self.variant;
         for variant in Variant::all().filter(|variant| known_variant.is_none_or(|known| known == *variant)) {
-            let table = Arc::new(vxlan_guard::table(self.config.port, admitted, variant));
+            let table = Arc::new(vxlan_guard::table(self.config.vxlan_port, admitted, variant));
             match self.guard.sync(Some(&table)) {
                 Ok(synced) => {
                     if synced == Synced::Repaired {
@@ -216,18 +299,18 @@ impl FastDatapath {
         result
     }
 
-    /// Removes the VXLAN device, and then its guard.
+    /// Removes the VXLAN devices, and then their guard.
     async fn close(&mut self) {
-        self.device = None;
+        self.vxlans = Vxlans::default();
         self.inherited = None;
         self.listener = JoinSet::new();
         if !self.is_in_use {
             return;
         }
-        if let Err(error) = vxlan::remove(&self.netlink, &self.config.name).await {
-            // The device stays, so its guard must admit no host.
+        if let Err(error) = self.remove_devices_except(BTreeSet::new()).await {
+            // A device stays, so the guard must admit no host.
             let _ = self.write_guard(&BTreeSet::new());
-            debug!(%error, "the VXLAN is not removed");
+            debug!(%error, "a VXLAN is not removed");
             return;
         }
         match self.guard.sync(None) {

@@ -1,8 +1,8 @@
 //! Reconciles the kernel with the peer's [`Desired`] state, and reports what it observes.
 //!
 //! ```text
-//!                  ┌─▶ links ───── bridges ──┬─▶ containers
-//!   Kernel::set ───┼─▶ fast datapath ─ VXLAN ┴─▶ MACs ◀── Kernel::place
+//!                  ┌─▶ links ─ bridges ─┬─▶ containers
+//!   Kernel::set ───┼─▶ fast datapath ◀──┴─▶ MACs ◀── Kernel::place
 //!                  └─▶ filter, three tables, gateways, flows, checks   all of them ──▶ Report
 //! ```
 //!
@@ -83,9 +83,9 @@ pub struct KernelConfig {
     pub excluded_links: Vec<String>,
     /// The subnets that no path to another host may use.
     pub excluded_subnets: Vec<Cidr>,
-    /// The name of the VXLAN.
+    /// The name of the default network's VXLAN.
     pub vxlan: String,
-    /// The UDP port of the VXLAN.
+    /// The UDP port of all VXLANs.
     pub vxlan_port: u16,
     /// The name prefix of the host's ends of containers' interfaces.
     pub port_prefix: &'static str,
@@ -207,7 +207,7 @@ impl Kernel {
     ) -> Result<Self, StartError> {
         let (publish_taps, taps) = watch::channel(taps);
         let (publish_switches, switches) = watch::channel(Versioned::<Switches>::default());
-        let (publish_device, device) = watch::channel(Versioned::default());
+        let (publish_vxlans, vxlans) = watch::channel(Versioned::default());
         let (notices, noticed) = mpsc::channel(REPORT_QUEUE_CAPACITY);
         let mut kernel = Self {
             config,
@@ -250,10 +250,11 @@ impl Kernel {
         kernel.start_table(Part::GatewayRules, |all| &all.gateway_rules).await?;
 
         let queue = kernel.queue.clone();
+        let bridges = switches.clone();
         kernel
             .spawn("Macs", async move |context: Context| {
                 let reports = context.reports.clone();
-                let mut macs = Macs::new(context, queue, device);
+                let mut macs = Macs::new(context, queue, vxlans);
                 drive(&mut macs, switches, None, &reports).await;
             })
             .await?;
@@ -261,7 +262,7 @@ impl Kernel {
             .start_part(
                 Part::FastDatapath,
                 |all| &all.fast_datapath,
-                |context| FastDatapath::new(context, publish_device),
+                |context| FastDatapath::new(context, bridges, publish_vxlans),
             )
             .await?;
         Ok(kernel)
@@ -403,7 +404,7 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
     }
 }
 
-/// Removes the tables that the driver creates on the host. The VXLAN must be gone, since its guard is among them.
+/// Removes the tables that the driver creates on the host. The VXLANs must be gone, since their guard is among them.
 ///
 /// # Errors
 /// The kernel refuses; the remaining tables stay.

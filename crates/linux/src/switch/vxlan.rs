@@ -1,4 +1,5 @@
-//! The fast datapath to other hosts: a VXLAN device as another port of the bridge.
+//! The fast datapath to other hosts: a VXLAN device as another port of a network's bridge. The devices of all
+//! networks share one UDP port, and differ in their network identifiers.
 //!
 //! ```text
 //!   container ── bridge ──┬── TAP: whatever is flooded, and MACs of peers the router seals frames for
@@ -26,9 +27,9 @@ use rtnetlink::{LinkMessageBuilder, LinkVxlan};
 use thiserror::Error;
 use weft_wire::{MacAddr, Network};
 
-use crate::net::links::{checked_link_name, info_of, is_kind, name_of};
+use crate::net::links::{alias_of, checked_link_name, info_of, is_kind, master_of, name_of};
 use crate::net::netlink::{NetlinkResultExt, attribute};
-use crate::switch::bridge::{default_network_alias, set_router_port};
+use crate::switch::bridge::set_router_port;
 use crate::switch::fdb;
 use crate::switch::ownership::is_marked;
 use crate::{Netlink, NetlinkError};
@@ -36,8 +37,12 @@ use crate::{Netlink, NetlinkError};
 /// The desired configuration of the VXLAN device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VxlanConfig {
-    /// The device's name: `weft-vx` unless the operator chooses another.
+    /// The device's name.
     pub name: String,
+    /// The alias that marks the device as weft's.
+    pub alias: String,
+    /// The name of the bridge that the device is a port of.
+    pub bridge: String,
     /// The network whose frames the device forwards. Its number is the VXLAN network identifier.
     pub network: Network,
     /// The UDP port that the device listens on.
@@ -72,7 +77,7 @@ pub enum VxlanError {
 
 /// Creates the device as a port of the bridge, or reconfigures an existing one, and returns its link index. The
 /// guard must already be in place.
-pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig, bridge: &str) -> Result<u32, VxlanError> {
+pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig) -> Result<u32, VxlanError> {
     let name = &config.name;
     match netlink.find_link(name).await? {
         None => create(netlink, config).await?,
@@ -88,10 +93,10 @@ pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig, bridge: &str)
         }
     }
 
-    netlink.set_alias(name, &default_network_alias(bridge)).await?;
+    netlink.set_alias(name, &config.alias).await?;
     netlink.disable_ipv6_address_generation(name).await?;
     netlink.set_mtu(name, MTU).await?;
-    netlink.set_master(name, bridge).await?;
+    netlink.set_master(name, &config.bridge).await?;
     let index = netlink.link_index(name).await?;
     set_router_port(netlink, name, false).await?;
     let Err(error) = netlink.set_up(name).await else {
@@ -99,22 +104,27 @@ pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig, bridge: &str)
     };
 
     let port = config.port;
-    let other = devices_on_port(netlink, port).await?.into_iter().find(|other| other != name);
-    match other {
+    match other_device_on_port(netlink, config).await? {
         Some(link) if error.errno() == Some(Errno::EADDRINUSE) => Err(VxlanError::PortHeld { link, port }),
         Some(_) | None => Err(error.into()),
     }
 }
 
-/// Returns the names of all VXLAN devices with this UDP port.
-async fn devices_on_port(netlink: &Netlink, port: u16) -> Result<Vec<String>, NetlinkError> {
-    let mut names = Vec::new();
-    for link in netlink.all_links().await? {
-        if settings_of(&link).is_some_and(|settings| settings.contains(&InfoVxlan::Port(port))) {
-            names.push(name_of(&link).to_owned());
-        }
-    }
-    Ok(names)
+/// Returns the name of another VXLAN device with the same UDP port.
+async fn other_device_on_port(netlink: &Netlink, config: &VxlanConfig) -> Result<Option<String>, NetlinkError> {
+    let links = netlink.all_links().await?;
+    let found = links.iter().find(|link| {
+        name_of(link) != config.name && settings_of(link).is_some_and(|all| all.contains(&InfoVxlan::Port(config.port)))
+    });
+    Ok(found.map(|link| name_of(link).to_owned()))
+}
+
+/// Returns the names of the VXLAN devices whose aliases start with a prefix.
+pub(crate) async fn with_alias_prefix(netlink: &Netlink, prefix: &str) -> Result<Vec<String>, NetlinkError> {
+    let links = netlink.all_links().await?;
+    let devices = links.iter().filter(|link| is_kind(link, &InfoKind::Vxlan));
+    let found = devices.filter(|link| alias_of(link).is_some_and(|alias| alias.starts_with(prefix)));
+    Ok(found.map(|link| name_of(link).to_owned()).collect())
 }
 
 /// Returns whether the VXLAN device exists and has the settings of `config`.
@@ -123,10 +133,12 @@ pub async fn exists_as_configured(netlink: &Netlink, config: &VxlanConfig) -> Re
     Ok(link.is_some_and(|link| has_settings(&link, config)))
 }
 
-/// Returns the index of the link with this name, if it exists and is up.
-pub(crate) async fn index_if_up(netlink: &Netlink, name: &str) -> Result<Option<u32>, NetlinkError> {
-    let link = netlink.find_link(name).await?;
-    Ok(link.filter(|link| link.header.flags.contains(LinkFlags::Up)).map(|link| link.header.index))
+/// Returns the device's index, if it is up and is a port of its bridge.
+pub(crate) async fn index_if_plugged(netlink: &Netlink, config: &VxlanConfig) -> Result<Option<u32>, NetlinkError> {
+    let bridge = netlink.link_index(&config.bridge).await?;
+    let link = netlink.find_link(&config.name).await?;
+    let plugged = link.filter(|link| link.header.flags.contains(LinkFlags::Up) && master_of(link) == Some(bridge));
+    Ok(plugged.map(|link| link.header.index))
 }
 
 /// Removes weft's VXLAN device. Succeeds if there is none, and leaves any other link of this name alone.
@@ -245,8 +257,8 @@ mod tests {
     use rtnetlink::packet_route::link::{InfoBridgePort, InfoPortData};
 
     use super::*;
-    use crate::net::links::{master_of, mtu_of};
-    use crate::switch::bridge::{BridgeConfig, ensure_bridge};
+    use crate::net::links::mtu_of;
+    use crate::switch::bridge::{BridgeConfig, default_network_alias, ensure_bridge};
     use crate::switch::fdb::{fdb_dump_extern, fdb_replace};
     use crate::testing;
 
@@ -254,7 +266,13 @@ mod tests {
     const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
     fn config(port: u16) -> VxlanConfig {
-        VxlanConfig { name: "weft-vx".to_owned(), network: Network::DEFAULT, port }
+        VxlanConfig {
+            name: "weft-vx".to_owned(),
+            alias: default_network_alias("weft"),
+            bridge: "weft".to_owned(),
+            network: Network::DEFAULT,
+            port,
+        }
     }
 
     async fn bridge(netlink: &Netlink) -> u32 {
@@ -268,9 +286,9 @@ mod tests {
     fn a_vxlan_is_created_with_its_settings_and_an_existing_one_is_kept() {
         testing::in_namespace(async |netlink, _| {
             let bridge = bridge(&netlink).await;
-            let first = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
+            let first = ensure_vxlan(&netlink, &config(6784)).await.unwrap();
             send_to(&netlink, "weft-vx", MAC, (HOST, 6784)).await.unwrap();
-            let second = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
+            let second = ensure_vxlan(&netlink, &config(6784)).await.unwrap();
             assert_eq!(first, second);
             assert_eq!(entries(&netlink, "weft-vx").await.unwrap(), [(MAC, HOST)]);
             let link = netlink.link("weft-vx").await.unwrap();
@@ -299,9 +317,9 @@ mod tests {
     fn a_vxlan_with_another_port_is_recreated() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
-            let first = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
+            let first = ensure_vxlan(&netlink, &config(6784)).await.unwrap();
             assert!(!exists_as_configured(&netlink, &config(7000)).await.unwrap());
-            let second = ensure_vxlan(&netlink, &config(7000), "weft").await.unwrap();
+            let second = ensure_vxlan(&netlink, &config(7000)).await.unwrap();
             assert_ne!(first, second);
             assert!(exists_as_configured(&netlink, &config(7000)).await.unwrap());
         });
@@ -313,7 +331,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
             netlink.add_veth("weft-vx", "b").await.unwrap();
-            let error = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap_err();
+            let error = ensure_vxlan(&netlink, &config(6784)).await.unwrap_err();
             assert!(error.to_string().contains("--vxlan"), "{error}");
             remove(&netlink, "weft-vx").await.unwrap();
             assert!(netlink.exists("weft-vx").await.unwrap());
@@ -327,7 +345,7 @@ mod tests {
             bridge(&netlink).await;
             create(&netlink, &config(4789)).await.unwrap();
             let index = netlink.link_index("weft-vx").await.unwrap();
-            let refused = ensure_vxlan(&netlink, &config(6784), "weft").await;
+            let refused = ensure_vxlan(&netlink, &config(6784)).await;
             let error = refused.unwrap_err().to_string();
             assert!(error.contains("--vxlan"), "{error}");
             remove(&netlink, "weft-vx").await.unwrap();
@@ -340,7 +358,7 @@ mod tests {
     fn vxlan_entries_are_replaced_and_removed_without_affecting_the_bridges() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
-            ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
+            ensure_vxlan(&netlink, &config(6784)).await.unwrap();
             let other = Ipv4Addr::new(192, 0, 2, 3);
             send_to(&netlink, "weft-vx", MAC, (HOST, 6784)).await.unwrap();
             send_to(&netlink, "weft-vx", MAC, (other, 7000)).await.unwrap();

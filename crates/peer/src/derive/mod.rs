@@ -34,7 +34,7 @@ use crate::counted::{Counted, Step};
 use crate::exposure::Exposure;
 use crate::gateways::{Roles, floating};
 use crate::kernel::Kernel;
-use crate::mesh::{Key, Mesh};
+use crate::mesh::Mesh;
 use crate::objects::{outside_name, service};
 use crate::services::{self, ServiceAllocator};
 use crate::state::Sections;
@@ -195,7 +195,7 @@ impl Peer {
         self.release_held_connections(has_new_held, at);
 
         let reports = self.kernel.reports(Part::FastDatapath);
-        let inputs = [self.datapaths.admitted_changes(), reports, self.mesh.changes().pools];
+        let inputs = [self.datapaths.admitted_changes(), reports, self.mesh.changes().pools, self.networks.changes()];
         if self.derived.steps.fast_datapath.begin(&inputs) {
             self.derive_fast_datapath(now);
         }
@@ -292,17 +292,7 @@ impl Peer {
                 info!(network = %key, %number, "the number of a network has changed, because of a collision with another one");
             }
             // Other peers may have published MACs under this number long ago.
-            let remote_macs: Vec<Key> = self
-                .mesh
-                .macs()
-                .table()
-                .iter()
-                .filter(|entry| entry.network == number && entry.location.peer().is_some())
-                .map(|entry| (number, entry.mac))
-                .collect();
-            for mac in remote_macs {
-                self.place(mac);
-            }
+            self.place_network(&key);
         }
     }
 
@@ -594,7 +584,16 @@ impl Peer {
 
     pub(crate) fn derive_fast_datapath(&mut self, now: Now) {
         let port = self.config.fast_datapath();
-        let desired = FastDatapath { is_enabled: port.is_ok(), admitted: self.datapaths.admitted() };
+        let mut networks = BTreeMap::new();
+        for (key, number, _) in self.networks.up().filter(|(key, ..)| **key != NetworkKey::Default) {
+            if port.is_ok() && self.config.mesh.fast_networks.iter().any(|pattern| pattern.matches(key)) {
+                networks.insert(key.clone(), number);
+            }
+        }
+        for changed in self.datapaths.networks.publish(networks.keys(), &mut self.mesh, now.instant) {
+            self.place_network(&changed);
+        }
+        let desired = FastDatapath { is_enabled: port.is_ok(), admitted: self.datapaths.admitted(), networks };
         self.kernel.desired.fast_datapath.set(desired);
 
         let support = if !self.status().conflicts().is_empty() {

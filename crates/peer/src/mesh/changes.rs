@@ -83,6 +83,7 @@ impl Mesh {
                 self.events.push_back(Event::Published(peer, entry));
             }
             Entry::Network(_)
+            | Entry::FastNetwork(_)
             | Entry::Password(..)
             | Entry::Shared(..)
             | Entry::Container(..)
@@ -123,6 +124,7 @@ impl Mesh {
             Entry::RelayKeys(_) => self.on_relay_keys(peer, None),
             Entry::Certificate(_) => self.router.handle_certificate(peer, None),
             Entry::Network(_)
+            | Entry::FastNetwork(_)
             | Entry::Grant(_)
             | Entry::Password(..)
             | Entry::Shared(..)

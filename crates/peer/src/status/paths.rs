@@ -28,6 +28,7 @@ impl Status<'_> {
         paths.route_cost = routes.cost_to(peer);
         paths.link_cost = self.link_cost(peer);
         paths.paths = router.paths_to(peer, now.instant).into_iter().map(|path| api_path(path, now)).collect();
+        paths.fastdp_networks = self.datapaths.kernel_networks(peer);
         Ok(paths)
     }
 

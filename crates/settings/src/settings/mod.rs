@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use weft_api::Cidr;
 use weft_api::types::{LogLevel, Setting};
-use weft_wire::PeerName;
 use weft_wire::control::Suite;
+use weft_wire::{NetworkPattern, PeerName};
 
 use crate::definition::Visibility;
 use crate::error::SettingsError;
@@ -64,6 +64,7 @@ pub struct Settings {
     pub no_big_tcp: bool,
     pub no_fastdp: bool,
     pub ciphers: Vec<Suite>,
+    pub fastdp_networks: Vec<NetworkPattern>,
     pub fastdp_port: u16,
     pub mtu: u16,
 
@@ -257,6 +258,7 @@ impl Settings {
             no_big_tcp: merged.is_on("no-big-tcp")?,
             no_fastdp: merged.is_on("no-fastdp")?,
             ciphers: merged.get("ciphers")?.list(parse::cipher)?,
+            fastdp_networks: merged.get("fastdp-networks")?.list(str::parse)?,
             fastdp_port: merged.get("fastdp-port")?.one(parse::port)?,
             mtu: merged.get("mtu")?.one(parse::mtu)?,
 

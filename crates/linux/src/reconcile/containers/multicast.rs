@@ -156,7 +156,7 @@ impl Containers {
                 self.containers.contains_key(name)
                     || name == switch.tap
                     || leg.iter().any(|end| end == name)
-                    || name == self.config.vxlan
+                    || name == switch.vxlan
                     || name.starts_with(RESOLVER_PREFIX)
             }) {
                 return None;

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::link::{LinkFlags, LinkMessage};
 use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use super::{Switch, Switches};
-use crate::net::links::{group_for_bridge, is_kind, link_group_of, mac_of, master_of, name_of};
+use crate::net::links::{group_for_bridge, link_group_of, mac_of, master_of, name_of};
 use crate::reconcile::KernelConfig;
 use crate::switch::bridge::{is_configured_bridge, is_container_port, is_router_port};
 use crate::switch::bridge_link::{self, read_list};
-use crate::switch::ownership::is_marked;
 
 /// A snapshot of the host's links and addresses, together with their desired state.
 pub(super) struct Comparison<'a> {
@@ -39,8 +38,6 @@ pub(super) enum Fault {
     NoTap { tap: String },
     /// The TAP is not a port of its bridge, or is down or misconfigured.
     Tap { tap: String, bridge: String },
-    /// The VXLAN is not a port of its bridge.
-    Vxlan { device: String, bridge: String },
     /// A container's port does not have its bridge's link group yet.
     Unmarked { end: String, index: u32, bridge: String },
     /// A container's port is not plugged into its bridge, or is down or misconfigured.
@@ -63,9 +60,6 @@ impl fmt::Display for Fault {
             }
             Self::Tap { tap, bridge } => {
                 write!(f, "the link {tap} is down, changed or not a port of {bridge}")
-            }
-            Self::Vxlan { device, bridge } => {
-                write!(f, "the link {device} is not a port of {bridge}")
             }
             Self::Unmarked { end, bridge, .. } => {
                 write!(f, "the link {end} is not marked as belonging to {bridge}")
@@ -95,16 +89,7 @@ impl Comparison<'_> {
             self.compare_switch(switch, &mut faults);
         }
 
-        let device = &self.config.vxlan;
         let bridge = &self.config.links.bridge;
-        if let (Some(vxlan), Some(bridge_link)) = (self.link(device), self.link(bridge)) {
-            if is_kind(vxlan, &InfoKind::Vxlan)
-                && is_marked(vxlan)
-                && master_of(vxlan) != Some(bridge_link.header.index)
-            {
-                faults.push(Fault::Vxlan { device: device.clone(), bridge: bridge.clone() });
-            }
-        }
         for other in read_list(&self.config.bridge_links) {
             if self.is_disconnected(bridge, &other) {
                 faults.push(Fault::BridgeLink { bridge: bridge.clone(), other });
@@ -217,11 +202,13 @@ impl Comparison<'_> {
         names
     }
 
-    /// Returns whether a link has the name of one of weft's bridges, TAPs or container ports, or of its VXLAN.
+    /// Returns whether a link has the name of one of weft's bridges, TAPs or container ports, or of its VXLANs.
     fn is_managed(&self, link: &LinkMessage) -> bool {
         let name = name_of(link);
-        name == self.config.vxlan
-            || self.config.is_port(link)
-            || self.switches.values().any(|switch| switch.bridge.name == name || switch.tap == name)
+        self.config.is_port(link)
+            || self
+                .switches
+                .values()
+                .any(|switch| switch.bridge.name == name || switch.tap == name || switch.vxlan == name)
     }
 }

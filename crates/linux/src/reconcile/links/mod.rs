@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tracing::debug;
 use weft_api::Cidr;
 use weft_desired::tables::docker_bridges::leg;
-use weft_desired::{self as desired, LinkNames, ReconcileFault, Report, Subject, Versioned};
+use weft_desired::{self as desired, LinkNames, ReconcileFault, Report, Subject, Versioned, vxlan_beside};
 use weft_wire::NetworkKey;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
@@ -45,8 +45,10 @@ pub(super) struct Switch {
     pub(super) docker: Option<DockerLink>,
     /// The router's port on the bridge.
     pub(super) tap: String,
-    /// The alias of the bridge and the TAP, which marks them as weft's.
-    alias: String,
+    /// The name of the port for the fast datapath, which exists only while that is in use.
+    pub(super) vxlan: String,
+    /// The alias of the network's links, which marks them as weft's.
+    pub(super) alias: String,
     /// The host's own addresses. Of two that differ only in their prefixes, the later one wins.
     exposed: Vec<Cidr>,
     /// The number of repairs after which the bridge may have lost its entries for remote MACs.
@@ -57,15 +59,17 @@ impl Switch {
     /// Describes the links of a network that have these names.
     pub(super) fn new(config: &KernelConfig, key: &NetworkKey, names: &LinkNames) -> Self {
         let default = &config.links.bridge;
+        let (vxlan, alias) = if *key == NetworkKey::Default {
+            (config.vxlan.clone(), bridge::default_network_alias(default))
+        } else {
+            (vxlan_beside(&names.bridge), format!("{}{key}", bridge::network_alias_prefix(default)))
+        };
         Self {
             bridge: BridgeConfig { name: names.bridge.clone(), mac: config.mac, mtu: config.mtu },
             docker: None,
             tap: names.tap.clone(),
-            alias: if *key == NetworkKey::Default {
-                bridge::default_network_alias(default)
-            } else {
-                format!("{}{key}", bridge::network_alias_prefix(default))
-            },
+            vxlan,
+            alias,
             exposed: Vec::new(),
             resets: 0,
         }

@@ -26,9 +26,7 @@ use crate::net::links::{group_for_bridge, name_of};
 use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::driver::error_for;
-use crate::switch::bridge::{
-    BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port, set_router_port,
-};
+use crate::switch::bridge::{BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port};
 use crate::switch::bridge_link;
 use crate::{Netlink, NetlinkError};
 
@@ -151,13 +149,6 @@ impl Repairs {
                 if let Some(switch) = switch_of(switches, bridge) {
                     switch.resets += 1;
                     netlink.set_alias(tap, &switch.alias).await?;
-                }
-            }
-            Fault::Vxlan { device, bridge } => {
-                netlink.set_master(device, bridge).await?;
-                set_router_port(netlink, device, false).await?;
-                if let Some(switch) = switch_of(switches, bridge) {
-                    switch.resets += 1;
                 }
             }
             Fault::Unmarked { end, bridge, .. } => netlink.set_group(end, group_for_bridge(bridge)).await?,

@@ -1,13 +1,12 @@
-//! The entries of bridges and of the VXLAN for remote MACs, and the probes that go through the VXLAN.
+//! The entries of bridges for remote MACs.
 //!
 //! MACs are too many to compare as a whole, so the peer queues each change. All placements are remembered and written
 //! again when a link is recreated. Entries of an earlier run may be in use, so they stay for a while unless the
 //! peer decides otherwise.
-//!
-//! Invariant: the bridge forwards a MAC to the VXLAN only while the VXLAN has a destination for it.
+
+mod vxlan_entries;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,13 +19,11 @@ use weft_wire::{MacAddr, NetworkKey};
 
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
-use super::fast_datapath::{Device, INHERITED_VXLAN_LIFETIME};
+use super::fast_datapath::{INHERITED_VXLAN_LIFETIME, Vxlans};
 use super::links::{Switch, Switches};
-use crate::sockets::packet::PacketSender;
 use crate::switch::fdb::{self, EntryKind};
-use crate::switch::ownership::is_marked;
-use crate::switch::vxlan;
 use crate::{Netlink, NetlinkError};
+use vxlan_entries::VxlanEntries;
 
 /// A MAC in a network.
 type Key = (NetworkKey, MacAddr);
@@ -89,23 +86,8 @@ pub(super) struct Macs {
     /// Entries that an earlier run left, with the time at which they are placed like any others.
     leftovers: BTreeMap<Key, Instant>,
     next_check: Instant,
-    vxlan: Vxlan,
-}
-
-/// The entries of the VXLAN. Only the default network has one; the frames of the others always go through the router.
-struct Vxlan {
-    name: String,
-    devices: watch::Receiver<Versioned<Option<Device>>>,
-    device: Versioned<Option<Device>>,
-    /// The MACs that the bridge sends to the VXLAN.
-    placed: BTreeSet<MacAddr>,
-    /// The MACs in `placed` that an earlier run placed.
-    inherited: BTreeSet<MacAddr>,
-    /// The link index of the earlier run's device.
-    inherited_index: u32,
-    /// The destination of probes, by the MAC of each peer's bridge.
-    probed: BTreeMap<MacAddr, Destination>,
-    sender: Option<PacketSender>,
+    vxlans: watch::Receiver<Versioned<Vxlans>>,
+    vxlan: VxlanEntries,
 }
 
 impl Reconcile for Macs {
@@ -126,10 +108,13 @@ impl Reconcile for Macs {
         if self.switches.version() != switches.version() {
             self.apply_switches(switches).await;
         }
-        self.apply_vxlan_device().await;
+        let vxlans = self.vxlans.borrow_and_update().clone();
+        for network in self.vxlan.set_devices(vxlans, &self.switches).await {
+            self.mark_network_dirty(&network);
+        }
 
         for (bridge, to, frame) in pending.probes {
-            if let Err(error) = self.vxlan.probe(&self.netlink, bridge, to, &frame).await {
+            if let Err(error) = self.vxlan.probe(bridge, to, &frame).await {
                 debug!(%bridge, %error, "no probe sent");
             }
         }
@@ -156,7 +141,7 @@ impl Reconcile for Macs {
         if self.dirty.is_empty() {
             tokio::select! {
                 () = self.queue.added.notified() => {}
-                Ok(()) = self.vxlan.devices.changed() => {}
+                Ok(()) = self.vxlans.changed() => {}
             }
         }
     }
@@ -164,11 +149,12 @@ impl Reconcile for Macs {
 
 impl Macs {
     pub(super) fn new(
-        Context { config, netlink, reports }: Context,
+        Context { netlink, reports, .. }: Context,
         queue: Arc<FdbQueue>,
-        devices: watch::Receiver<Versioned<Option<Device>>>,
+        vxlans: watch::Receiver<Versioned<Vxlans>>,
     ) -> Self {
         Self {
+            vxlan: VxlanEntries::new(netlink.clone()),
             netlink,
             reports,
             queue,
@@ -177,16 +163,7 @@ impl Macs {
             switches: Versioned::default(),
             leftovers: BTreeMap::new(),
             next_check: Instant::now(),
-            vxlan: Vxlan {
-                name: config.vxlan.clone(),
-                devices,
-                device: Versioned::default(),
-                placed: BTreeSet::new(),
-                inherited: BTreeSet::new(),
-                inherited_index: 0,
-                probed: BTreeMap::new(),
-                sender: None,
-            },
+            vxlans,
         }
     }
 
@@ -215,17 +192,15 @@ impl Macs {
     /// be written.
     async fn apply_switches(&mut self, switches: &Versioned<Switches>) {
         let previous = std::mem::replace(&mut self.switches, switches.clone());
-        if previous.version() == 0 {
-            if let Err(error) = self.vxlan.inherit(&self.netlink).await {
-                debug!(%error, "cannot read the VXLAN's entries");
-            }
-            let until = Instant::now() + INHERITED_VXLAN_LIFETIME;
-            let macs = self.vxlan.placed.iter();
-            self.leftovers.extend(macs.map(|mac| ((NetworkKey::Default, *mac), until)));
-        }
         for (network, switch) in switches.iter() {
             let resets = previous.get(network).map(|switch| switch.resets);
             if resets.is_none() {
+                let inherited = self.vxlan.inherit(network, &switch.vxlan).await;
+                for key in
+                    inherited.inspect_err(|error| debug!(%error, "cannot read a VXLAN's entries")).unwrap_or_default()
+                {
+                    self.leftovers.insert(key, Instant::now() + INHERITED_VXLAN_LIFETIME);
+                }
                 let until = Instant::now() + LEFTOVER_FDB_LIFETIME;
                 let macs = fdb::fdb_dump_extern(&self.netlink, &switch.tap)
                     .await
@@ -241,48 +216,13 @@ impl Macs {
         }
     }
 
-    /// Moves MACs when the VXLAN is created or removed, and forgets the peers that are no longer admitted.
-    async fn apply_vxlan_device(&mut self) {
-        let vxlan = &mut self.vxlan;
-        let device = vxlan.devices.borrow_and_update().clone();
-        if device.version() == vxlan.device.version() {
-            return;
-        }
-
-        let previous = std::mem::replace(&mut vxlan.device, device.clone());
-        let unadmitted: Vec<MacAddr> = vxlan
-            .probed
-            .iter()
-            .filter(|(_, (host, _))| !device.iter().any(|device| device.admitted.contains(host)))
-            .map(|(mac, _)| *mac)
-            .collect();
-        for mac in unadmitted {
-            vxlan.probed.remove(&mac);
-            if let Err(error) = vxlan.forget(&self.netlink, mac).await {
-                debug!(%mac, %error, "a MAC cannot be removed from the VXLAN");
-            }
-        }
-
-        if device.iter().all(|device| device.index != vxlan.inherited_index) {
-            vxlan.inherited.clear();
-        }
-        let was_reopened = Option::as_ref(&previous).map(|device| device.opened_at)
-            != Option::as_ref(&device).map(|device| device.opened_at);
-        if previous.version() == 0 || was_reopened {
-            vxlan.probed.clear();
-            self.mark_network_dirty(&NetworkKey::Default);
-        }
-    }
-
     /// Expires the entries that an earlier run left, and detects flushed bridges by looking up one remote MAC on each.
     async fn check(&mut self) {
         let now = Instant::now();
         let expired = self.leftovers.iter().filter(|(_, until)| **until <= now);
         for key in expired.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.leftovers.remove(&key);
-            if key.0 == NetworkKey::Default {
-                self.vxlan.inherited.remove(&key.1);
-            }
+            self.vxlan.expire_inherited(&key);
             self.mark_dirty(key);
         }
 
@@ -304,27 +244,23 @@ impl Macs {
         let Some(switch) = self.switches.get(network) else {
             return Ok(());
         };
-        let is_default = *network == NetworkKey::Default;
         let placement = self.placements.get(key).copied();
         let tap_result = match placement.unwrap_or(Placement::Learned) {
             Placement::Learned => fdb::fdb_del(netlink, *mac, &switch.tap).await,
-            Placement::Router { may_adopt: true, .. } if is_default && self.vxlan.inherited.contains(mac) => {
+            Placement::Router { may_adopt: true, .. } if self.vxlan.is_inherited(key) => {
                 return Ok(());
             }
             Placement::Router { is_pinned, .. } => set_bridge_entry(netlink, *mac, &switch.tap, is_pinned).await,
             Placement::Vxlan { to, is_pinned } => {
-                if is_default && self.vxlan.device.is_some() {
-                    match self.vxlan.place(netlink, *mac, to, is_pinned).await {
-                        Ok(()) => return Ok(()),
-                        Err(error) => debug!(%mac, %error, "cannot forward this MAC in the kernel"),
-                    }
+                match self.vxlan.place(key, to, is_pinned).await {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => {}
+                    Err(error) => debug!(%mac, %error, "cannot forward this MAC in the kernel"),
                 }
                 set_bridge_entry(netlink, *mac, &switch.tap, is_pinned).await
             }
         };
-        if is_default {
-            self.vxlan.unplace(netlink, *mac).await?;
-        }
+        self.vxlan.unplace(key, &switch.vxlan).await?;
         tap_result
     }
 
@@ -350,60 +286,6 @@ impl Macs {
             }
             self.reports.send(Report::Learned(network, mac, port)).await;
         }
-    }
-}
-
-impl Vxlan {
-    /// Reads the MACs that an earlier run placed on the VXLAN.
-    async fn inherit(&mut self, netlink: &Netlink) -> Result<(), NetlinkError> {
-        if let Some(link) = netlink.find_link(&self.name).await?.filter(is_marked) {
-            self.placed.extend(fdb::fdb_dump_extern(netlink, &self.name).await?);
-            self.inherited = self.placed.clone();
-            self.inherited_index = link.header.index;
-        }
-        Ok(())
-    }
-
-    async fn place(
-        &mut self,
-        netlink: &Netlink,
-        mac: MacAddr,
-        to: Destination,
-        is_pinned: bool,
-    ) -> Result<(), NetlinkError> {
-        vxlan::send_to(netlink, &self.name, mac, to).await?;
-        self.placed.insert(mac);
-        self.inherited.remove(&mac);
-        set_bridge_entry(netlink, mac, &self.name, is_pinned).await
-    }
-
-    async fn unplace(&mut self, netlink: &Netlink, mac: MacAddr) -> Result<(), NetlinkError> {
-        self.inherited.remove(&mac);
-        if self.placed.remove(&mac) && netlink.exists(&self.name).await? {
-            fdb::fdb_del(netlink, mac, &self.name).await?;
-            self.forget(netlink, mac).await?;
-        }
-        Ok(())
-    }
-
-    /// Removes the destination of a MAC, unless frames or probes still need it.
-    async fn forget(&self, netlink: &Netlink, mac: MacAddr) -> Result<(), NetlinkError> {
-        if self.placed.contains(&mac) || self.probed.contains_key(&mac) {
-            return Ok(());
-        }
-        vxlan::forget(netlink, &self.name, mac).await
-    }
-
-    async fn probe(&mut self, netlink: &Netlink, bridge: MacAddr, to: Destination, frame: &[u8]) -> io::Result<()> {
-        let Some(device) = &*self.device else {
-            return Ok(());
-        };
-        if self.probed.get(&bridge) != Some(&to) {
-            vxlan::send_to(netlink, &self.name, bridge, to).await.map_err(io::Error::other)?;
-            self.probed.insert(bridge, to);
-        }
-        let sender = self.sender.take().map_or_else(PacketSender::new, Ok)?;
-        self.sender.insert(sender).send(device.index, frame)
     }
 }
 

@@ -1,8 +1,11 @@
 //! The datapath of each remote MAC: the kernel sends its frames to the router, or through the VXLAN of the fast
 //! datapath.
 //!
-//! Invariant: the VXLAN has the MACs of exactly the peers that the router last chose. The exception is a peer whose router
-//! is dead while its kernel still answers: it keeps the MACs it had.
+//! Invariant: a network's VXLAN has the MACs of exactly the peers that the router last chose, and that have the network
+//! on the fast datapath too. The exception is a peer whose router is dead while its kernel still answers: it keeps the
+//! MACs it had.
+
+mod networks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -11,8 +14,9 @@ use tracing::{info, warn};
 use weft_desired::Placement;
 use weft_router::Datapath;
 use weft_router::frames::macs::table::Location;
-use weft_wire::{MacAddr, Network, PeerName};
+use weft_wire::{NetworkKey, PeerName};
 
+use self::networks::FastNetworks;
 use crate::counted::Counted;
 use crate::mesh::{Key, Mesh};
 
@@ -25,8 +29,9 @@ pub(crate) struct Datapaths {
     kernel: BTreeMap<PeerName, (Ipv4Addr, u16)>,
     /// The peers for which the router has chosen a datapath in this run.
     decided: BTreeSet<PeerName>,
-    /// The MACs on the VXLAN, which only the default network has.
-    placed: BTreeMap<MacAddr, PeerName>,
+    pub(crate) networks: FastNetworks,
+    /// The MACs on the VXLANs.
+    placed: BTreeMap<Key, PeerName>,
     changes: DatapathChanges,
 }
 
@@ -66,9 +71,15 @@ impl Datapaths {
         self.changes
     }
 
-    /// Forgets that a datapath was chosen for a peer that is gone.
+    /// Returns the networks whose frames to a peer the kernel forwards, in clear.
+    pub(crate) fn kernel_networks(&self, peer: PeerName) -> Vec<NetworkKey> {
+        if self.kernel.contains_key(&peer) { self.networks.shared_with(peer) } else { Vec::new() }
+    }
+
+    /// Forgets the networks of a peer that is gone, and that a datapath was chosen for it.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.decided.remove(&peer);
+        self.networks.forget(peer);
     }
 
     /// Records the datapath that the router has chosen or confirmed for a peer. Returns the MACs to place again.
@@ -91,30 +102,32 @@ impl Datapaths {
         }
         let known = mesh.macs().table().iter().filter(|entry| entry.location == Location::Peer(peer));
         let placed = self.placed.iter().filter(|(_, owner)| **owner == peer);
-        known.map(|entry| (entry.network, entry.mac)).chain(placed.map(|(mac, _)| (Network::DEFAULT, *mac))).collect()
+        known.map(|entry| (entry.network, entry.mac)).chain(placed.map(|(key, _)| *key)).collect()
     }
 
-    /// Decides where the bridge should send a MAC's frames; `None` if its entry is to stay as it is.
-    pub(crate) fn place(&mut self, (network, mac): Key, mesh: &Mesh) -> Option<Placement> {
+    /// Decides where the bridge should send a MAC's frames; `None` if its entry is to stay as it is. `network` is the
+    /// MAC's network, if this host is in it.
+    pub(crate) fn place(&mut self, key: Key, network: Option<&NetworkKey>, mesh: &Mesh) -> Option<Placement> {
+        let (number, mac) = key;
         let table = mesh.macs().table();
-        let location = table.lookup(network, mac);
-        let is_pinned = table.is_registered(network, mac);
+        let location = table.lookup(number, mac);
+        let is_pinned = table.is_registered(number, mac);
 
-        if network == Network::DEFAULT {
-            if let Some(Location::Peer(peer)) = location {
-                if let Some(&to) = self.kernel.get(&peer) {
-                    self.placed.insert(mac, peer);
-                    return Some(Placement::Vxlan { to, is_pinned });
-                }
+        if let (Some(Location::Peer(peer)), Some(network)) = (location, network) {
+            if let Some(&to) = self.kernel.get(&peer).filter(|_| self.networks.is_shared(network, peer)) {
+                self.placed.insert(key, peer);
+                return Some(Placement::Vxlan { to, is_pinned });
             }
-            // A dead router publishes no MACs, but its kernel still forwards their frames.
-            if let (None, Some(owner)) = (location, self.placed.get(&mac)) {
-                if self.kernel.contains_key(owner) && !mesh.router().connected().contains(owner) {
-                    return None;
-                }
-            }
-            self.placed.remove(&mac);
         }
+        // A dead router publishes neither MACs nor networks, but its kernel still forwards their frames.
+        if let Some(owner) =
+            self.placed.get(&key).filter(|owner| location.is_none_or(|at| at == Location::Peer(**owner)))
+        {
+            if self.kernel.contains_key(owner) && !mesh.router().connected().contains(owner) {
+                return None;
+            }
+        }
+        self.placed.remove(&key);
 
         Some(match location {
             Some(Location::Peer(peer)) => Placement::Router { is_pinned, may_adopt: !self.decided.contains(&peer) },
