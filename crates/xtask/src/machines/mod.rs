@@ -25,6 +25,7 @@ mod packaging;
 mod recipes;
 mod stream;
 mod upgrades;
+mod vpn;
 
 use std::io;
 use std::ops::Range;
@@ -75,6 +76,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Options { owner: true, .. } => owner::run(&program),
         Options { first_host: true, .. } => first_host::run(&program),
         Options { install: true, .. } => install_line::run(&program),
+        Options { vpn: true, .. } => vpn::run(&program),
         Options { compose: true, .. } => compose::run(&program),
         Options { last_release: true, .. } => last_release::run(&program),
         _ => run_steps(&steps, Site::new(&Lan::new()?, &suites, &program, min_share)?, options.hold),

@@ -47,6 +47,9 @@ pub(crate) struct Options {
     /// Run the install line on two fresh machines, and then the manual's recipes
     #[arg(long, group = "test")]
     pub(super) install: bool,
+    /// Run only the recipes for WireGuard
+    #[arg(long, group = "test")]
+    pub(super) vpn: bool,
     /// Upgrade the package N times under load, of which nothing may fail; each takes about three minutes
     #[arg(long, group = "test", value_name = "N")]
     pub(super) upgrades: Option<NonZeroUsize>,

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::first_host::run_commands;
 use super::machine::Machine;
 use super::manual::Manual;
+use super::vpn;
 use crate::in_parallel;
 
 /// The time that hosts or containers may take to answer on an emulated machine.
-const TIMEOUT: Duration = Duration::from_secs(180);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
 /// A script that succeeds if the link between the two hosts is up, and `weft check` finds no fault in it.
-const IS_HEALTHY: &str = "weft check | grep 'all is well: 2 hosts, 1 link'";
+pub(super) const IS_HEALTHY: &str = "weft check | grep 'all is well: 2 hosts, 1 link'";
 /// The error of a call over D-Bus that was not answered in time.
 const DBUS_TIMED_OUT: &str = "Did not receive a reply";
 
@@ -27,9 +27,8 @@ pub(super) fn run(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), St
     println!("== containers reach each other behind ufw and firewalld");
     change_range(machines)?;
     println!("== the range is changed, and new containers reach each other");
-    wireguard(machines, manual)?;
-    println!("== hosts that reach each other only over WireGuard are joined, and split no packets");
-    Ok(())
+    in_parallel(machines, |machine| machine.sh("docker ps -aq | xargs -r docker rm -f; weft reset --force"))?;
+    vpn::follow(machines, manual)
 }
 
 fn addresses([_, second]: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
@@ -97,30 +96,4 @@ fn firewalls(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String>
     second.wait("the bridge is trusted", TIMEOUT, "firewall-cmd --get-zone-of-interface=weft | grep -x trusted")?;
     first.sh("ufw --force reset")?;
     second.sh("systemctl stop firewalld").map(drop)
-}
-
-fn wireguard(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
-    let keys = in_parallel(machines, |machine| {
-        machine.sh("docker ps -aq | xargs -r docker rm -f; weft reset --force")?;
-        machine.sh("umask 077; wg genkey | tee /etc/wireguard/key | wg pubkey")
-    })?;
-    in_parallel(machines, |machine| {
-        let own = machine.number;
-        let other = 3 - own;
-        machine.sh(&format!(
-            "ip link add wg0 type wireguard; ip addr add 10.200.0.{own}/24 dev wg0; ip link set wg0 up
-            wg set wg0 listen-port 51820 private-key /etc/wireguard/key \
-                peer {} endpoint 10.99.0.{other}:51820 allowed-ips 10.200.0.{other}
-            for protocol in tcp udp; do iptables -I INPUT ! -i wg0 -p $protocol --dport 6783 -j DROP; done",
-            keys[other - 1]
-        ))
-    })?;
-
-    run_commands(machines, manual.commands("weft invite --address 10.200.0.1")?)?;
-    let [first, second] = machines;
-    first.sh("docker run -d --name web --net weft busybox sleep 1000")?;
-    let ping = "docker run --rm --net weft busybox ping -c 1 -W 10 -s 1293 web";
-    second.wait("a container is reached", TIMEOUT, ping)?;
-    first.sh("echo 'host = \"10.200.0.1\"' >>/etc/weft/weft.toml; weft restart")?;
-    second.wait("the link is healthy", TIMEOUT, &format!("weft host list | grep '10.200.0.1 .* 1321'; {IS_HEALTHY}"))
 }
