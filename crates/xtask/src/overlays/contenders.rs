@@ -15,7 +15,7 @@ pub(super) struct Contender {
     pub(super) set_up: fn(&mut Hosts, &Programs) -> Result<(), String>,
 }
 
-pub(super) const CONTENDERS: [Contender; 9] = [
+pub(super) const CONTENDERS: [Contender; 11] = [
     Contender { name: "weft", is_available: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "", "") },
     Contender {
         name: "named network",
@@ -30,23 +30,32 @@ pub(super) const CONTENDERS: [Contender; 9] = [
     Contender { name: "policy and service", is_available: |_| true, set_up: weft_with_policy_and_service },
     Contender {
         name: "weft, last release",
-        is_available: |programs| programs.released.exists(),
-        set_up: |hosts, programs| weft(hosts, &programs.released, "", ""),
+        is_available: |programs| programs.released[0].exists(),
+        set_up: |hosts, programs| weft(hosts, &programs.released[0], "", ""),
+    },
+    Contender {
+        name: "weft, release before",
+        is_available: |programs| programs.released[1].exists(),
+        set_up: |hosts, programs| weft(hosts, &programs.released[1], "", ""),
     },
     Contender { name: "wireguard-go", is_available: Programs::has_other_overlays, set_up: wireguard },
     Contender { name: "nebula", is_available: Programs::has_other_overlays, set_up: nebula },
     Contender {
         name: "trusted subnet",
         is_available: |_| true,
-        set_up: |hosts, programs| weft(hosts, &programs.weft, "--trusted-subnets 192.168.99.0/24", ""),
+        set_up: |hosts, programs| weft(hosts, &programs.weft, TRUST_UNDERLAY, ""),
     },
+    Contender { name: "trusted project", is_available: |_| true, set_up: weft_with_fast_project },
     Contender { name: "kernel VXLAN", is_available: |_| true, set_up: |hosts, _| vxlan(hosts) },
 ];
+
+const TRUST_UNDERLAY: &str = "--trusted-subnets 192.168.99.0/24";
 
 /// The paths of the contenders' programs.
 pub(super) struct Programs {
     weft: PathBuf,
-    released: PathBuf,
+    /// The last release and the one before it; empty paths for those that are not named.
+    released: [PathBuf; 2],
     other_overlays: PathBuf,
 }
 
@@ -65,7 +74,7 @@ impl Programs {
         }
         Ok(Self {
             weft,
-            released: released.rsplit(':').next().unwrap_or_default().into(),
+            released: [0, 1].map(|age| released.rsplit(':').nth(age).unwrap_or_default().into()),
             other_overlays: root.join("usr/bin"),
         })
     }
@@ -76,6 +85,12 @@ impl Programs {
 }
 
 fn weft(hosts: &mut Hosts, program: &Path, flags: &str, attach_flags: &str) -> Result<(), String> {
+    start_weft(hosts, program, flags)?;
+    attach(hosts, program, attach_flags)
+}
+
+/// Starts the routers, and waits until their link is up.
+fn start_weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
     for (n, _) in SIDES {
         let start = if n == 1 {
             "launch"
@@ -90,23 +105,37 @@ fn weft(hosts: &mut Hosts, program: &Path, flags: &str, attach_flags: &str) -> R
         )?;
     }
     let ready = if flags.contains("--trusted") { "established.*fastdp" } else { "established" };
+    SIDES.iter().try_for_each(|(n, _)| {
+        let connections = format!("{} status connections", weft_command(program, *n));
+        hosts.wait(&format!("host{n}"), &format!("{connections} | grep -v 'no fastdp' | grep -q '{ready}'"))
+    })
+}
+
+fn attach(hosts: &Hosts, program: &Path, flags: &str) -> Result<(), String> {
     for (n, _) in SIDES {
-        let host = format!("host{n}");
-        let container = hosts.namespace(&format!("c{n}"));
-        hosts.wait(
-            &host,
-            &format!("{} status connections | grep -v 'no fastdp' | grep -q '{ready}'", weft_command(program, n)),
-        )?;
-        hosts.run(
-            &host,
-            &format!(
-                "{} attach {attach_flags} --label side={n} 10.32.0.{n}/24 netns:{container}",
-                weft_command(program, n)
-            ),
-        )?;
+        let arguments = format!("{flags} --label side={n} 10.32.0.{n}/24 netns:{}", hosts.namespace(&format!("c{n}")));
+        hosts.run(&format!("host{n}"), &format!("{} attach {arguments}", weft_command(program, n)))?;
     }
     Ok(())
 }
+
+/// Sets up weft with a project's network on the fast datapath. Each host has a bridge in place of Docker's, which the
+/// router joins and guards as it would that one.
+fn weft_with_fast_project(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
+    let flags = format!("{TRUST_UNDERLAY} --fastdp-networks shop --ipalloc-range 10.48.0.0/16");
+    start_weft(hosts, &programs.weft, &flags)?;
+    for (n, _) in SIDES {
+        let host = format!("host{n}");
+        hosts.run(&host, "ip link add br-shop up type bridge; ip address add 10.32.0.254/24 dev br-shop")?;
+        hosts.run(&host, &format!("curl -fsS --unix-socket {n}.sock -X PUT --json '{BRIDGES}' weft/docker-bridges"))?;
+        hosts.wait(&host, "ip link show master br-shop type vxlan | grep -q .")?;
+    }
+    attach(hosts, &programs.weft, "--network shop")?;
+    hosts.wait("host1", "bridge fdb show br br-shop | grep -q dst")
+}
+
+const BRIDGES: &str = r#"[{ "key": "name:shop", "network": "shop", "name": "br-shop", "gateways": ["10.32.0.254/24"],
+    "reserved": [], "mtu": 1376, "is_internal": false, "keeps_ports_apart": false }]"#;
 
 /// Returns the start of a command line for the router of host `n`.
 fn weft_command(program: &Path, n: u8) -> String {

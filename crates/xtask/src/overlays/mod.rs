@@ -29,6 +29,7 @@ pub(crate) fn measure(args: &[String]) -> Result<(), String> {
         ("sockperf", "sockperf"),
         ("redis-benchmark", "redis-tools"),
         ("wrk", "wrk"),
+        ("curl", "curl"),
         ("strace", "strace"),
         ("ethtool", "ethtool"),
         ("ping", "iputils-ping"),

@@ -18,30 +18,35 @@ pub(crate) fn middle(rounds: &[Option<f64>]) -> Option<f64> {
     median(rounds.iter().flatten().copied().collect())
 }
 
-/// Renders two Markdown tables: the medians, and the first contender's ratios to each of the others.
+/// Renders three Markdown tables: the values, the first contender's ratios to the others, and theirs to the last one.
 pub(super) fn tables(names: &[&str], rows: &[Row]) -> String {
-    let Some((first, others)) = names.split_first() else { return String::new() };
-    let mut medians = table_head("", names);
-    let mut ratios = table_head(&format!("{first}, divided by"), others);
-    for (case, values) in rows {
-        medians += &table_line(case.name, values.iter().map(|rounds| figure(middle(rounds))));
-        ratios += &table_line(case.name, values[1..].iter().map(|rounds| ratio(&values[0], rounds)));
+    let ([first, after_first @ ..], [before_last @ .., last]) = (names, names) else { return String::new() };
+    let mut values = table_head("", names);
+    let mut of_first = table_head(&format!("{first}, divided by"), after_first);
+    let mut to_last = table_head(&format!("divided by {last}"), before_last);
+    for (case, all) in rows {
+        let ([first, after_first @ ..], [before_last @ .., last]) = (&all[..], &all[..]) else { continue };
+        values += &table_line(case.name, all.iter().map(|rounds| spread(rounds.iter().flatten().copied())));
+        of_first += &table_line(case.name, after_first.iter().map(|rounds| ratio(first, rounds)));
+        to_last += &table_line(case.name, before_last.iter().map(|rounds| ratio(rounds, last)));
     }
-    format!("{medians}\n{ratios}")
+    format!("{values}\n{of_first}\n{to_last}")
 }
 
 /// Formats the median of the ratios within each round, with the least and the greatest.
 pub(crate) fn ratio(ours: &[Option<f64>], theirs: &[Option<f64>]) -> String {
-    let mut ratios: Vec<f64> = ours
-        .iter()
-        .zip(theirs)
-        .filter_map(|(ours, theirs)| Some((*ours)? / (*theirs)?))
-        .filter(|ratio| ratio.is_finite())
-        .collect();
-    ratios.sort_by(f64::total_cmp);
-    match (median(ratios.clone()), ratios.first(), ratios.last()) {
-        (Some(median), Some(least), Some(most)) => format!("{median:.2} ({least:.2}–{most:.2})"),
-        _ => "none".to_owned(),
+    let ratios = ours.iter().zip(theirs).filter_map(|(ours, theirs)| Some((*ours)? / (*theirs)?));
+    spread(ratios.filter(|ratio| ratio.is_finite()))
+}
+
+/// Formats the median of some values, with the least and the greatest.
+fn spread(values: impl Iterator<Item = f64>) -> String {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    let [least, most] = [values.first(), values.last()].map(|value| figure(value.copied()));
+    match median(values) {
+        Some(middle) if least != most => format!("{} ({least}–{most})", figure(Some(middle))),
+        middle => figure(middle),
     }
 }
 
@@ -74,7 +79,7 @@ pub(super) fn chart(names: &[&str], rows: &[Row]) -> String {
             let x = left + LABEL_WIDTH;
             let y = top + line * LINE_HEIGHT;
             let width = (middle(rounds).unwrap_or(0.0) / largest * LONGEST_BAR) as usize;
-            let colour = if *name == "weft" { "#1f6feb" } else { "#a8b1bb" };
+            let colour = if *name == "weft" || name.starts_with("trusted") { "#1f6feb" } else { "#a8b1bb" };
             shapes += &format!(
                 "<text x='{left}' y='{y}'>{name}</text><rect x='{x}' y='{}' width='{width}' height='14' fill='{colour}'/><text x='{}' y='{y}'>{}</text>\n",
                 y - 12,
