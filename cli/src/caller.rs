@@ -102,8 +102,8 @@ impl Caller {
         self.announce(&Change::Remove { kind: kind.to_owned(), names: names.to_vec() }).await
     }
 
-    /// Prints what applying these manifests would end, open or close. Unless it `is_dry_run`, asks on a terminal whether to go
-    /// on if that ends anything.
+    /// Prints what applying these manifests would end, open or close. Unless it `is_dry_run`, asks on a terminal
+    /// whether to go on if that ends anything.
     pub(crate) async fn announce_manifests(&mut self, manifests: Vec<Value>, is_dry_run: bool) -> CommandResult {
         let mut request = ApplyManifests::default();
         request.manifests = manifests;

@@ -54,12 +54,13 @@ struct Facts {
 impl Facts {
     fn of(daemon: &Daemon) -> Self {
         let desired = daemon.peer.desired();
+        let has_services = desired.containers.services.as_ref().is_some_and(|rules| !rules.services.is_empty());
         Self {
             settings: daemon.settings.clone(),
             totals: Totals::of(daemon),
             situation: daemon.peer.situation(),
             services: desired.containers.services.clone(),
-            paused_ports: daemon.peer.status().paused_ports(),
+            paused_ports: if has_services { daemon.peer.status().paused_ports() } else { BTreeSet::new() },
             version: Part::ALL.into_iter().map(|part| desired.version(part)).sum(),
         }
     }
