@@ -1,4 +1,4 @@
-# weft as the network of a Kubernetes cluster, see docs/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
+# weft as the network of a Kubernetes cluster, see docs/reference/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
 #
 #   kubectl create secret generic weft -n kube-system --from-literal=password="$(openssl rand -hex 16)"
 #   kubectl apply -f dist/kubernetes.yaml

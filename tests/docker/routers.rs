@@ -53,9 +53,9 @@ pub(crate) fn launch_as_container(bed: &Bed, host: &str, command: &str) {
     });
 }
 
-/// Returns the command by which `docs/install.md` runs the router as a container.
+/// Returns the command by which `docs/reference/install.md` runs the router as a container.
 pub(crate) fn command_of_the_manual() -> String {
-    let page = include_str!("../../docs/install.md");
+    let page = include_str!("../../docs/reference/install.md");
     let begin = page.find("docker run -d --name weft ").unwrap();
     let command = &page[begin..];
     let end = command.find("HOST1\n").unwrap() + "HOST1".len();

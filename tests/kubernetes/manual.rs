@@ -1,8 +1,8 @@
-//! The commands of `docs/kubernetes.md`, so that the steps run what users read.
+//! The commands of `docs/reference/kubernetes.md`, so that the steps run what users read.
 
 use super::lifecycle::CHART;
 
-const PAGE: &str = include_str!("../../docs/kubernetes.md");
+const PAGE: &str = include_str!("../../docs/reference/kubernetes.md");
 
 /// Returns the arguments of the manual's line that starts with `helm` and `command`, adapted to the tests' chart and
 /// image.

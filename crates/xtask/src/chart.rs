@@ -10,7 +10,7 @@ use crate::{conda, project_root, write_file};
 
 pub(crate) const CHART: &str = "dist/helm/weft";
 const MANIFEST: &str = "dist/kubernetes.yaml";
-const MANIFEST_HEADER: &str = r#"# weft as the network of a Kubernetes cluster, see docs/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
+const MANIFEST_HEADER: &str = r#"# weft as the network of a Kubernetes cluster, see docs/reference/kubernetes.md. `cargo xtask manifest` makes this of the Helm chart.
 #
 #   kubectl create secret generic weft -n kube-system --from-literal=password="$(openssl rand -hex 16)"
 #   kubectl apply -f dist/kubernetes.yaml

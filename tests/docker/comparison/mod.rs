@@ -21,7 +21,7 @@ use support::{ensure, eventually};
 
 use self::site::{Carrier, Site};
 
-const MANUAL: &str = include_str!("../../../docs/docker.md");
+const MANUAL: &str = include_str!("../../../docs/reference/docker.md");
 
 mod on_the_driver {
     use super::{Carrier, compare};

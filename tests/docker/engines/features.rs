@@ -1,4 +1,4 @@
-//! The rows of the table in `docs/engines.md`: each cell is tried, unless it says "no" and why.
+//! The rows of the table in `docs/reference/engines.md`: each cell is tried, unless it says "no" and why.
 
 use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
@@ -16,9 +16,9 @@ const WEB: Container = Container {
     is_broken: false,
 };
 
-/// Returns an engine's column of the table in `docs/engines.md`, as pairs of feature and cell text.
+/// Returns an engine's column of the table in `docs/reference/engines.md`, as pairs of feature and cell text.
 fn column(engine: &str) -> Vec<(&'static str, &'static str)> {
-    let lines = include_str!("../../../docs/engines.md").lines().skip_while(|line| !line.starts_with('|'));
+    let lines = include_str!("../../../docs/reference/engines.md").lines().skip_while(|line| !line.starts_with('|'));
     let rows: Vec<Vec<&str>> =
         lines.take_while(|line| line.starts_with('|')).map(|line| line.split('|').map(str::trim).collect()).collect();
     let at = rows[0].iter().position(|heading| title(heading) == engine).unwrap();

@@ -1,4 +1,4 @@
-//! One set of scenarios for all container engines: the features of `docs/engines.md`, failures, and `weft uninstall`.
+//! One set of scenarios for all container engines: the features of `docs/reference/engines.md`, failures, and `weft uninstall`.
 //!
 //! The engine runs on [`HOST`]. The other host has none; its containers are network namespaces.
 

@@ -70,8 +70,13 @@ fn pods_quadlets_and_podmans_own_networks_work_with_weft() {
     wait_for_success(bed, OTHER, &fetch_command("peer", "till", 80, 4));
     bed.sh(HOST, "podman pod rm -f -t 0 cart");
 
-    let quadlet =
-        include_str!("../../../docs/podman.md").split("```ini\n").nth(1).unwrap().split("```").next().unwrap();
+    let quadlet = include_str!("../../../docs/reference/podman.md")
+        .split("```ini\n")
+        .nth(1)
+        .unwrap()
+        .split("```")
+        .next()
+        .unwrap();
     std::fs::write(bed.inside(HOST, "/etc/containers/systemd/web.container"), quadlet).unwrap();
     let unit = bed.sh(HOST, "quadlet -dryrun");
     assert!(unit.contains("\nAfter=weft.service\n") && unit.contains("--network weft"), "{unit}");

@@ -6,7 +6,7 @@ use super::WithIpv6;
 use super::table::Outcome::{self, Answered, Closed};
 use super::table::{Cell, Party, Source, Table, Way};
 
-const MANUAL: &str = include_str!("../../../docs/docker.md");
+const MANUAL: &str = include_str!("../../../docs/reference/docker.md");
 
 /// Describes each cell that differs without a reason. Only the projects `on_driver` have any.
 pub(super) fn unlisted(docker: &Table, weft: &Table, on_driver: Option<WithIpv6>) -> Vec<String> {

@@ -12,7 +12,7 @@ use crate::example::run_section;
 use crate::names::hosts;
 use crate::projects::wait_for_text;
 
-const MANUAL: &str = "docs/compose.md";
+const MANUAL: &str = "docs/reference/compose.md";
 /// A line that asks the proxy for the number of rows.
 const COUNT: &str = "sleep 1 | busybox nc 10.77.0.1 80";
 

@@ -1,4 +1,4 @@
-# The project of docs/compose.md. There is no registry, so PostgreSQL is mounted into busybox.
+# The project of docs/reference/compose.md. There is no registry, so PostgreSQL is mounted into busybox.
 x-busybox: &busybox
   image: busybox
   stop_signal: KILL

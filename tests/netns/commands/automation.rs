@@ -8,7 +8,7 @@ use serde_json::Value;
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{Outcome, ensure, eventually, run};
 
-const MANUAL: &str = include_str!("../../../docs/automation.md");
+const MANUAL: &str = include_str!("../../../docs/reference/automation.md");
 const POLICY: &str = "apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: { name: shut }

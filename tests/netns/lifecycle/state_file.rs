@@ -1,4 +1,4 @@
-//! The state file can be read and repaired as `docs/state.md` describes.
+//! The state file can be read and repaired as `docs/reference/state.md` describes.
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};

@@ -1,4 +1,4 @@
-//! Hosts are upgraded one by one as `docs/install.md` describes, and downgraded again, under traffic.
+//! Hosts are upgraded one by one as `docs/reference/install.md` describes, and downgraded again, under traffic.
 
 use std::path::Path;
 use std::process::Command;

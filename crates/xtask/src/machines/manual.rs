@@ -6,16 +6,16 @@ use crate::{failed_at, project_root};
 
 /// The pages whose commands are run, in the order in which they are searched.
 const PAGES: [&str; 10] = [
-    "docs/install.md",
-    "docs/docker.md",
-    "docs/joining.md",
-    "docs/network-key.md",
-    "docs/first-host.md",
-    "docs/firewall.md",
-    "docs/reverse-proxy.md",
-    "docs/vpn.md",
-    "docs/ipam.md",
-    "docs/service.md",
+    "docs/reference/install.md",
+    "docs/reference/docker.md",
+    "docs/reference/joining.md",
+    "docs/reference/network-key.md",
+    "docs/reference/first-host.md",
+    "docs/reference/firewall.md",
+    "docs/reference/reverse-proxy.md",
+    "docs/reference/vpn.md",
+    "docs/reference/ipam.md",
+    "docs/reference/service.md",
 ];
 
 /// The text of the manual's [`PAGES`].

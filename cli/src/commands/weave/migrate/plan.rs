@@ -206,7 +206,7 @@ impl Plan {
         if starts {
             self.add("service", boot::WEFT_UNIT, "starts weft at boot");
         } else {
-            let outcome = "is not enabled, so weft does not start at boot: docs/install.md says how it does";
+            let outcome = "is not enabled, so weft does not start at boot: docs/reference/install.md says how it does";
             self.warn("service", boot::WEFT_UNIT, outcome);
         }
     }
