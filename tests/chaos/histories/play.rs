@@ -1,6 +1,5 @@
 //! Plays the steps of one history on new hosts, up to the first complaint.
 
-use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;

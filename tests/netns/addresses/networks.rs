@@ -172,7 +172,8 @@ fn assert_bridges_go_with_their_last_container(lab: &Lab, red: &Addresses) {
     let bridges = |host: &str| {
         let found = links(host);
         let own = found.split_whitespace().filter(|name| name.starts_with("weft-"));
-        own.filter(|name| *name != "weft-tap").count()
+        // A VXLAN follows its bridge in a moment, which `fast_networks` tests.
+        own.filter(|name| !["weft-tap", "weft-vx"].contains(name) && !name.ends_with('v')).count()
     };
     assert_eq!(bridges("host1"), 4, "{}", links("host1"));
     lab.ok("host1", &["weft", "detach", &format!("{}/16", red["c2"]), "netns:c2"]);

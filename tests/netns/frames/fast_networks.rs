@@ -50,7 +50,7 @@ fn a_network_travels_in_clear_only_while_both_hosts_list_it() {
     stop_dropping(&lab);
     wait_for_capture(&lab, 2, &["red"]);
 
-    lab.sh("host2", "weft detach --network red netns:red2");
+    lab.sh("host2", "weft detach 10.7.2.2/24 netns:red2");
     wait_for_vxlans(&lab, "host2", 1);
     lab.sh("host1", "weft stop; weft launch");
     wait_for_vxlans(&lab, "host1", 0);
