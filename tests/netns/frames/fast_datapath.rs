@@ -180,6 +180,25 @@ fn a_container_cannot_send_vxlan_packets_to_another_host_through_its_own() {
         ensure(!seen.contains("packets 0 ") && !seen.contains("packets 1 "), &seen).map(|()| seen)
     });
     assert!(seen.contains("packets 2 "), "{seen}");
+
+    // A client that is no peer gets its answers from a published port, whatever its own port is.
+    lab.sh(
+        "host2",
+        "ip -n guest route replace default via 172.30.0.1
+        nft 'table ip engine { chain in { type nat hook prerouting priority -100; udp dport 7070 dnat to 172.30.0.2; }; }'
+        ip netns exec guest nft 'table ip server { chain out { type filter hook output priority 0; udp sport set 7070; }; }'",
+    );
+    let as_client = "udp dport 7070 udp sport set 6784 ip saddr set 198.18.0.77";
+    lab.sh(
+        "host1",
+        &format!("nft 'table ip client {{ chain out {{ type filter hook output priority -400; {as_client}; }}; }}'"),
+    );
+    eventually("the client gets an answer", PROPAGATION_TIMEOUT, || {
+        lab.ok("host1", &["bash", "-c", "echo request >/dev/udp/198.18.0.2/7070"]);
+        send(6784);
+        let seen = lab.sh("host1", "nft list table ip seen");
+        ensure(!seen.contains("packets 2 "), &seen)
+    });
 }
 
 #[test]

@@ -20,7 +20,8 @@
 //! Older kernels check reverse paths only before routing. There a chain `spoofed` does it, for every packet.
 //!
 //! A container could also send to the port of another host, through its own. So a host forwards no packet to the port
-//! with a peer's forged address, nor one that masquerading has given its own.
+//! with a peer's forged address, nor one that masquerading has given its own. That holds for every destination, since a
+//! peer may have addresses that we do not know. Only the replies to a client that happens to use the port pass.
 //!
 //! The VXLAN varies its source port with the inner flow, so each connection between containers would take two entries
 //! in the host's connection table. Its packets to and from peers are therefore not tracked.
@@ -86,12 +87,15 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
     let from_peer = to_port.clone().in_set([Saddr(Ip::V4)], ADMITTED);
     let spoofed = to_port.clone().eq(ReversePath, 0_u32);
     let forged = from_peer.clone().eq(ReversePath, 0_u32).drop();
+    // The other variants are for kernels that may lack connection tracking.
+    let to_client =
+        variant.is_untracked.then(|| to_port.clone().ct_reply().not_in_set([Daddr(Ip::V4)], ADMITTED).accept());
     let mut input = match variant.check {
         SenderCheck::Cached => {
             let pair = [Saddr(Ip::V4), Iif];
             let types = pair.map(|field| field.kind());
             table.add_set("verified", Set::dynamic(types, VERIFIED_SENDER_LIFETIME, MAX_VERIFIED_SENDERS));
-            refuse_masqueraded(&mut table, &to_port, vec![forged]);
+            refuse_masqueraded(&mut table, &to_port, [forged].into_iter().chain(to_client).collect());
             vec![
                 // This rule need not look at the port: the chain accepts all other ports anyway.
                 Rule::new().in_set(pair, "verified").accept(),
@@ -103,7 +107,7 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
             // Packets for other hosts pass this hook too.
             let rule = spoofed.ne(DaddrType, UNICAST).drop();
             table.add_chain("spoofed", Chain::filter(Hook::Prerouting, -200, [rule, forged]));
-            refuse_masqueraded(&mut table, &to_port, Vec::new());
+            refuse_masqueraded(&mut table, &to_port, to_client.into_iter().collect());
             vec![from_peer.clone().accept()]
         }
         SenderCheck::Address => vec![from_peer.clone().accept()],
