@@ -10,7 +10,7 @@ use weft_ipam::{BootstrapMode, LeaseTimes, SafetyRules, Subnet};
 use weft_router::{Identity, NetworkSettings, Psk, Target};
 use weft_trust::{Subject, Verify};
 use weft_wire::control::{PathOptions, Suite};
-use weft_wire::{NetworkPattern, Nickname, PeerName, PeerUid};
+use weft_wire::{NetworkKey, NetworkPattern, Nickname, PeerName, PeerUid};
 
 use crate::Failure;
 
@@ -239,6 +239,12 @@ impl Config {
             Some(_) if self.mesh.trusted.is_empty() => Err("no subnet is trusted"),
             Some(port) => Ok(port),
         }
+    }
+
+    /// Returns whether this host's settings let a network take the fast datapath.
+    pub(crate) fn may_be_fast(&self, network: &NetworkKey) -> bool {
+        let is_listed = self.mesh.fast_networks.iter().any(|pattern| pattern.matches(network));
+        self.fast_datapath().is_ok() && (*network == NetworkKey::Default || is_listed)
     }
 
     /// Returns the settings that all hosts must share, without those of features that are switched off here. Unset ones

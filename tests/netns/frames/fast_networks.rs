@@ -57,7 +57,7 @@ fn a_network_travels_in_clear_only_while_both_hosts_list_it() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and the last release"]
 fn the_last_release_gets_other_networks_sealed_until_it_is_upgraded_and_told_otherwise() {
     let lab = Lab::bare("fastold", 3, 0);
     lab.launch(2, &ALL_FAST);
@@ -68,6 +68,8 @@ fn the_last_release_gets_other_networks_sealed_until_it_is_upgraded_and_told_oth
     }
     wait_for_fast_networks(&lab, "host1", "default");
     wait_for_capture(&lab, 2, &NETWORKS);
+    let link = lab.sh("host2", "ip -n blue2 -d link show ethwe-blue");
+    assert!(link.contains("gso_max_segs 65535"), "super-frames are sized for the router: {link}");
     wait_for_capture(&lab, 3, &[]);
 
     lab.sh("host3", "weft restart");

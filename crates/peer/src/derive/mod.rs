@@ -586,7 +586,7 @@ impl Peer {
         let port = self.config.fast_datapath();
         let mut networks = BTreeMap::new();
         for (key, number, _) in self.networks.up().filter(|(key, ..)| **key != NetworkKey::Default) {
-            if port.is_ok() && self.config.mesh.fast_networks.iter().any(|pattern| pattern.matches(key)) {
+            if self.config.may_be_fast(key) {
                 networks.insert(key.clone(), number);
             }
         }

@@ -241,7 +241,7 @@ impl<'a> Status<'a> {
             number: 0,
             bridge: self.config.bridge.clone(),
             mtu: self.config.mesh.mtu,
-            fast: self.config.fast_datapath().is_ok(),
+            fast: self.config.may_be_fast(&NetworkKey::Default),
             dns: dns.map(|dns| *dns.listen.ip()),
             domain: dns.map(|dns| dns.domain.to_string()),
             default_subnet: subnets.next(),
@@ -264,8 +264,7 @@ impl<'a> Status<'a> {
             key: key.clone(),
             number: number.into(),
             bridge: of_docker.map_or_else(|| bridge.to_owned(), |docker| docker.name),
-            // Only the default network has a VXLAN.
-            fast: false,
+            fast: self.config.may_be_fast(key),
             ..self.network()
         })
     }
