@@ -62,7 +62,7 @@ fn container_count(report: &Report) -> usize {
         .holders()
         .map(|holder| &holder.container)
         // The host itself and gateways hold addresses, too.
-        .filter(|id| !id.as_str().starts_with("weft:"))
+        .filter(|id| !id.as_str().starts_with("weft:") && Owner::of(id.as_str()) != Owner::DockerReserved)
         .collect();
     containers.len()
 }
