@@ -75,9 +75,9 @@ pub(crate) fn measure(args: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether a name contains one of the comma-separated words. Without any, all names are chosen.
+/// Returns whether a name starts with one of the comma-separated words. Without any, all names are chosen.
 fn is_chosen(name: &str, words: Option<&String>) -> bool {
-    words.is_none_or(|words| words.split(',').any(|word| name.contains(word)))
+    words.is_none_or(|words| words.split(',').any(|word| name.starts_with(word)))
 }
 
 /// Returns the numbers below `count` in a random order.
