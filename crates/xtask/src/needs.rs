@@ -26,6 +26,8 @@ pub(crate) enum Need {
     Ansible,
     LastRelease,
     OlderReleases,
+    /// More processor time than a run after each edit should take. Every machine has it.
+    Time,
 }
 
 /// The programs that tests run in namespaces, each with its Debian package.
@@ -42,8 +44,15 @@ const TOOLS: &[(&str, &str)] = &[
 ];
 
 impl Need {
-    const ALL: [Self; 6] =
-        [Self::Root, Self::BridgeFilter, Self::Prometheus, Self::Ansible, Self::LastRelease, Self::OlderReleases];
+    const ALL: [Self; 7] = [
+        Self::Root,
+        Self::BridgeFilter,
+        Self::Prometheus,
+        Self::Ansible,
+        Self::LastRelease,
+        Self::OlderReleases,
+        Self::Time,
+    ];
 
     /// Returns the words by which a test names the need.
     pub(crate) fn name(self) -> &'static str {
@@ -54,6 +63,7 @@ impl Need {
             Self::Ansible => "Ansible",
             Self::LastRelease => "the last release",
             Self::OlderReleases => "older releases",
+            Self::Time => "time",
         }
     }
 
@@ -82,6 +92,7 @@ impl Need {
             Self::Ansible => require_packages(&[("ansible-playbook", "ansible-core")]).map(|()| Vec::new()),
             Self::LastRelease => Ok(vec![(released::VARIABLE, released::up_to_the_last()?.into())]),
             Self::OlderReleases => released::check_older().map(|()| Vec::new()),
+            Self::Time => Ok(Vec::new()),
         }
     }
 }

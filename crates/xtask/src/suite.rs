@@ -7,6 +7,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::{env, fs, thread};
 
+use crate::needs::Need;
 use crate::runner::{self, TEST_THREADS};
 use crate::step::cargo;
 use crate::test_list::{self, Test};
@@ -19,7 +20,8 @@ pub(crate) const BUILD_MESSAGES: &str = "test-programs.json";
 /// The number of tests that run side by side beyond one per processor, since they mostly wait.
 const EXTRA_JOBS: usize = 6;
 
-/// The tests that a command line selects. The default is all but the namespace tests, and of those the [`FEATURES`].
+/// The tests that a command line selects. The default is all but the long simulations and the namespace tests, and of
+/// the latter the [`FEATURES`].
 #[derive(Debug, Default, clap::Args)]
 #[group(multiple = false)]
 pub(crate) struct Selection {
@@ -85,6 +87,7 @@ impl Selection {
             others.retain(|test| test.program.name == "netns" && !test.matches(&["::long::"]));
             return Ok(others);
         }
-        Ok(features.into_iter().chain(others.into_iter().filter(|test| test.program.name != "netns")).collect())
+        others.retain(|test| test.program.name != "netns" && !test.needs.contains(&Need::Time));
+        Ok(features.into_iter().chain(others).collect())
     }
 }

@@ -250,6 +250,7 @@ fn a_declared_services_name_hides_its_backends_but_not_an_unrelated_container_of
 }
 
 #[test]
+#[ignore = "needs time"]
 fn the_end_of_a_service_costs_each_host_about_the_same_in_a_larger_network() {
     let traffic = |hosts, ends| {
         let mut world = World::with_peers(1, hosts);

@@ -84,6 +84,7 @@ fn meeting_rings_and_flapping_links_pass_all_checks_with_all_rules_kept() {
 }
 
 #[test]
+#[ignore = "needs time"]
 fn flapping_links_make_a_flood_come_twice_with_some_seed() {
     let duplicate = weft_router::frames::drop_reason::DropReason::DuplicateFlood.index();
     assert!((0..200).any(|seed| flapping(seed, Broken::Nothing).model.drops.get(&duplicate) > Some(&0)));

@@ -259,6 +259,7 @@ fn a_peer_with_a_wrong_password_stays_out_and_both_sides_say_why() {
 }
 
 #[test]
+#[ignore = "needs time"]
 fn thirty_peers_discover_each_other() {
     let mut world = World::new(12);
     world.net.impairments.delay_ms = 20;
@@ -271,6 +272,7 @@ fn thirty_peers_discover_each_other() {
 }
 
 #[test]
+#[ignore = "needs time"]
 fn thirty_peers_with_few_connections_each_are_all_reached() {
     let mut world = World::new(13);
     world.net.impairments.delay_ms = 20;
@@ -318,6 +320,7 @@ fn a_peer_that_lost_its_disk_rejoins_with_a_new_name_and_its_old_range_can_be_ta
 }
 
 #[test]
+#[ignore = "needs time"]
 fn a_hundred_peers_with_three_targets_each_are_all_reached() {
     let mut world = World::new(16);
     world.net.impairments.delay_ms = 20;

@@ -9,6 +9,7 @@ use crate::peer::Settings;
 use crate::world::World;
 
 #[test]
+#[ignore = "needs time"]
 fn a_sparse_mesh_started_from_one_target_stays_connected_without_any_one_peer() {
     let (world, took) = mesh(21, 24, 8);
     assert!(took.as_secs() < 120, "{took:?}");
@@ -23,6 +24,7 @@ fn a_sparse_mesh_started_from_one_target_stays_connected_without_any_one_peer() 
 }
 
 #[test]
+#[ignore = "needs time"]
 fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
     let mut world = World::new(22);
     world.net.impairments.delay_ms = 20;
@@ -60,6 +62,7 @@ fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
 }
 
 #[test]
+#[ignore = "needs time"]
 fn peers_whose_containers_talk_get_a_connection_until_they_fall_silent() {
     let (mut world, _) = mesh(23, 20, 8);
     let (a, b) = unconnected_pair(&world);

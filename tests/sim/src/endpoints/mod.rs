@@ -187,6 +187,7 @@ fn random_event(world: &mut World, kills_routers: bool) {
 }
 
 #[test]
+#[ignore = "needs time"]
 fn no_record_outlives_its_container_and_none_is_lost() {
     let mut cut_short = 0;
     for seed in 0..12 {

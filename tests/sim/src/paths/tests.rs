@@ -311,6 +311,7 @@ fn costly_links(world: &World) -> usize {
 
 /// Measures both directions of one link, with all headers, over an hour that begins ten minutes after the last frame.
 #[test]
+#[ignore = "needs time"]
 fn an_idle_link_costs_under_forty_megabytes_a_day_and_a_metered_one_under_ten() {
     let far = delayed(25);
     let cases = [
