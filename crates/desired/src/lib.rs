@@ -29,9 +29,7 @@ use std::sync::Arc;
 pub use by_host::ByHost;
 pub use flows::HostFlows;
 pub use gateway::GatewayRules;
-pub use parts::{
-    ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement, vxlan_beside,
-};
+pub use parts::{ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement};
 pub use policy::PolicyRules;
 pub use report::{
     Applied, GatewayFault, GatewayStatus, InterfaceAddresses, OtherLink, Ports, ReconcileFault, Report, Subject,

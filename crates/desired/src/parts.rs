@@ -63,11 +63,6 @@ pub struct FastDatapath {
     pub networks: BTreeMap<NetworkKey, Network>,
 }
 
-/// Returns the name of the VXLAN of a network other than the default one, from the name of weft's bridge for it.
-pub fn vxlan_beside(own_bridge: &str) -> String {
-    format!("{own_bridge}v")
-}
-
 /// The desired state of one gateway for which this host is a candidate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayInstance {

@@ -20,7 +20,6 @@ use crate::nft::Field::{
 };
 use crate::nft::protocol::{ICMP, ICMPV6};
 use crate::nft::{Chain, Family, Hook, LOCAL, Rule, Table, TableId, Test};
-use crate::vxlan_beside;
 
 /// The ids of the tables.
 pub const TABLES: [TableId; 2] =
@@ -61,6 +60,11 @@ impl JoinedBridge {
 /// Returns the names of the veth pair between the two bridges: the end on weft's own, and the end on Docker's.
 pub fn leg(own_bridge: &str) -> [String; 2] {
     ['w', 'd'].map(|side| format!("{own_bridge}{side}"))
+}
+
+/// Returns the name of the VXLAN of a network other than the default one, from the name of weft's bridge for it.
+pub fn vxlan_beside(own_bridge: &str) -> String {
+    format!("{own_bridge}v")
 }
 
 /// Builds the tables for a host whose own bridges have this MAC.
