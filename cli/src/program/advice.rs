@@ -110,9 +110,10 @@ fn commands_in_page(text: &str) -> Vec<String> {
         }
         let lines = part.replace("\\\n", " ");
         for line in lines.lines() {
-            // In a transcript, a prompt such as `host1# ` comes before the command.
+            // In a transcript, a prompt such as `host1# ` comes before the command, and the other lines are its output.
             let line = match line.split_once(' ') {
                 Some((prompt, command)) if prompt != "#" && prompt.ends_with(['#', '$']) => command,
+                _ if part.starts_with("console") => continue,
                 _ => line,
             };
             commands.extend(commands_in_line(line.split(" #").next().unwrap()));
