@@ -132,12 +132,12 @@ fn pack(root: &Path, image: &Image) -> Result<(), String> {
 const FINISH_SCRIPT: &str = "systemctl enable systemd-networkd; systemctl disable caddy firewalld || true
     command -v dracut || update-initramfs -u -k all";
 /// The version in the names of cached images. Raise it with every change here that affects their contents.
-const RECIPE_VERSION: u32 = 4;
+const RECIPE_VERSION: u32 = 5;
 /// The size of a machine's disk. The file is sparse, so unused space costs nothing.
 const DISK_BYTES: u64 = 8 << 30;
 /// The packages for the manual's pages on firewalls, a reverse proxy and a VPN. Their services start only when told to.
 const RECIPE_PACKAGES: &str = ",caddy,firewalld,polkitd,wireguard-tools";
 /// The tools that `cargo xtask test` would install, which a machine without a route to the outside cannot.
-const TEST_PACKAGES: &str = ",ethtool,strace";
+const TEST_PACKAGES: &str = ",conntrack,ethtool,strace";
 const PACKAGES: &str = "systemd-sysv,libpam-systemd,udev,dbus,openssh-server,linux-image-amd64,\
 apparmor,docker.io,iptables,nftables,ufw,iproute2,iputils-ping,kmod,procps,curl,iperf3,busybox-static";
