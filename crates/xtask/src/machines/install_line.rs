@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
-use super::{IMPORT_BUSYBOX, image, recipes};
+use super::{IMPORT_BUSYBOX, image, recipes, vpn};
 use crate::capture::stdout_of;
 use crate::in_parallel;
 use crate::release::{self, Platform, Program};
@@ -75,6 +75,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     println!("== a package that is removed and installed again keeps its service");
 
     recipes::run(&machines, &manual)?;
+    vpn::follow(&machines, &manual)?;
 
     first.sh("weft uninstall --force; apt-get purge -y weft; test ! -e /etc/weft")?;
     first.sh("[ \"$(ls /var/lib/weft | grep -v '^network.*key$')\" = '' ]; test -s /var/lib/weft/network.key")?;

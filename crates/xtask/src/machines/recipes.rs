@@ -1,10 +1,9 @@
-//! The manual's recipes, such as those for firewalls, a reverse proxy and a VPN, run as printed on two hosts that joined by invitation.
+//! The manual's recipes, such as those for firewalls and a reverse proxy, run as printed on two hosts that joined by invitation.
 
 use std::time::Duration;
 
 use super::machine::Machine;
 use super::manual::Manual;
-use super::vpn;
 use crate::in_parallel;
 
 /// The time that hosts or containers may take to answer on an emulated machine.
@@ -17,7 +16,7 @@ const DBUS_TIMED_OUT: &str = "Did not receive a reply";
 /// The image and command of a backend of the service `shop`.
 const SHOP: &str = "busybox sh -c 'echo shop >/index.html; exec httpd -f -p 8080'";
 
-/// Runs the recipes. The first host has a container `web`.
+/// Runs the recipes, and resets the hosts. The first host has a container `web`.
 pub(super) fn run(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
     addresses(machines, manual)?;
     println!("== a container has a fixed address, and a host reaches containers");
@@ -27,8 +26,7 @@ pub(super) fn run(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), St
     println!("== containers reach each other behind ufw and firewalld");
     change_range(machines)?;
     println!("== the range is changed, and new containers reach each other");
-    in_parallel(machines, |machine| machine.sh("docker ps -aq | xargs -r docker rm -f; weft reset --force"))?;
-    vpn::follow(machines, manual)
+    in_parallel(machines, |machine| machine.sh("docker ps -aq | xargs -r docker rm -f; weft reset --force")).map(drop)
 }
 
 fn addresses([_, second]: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
