@@ -1,4 +1,5 @@
-//! The commands of the README and the tutorial, as they are printed.
+//! The commands of the README and of the guide's project, as they are printed. `cargo xtask machines --guide` follows the
+//! whole guide.
 
 use std::path::Path;
 use std::{env, fs, iter};
@@ -25,8 +26,8 @@ pub(crate) fn install_compose(bed: &Bed, host: &str) {
     bed.sh(host, &format!("mkdir -p {plugins}; ln -sf {} {plugins}/", compose()));
 }
 
-/// Runs the blocks of a page whose lines begin with a prompt, such as `node01# `, and compares what they print.
-fn run_page(bed: &Bed, page: &str) {
+/// Runs the blocks of some pages whose lines begin with a prompt, such as `node01# `, and compares what they print.
+fn run_pages(bed: &Bed, pages: &[&str]) {
     bed.on_all(|bed, host| {
         install_compose(bed, host);
         let built = "/run/clone/target/release";
@@ -38,7 +39,9 @@ fn run_page(bed: &Bed, page: &str) {
             ),
         );
     });
-    run_blocks(bed, "/run/clone", &read_page(page));
+    for page in pages {
+        run_blocks(bed, "/run/clone", &read_page(page));
+    }
 }
 
 /// Runs the blocks below one heading of a page, in a folder that all hosts have.
@@ -92,7 +95,8 @@ fn run_and_compare(bed: &Bed, host: &str, folder: &str, command: &str, expected:
 /// Returns the words of a command's output for comparison: without headings, which only a terminal gets, and with
 /// addresses and times masked.
 fn comparable_words(text: &str) -> Vec<&str> {
-    let lines = text.lines().filter(|line| !line.starts_with("NAME ") && !line.starts_with("PROJECT "));
+    let lines =
+        text.lines().filter(|line| !["NAME ", "PROJECT ", "SERVICE "].iter().any(|word| line.starts_with(word)));
     lines.flat_map(str::split_whitespace).map(|word| if is_address_or_time(word) { "…" } else { word }).collect()
 }
 
@@ -102,14 +106,16 @@ fn is_address_or_time(word: &str) -> bool {
 
 #[test]
 fn the_readme_runs_on_two_hosts_as_printed() {
-    run_page(&Bed::up(2), "README.md");
+    run_pages(&Bed::up(2), &["README.md"]);
 }
 
 #[test]
-fn the_tutorial_runs_on_three_hosts_as_printed() {
+fn the_guides_project_runs_on_three_hosts_as_printed() {
     let bed = Bed::up(3);
     bed.launch(&[]);
-    run_page(&bed, "docs/tutorial.md");
+    run_pages(&bed, &["docs/guide/4-placement.md", "docs/guide/5-deploying.md", "docs/guide/6-policies.md"]);
+    bed.on_all(|bed, host| drop(bed.sh(host, "cd /run/clone; docker compose down")));
+    bed.sh("node01", "weft policy remove shop-db");
     eventually("nothing is left", PROPAGATION_TIMEOUT, || {
         let left = bed.sh("node01", "weft service list; weft policy list; weft dns-lookup db web; true");
         ensure(!left.contains("10.") && !left.contains("shop"), left)

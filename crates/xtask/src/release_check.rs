@@ -37,6 +37,7 @@ pub(crate) const PARTS: &[&str] = &[
     "machines --defaults",
     "machines --edge",
     "machines --stock",
+    "machines --guide",
     "machines --owner",
     "machines --first-host",
     "machines --compose",

@@ -21,7 +21,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     let mut machines = (1..=3).map(|number| power_on(&lan, number, Kernel::Shared)).collect::<Result<Vec<_>, _>>()?;
     in_parallel(&machines, |machine| install(machine, program))?;
 
-    run_commands(&machines, manual.commands("host1# weft launch")?)?;
+    run_commands(&machines, "host1# weft launch\nhost1# weft invite\nhost2# weft join weft1_…\n")?;
     run_commands(&machines, "host1# weft invite\nhost3# weft join weft1_…\n")?;
     check(&machines)?;
     println!("== three hosts run as services, and reach each other");
@@ -39,11 +39,11 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     check(&machines)?;
     println!("== a host has booted since");
 
-    // The second host has the key now, and takes the first one's part in the manual.
-    machines[1].sh(&manual.commands("weft admin add host2")?.replace("host2", "h3"))?;
+    // The second host has the key now.
+    machines[1].sh("weft admin export >network.key; weft admin add h3")?;
     let key = machines.remove(1).sh("cat network.key")?;
-    let unlock = manual.commands("# makes host2 an admin")?.replace("host1", "h2");
-    machines[1].sh(&format!("echo {key} >network.key\n{unlock}"))?;
+    let unlock = manual.inline_command("weft admin unlock --keep")?;
+    machines[1].sh(&format!("echo {key} >network.key; {unlock}; weft admin rotate; weft host revoke h2"))?;
     in_parallel(&machines, |machine| machine.wait("all is well", JOIN_TIMEOUT, "weft check"))?;
     println!("== the host with the key is lost, and a copy of the key replaces it");
     Ok(())

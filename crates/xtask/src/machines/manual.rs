@@ -5,12 +5,11 @@ use std::fs;
 use crate::{failed_at, project_root};
 
 /// The pages whose commands are run, in the order in which they are searched.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 9] = [
     "docs/reference/install.md",
     "docs/reference/docker.md",
     "docs/reference/joining.md",
     "docs/reference/network-key.md",
-    "docs/reference/first-host.md",
     "docs/reference/firewall.md",
     "docs/reference/reverse-proxy.md",
     "docs/reference/vpn.md",

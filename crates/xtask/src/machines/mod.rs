@@ -12,6 +12,7 @@ mod defaults;
 mod edge;
 mod first_host;
 mod fresh_boot;
+mod guide;
 mod image;
 mod install_line;
 mod last_release;
@@ -76,6 +77,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Options { owner: true, .. } => owner::run(&program),
         Options { first_host: true, .. } => first_host::run(&program),
         Options { install: true, .. } => install_line::run(&program),
+        Options { guide: true, .. } => guide::run(&program),
         Options { vpn: true, .. } => vpn::run(&program),
         Options { compose: true, .. } => compose::run(&program),
         Options { last_release: true, .. } => last_release::run(&program),
@@ -367,7 +369,7 @@ impl<'a> Site<'a> {
 
 /// A script that makes an image of the machine's busybox; the image's name follows. The static busybox of Debian 11
 /// loads the libraries to resolve names.
-const IMPORT_BUSYBOX: &str = "mkdir -p /tmp/image/bin /tmp/image/etc; cd /
+const IMPORT_BUSYBOX: &str = "mkdir -p /tmp/image/bin /tmp/image/etc /tmp/image/tmp; cd /
     tar -ch --ignore-failed-read lib/*/libnss_dns.so.2 lib/*/libnss_files.so.2 lib/*/libresolv.so.2 lib/*/libc.so.6 \
         lib/*/ld-linux* | tar -x -C /tmp/image
     cd /tmp/image; cp /bin/busybox bin

@@ -47,6 +47,9 @@ pub(crate) struct Options {
     /// Run the install line on two fresh machines, and then the manual's recipes
     #[arg(long, group = "test")]
     pub(super) install: bool,
+    /// Follow the guide on three machines with ufw, and compare what its commands print
+    #[arg(long, group = "test")]
+    pub(super) guide: bool,
     /// Run only the recipes for WireGuard
     #[arg(long, group = "test")]
     pub(super) vpn: bool,

@@ -80,7 +80,7 @@ fn firewalls(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String>
     first.sh("ufw allow 22/tcp; ufw allow 8000/tcp; ufw --force enable")?;
     // firewalld's calls over D-Bus can time out on an emulated processor.
     second.wait("firewalld runs", TIMEOUT, "systemctl start firewalld; firewall-cmd --state")?;
-    first.sh(manual.commands("ufw allow 6783")?)?;
+    first.sh(manual.inline_command("ufw allow 6783")?)?;
     match second.sh(manual.commands("firewall-cmd --permanent")?) {
         Err(why) if !why.contains(DBUS_TIMED_OUT) => return Err(why),
         // The reload goes on after its caller has given up, and another one would take as long.
