@@ -34,7 +34,7 @@ pub(super) const CONTENDERS: [Contender; 11] = [
         set_up: |hosts, programs| weft(hosts, &programs.released[0], "", ""),
     },
     Contender {
-        name: "weft, release before",
+        name: "weft, older release",
         is_available: |programs| programs.released[1].exists(),
         set_up: |hosts, programs| weft(hosts, &programs.released[1], "", ""),
     },
