@@ -12,7 +12,8 @@ use crate::needs::prepare_for_namespaces;
 use crate::step::Step;
 use crate::{built, command, failed_at, own_program, released};
 
-/// The parts of a release check, the quick ones first. Each is a task.
+/// The parts of a release check, the quick ones first. Each is a task. The simulations of more than 50 hosts take
+/// hours, and run weekly in `.github/workflows/large.yml`.
 pub(crate) const PARTS: &[&str] = &[
     "page",
     "lint",
@@ -29,8 +30,7 @@ pub(crate) const PARTS: &[&str] = &[
     "docker --docker 28",
     "docker --docker 26 --short",
     "docker --docker 20 --compose 2 --short",
-    "sim --optimised production 50 500",
-    "sim --optimised scale 100 300",
+    "sim --optimised production 50",
     "scale --peers 3,20,50",
     "release --try",
     "machines --tests",
@@ -43,6 +43,7 @@ pub(crate) const PARTS: &[&str] = &[
     "machines --compose",
     "machines --last-release",
     "machines --install",
+    "machines --vpn",
     "machines --names 10",
     "machines --upgrades 3",
     "machines",
