@@ -50,7 +50,7 @@ pub(crate) struct Options {
     /// Follow the guide on three machines with ufw, and compare what its commands print
     #[arg(long, group = "test")]
     pub(super) guide: bool,
-    /// Run only the recipes for WireGuard
+    /// Run the manual's recipes for WireGuard
     #[arg(long, group = "test")]
     pub(super) vpn: bool,
     /// Upgrade the package N times under load, of which nothing may fail; each takes about three minutes

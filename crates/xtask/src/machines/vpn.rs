@@ -32,7 +32,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
 }
 
 /// Runs the recipes on two machines that have weft installed, and are in no network.
-pub(super) fn follow(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
+fn follow(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
     connect_by_wireguard(machines, manual)?;
     run_commands(machines, manual.commands("weft invite --address 10.200.0.1")?)?;
     let [first, second] = machines;
@@ -67,7 +67,7 @@ pub(super) fn follow(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(),
     second.sh(&format!("ip route del unreachable 10.200.0.0/24 metric 1000; wg-quick down wg0; {lost_pings}"))?;
     second.sh(&format!("! {HAS_NO_LEAKS}"))?;
     println!("== without the recipe's route, it does");
-    in_parallel(machines, |machine| machine.sh("docker rm -f web client; docker network rm shop")).map(drop)
+    Ok(())
 }
 
 /// Sets WireGuard up with the manual's file, and closes weft's port on all other interfaces.
