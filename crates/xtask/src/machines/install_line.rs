@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::first_host::power_on;
-use super::machine::{Kernel, Lan};
+use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
 use super::{IMPORT_BUSYBOX, image, recipes};
 use crate::capture::stdout_of;
 use crate::in_parallel;
 use crate::release::{self, Platform, Program};
 
+const SUITE: &str = "trixie";
 const RELEASE_URL: &str = "http://h1:8000/release";
 const DAMAGED_URL: &str = "http://h1:8000/damaged";
 const SERVE: &str = "cp -r www/release www/damaged; truncate -s -1 www/damaged/*.deb; busybox httpd -p 8000 -h www";
@@ -23,14 +23,17 @@ const OTHER_MACHINES: &str = "WEFT_RELEASE_URL=http://h1:8000/none sh /tmp/insta
     mkdir /tmp/bin; ln -s /bin/busybox /tmp/bin/wget; rm /usr/local/bin/weft
     for name in id uname mktemp rm grep sha256sum tar gzip install; do ln -s $(command -v $name) /tmp/bin; done
     PATH=/tmp/bin /bin/sh /tmp/install.sh; /usr/local/bin/weft version";
-/// The time that a service may take to answer on a busy machine.
+/// The time that a service may take to answer on an emulated machine.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Runs the scenario with a release that is made of this program.
 pub(super) fn run(program: &Path) -> Result<(), String> {
-    image::build_missing(&["trixie"])?;
+    image::build_missing(&[SUITE])?;
     let lan = Lan::new()?;
-    let machines = [power_on(&lan, 1, Kernel::Shared)?, power_on(&lan, 2, Kernel::Shared)?];
+    let mut machines = [Machine::new(&lan, 1, SUITE, Kernel::Own)?, Machine::new(&lan, 2, SUITE, Kernel::Own)?];
+    for machine in &mut machines {
+        machine.power_on()?;
+    }
     let file = lan.folder.join("weft");
     stdout_of(Command::new("strip").arg("-o").arg(&file).arg(program))?;
     let files = release::build_for_trial(&Program { platform: Platform::host()?, file }, RELEASE_URL)?;

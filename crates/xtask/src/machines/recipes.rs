@@ -6,10 +6,12 @@ use super::machine::Machine;
 use super::manual::Manual;
 use crate::in_parallel;
 
-/// The time that hosts or containers may take to answer, also on an emulated machine.
+/// The time that hosts or containers may take to answer on an emulated machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
 /// A script that succeeds if the link between the two hosts is up, and `weft check` finds no fault in it.
 pub(super) const IS_HEALTHY: &str = "weft check | grep 'all is well: 2 hosts, 1 link'";
+/// The error of a call over D-Bus that was not answered in time.
+const DBUS_TIMED_OUT: &str = "Did not receive a reply";
 
 /// The image and command of a backend of the service `shop`.
 const SHOP: &str = "busybox sh -c 'echo shop >/index.html; exec httpd -f -p 8080'";
@@ -76,10 +78,14 @@ fn change_range(machines: &[Machine<'_>; 2]) -> Result<(), String> {
 fn firewalls(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
     let [first, second] = machines;
     first.sh("ufw allow 22/tcp; ufw allow 8000/tcp; ufw --force enable")?;
+    // firewalld's calls over D-Bus can time out on an emulated processor.
     second.wait("firewalld runs", TIMEOUT, "systemctl start firewalld; firewall-cmd --state")?;
     first.sh(manual.inline_command("ufw allow 6783")?)?;
-    second.sh(manual.commands("firewall-cmd --permanent")?)?;
-    second.sh("firewall-cmd --list-ports | grep 6783/tcp | grep 6783/udp")?;
+    match second.sh(manual.commands("firewall-cmd --permanent")?) {
+        Err(why) if !why.contains(DBUS_TIMED_OUT) => return Err(why),
+        // The reload goes on after its caller has given up, and another one would take as long.
+        _ => second.wait("the ports are open", TIMEOUT, "firewall-cmd --list-ports | grep 6783/tcp | grep 6783/udp")?,
+    }
 
     // Both firewalls would let the existing connection go on.
     in_parallel(machines, |machine| machine.sh("systemctl stop weft; systemctl start weft"))?;
