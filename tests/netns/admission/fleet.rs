@@ -200,6 +200,11 @@ fn upgrade_with_one_host_down(name: &str, release: &str) -> String {
     }
     let mut given = hosts.map(|host| attach_new(&lab, host, 2)).concat();
     lab.crash("host4");
+    if release != last_release() {
+        // Release 0.3.0 forgets a host that is down, so its successor does not know which release that one runs.
+        let traces = "weft status peers | cat - /var/lib/weft/neighbours.json | grep -cF -e host4 -e 198.18.0.4";
+        wait_for_output(&lab, "host1", &format!("{traces} || true"), "0");
+    }
     for upgraded in &hosts[..3] {
         lab.sh(upgraded, "weft restart");
         given.extend(hosts[..3].iter().flat_map(|host| attach_new(&lab, host, 2)));

@@ -72,6 +72,7 @@ impl Fleet {
         let reachable = mesh.reachable();
         let owners = mesh.address_owners();
         self.known.retain(|name, _| permanent.contains(name) && *name != mesh.name());
+        let has_older_host = self.known.values().any(|host| host.keeps_shares == Some(false));
         for &name in permanent.iter().filter(|name| **name != mesh.name()) {
             let has_share = owners.contains(&name);
             if !has_share && !reachable.contains(&name) && !self.known.contains_key(&name) {
@@ -82,6 +83,7 @@ impl Fleet {
                 record_presence(host, name, mesh);
             } else {
                 host.down_since.get_or_insert(now.unix_seconds());
+                host.may_be_older |= has_older_host;
                 // The ring tells of a removal that this host was not there for.
                 host.is_removed |= host.had_share && !has_share && host.keeps_shares != Some(false);
             }
@@ -135,6 +137,7 @@ fn record_presence(host: &mut KnownHost, name: PeerName, mesh: &Mesh) {
     let links = mesh.links();
     host.down_since = None;
     host.is_removed = false;
+    host.may_be_older = false;
     if let Some(info) = links.info().get(&name) {
         // A node of Kubernetes follows the list of nodes instead.
         host.keeps_shares = Some(info.can(Capability::KeptShares) && info.node.is_none());

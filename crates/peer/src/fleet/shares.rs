@@ -78,9 +78,11 @@ impl Shares {
             self.guarantors.clone_from(permanent);
         }
         // A backup does not say which releases the others run, and neither does an invitation.
-        let relies_on_unknown = config.is_rule_enabled(Rule::Backups);
+        let is_presumed = |name: &PeerName| {
+            config.is_rule_enabled(Rule::Backups) && known.get(name).is_none_or(|host| !host.may_be_older)
+        };
         self.guarantors
-            .retain(|name| may_rely && *name != mesh.name() && keeps_shares(name).unwrap_or(relies_on_unknown));
+            .retain(|name| may_rely && *name != mesh.name() && keeps_shares(name).unwrap_or_else(|| is_presumed(name)));
         let mut protected = permanent.clone();
         protected.retain(|name| keeps_shares(name) != Some(false) && config.is_rule_enabled(Rule::KeptShares));
         Listing {

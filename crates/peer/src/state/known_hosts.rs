@@ -22,6 +22,8 @@ pub struct KnownHost {
     pub down_since: Option<u64>,
     /// True if the host's release never lets a timer take the share of a permanent host; `None` if that is not known.
     pub keeps_shares: Option<bool>,
+    /// True if the host was away while another one ran a release that does not keep shares, so that it may run one too.
+    pub may_be_older: bool,
     /// True if the host owned addresses.
     pub had_share: bool,
     /// True if an operator has removed the host since it was last reachable, or without a roster has forgotten it.
