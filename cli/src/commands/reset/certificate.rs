@@ -51,7 +51,7 @@ impl Membership {
         }
     }
 
-    /// Returns a note if the host's certificate stays valid after the reset, because no admin has revoked it.
+    /// Returns a note if the host's certificate may stay valid after the reset. Only a running router knows.
     pub(super) fn remaining_certificate(&self) -> Option<String> {
         let name = self.certificate.subject.name;
         let is_listed = self.roster.is_empty() || self.roster.iter().any(|host| host.name == name);
@@ -59,7 +59,7 @@ impl Membership {
             return None;
         }
         Some(format!(
-            "no admin has revoked this host's certificate, so a backup of its state could still connect: run `weft host revoke {name}` on an admin host"
+            "until an admin has revoked this host's certificate, a backup of its state could still connect: run `weft host revoke {name}` on an admin host"
         ))
     }
 
