@@ -23,7 +23,9 @@ def serve(address: str, answer: str, log: str) -> None:
             while query[end]:
                 labels.append(query[end + 1 : end + 1 + query[end]].decode())
                 end += 1 + query[end]
-            print(".".join(labels), file=names)
+            # The router asks for the root zone, to see whether the server answers.
+            if labels:
+                print(".".join(labels), file=names)
             is_ipv4 = query[end + 1 : end + 3] == b"\0\1"
             reply = query[:2] + struct.pack("!5H", 0x8180, 1, is_ipv4, 0, 0) + query[HEADER : end + 5]
             if is_ipv4:
