@@ -1,5 +1,5 @@
 //! Two machines with the last release's package and a Compose project are upgraded without a lost request, and then go
-//! back, both by the manual's commands.
+//! back, both by the manual's commands: once right away, and once after their gateway bridges were replaced.
 
 use std::path::Path;
 
@@ -34,6 +34,13 @@ done >>/shop/requests 2>&1
 END
 docker compose up -d $(hostname) client";
 
+/// Runs the commands with which `weft check` says to replace the gateway bridge of the last release.
+const REPLACE_BRIDGE: &str = r#"remedy=$(weft check --local | sed -n 's/.*To replace the bridge, run `\(.*\)`.*/\1/p')
+[ -n "$remedy" ]; eval "$remedy""#;
+
+/// The changelog's step for going back from a new gateway bridge.
+const REMOVE_BRIDGE: &str = "docker stop $(docker ps -q); docker network rm docker_gwbridge";
+
 /// Runs the scenario on two new machines.
 pub(super) fn run(program: &Path) -> Result<(), String> {
     image::build_missing(&["trixie"])?;
@@ -53,23 +60,41 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     wait_until_healthy(&machines)?;
     println!("== the project runs on {LAST_VERSION}");
 
-    in_parallel(&machines, |machine| machine.sh(": >shop/requests"))?;
+    upgrade_all(&machines, &manual)?;
     for machine in &machines {
-        upgrade(machine, &manual)?;
-        wait_until_healthy(&machines)?;
+        go_back(machine, &manual, "")?;
+        wait_until_answered(&machines)?;
     }
-    let answered = in_parallel(&machines, |machine| {
+    wait_until_healthy(&machines)?;
+    println!("== both are back on {LAST_VERSION}, with the containers that ran throughout");
+
+    upgrade_all(&machines, &manual)?;
+    in_parallel(&machines, |machine| machine.sh(REPLACE_BRIDGE))?;
+    wait_until_healthy(&machines)?;
+    recreate_containers(&machines)?;
+    println!("== both have a new gateway bridge, by the commands that `weft check` printed");
+
+    for machine in &machines {
+        go_back(machine, &manual, REMOVE_BRIDGE)?;
+        machine.sh("cd shop; docker compose start $(hostname) client")?;
+        wait_until_answered(&machines)?;
+    }
+    recreate_containers(&machines)?;
+    println!("== both are back on {LAST_VERSION}, where restarted and new containers work");
+    Ok(())
+}
+
+/// Upgrades one machine after the other, and fails if a request is lost.
+fn upgrade_all(machines: &[Machine<'_>], manual: &Manual) -> Result<(), String> {
+    in_parallel(machines, |machine| machine.sh(": >shop/requests"))?;
+    for machine in machines {
+        upgrade(machine, manual)?;
+        wait_until_answered(machines)?;
+    }
+    let answered = in_parallel(machines, |machine| {
         machine.sh("if grep -nvx hello shop/requests; then exit 1; fi; wc -l <shop/requests")
     })?;
     println!("== both are upgraded: {} requests were answered, and none was lost", answered.join(" and "));
-    recreate_containers(&machines)?;
-
-    for machine in &machines {
-        go_back(machine, &manual)?;
-        wait_until_healthy(&machines)?;
-    }
-    recreate_containers(&machines)?;
-    println!("== both are back on {LAST_VERSION}, where running and new containers work");
     Ok(())
 }
 
@@ -79,8 +104,11 @@ fn upgrade(machine: &Machine<'_>, manual: &Manual) -> Result<(), String> {
     check_router_version(machine, env!("CARGO_PKG_VERSION"))
 }
 
-fn go_back(machine: &Machine<'_>, manual: &Manual) -> Result<(), String> {
-    for needle in ["systemctl stop", "--allow-downgrades", "systemctl start"] {
+/// Follows the manual's way back, whose second step is to `undo` the steps of the changelog.
+fn go_back(machine: &Machine<'_>, manual: &Manual, undo: &str) -> Result<(), String> {
+    machine.sh(manual.inline_command("systemctl stop")?)?;
+    machine.sh(undo)?;
+    for needle in ["--allow-downgrades", "systemctl start"] {
         machine.sh(&manual.inline_command(needle)?.replace('…', "old"))?;
     }
     check_router_version(machine, LAST_VERSION)
@@ -95,11 +123,19 @@ fn recreate_containers(machines: &[Machine<'_>]) -> Result<(), String> {
     wait_until_healthy(machines)
 }
 
-/// Waits until each client has had thirty new answers in a row, and `weft check` passes.
 fn wait_until_healthy(machines: &[Machine<'_>]) -> Result<(), String> {
+    wait_until_answered(machines)?;
+    in_parallel(machines, |machine| machine.wait("all is well", START_TIMEOUT, "weft check")).map(drop)
+}
+
+/// Waits until each client has had thirty new answers in a row, and `weft check` names no problem but the old bridge.
+fn wait_until_answered(machines: &[Machine<'_>]) -> Result<(), String> {
     in_parallel(machines, |machine| {
         let script = "timeout 120 tail -n 0 -f shop/requests | head -n 30 >latest; sort latest | uniq -c
-            [ $(grep -cx hello latest) = 30 ]; weft check";
+            [ $(grep -cx hello latest) = 30 ]
+            weft check >verdict && exit; cat verdict
+            grep -q '2 hosts, 1 link' verdict
+            ! head -n -1 verdict | grep -v 'docker_gwbridge has the subnet 169.254.128.0/20'";
         machine.wait("requests are answered", START_TIMEOUT, script)
     })
     .map(drop)
