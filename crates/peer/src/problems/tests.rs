@@ -233,6 +233,18 @@ fn each_service_is_one_problem_whatever_its_name_and_the_words() {
 }
 
 #[test]
+fn the_lost_pods_of_each_node_are_a_problem_that_ends_with_its_command() {
+    let mut survey = three();
+    for (host, pod) in survey.hosts.iter_mut().zip(["a", "b"]) {
+        let command = format!("kubectl delete pod {pod}");
+        warn(host, &Warning::KubernetesPodsLost { pods: format!("default/{pod}"), command });
+    }
+    let problems = find_problems(&survey);
+    let commands: Vec<_> = problems.iter().map(|found| found.problem.rsplit(": ").next().unwrap()).collect();
+    assert_eq!(commands, ["kubectl delete pod a", "kubectl delete pod b"]);
+}
+
+#[test]
 fn a_dead_host_takes_in_its_consequences_and_its_successor() {
     let mut survey = three();
     survey.silent.push(Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::Unreachable });

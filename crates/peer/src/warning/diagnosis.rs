@@ -114,7 +114,7 @@ impl Warning {
                 (Code::KubernetesNodeDeleted, Host.named(node))
             }
             Self::KubernetesRange { range, .. } => (Code::KubernetesRange, Address.named(range)),
-            Self::KubernetesPodsLost { .. } => (Code::KubernetesPodsLost, router),
+            Self::KubernetesPodsLost { pods, .. } => (Code::KubernetesPodsLost, Container.named(pods)),
             Self::Gateway { name, .. } => (Code::Gateway, object(Kind::Gateway, name)),
             Self::GatewayUnused { container, .. } => (Code::GatewayUnused, Container.named(container)),
             Self::Service { name, .. }
