@@ -75,6 +75,30 @@ pub fn run(config: &PluginConfig) -> anyhow::Result<()> {
 }
 
 async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
+    let early = Arc::new(EarlyRedirects::default());
+    let (names_sender, local_names) = tokio::sync::watch::channel(watch::LocalNames::default());
+    if config.is_for_swarm || !config.forwards_names {
+        return serve_docker(config, early, names_sender).await.map(drop);
+    }
+
+    raise_file_limit().context("cannot raise the limit of open files")?;
+    let forwarder = Forwarder::start(Client::new(&config.router), local_names, Arc::clone(&early))?;
+    // A predecessor exits soon after its socket is replaced, whether or not this process answers its queries by then.
+    if UnixStream::connect(&config.socket).is_ok() {
+        forwarder.wait_for_takeover().await;
+    }
+    let ending = serve_docker(config, early, names_sender).await;
+    // This blocks the plugin's other tasks, which must not go on beside those of a successor.
+    forwarder.end(*ending.as_ref().unwrap_or(&Ending::Stopped));
+    ending.map(drop)
+}
+
+/// Takes the plugin's sockets over, and serves Docker's calls until the process is to exit.
+async fn serve_docker(
+    config: &PluginConfig,
+    early: Arc<EarlyRedirects>,
+    local_names: tokio::sync::watch::Sender<watch::LocalNames>,
+) -> anyhow::Result<Ending> {
     let path = &config.socket;
     let role = if config.is_for_swarm { Role::Swarm } else { Role::Host };
     // These sockets come first, since a predecessor stops serving all once the main one is replaced.
@@ -92,20 +116,13 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     }
     let router = Client::new(&config.router);
     let network = docker_network(weave::is_called_as_weave());
-    let early = Arc::new(EarlyRedirects::default());
     let plugin = Plugin::new(router.patient(), role);
     let plugin = if role == Role::Host { plugin.with_address_book(&config.state_dir) } else { plugin };
-    let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(Arc::clone(&early)) } else { plugin });
+    let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(early) } else { plugin });
     // Once-per-host work is left to the host's own plugin.
-    let mut forwarder = None;
     if role == Role::Host {
-        let (sender, local_names) = tokio::sync::watch::channel(watch::LocalNames::default());
-        if config.forwards_names {
-            raise_file_limit().context("cannot raise the limit of open files")?;
-            forwarder = Some(Forwarder::start(router.clone(), local_names, early)?);
-        }
         tokio::spawn(super::compose::serve(router.clone()));
-        tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, sender));
+        tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, local_names));
         tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
         start_adopting(Arc::clone(&plugin))?;
     }
@@ -132,11 +149,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
             Ending::Stopped
         }
     };
-    // This blocks the plugin's other tasks, which must not go on beside those of a successor.
-    if let Some(forwarder) = forwarder {
-        forwarder.end(ending);
-    }
-    Ok(())
+    Ok(ending)
 }
 
 /// Serves one socket until `end`, and then finishes the calls that are under way.

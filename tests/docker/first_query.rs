@@ -101,6 +101,22 @@ fn other_names_go_to_the_usual_servers_and_weft_names_never_do() {
 }
 
 #[test]
+fn a_new_plugin_takes_the_queries_before_it_ends_the_old_one() {
+    let bed = hosts(1);
+    let app = start(&bed, "node01", "app", "--net weft");
+    wait_for_answer(&bed, "node01", "app", "app.weft.local", &[&app]);
+    // The old plugin exits a moment after its socket is replaced. The script prints the container's new listeners.
+    let script = r#"pid=$(docker inspect -f '{{.State.Pid}}' app)
+        listeners() { grep -o ': 0B00007F:....' /proc/$pid/net/udp; }
+        before=$(listeners)
+        ln /run/docker/plugins/weft.sock /run/docker/plugins/old
+        weft restart >&2 &
+        while [ /run/docker/plugins/weft.sock -ef /run/docker/plugins/old ]; do :; done
+        listeners | grep -cvF "$before" || true; wait"#;
+    assert_eq!(bed.sh("node01", script), "1\n");
+}
+
+#[test]
 fn projects_on_one_docker_network_keep_their_names_apart() {
     let bed = hosts(2);
     let service = |host, project: &str, service: &str| {

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 use weft_api::Client;
 use weft_engines::attach::HOST_PREFIX;
@@ -44,6 +44,8 @@ use self::choice::{Container, Zone};
 #[derive(Debug)]
 pub(super) struct Forwarder {
     end: oneshot::Sender<Ending>,
+    /// Closed once the queries of the containers that ran at the start are redirected.
+    takeover: watch::Sender<()>,
     thread: thread::JoinHandle<()>,
 }
 
@@ -65,6 +67,8 @@ struct Shared {
     /// Limits the queries and connections of all containers together.
     permits: Arc<Semaphore>,
     early: Arc<EarlyRedirects>,
+    /// Held for each container that ran at the start, until its queries are redirected.
+    takeover: Option<watch::Receiver<()>>,
 }
 
 /// The task that serves one sandbox, for as long as the sender exists.
@@ -81,15 +85,21 @@ impl Forwarder {
         early: Arc<EarlyRedirects>,
     ) -> io::Result<Self> {
         let (end, ended) = oneshot::channel();
+        let (takeover, taking_over) = watch::channel(());
         let thread = thread::Builder::new().name("weft-names".to_owned()).spawn(move || {
             // A container's first process does not wait for this thread.
             let _ = priority::raise_second_highest();
-            let outcome = executor::block_on(run(router, local_names, early, ended));
+            let outcome = executor::block_on(run(router, local_names, early, taking_over, ended));
             if let Err(error) = outcome.map_err(anyhow::Error::from).and_then(|ran| ran) {
                 warn!(%error, "containers on Docker's networks do not resolve the names of other hosts");
             }
         })?;
-        Ok(Self { end, thread })
+        Ok(Self { end, takeover, thread })
+    }
+
+    /// Waits until the queries of the running containers are redirected, but at most for [`MAX_TAKEOVER_WAIT`].
+    pub(super) async fn wait_for_takeover(&self) {
+        let _ = timeout(MAX_TAKEOVER_WAIT, self.takeover.closed()).await;
     }
 
     /// Stops the forwarder, and waits for its thread.
@@ -104,12 +114,14 @@ async fn run(
     router: Client,
     local_names: watch::Receiver<LocalNames>,
     early: Arc<EarlyRedirects>,
+    takeover: watch::Receiver<()>,
     mut ended: oneshot::Receiver<Ending>,
 ) -> anyhow::Result<()> {
     spawn_blocking(load_kernel_modules);
     let (zone_sender, zone) = watch::channel(None);
     tokio::spawn(fetch_zone(router, zone_sender));
-    let shared = Shared { zone, local_names, permits: Arc::new(Semaphore::new(MAX_QUERIES)), early };
+    let permits = Arc::new(Semaphore::new(MAX_QUERIES));
+    let mut shared = Shared { zone, local_names, permits, early, takeover: Some(takeover) };
     let mut sandboxes = Sandboxes::new(HOST_PREFIX)?;
     let mut served = BTreeMap::new();
     let ending = loop {
@@ -117,6 +129,7 @@ async fn run(
             Ok(present) => reconcile(&mut served, present, &shared),
             Err(error) => debug!(%error, "the host's links cannot be listed"),
         }
+        shared.takeover = None;
         tokio::select! {
             () = sandboxes.changed() => {}
             () = sleep(SANDBOX_RESCAN_INTERVAL) => {}
@@ -162,6 +175,7 @@ async fn serve(sandbox: watch::Receiver<Sandbox>, mut shared: Shared) {
         installed = installed => installed,
         () = &mut gone => return,
     };
+    drop(shared.takeover);
     let container = Arc::new(Container::new(ns.clone(), sandbox, shared.zone, shared.local_names));
     tokio::select! {
         error = serving::serve(container, udp, tcp, shared.permits) => warn!(%error, "a container's queries cannot be read"),
@@ -249,6 +263,9 @@ const MAX_QUICK_ATTEMPTS: u32 = 200;
 const SANDBOX_RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause before a router that does not answer is asked again.
 const ROUTER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest time for which a new plugin leaves the old one in place. Queries wait meanwhile, since Docker has yet to
+/// describe their containers.
+const MAX_TAKEOVER_WAIT: Duration = Duration::from_secs(2);
 /// The time that a replaced plugin keeps serving, per container, so that its successor can take over.
 const TAKEOVER_TIME_PER_CONTAINER: Duration = Duration::from_millis(100);
 /// The most queries and connections of all containers at a time. Each takes a socket or two.
