@@ -139,7 +139,9 @@ mod timed {
         let router = bed.ok(host, &["cat", "/run/weft/weft.pid"]);
         bed.ok(host, &["kill", "-STOP", router.trim()]);
         let stderr = try_to_start();
-        assert!(stderr.contains("no address") && stderr.contains("weft network ranges"), "{stderr}");
+        // The time limits of the allocation and of the call to the router end within 250 ms of each other.
+        let causes = ["`weft network ranges` says why", "does not answer within 10s: look at its log"];
+        assert!(causes.iter().any(|cause| stderr.contains(cause)), "{stderr}");
         bed.ok(host, &["docker", "rm", "-f", "app01"]);
         bed.ok(host, &["kill", "-CONT", router.trim()]);
 
