@@ -16,7 +16,7 @@ const DBUS_TIMED_OUT: &str = "Did not receive a reply";
 /// The image and command of a backend of the service `shop`.
 const SHOP: &str = "busybox sh -c 'echo shop >/index.html; exec httpd -f -p 8080'";
 
-/// Runs the recipes, and resets the hosts. The first host has a container `web`.
+/// Runs the recipes. The first host has a container `web`.
 pub(super) fn run(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
     addresses(machines, manual)?;
     println!("== a container has a fixed address, and a host reaches containers");
@@ -26,7 +26,7 @@ pub(super) fn run(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), St
     println!("== containers reach each other behind ufw and firewalld");
     change_range(machines)?;
     println!("== the range is changed, and new containers reach each other");
-    in_parallel(machines, |machine| machine.sh("docker ps -aq | xargs -r docker rm -f; weft reset --force")).map(drop)
+    Ok(())
 }
 
 fn addresses([_, second]: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
