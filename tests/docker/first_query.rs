@@ -105,12 +105,16 @@ fn a_new_plugin_takes_the_queries_before_it_ends_the_old_one() {
     let bed = hosts(1);
     let app = start(&bed, "node01", "app", "--net weft");
     wait_for_answer(&bed, "node01", "app", "app.weft.local", &[&app]);
-    // The old plugin exits a moment after its socket is replaced. The script prints the container's new listeners.
+    // The old plugin exits a moment after its socket is replaced, so the script counts the container's new listeners
+    // at that time. A router that is slow to answer delays them, as on a busy host.
     let script = r#"pid=$(docker inspect -f '{{.State.Pid}}' app)
         listeners() { grep -o ': 0B00007F:....' /proc/$pid/net/udp; }
         before=$(listeners)
         ln /run/docker/plugins/weft.sock /run/docker/plugins/old
-        weft restart >&2 &
+        router=$(cat /run/weft/weft.pid)
+        kill -STOP $router
+        (sleep 0.3; kill -CONT $router) &
+        setsid -f weft plugin --plugin-socket /run/docker/plugins/weft.sock >/dev/null 2>&1
         while [ /run/docker/plugins/weft.sock -ef /run/docker/plugins/old ]; do :; done
         listeners | grep -cvF "$before" || true; wait"#;
     assert_eq!(bed.sh("node01", script), "1\n");
