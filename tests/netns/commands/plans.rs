@@ -24,7 +24,11 @@ fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
     let lab = Lab::up("plans", 2, 1, &[]);
     lab.sh("host2", "weft attach --label app=web netns:c2");
     for command in ["apply --dry-run -f -", "policy apply -"] {
-        says(&lab, &format!("shield | weft {command}"), &["restrict connections from", "c1 to c2"]);
+        says(
+            &lab,
+            &format!("shield | weft {command}"),
+            &["restrict connections from", "c1 to c2, which are now allowed"],
+        );
     }
     says(&lab, "weft service add web --port 80 --label app=web --publish 8000:80", &[]);
     soon_says(&lab, "! weft check", "at the backend c2");

@@ -250,8 +250,9 @@ impl Plan {
         }
         let (found, are_all) = openings([&self.before, &self.after].map(Situation::verdicts), &containers);
 
-        let mut sentences =
-            Vec::from_iter(found.iter().take(MAX_OPENINGS).map(|opening| self.describe("allow", opening)));
+        let mut sentences = Vec::from_iter(found.iter().take(MAX_OPENINGS).map(|Opening { from, to, ports }| {
+            format!("policies will allow connections from {} to {} on {ports}", self.ends(from), self.ends(to))
+        }));
         if !are_all || found.len() > MAX_OPENINGS {
             sentences.push(
                 "policies may allow more connections than can be listed: `weft policy test` tries one".to_owned(),
@@ -274,17 +275,21 @@ impl Plan {
             containers.extend(old.addresses.iter().map(|&address| Relabelled { address, labels }));
         }
         let (found, _) = openings([&self.after, &self.before].map(Situation::verdicts), &containers);
-        found.iter().take(MAX_NAMED).map(|closing| self.describe("restrict", closing)).collect()
+        let sentences = found.iter().take(MAX_NAMED).map(|Opening { from, to, ports }| {
+            let (from, to) = (self.ends(from), self.ends(to));
+            format!("policies will restrict connections from {from} to {to}, which are now allowed on {ports}")
+        });
+        sentences.collect()
     }
 
-    fn describe(&self, verb: &str, Opening { from, to, ports }: &Opening) -> String {
-        let [from, to] = [from, to].map(|ends| {
-            list(ends.iter().map(|end| match end {
-                End::Container(addr) => self.before.name_at(*addr),
-                End::Outside => "outside".to_owned(),
-            }))
+    /// Lists the ends of connections. Compose gives the containers of several hosts one name, which stands once.
+    fn ends<'a>(&self, ends: impl IntoIterator<Item = &'a End>) -> String {
+        let names = ends.into_iter().map(|end| match end {
+            End::Container(addr) => self.before.name_at(*addr),
+            End::Outside => "outside".to_owned(),
         });
-        format!("policies will {verb} connections from {from} to {to} on {ports}")
+        let mut seen = HashSet::new();
+        list(Vec::from_iter(names.filter(|name| seen.insert(name.clone()))).into_iter())
     }
 
     /// Returns a note for each host that a manifest names and that nobody knows.
