@@ -86,6 +86,11 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     // A predecessor exits soon after its socket is replaced, whether or not this process answers its queries by then.
     if UnixStream::connect(&config.socket).is_ok() {
         forwarder.wait_for_takeover().await;
+        // A reset deletes the socket to end the plugin.
+        if !config.socket.exists() {
+            forwarder.end(Ending::Stopped);
+            return Ok(());
+        }
     }
     let ending = serve_docker(config, early, names_sender).await;
     // This blocks the plugin's other tasks, which must not go on beside those of a successor.

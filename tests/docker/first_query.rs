@@ -121,6 +121,19 @@ fn a_new_plugin_takes_the_queries_before_it_ends_the_old_one() {
 }
 
 #[test]
+fn a_plugin_that_waits_to_take_the_queries_ends_with_the_old_ones_socket() {
+    let bed = hosts(1);
+    start(&bed, "node01", "app", "--net weft");
+    // The frozen router keeps the new plugin waiting, and starts no other.
+    let script = "kill -STOP $(cat /run/weft/weft.pid)
+        weft plugin --plugin-socket /run/docker/plugins/weft.sock >/dev/null 2>&1 &
+        until grep -qs weft-names /proc/$!/task/*/comm; do sleep 0.1; done
+        sleep 0.5; rm /run/docker/plugins/weft.sock
+        timeout 15 tail --pid=$! -f /dev/null && echo ended; kill -CONT $(cat /run/weft/weft.pid)";
+    assert_eq!(bed.sh("node01", script), "ended\n");
+}
+
+#[test]
 fn projects_on_one_docker_network_keep_their_names_apart() {
     let bed = hosts(2);
     let service = |host, project: &str, service: &str| {
