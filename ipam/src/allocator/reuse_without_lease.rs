@@ -66,9 +66,13 @@ impl ReleasedAddresses {
         }
     }
 
-    /// Forgets the addresses that another peer now owns. Outside of the reuse window, also forgets those in the
-    /// `usable` ranges, which become ordinary free addresses.
+    /// Forgets the addresses that another peer now owns, and all while this peer is fenced, since any may have been
+    /// taken over. Outside of the reuse window, also forgets those in the `usable` ranges, which become ordinary free
+    /// addresses.
     pub(crate) fn prune(&mut self, replica: &Replica, usable: impl FnOnce() -> Vec<Span>, now: Instant) {
+        if replica.listing.is_fenced {
+            self.addrs.clear();
+        }
         if self.addrs.is_empty() {
             return;
         }
@@ -101,8 +105,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        Allocator, BootstrapMode, Config, ContainerId, Event, LeaseTimes, RequestId, RequestOutcome, SafetyRules,
-        SavedPool,
+        Allocator, BootstrapMode, Config, ContainerId, Event, LeaseTimes, Listing, RequestId, RequestOutcome,
+        SafetyRules, SavedPool,
     };
 
     /// One of three electors, started from its saved state with no other peer reachable.
@@ -222,6 +226,18 @@ mod tests {
         assert_eq!(host.allocate("the-third"), Some(a), "without a lease, reuse works after the window too");
         let mut again = Host::start(host.disk);
         assert_eq!(again.allocate("the-third"), Some(a));
+    }
+
+    #[test]
+    fn a_fenced_peer_reuses_no_address() {
+        let (mut host, [a, b]) = power_cut();
+        host.free("a", a);
+        host.allocator.set_listing(Listing { is_fenced: true, ..Listing::default() }, host.now);
+        host.free("b", b);
+
+        assert_eq!(host.allocate("new"), None);
+        assert!(!host.claim("a-again", a));
+        assert!(!host.claim("b-again", b));
     }
 
     #[test]
