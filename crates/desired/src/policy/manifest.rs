@@ -300,7 +300,7 @@ impl Policy {
     /// Returns whether the policy selects a container with these labels.
     pub fn selects(&self, labels: &Labels, namespaces: &Namespaces) -> bool {
         match &self.body {
-            Body::Namespace(spec) => self.id.namespace() == namespace(labels) && spec.pod_selector.matches(labels),
+            Body::Namespace(spec) => spec.pod_selector.matches(labels) && self.id.namespace() == namespace(labels),
             Body::Cluster(spec) => {
                 let Peer { namespace_selector, pod_selector, .. } = &spec.subject;
                 namespace_selector

@@ -104,7 +104,7 @@ impl Verdicts {
             .filter_map(|(direction, addr)| {
                 self.containers_at(addr)
                     .filter(|container| container.port.is_some())
-                    .find_map(|container| self.denial(container, direction, packet))
+                    .find_map(|container| self.denial(container, self.policies.iter(), direction, packet))
             })
             .collect();
         if denied.is_empty() { Verdict::Allowed } else { Verdict::Denied(denied) }
@@ -114,18 +114,22 @@ impl Verdicts {
         self.containers.iter().filter(move |container| container.addresses.contains(&addr))
     }
 
-    /// Returns the reason why the container at one end denies a connection, if it does.
-    fn denial(&self, own: &Container, direction: Direction, packet: &Packet) -> Option<Denied> {
+    /// Returns the reason why the container at one end denies a connection, if it does. `policies` may lack those that
+    /// do not select the container.
+    fn denial<'a>(
+        &self,
+        own: &Container,
+        mut policies: impl Iterator<Item = &'a Policy>,
+        direction: Direction,
+        packet: &Packet,
+    ) -> Option<Denied> {
         let Some(labels) = &own.labels else {
-            let is_isolated = self.policies.iter().any(|policy| policy.restricts_unlabelled(direction));
+            let is_isolated = policies.any(|policy| policy.restricts_unlabelled(direction));
             return if is_isolated { Some(Denied { direction, policies: Vec::new() }) } else { None };
         };
 
-        let selecting: Vec<&Policy> = self
-            .policies
-            .iter()
-            .filter(|policy| policy.restricts(direction) && policy.selects(labels, &self.namespaces))
-            .collect();
+        let selecting: Vec<&Policy> =
+            policies.filter(|policy| policy.restricts(direction) && policy.selects(labels, &self.namespaces)).collect();
         for tier in selecting.chunk_by(|left, right| left.rank().0 == right.rank().0) {
             match tier.iter().find_map(|policy| Some((policy, self.action(policy, labels, direction, packet)?))) {
                 Some((_, Action::Accept)) => return None,

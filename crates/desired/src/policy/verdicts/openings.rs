@@ -8,13 +8,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
 
-use super::{Packet, Verdict, Verdicts, last_address};
+use super::{Packet, Verdicts, last_address};
 use crate::policy::container::{Container, named_port};
 use crate::policy::manifest::{Direction, Policy, PolicyProtocol, PortRef};
 use crate::policy::{Labels, label_keys};
 
-/// The number of connections times policies after which the search ends. It takes about a second.
+/// The work after which the search ends, in evaluations of a policy. It takes about a second.
 const MAX_WORK: usize = 5_000_000;
+/// The work of judging a connection, apart from its policies.
+const WORK_PER_CONNECTION: usize = 20;
 
 /// An address of a container.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +71,8 @@ pub fn openings(verdicts: [Verdicts; 2], containers: &[Relabelled<'_>]) -> (Vec<
                 break;
             }
             let ports = ports(from, to);
-            work += ports.len() * (1 + verdicts[0].policies.len() + verdicts[1].policies.len());
+            let policies: usize = from.policies.iter().chain(&to.policies).map(Vec::len).sum();
+            work += ports.len() * (WORK_PER_CONNECTION + policies);
             if let Some(opened) = opened_ports(&mut judges, from, to, &ports) {
                 clients.entry(opened).or_default().extend(&from.ends);
             }
@@ -111,6 +114,12 @@ impl<'a> Class<'a> {
             && !(self.policies[0].is_empty() && to.policies[0].is_empty())
             && self.sample.is_ipv4() == to.sample.is_ipv4()
             && (self.ends.len() > 1 || self.ends != to.ends)
+    }
+
+    /// Returns whether the members, as one end of a connection, allow it at a time.
+    fn allows(&self, judge: &Verdicts, time: usize, direction: Direction, packet: &Packet) -> bool {
+        let policies = self.policies[time].iter().copied();
+        self.containers.as_ref().is_none_or(|both| judge.denial(&both[time], policies, direction, packet).is_none())
     }
 
     /// Returns a member as a container at a time, if possible with another address than `taken`.
@@ -195,8 +204,11 @@ fn opened_ports(
     let mut opened = Vec::new();
     let mut are_all_allowed = true;
     for port in firsts.iter().copied().map(Some).chain([None]) {
-        let [was_allowed, is_allowed] =
-            judges.each_ref().map(|judge| judge.judge(&Packet { port, ..ping }) == Verdict::Allowed);
+        let packet = Packet { port, ..ping };
+        let [was_allowed, is_allowed] = [0, 1].map(|time| {
+            client.allows(&judges[time], time, Direction::Egress, &packet)
+                && server.allows(&judges[time], time, Direction::Ingress, &packet)
+        });
         are_all_allowed &= is_allowed;
         if is_allowed && !was_allowed {
             opened.push(port.map_or_else(|| "ping".to_owned(), |first| describe_run(first, firsts)));

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::openings::{End, Opening, Relabelled, openings};
 use super::*;
 use crate::policy::selector::NAMESPACE_NAME;
 
@@ -290,4 +291,24 @@ fn an_unpublished_label_is_not_taken_for_absent_until_its_host_confirms_that() {
         let verdicts = compile(&policies, &containers, &Namespaces::new());
         assert_eq!(denials(&verdicts, "10.0.0.1 > 10.0.0.2:80"), expected);
     }
+}
+
+#[test]
+fn policies_that_select_neither_end_do_not_cut_the_search_for_openings_short() {
+    const COUNT: u32 = 700;
+    let admitting = |to: u32, from: u32| {
+        let [own, peer] = [to, from].map(|n| json!({ "matchLabels": { "app": format!("a{n}") } }));
+        policy(&format!("p{to}"), json!({ "podSelector": own, "ingress": [{ "from": [{ "podSelector": peer }] }] }))
+    };
+    let before: Vec<_> = (0..COUNT).map(|n| admitting(n, n)).collect();
+    let mut after = before.clone();
+    after[0] = admitting(0, 1);
+    let address = |n: u32| IpAddr::from(Ipv4Addr::from_bits(0x0a00_0001 + n));
+    let labels: Vec<_> = (0..COUNT).map(|n| Labels::from([("app".to_owned(), format!("a{n}"))])).collect();
+    let containers: Vec<_> =
+        (0..).zip(&labels).map(|(n, labels)| Relabelled { address: address(n), labels: [Some(labels); 2] }).collect();
+
+    let verdicts = [&before, &after].map(|policies| compile(policies, &[], &Namespaces::new()));
+    let [from, to] = [1, 0].map(|n| [End::Container(address(n))].into());
+    assert_eq!(openings(verdicts, &containers), (vec![Opening { from, to, ports: "all ports".to_owned() }], true));
 }
