@@ -20,6 +20,17 @@ exec 2>&1"#;
 
 #[test]
 #[ignore = "needs root"]
+fn a_plan_lists_a_name_that_containers_of_two_hosts_share_once() {
+    let lab = Lab::up("plansshared", 2, 1, &[]);
+    for host in ["host2", "host1"] {
+        lab.sh(host, "ip netns add web && weft attach --name web --label app=web netns:web");
+    }
+    soon_says(&lab, "weft dns list | grep -cw web", "2");
+    says(&lab, "shield | weft apply --dry-run -f -", &[" to web, which are now allowed"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
     let lab = Lab::up("plans", 2, 1, &[]);
     lab.sh("host2", "weft attach --label app=web netns:c2");
