@@ -37,7 +37,7 @@ const MAX_ATTACH_COST: u32 = 50;
 
 const DRAINS: usize = 5;
 const IDLE_TIME: Duration = Duration::from_secs(20);
-const ATTACHES: u32 = 20;
+const ATTACHES: usize = 20;
 /// The time that each attach has to reach host1 before the next one starts.
 const ATTACH_INTERVAL: Duration = Duration::from_millis(750);
 const TIMEOUT: Duration = Duration::from_secs(100);
@@ -128,20 +128,19 @@ fn policy(n: u16) -> Value {
     })
 }
 
-/// Measures the milliseconds of processor time that host1 spends for each attach on host2, beyond what it spends when
-/// idle.
+/// Measures the milliseconds of processor time that host1 spends for an attach on host2. Every few seconds it also reads
+/// the sockets of its backends, which costs as much as several attaches, so only the middle half of the samples counts.
 fn attach_cost(lab: &Lab) -> f64 {
-    let before = processor_time_once_idle(lab);
-    let started = Instant::now();
-    for n in 0..ATTACHES {
-        let script = format!("ip netns add new{n}; weft attach --label app=new netns:new{n}");
-        lab.ok("host2", &["sh", "-ec", &script]);
+    let mut before = processor_time_once_idle(lab);
+    let mut costs: [f64; ATTACHES] = std::array::from_fn(|n| {
+        lab.sh("host2", &format!("ip netns add new{n} && weft attach --label app=new netns:new{n}"));
         sleep(ATTACH_INTERVAL);
-    }
-    let after = processor_time_once_idle(lab);
-    sleep(started.elapsed());
-    let idle = processor_time(lab) - after;
-    (after - before - idle).max(0.0) / f64::from(ATTACHES)
+        let after = processor_time(lab);
+        after - std::mem::replace(&mut before, after)
+    });
+    costs.sort_by(f64::total_cmp);
+    let middle = &costs[ATTACHES / 4..ATTACHES * 3 / 4];
+    middle.iter().sum::<f64>() / middle.len() as f64
 }
 
 /// Drains the backend on host2. Returns the seconds until that is in force in all containers of host1, and the
