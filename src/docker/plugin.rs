@@ -138,7 +138,7 @@ async fn serve_docker(
     let for_bridges = async {
         match for_bridges {
             Some((listener, _)) => {
-                serve_calls(listener, Router::new().fallback(call_for_bridges), plugin, lost()).await
+                serve_calls(listener, Router::new().fallback(call_for_bridges), Arc::clone(&plugin), lost()).await
             }
             None => Ok(()),
         }
@@ -147,7 +147,13 @@ async fn serve_docker(
         served = async { tokio::try_join!(calls, for_bridges) } => {
             served?;
             info!("the plugin's socket was replaced or deleted: exiting");
-            if path.exists() { Ending::Replaced } else { Ending::Stopped }
+            if path.exists() {
+                Ending::Replaced
+            } else {
+                // Docker would complete the call of a plugin that has exited, after the reset has looked for the bridge.
+                let _ = tokio::time::timeout(FINISH_TIMEOUT, plugin.finish_gateway_bridge()).await;
+                Ending::Stopped
+            }
         }
         _ = stop.recv() => {
             info!("received a signal: exiting");
@@ -387,6 +393,8 @@ const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
 const MAX_BODY: usize = 1 << 20;
 /// The interval at which the plugin checks that it still owns its socket.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which a plugin whose socket was deleted goes on with a replacement of the gateway bridge.
+pub const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 const SUPERVISOR: Supervisor = Supervisor {
     name: "Docker's network plugin",
     restart: Restart::Always,

@@ -1,6 +1,12 @@
 //! The life of Docker's gateway bridge: its separation, its IPv6, and its replacement after release 0.4.0.
 
-use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
+use std::io::{self, Read, Write};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, thread};
+
+use support::bed::{Bed, COMMAND_TIMEOUT, INTERNET, PROPAGATION_TIMEOUT};
 use support::programs::release;
 use support::{ensure, eventually};
 
@@ -114,6 +120,53 @@ fn containers_stay_apart_with_any_address_after_a_reboot_and_after_a_flush_witho
     bed.ok(HOST, &["ping", "-c1", second.trim()]);
     bed.wait_for_ping(HOST, "first", INTERNET);
     assert!(bed.ping(HOST, "first", second.trim()).is_err());
+}
+
+#[test]
+fn a_reset_removes_the_bridge_that_the_plugin_is_just_creating() {
+    let bed = Bed::up(1);
+    let run = bed.disk(HOST).join("run");
+    let listener = UnixListener::bind(run.join("relay.sock")).unwrap();
+    thread::spawn(move || {
+        for caller in listener.incoming().flatten() {
+            let run = run.clone();
+            thread::spawn(move || relay_to_docker(caller, &run));
+        }
+    });
+    bed.sh(HOST, "weft launch --docker-socket /run/relay.sock");
+    wait_for_weft_network(&bed, HOST);
+    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
+
+    bed.sh(HOST, "echo armed >/run/creation && docker network rm docker_gwbridge");
+    wait_for_text(&bed, HOST, "cat /run/creation", "held");
+    bed.sh(HOST, "weft reset");
+    wait_for_text(&bed, HOST, "cat /run/creation", "answered");
+    let left = bed.sh(HOST, "docker network ls; nft list tables");
+    assert!(!left.contains("gwbridge"), "{left}");
+}
+
+/// Relays a call to Docker. If the file `creation` exists, the creation of a network is held back until the plugin has
+/// had time to notice a reset, and that file shows the progress.
+fn relay_to_docker(mut caller: UnixStream, run: &Path) -> io::Result<u64> {
+    let progress = run.join("creation");
+    let mut start = [0; 64];
+    let length = caller.read(&mut start)?;
+    let is_held = progress.exists() && String::from_utf8_lossy(&start).contains("/networks/create");
+    if is_held {
+        fs::write(&progress, "held")?;
+        let socket = run.join("docker/plugins/weft.sock");
+        eventually("the reset ends the plugin", COMMAND_TIMEOUT, || ensure(!socket.exists(), "its socket exists"));
+        thread::sleep(Duration::from_secs(2));
+    }
+    let mut docker = UnixStream::connect(run.join("docker.sock"))?;
+    docker.write_all(&start[..length])?;
+    let (mut from, mut to) = (caller.try_clone()?, docker.try_clone()?);
+    thread::spawn(move || io::copy(&mut from, &mut to));
+    let length = docker.read(&mut start)?;
+    if is_held {
+        fs::write(&progress, "answered")?;
+    }
+    io::copy(&mut start[..length].chain(docker), &mut caller)
 }
 
 fn launch_0_4_0(bed: &Bed) {

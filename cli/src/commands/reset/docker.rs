@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use weft_daemon::docker::plugin;
-use weft_engines::docker::driver::{is_our_driver, remove_docker_network};
+use weft_engines::docker::driver::{is_our_driver, remove_docker_network, remove_gateway_bridge};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker_client::{Docker, DockerError};
 use weft_linux::system::process;
@@ -16,8 +16,8 @@ use weft_settings::weave::uses_weave_names;
 /// The time in which the plugin notices that its socket is gone, and finishes its calls.
 const PLUGIN_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
-/// is Docker's own socket.
+/// Removes Docker's network `weft`, which needs the plugin, then stops the plugin, and then removes the gateway bridge.
+/// `docker` is Docker's own socket.
 pub(super) async fn remove_plugin(
     socket: &Path,
     bridge: &str,
@@ -35,23 +35,15 @@ pub(super) async fn remove_plugin(
 
     let network = plugin::docker_network(uses_weave_names(bridge));
     let mut notes = Vec::new();
-    match docker {
-        Ok(docker) => {
-            notes.extend(containers_left(&docker).await);
-            let removed = remove_docker_network(network, &docker).await;
-            notes.extend(removed.err().map(|error| not_removed(network, &error.to_string())));
-        }
-        Err(error) => notes.push(not_removed(network, &error.to_string())),
-    }
-    let pid = pid_behind(socket).await;
-    stop_plugin(socket, bridge)?;
-    // Until it exits, the plugin restores the tables of the gateway bridge.
-    let _ = timeout(PLUGIN_EXIT_TIMEOUT, async {
-        while pid.is_some_and(process::is_alive) {
-            sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    let without_network = async {
+        let docker = docker?;
+        notes.extend(containers_left(&docker).await);
+        remove_docker_network(network, &docker).await.map(|()| docker)
+    };
+    let without_network = without_network.await;
+    stop_plugin(socket, bridge).await?;
+    let removed = async { remove_gateway_bridge(&without_network?).await }.await;
+    notes.extend(removed.err().map(|error| not_removed(network, &error.to_string())));
     Ok(notes)
 }
 
@@ -61,8 +53,9 @@ async fn pid_behind(socket: &Path) -> Option<u32> {
     pid.try_into().ok().filter(|pid| *pid != 0)
 }
 
-/// Stops the plugin by deleting its sockets.
-pub(in crate::commands) fn stop_plugin(socket: &Path, bridge: &str) -> anyhow::Result<()> {
+/// Stops the plugin by deleting its sockets, and waits for its exit. Until then, it maintains the gateway bridge.
+pub(in crate::commands) async fn stop_plugin(socket: &Path, bridge: &str) -> anyhow::Result<()> {
+    let pid = pid_behind(socket).await;
     for driver in plugin::drivers(uses_weave_names(bridge)) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
@@ -70,7 +63,14 @@ pub(in crate::commands) fn stop_plugin(socket: &Path, bridge: &str) -> anyhow::R
         }
     }
     own_socket::remove(socket)?;
-    own_socket::remove(&plugin::socket_for_bridges(socket))
+    own_socket::remove(&plugin::socket_for_bridges(socket))?;
+    let _ = timeout(PLUGIN_EXIT_TIMEOUT + plugin::FINISH_TIMEOUT, async {
+        while pid.is_some_and(process::is_alive) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    Ok(())
 }
 
 fn not_removed(network: &str, why: &str) -> String {

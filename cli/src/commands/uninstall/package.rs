@@ -5,7 +5,7 @@
 
 use weft_api::CallError;
 use weft_daemon::process::stop::wait_until_stopped;
-use weft_engines::docker::driver::{DRIVER, is_our_driver, remove_docker_network};
+use weft_engines::docker::driver::{is_our_driver, remove_gateway_bridge};
 use weft_engines::docker::proxy::{place, socket_beside};
 use weft_engines::docker_client::Docker;
 
@@ -31,15 +31,14 @@ pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> CommandResult 
         Some(docker) => docker.remove_unused_networks(is_our_driver).await?,
         None => possible_drivers(),
     };
-    let is_unneeded = dependents.is_empty() && needed_drivers.is_empty();
-    if is_unneeded {
-        remove_docker_network(DRIVER, &socket).await?;
-        let notes = reset::remove_links(args).await?;
-        caller.print_notes(&notes);
-    }
     // A running dockerd keeps calling the socket that it knows, and would wait for it at each stop of a container.
     if docker.is_none() || needed_drivers.is_empty() {
-        reset::stop_plugin(&args.plugin_socket, args.bridge.as_str())?;
+        reset::stop_plugin(&args.plugin_socket, args.bridge.as_str()).await?;
+    }
+    if dependents.is_empty() && needed_drivers.is_empty() {
+        remove_gateway_bridge(&socket).await?;
+        let notes = reset::remove_links(args).await?;
+        caller.print_notes(&notes);
     }
     place::remove_proxy(&proxy);
 

@@ -121,24 +121,43 @@ pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &s
     Ok(())
 }
 
-/// Removes all networks of that name that belong to this plugin, and the gateway bridge that it has created.
+/// Removes all networks of that name that belong to this plugin, which must be running.
 ///
 /// # Errors
 /// Fails if Docker does not answer in time, or refuses because containers are on the network.
 pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<()> {
-    let remove = async {
-        let docker = match Docker::open_at(socket).await {
-            Err(DockerError::Absent { .. }) => return Ok(()),
-            opened => opened?,
-        };
+    remove_from_docker(socket, async |docker| {
         for network in docker.networks_named(name).await? {
             if network.driver == DRIVER {
                 docker.remove_network(&network.id).await?;
             }
         }
-        gateway_bridge::remove(&docker).await
+        Ok(())
+    })
+    .await
+}
+
+/// Removes the gateway bridge, if weft has created it and no container is on it. The plugin must have exited, since it
+/// may be replacing the bridge until then.
+///
+/// # Errors
+/// Fails if Docker does not answer in time.
+pub async fn remove_gateway_bridge(socket: &Path) -> anyhow::Result<()> {
+    remove_from_docker(socket, gateway_bridge::remove).await
+}
+
+/// Runs a removal with a time limit, if the host has Docker.
+async fn remove_from_docker(
+    socket: &Path,
+    remove: impl AsyncFnOnce(&Docker) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let removal = async {
+        match Docker::open_at(socket).await {
+            Err(DockerError::Absent { .. }) => Ok(()),
+            opened => remove(&opened?).await,
+        }
     };
-    timeout(NETWORK_REMOVAL_TIMEOUT, remove)
+    timeout(NETWORK_REMOVAL_TIMEOUT, removal)
         .await
         .with_context(|| format!("Docker does not answer within {NETWORK_REMOVAL_TIMEOUT:?}"))?
 }

@@ -65,7 +65,7 @@ use bridged::Bridged;
 pub(crate) use bridged::register_endpoints;
 pub use bridged::{BRIDGE_IPAM, BRIDGE_SUFFIX, FIXED_OPTION, SUBNET_PREFIX, SUBNET_RANGES};
 use choice::Candidate;
-pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
+pub use docker_network::{DOCKER_NETWORK, remove_docker_network, remove_gateway_bridge};
 use gateway_bridge::GatewayBridge;
 pub use leases::Leases;
 pub use link::host_end;
@@ -298,6 +298,11 @@ impl Plugin {
     /// The host's links cannot be watched.
     pub async fn guard_gateway_bridge(self: Arc<Self>) -> anyhow::Result<()> {
         self.gateway_bridge.guard().await
+    }
+
+    /// Waits until the gateway bridge is not being created or replaced.
+    pub async fn finish_gateway_bridge(&self) {
+        self.gateway_bridge.finish().await;
     }
 
     /// Returns the client for the router. After a timeout, first checks briefly that the router responds again.

@@ -125,6 +125,11 @@ impl GatewayBridge {
         }
     }
 
+    /// Waits for the end of a replacement that is under way.
+    pub(super) async fn finish(&self) {
+        drop(self.history.lock().await);
+    }
+
     /// Requests a check, after Docker's networks or containers have changed.
     pub(super) fn request_check(&self) {
         self.check_requested.notify_one();
