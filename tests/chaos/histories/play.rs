@@ -31,6 +31,8 @@ const NONSENSE: [&str; 10] = [
     "no policy",
     "no service",
 ];
+/// A part of the refusal of a restart that overlaps another one.
+const OVERLAP: &str = "being stopped or replaced already";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of a history.
@@ -254,6 +256,10 @@ impl Player<'_> {
 
     fn judge(&mut self) -> Vec<Complaint> {
         let mut outcomes = self.finish_background();
+        // Of restarts that overlap, one must replace the router, which may refuse the others.
+        if outcomes.iter().any(|outcome| outcome.code == Some(0)) {
+            outcomes.retain(|outcome| !outcome.stderr.contains(OVERLAP));
+        }
         if std::mem::take(&mut self.has_outage) {
             outcomes = self.facts.hosts.keys().map(|host| self.site.run(*host, "heal")).collect();
         }
