@@ -25,6 +25,7 @@ use super::address_book::{AddressBook, Entry};
 use super::dockerd::{Dockerd, Starting};
 use super::holders::{new_holder, owner, reserve, reserve_within};
 use super::pool::Pool;
+use super::reserved_addresses::{Held, InFlight};
 use super::{Plugin, PluginError, lock};
 use crate::docker::runtime::record::DockerNetwork;
 
@@ -78,7 +79,8 @@ impl Plugin {
                 self.reserved_addresses.request_scan();
                 return Err(PluginError::NoAddress { range: pool.range.to_string(), limit });
             };
-            let addr = held?;
+            let held = held?;
+            let addr = held.addr;
             if self.leases(pool).map_or(Ok(true), |leases| leases.take(addr)).map_err(PluginError::Lease)? {
                 self.handle_assigned(addr, choice.asker().cloned(), false);
                 return Ok(addr);
@@ -110,45 +112,49 @@ impl Plugin {
 
     /// Holds the best free address of a pool. The pool is declared with each address rather than when Docker requests
     /// it, because dockerd also does that at startup, when the router may be down.
-    async fn hold_best_address(&self, router: &Client, choice: &Choice<'_>) -> Result<IpAddr, PluginError> {
+    async fn hold_best_address(&self, router: &Client, choice: &Choice<'_>) -> Result<Held<'_>, PluginError> {
         let pool = choice.pool;
         router.add_pool(pool.subnet).await?;
         if let Some((_, own)) = choice.asker().zip(choice.former.first()) {
-            if self.hold_again(router, pool, *own).await? {
-                return Ok(*own);
+            if let Some(held) = self.hold_again(router, pool, *own).await? {
+                return Ok(held);
             }
         } else if choice.is_worth_refusing() && self.is_docker_starting().await {
             return Err(PluginError::AmbiguousStart);
         }
         let released = lock(&self.released).take(pool, |addr| choice.rank_of_released(addr), Instant::now());
         if let Some(addr) = released {
-            if self.hold_again(router, pool, addr).await? {
-                return Ok(addr);
+            if let Some(held) = self.hold_again(router, pool, addr).await? {
+                return Ok(held);
             }
         }
         let is_unclaimed = |holder: &ContainerId, addr| pool.has_allocated(holder) && choice.book.get(addr).is_none();
         match self.reclaim(|holder, addr| is_unclaimed(holder, addr).then_some(())).await? {
-            Some(addr) => Ok(addr),
+            Some(held) => Ok(held),
             None => self.hold_new_address(router, choice).await,
         }
     }
 
-    /// Holds an address that a container of this host has had. Returns false if somebody else has it now.
-    async fn hold_again(&self, router: &Client, pool: &Pool, addr: IpAddr) -> Result<bool, PluginError> {
-        if self.reclaim_exactly(addr).await? {
-            return Ok(true);
+    /// Holds an address that a container of this host has had. Returns `None` if somebody else has it now.
+    async fn hold_again(&self, router: &Client, pool: &Pool, addr: IpAddr) -> Result<Option<Held<'_>>, PluginError> {
+        if let Some(held) = self.reclaim_exactly(addr).await? {
+            return Ok(Some(held));
         }
+        let record = self.new_allocation(pool)?;
         let cidr = Cidr::of(addr, pool.range.prefix());
-        let reserved = reserve_within(router, &self.new_allocation(pool)?, cidr, self.patience()).await;
-        Ok(reserved.inspect_err(|error| info!(%addr, %error, "a former address cannot be used again")).is_ok())
+        if let Err(error) = reserve_within(router, &record.holder, cidr, self.patience()).await {
+            info!(%addr, %error, "a former address cannot be used again");
+            return Ok(None);
+        }
+        Ok(Some(record.holding(addr)))
     }
 
     /// Holds the router's next address. A router that has none, or is cut off from its peers, leaves only those that are
     /// kept for other containers.
-    async fn hold_new_address(&self, router: &Client, choice: &Choice<'_>) -> Result<IpAddr, PluginError> {
+    async fn hold_new_address(&self, router: &Client, choice: &Choice<'_>) -> Result<Held<'_>, PluginError> {
         let pool = choice.pool;
-        if let Ok(Ok(addr)) = timeout(self.patience(), self.hold_any(router, pool)).await {
-            return Ok(addr);
+        if let Ok(Ok(held)) = timeout(self.patience(), self.hold_any(router, pool)).await {
+            return Ok(held);
         }
         self.reserved_addresses.request_scan();
         let rank = |holder: &ContainerId, addr| {
@@ -156,22 +162,22 @@ impl Plugin {
             pool.range.contains(addr).then_some((!pool.has_allocated(holder), !is_own))
         };
         match self.reclaim(rank).await? {
-            Some(addr) => Ok(addr),
+            Some(held) => Ok(held),
             None => self.hold_any(router, pool).await,
         }
     }
 
     /// Holds the address that the router gives out next, under a new id. Waits while it has none.
-    async fn hold_any(&self, router: &Client, pool: &Pool) -> Result<IpAddr, PluginError> {
-        let addr = reserve(router, &self.new_allocation(pool)?, AddressSpec::Subnet(pool.range)).await?;
-        addr.ok_or_else(|| PluginError::NoAddress { range: pool.range.to_string(), limit: self.time_limit })
+    async fn hold_any(&self, router: &Client, pool: &Pool) -> Result<Held<'_>, PluginError> {
+        let record = self.new_allocation(pool)?;
+        let addr = reserve(router, &record.holder, AddressSpec::Subnet(pool.range)).await?;
+        let held = addr.map(|addr| record.holding(addr));
+        held.ok_or_else(|| PluginError::NoAddress { range: pool.range.to_string(), limit: self.time_limit })
     }
 
-    /// Returns a new id for an address that the pool chooses.
-    fn new_allocation(&self, pool: &Pool) -> Result<ContainerId, PluginError> {
-        let holder = pool.allocation_id(&new_holder(owner(pool, false))?)?;
-        self.reserved_addresses.mark_in_flight(&holder);
-        Ok(holder)
+    /// Returns a new record for an address that the pool chooses.
+    fn new_allocation(&self, pool: &Pool) -> Result<InFlight<'_>, PluginError> {
+        Ok(self.reserved_addresses.mark_in_flight(pool.allocation_id(&new_holder(owner(pool, false))?)?))
     }
 
     fn patience(&self) -> Duration {

@@ -22,6 +22,7 @@ use super::holders::{is_ours, new_holder, owner, reserve_within};
 use super::network_options::user;
 use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
+use super::reserved_addresses::Held;
 use super::{Leases, Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock, own_name};
 use crate::docker::runtime::record::DockerNetwork;
 
@@ -124,34 +125,36 @@ impl Plugin {
     /// Claims a specific address. A `shared` address is reserved on every host of the network, so it is no error if
     /// another host already holds it.
     pub(super) async fn claim(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
-        self.hold_address(pool, addr, shared).await?;
+        let held = self.hold_address(pool, addr, shared).await?;
         let leases = self.leases(pool).filter(|_| !shared);
-        leases.map_or(Ok(()), |leases| leases.renew(addr)).map_err(PluginError::Lease)
+        leases.map_or(Ok(()), |leases| leases.renew(held.addr)).map_err(PluginError::Lease)
     }
 
-    async fn hold_address(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
+    async fn hold_address(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<Held<'_>, PluginError> {
         let router = self.router().await?;
-        let holder = new_holder(owner(pool, shared))?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
         router.add_pool(pool.subnet).await?;
-        if !shared && self.reclaim_exactly(addr).await? {
-            return Ok(());
+        if !shared {
+            if let Some(held) = self.reclaim_exactly(addr).await? {
+                return Ok(held);
+            }
         }
-        self.reserved_addresses.mark_in_flight(&holder);
+        let record = self.reserved_addresses.mark_in_flight(new_holder(owner(pool, shared))?);
         // The router says why it has no answer, if it gives up before this call does.
-        match reserve_within(router, &holder, cidr, self.time_limit - self.time_limit / SHORT_TIMEOUT_DIVISOR).await {
+        let limit = self.time_limit - self.time_limit / SHORT_TIMEOUT_DIVISOR;
+        match reserve_within(router, &record.holder, cidr, limit).await {
             Ok(()) => {}
             Err(CallError::Refused { status: 409, refusal }) if shared => {
                 info!(%addr, why = refusal.error, "the address is already reserved");
             }
             Err(error) => return Err(error.into()),
         }
-        Ok(())
+        Ok(record.holding(addr))
     }
 
-    /// Returns the leases for a pool's addresses; `None` for those of a swarm, which belong to no single host.
+    /// Returns the leases for a pool's addresses; `None` for those of a swarm's manager, which belong to no single host.
     pub(super) fn leases(&self, pool: &Pool) -> Option<Leases> {
-        (self.role == Role::Host && pool.space == AddressSpace::Local).then(|| Leases::of(&self.router))
+        (pool.space == AddressSpace::Local).then(|| Leases::of(&self.router))
     }
 
     /// Returns whether a swarm's manager holds this pool's addresses. A node then only repeats the address that it was

@@ -7,11 +7,11 @@
 //!
 //! The router frees an address that nobody reclaims, once Docker has reported it unused for a minute.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -23,11 +23,8 @@ use weft_linux::container::docker_ports;
 
 use super::holders::reserve;
 use super::link::addresses_of_ports;
-use super::{Leases, Plugin, PluginError};
+use super::{Leases, Plugin, PluginError, lock};
 use crate::docker_client::Docker;
-
-/// The time for which an address stays set aside for the request that got it. dockerd creates the interface far sooner.
-const IN_FLIGHT_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The time without an answer after which Docker is taken to be starting its containers.
 pub(super) const STARTING_SILENCE: Duration = Duration::from_secs(2);
@@ -52,11 +49,39 @@ pub(super) struct ReservedAddresses {
     docker_status: watch::Sender<DockerStatus>,
     /// True if the router may hold addresses that no interface has.
     needs_scan: AtomicBool,
-    /// The records whose address is about to get an interface or be freed, with the time at which each was marked.
-    in_flight: Mutex<BTreeMap<ContainerId, Instant>>,
+    /// The ids of all [`InFlight`] records.
+    in_flight: Mutex<BTreeSet<ContainerId>>,
     /// A lock that serialises releases and scans for kept addresses, so that no call takes an address that another is
     /// about to free.
     pub(super) scan_lock: tokio::sync::Mutex<()>,
+}
+
+/// A record that one request is working on, and that no other reclaims. The request drops this once it has leased the
+/// address, or has failed.
+#[derive(Debug)]
+pub(super) struct InFlight<'a> {
+    pub(super) holder: ContainerId,
+    among: &'a Mutex<BTreeSet<ContainerId>>,
+}
+
+/// An address that the router holds for a request, which has yet to lease it.
+#[derive(Debug)]
+pub(super) struct Held<'a> {
+    pub(super) addr: IpAddr,
+    _record: InFlight<'a>,
+}
+
+impl<'a> InFlight<'a> {
+    /// Pairs the record with the address that the router has given it.
+    pub(super) const fn holding(self, addr: IpAddr) -> Held<'a> {
+        Held { addr, _record: self }
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        lock(self.among).remove(&self.holder);
+    }
 }
 
 impl ReservedAddresses {
@@ -91,28 +116,15 @@ impl ReservedAddresses {
         }
     }
 
-    /// Marks a record's address as about to get an interface or be freed. Returns false if it is already marked.
-    pub(super) fn mark_in_flight(&self, id: &ContainerId) -> bool {
-        let Ok(mut in_flight) = self.in_flight.lock() else {
-            return false;
-        };
-        in_flight.retain(|_, since| since.elapsed() < IN_FLIGHT_LIFETIME);
-        let is_free = !in_flight.contains_key(id);
-        if is_free {
-            in_flight.insert(id.clone(), Instant::now());
-        }
-        is_free
+    /// Sets a record aside for the calling request.
+    pub(super) fn mark_in_flight(&self, holder: ContainerId) -> InFlight<'_> {
+        lock(&self.in_flight).insert(holder.clone());
+        InFlight { holder, among: &self.in_flight }
     }
 
     /// Makes the next address request scan for held addresses that no interface has.
     pub(super) fn request_scan(&self) {
         self.needs_scan.store(true, Ordering::Relaxed);
-    }
-
-    fn clear_in_flight(&self, id: &ContainerId) {
-        if let Ok(mut in_flight) = self.in_flight.lock() {
-            in_flight.remove(id);
-        }
     }
 }
 
@@ -139,19 +151,15 @@ impl Plugin {
         let kept = self.reserved_addresses.is_docker_unavailable().await || router.endpoints().await?.is_fenced(addr);
         if kept {
             info!(%addr, "Docker released the address; it is kept for a container that restarts");
-            self.reserved_addresses.clear_in_flight(holder);
             self.reserved_addresses.request_scan();
-        } else {
-            // Prevent a concurrent request from reclaiming the address while it is freed.
-            self.reserved_addresses.mark_in_flight(holder);
         }
         Ok(kept)
     }
 
-    /// Reuses one particular address if it is kept, and returns whether it was. An earlier plugin may have kept it.
-    pub(super) async fn reclaim_exactly(&self, addr: IpAddr) -> Result<bool, PluginError> {
+    /// Reuses one particular address if it is kept. An earlier plugin may have kept it.
+    pub(super) async fn reclaim_exactly(&self, addr: IpAddr) -> Result<Option<Held<'_>>, PluginError> {
         self.reserved_addresses.request_scan();
-        Ok(self.reclaim(|_, kept| (kept == addr).then_some(())).await?.is_some())
+        self.reclaim(|_, kept| (kept == addr).then_some(())).await
     }
 
     /// Reuses the kept address with the lowest rank. `rank` gets the id of the address's record too, and returns `None`
@@ -159,14 +167,15 @@ impl Plugin {
     pub(super) async fn reclaim<R: Ord>(
         &self,
         rank: impl Fn(&ContainerId, IpAddr) -> Option<R>,
-    ) -> Result<Option<IpAddr>, PluginError> {
+    ) -> Result<Option<Held<'_>>, PluginError> {
         let _scan_guard = self.reserved_addresses.scan_lock.lock().await;
         if !self.reserved_addresses.needs_scan.swap(false, Ordering::Relaxed) {
             return Ok(None);
         }
         let router = self.router().await?;
-        // The order matters: an interface created meanwhile belongs to an address not yet seen.
+        // The order matters: a record is in flight before it exists, and until its address is leased.
         let records = router.endpoints().await?;
+        let in_flight = lock(&self.reserved_addresses.in_flight).clone();
         let used = addresses_in_use(router).await?;
         let mut unused: Vec<_> = records
             .of(Owner::DockerAddress)
@@ -179,12 +188,13 @@ impl Plugin {
             // There may be more such addresses.
             self.reserved_addresses.request_scan();
             let addr = cidr.addr();
-            if rank(holder, addr).is_none() || !self.reserved_addresses.mark_in_flight(holder) {
+            if rank(holder, addr).is_none() || in_flight.contains(holder) {
                 continue;
             }
+            let record = self.reserved_addresses.mark_in_flight(holder.clone());
             // The record already holds the address, so this does not wait. It is refused if another host has it now.
             match reserve(router, holder, AddressSpec::Exact(cidr)).await {
-                Ok(_) => return Ok(Some(addr)),
+                Ok(_) => return Ok(Some(record.holding(addr))),
                 Err(CallError::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),
             }

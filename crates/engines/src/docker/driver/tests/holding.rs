@@ -11,6 +11,19 @@ fn without_prefix(cidr: &str) -> &str {
     cidr.split('/').next().unwrap()
 }
 
+/// Requests an address for a named container, and waits until the address book in `state` has it.
+async fn address_for(dockerd: &Dockerd, pool: &str, name: &str, state: &TempDir) -> String {
+    let body = json!({ "PoolID": pool, "Address": "", "Options": { "com.docker.network.endpoint.name": name } });
+    let given = dockerd.ok("IpamDriver.RequestAddress", body).await["Address"].as_str().unwrap().to_owned();
+    let noted = async {
+        while BookFile::new(state.path()).read().get(cidr(&given).addr()).is_none() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(ANSWER_TIMEOUT, noted).await.unwrap();
+    given
+}
+
 #[tokio::test]
 async fn a_managers_address_can_be_requested_again_by_nodes_and_later_managers() {
     let router = FakeRouter::start();
@@ -240,18 +253,7 @@ fn containers_that_docker_names_get_their_own_addresses_after_a_reboot_in_any_or
         let router = FakeRouter::start();
         let state = TempDir::new().unwrap();
         let boot = || Dockerd(Dockerd::of(&router).0.with_address_book(state.path()));
-        let request = async |dockerd: &Dockerd, pool: &str, name: &str| {
-            let body =
-                json!({ "PoolID": pool, "Address": "", "Options": { "com.docker.network.endpoint.name": name } });
-            let given = dockerd.ok("IpamDriver.RequestAddress", body).await["Address"].as_str().unwrap().to_owned();
-            let noted = async {
-                while BookFile::new(state.path()).read().get(cidr(&given).addr()).is_none() {
-                    tokio::task::yield_now().await;
-                }
-            };
-            timeout(ANSWER_TIMEOUT, noted).await.unwrap();
-            given
-        };
+        let request = async |dockerd: &Dockerd, pool: &str, name: &str| address_for(dockerd, pool, name, &state).await;
         let dockerd = boot();
         let pool = dockerd.network().await;
         let mut before = BTreeMap::new();
@@ -299,5 +301,58 @@ fn an_address_that_an_earlier_plugin_has_kept_can_be_asked_for() {
         earlier.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.7.7")).await;
         assert_eq!(Dockerd::of(&router).address(&pool, "10.32.7.7").await, fixed);
         assert_eq!(router.held().len(), 1);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn containers_that_stop_while_the_router_is_down_get_their_addresses_back() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let state = TempDir::new().unwrap();
+        let dockerd = Dockerd(Dockerd::of(&router).0.with_address_book(state.path()));
+        let pool = dockerd.network().await;
+        let chosen = address_for(&dockerd, &pool, "db", &state).await;
+        let fixed = dockerd.address(&pool, "10.32.7.7").await;
+
+        let (socket, away) = (router.client.socket(), router.client.socket().with_extension("away"));
+        std::fs::rename(socket, &away).unwrap();
+        for address in [&chosen, &fixed] {
+            dockerd.refused("IpamDriver.ReleaseAddress", released(&pool, without_prefix(address))).await;
+        }
+        std::fs::rename(&away, socket).unwrap();
+
+        assert_eq!(address_for(&dockerd, &pool, "db", &state).await, chosen);
+        assert_eq!(dockerd.address(&pool, "10.32.7.7").await, fixed);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn one_of_several_requests_at_once_gets_an_address_whether_it_is_new_or_kept() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let dockerd = Dockerd::of(&router);
+        let pool = dockerd.network().await;
+        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        let request = || dockerd.call("IpamDriver.RequestAddress", released(&pool, "10.32.7.7"));
+        for _ in 0..20 {
+            let answers: [Value; 3] = tokio::join!(request(), request(), request()).into();
+            assert_eq!(answers.iter().filter(|answer| answer.get("Err").is_none()).count(), 1, "{answers:?}");
+            dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.7.7")).await;
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_address_that_a_swarm_node_has_chosen_goes_to_nobody_else() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let node = Dockerd::of_swarm(&router);
+        let pool = node.pool("", "").await;
+        let first = node.address(&pool, "").await;
+        node.0.reserved_addresses.request_scan();
+        assert_ne!(node.address(&pool, "").await, first);
     });
 }
