@@ -81,7 +81,11 @@ impl Plugin {
             };
             let held = held?;
             let addr = held.addr;
-            if self.leases(pool).map_or(Ok(true), |leases| leases.take(addr)).map_err(PluginError::Lease)? {
+            let leases = self.leases(pool);
+            if leases.is_none() {
+                self.reserved_addresses.mark_unleased(addr);
+            }
+            if leases.map_or(Ok(true), |leases| leases.take(addr)).map_err(PluginError::Lease)? {
                 self.handle_assigned(addr, choice.asker().cloned(), false);
                 return Ok(addr);
             }

@@ -152,9 +152,10 @@ impl Plugin {
         Ok(record.holding(addr))
     }
 
-    /// Returns the leases for a pool's addresses; `None` for those of a swarm's manager, which belong to no single host.
+    /// Returns the leases for a pool's addresses; `None` for those of a swarm, which belong to no single host, and whose
+    /// plugin cannot write beside the router's socket.
     pub(super) fn leases(&self, pool: &Pool) -> Option<Leases> {
-        (pool.space == AddressSpace::Local).then(|| Leases::of(&self.router))
+        (self.role == Role::Host && pool.space == AddressSpace::Local).then(|| Leases::of(&self.router))
     }
 
     /// Returns whether a swarm's manager holds this pool's addresses. A node then only repeats the address that it was

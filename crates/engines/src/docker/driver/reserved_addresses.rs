@@ -7,11 +7,11 @@
 //!
 //! The router frees an address that nobody reclaims, once Docker has reported it unused for a minute.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -25,6 +25,9 @@ use super::holders::reserve;
 use super::link::addresses_of_ports;
 use super::{Leases, Plugin, PluginError, lock};
 use crate::docker_client::Docker;
+
+/// The time for which an address without a lease counts as used. dockerd creates its interface far sooner.
+const UNLEASED_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The time without an answer after which Docker is taken to be starting its containers.
 pub(super) const STARTING_SILENCE: Duration = Duration::from_secs(2);
@@ -51,6 +54,8 @@ pub(super) struct ReservedAddresses {
     needs_scan: AtomicBool,
     /// The ids of all [`InFlight`] records.
     in_flight: Mutex<BTreeSet<ContainerId>>,
+    /// The addresses that were given out without a lease, with the time until which each counts as used.
+    unleased: Mutex<BTreeMap<IpAddr, Instant>>,
     /// A lock that serialises releases and scans for kept addresses, so that no call takes an address that another is
     /// about to free.
     pub(super) scan_lock: tokio::sync::Mutex<()>,
@@ -122,6 +127,18 @@ impl ReservedAddresses {
         InFlight { holder, among: &self.in_flight }
     }
 
+    /// Sets an address that cannot be leased aside until dockerd has had time to create its interface.
+    pub(super) fn mark_unleased(&self, addr: IpAddr) {
+        let now = Instant::now();
+        let mut unleased = lock(&self.unleased);
+        unleased.retain(|_, until| *until > now);
+        unleased.insert(addr, now + UNLEASED_LIFETIME);
+    }
+
+    fn is_awaiting_interface(&self, addr: IpAddr) -> bool {
+        lock(&self.unleased).get(&addr).is_some_and(|until| *until > Instant::now())
+    }
+
     /// Makes the next address request scan for held addresses that no interface has.
     pub(super) fn request_scan(&self) {
         self.needs_scan.store(true, Ordering::Relaxed);
@@ -188,7 +205,8 @@ impl Plugin {
             // There may be more such addresses.
             self.reserved_addresses.request_scan();
             let addr = cidr.addr();
-            if rank(holder, addr).is_none() || in_flight.contains(holder) {
+            let is_taken = in_flight.contains(holder) || self.reserved_addresses.is_awaiting_interface(addr);
+            if is_taken || rank(holder, addr).is_none() {
                 continue;
             }
             let record = self.reserved_addresses.mark_in_flight(holder.clone());

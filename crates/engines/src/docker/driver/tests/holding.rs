@@ -354,5 +354,6 @@ fn an_address_that_a_swarm_node_has_chosen_goes_to_nobody_else() {
         let first = node.address(&pool, "").await;
         node.0.reserved_addresses.request_scan();
         assert_ne!(node.address(&pool, "").await, first);
+        assert!(Leases::of(&router.client).all().unwrap().is_empty(), "a managed plugin cannot write leases");
     });
 }
