@@ -139,9 +139,11 @@ mod timed {
         let router = bed.ok(host, &["cat", "/run/weft/weft.pid"]);
         bed.ok(host, &["kill", "-STOP", router.trim()]);
         let stderr = try_to_start();
-        // The time limits of the allocation and of the call to the router end within 250 ms of each other.
-        let causes = ["`weft network ranges` says why", "does not answer within 10s: look at its log"];
+        // dockerd's call and the plugin's call to the router have the same time limit, so either may end first.
+        let causes = ["took longer than 10s: see `weft status`", "does not answer within 10s: look at its log"];
         assert!(causes.iter().any(|cause| stderr.contains(cause)), "{stderr}");
+        let stderr = try_to_start();
+        assert!(stderr.contains("the router does not answer, in 1s now"), "{stderr}");
         bed.ok(host, &["docker", "rm", "-f", "app01"]);
         bed.ok(host, &["kill", "-CONT", router.trim()]);
 

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::{debug, warn};
+use weft_api::CallError;
 
 use super::dockerd::Dockerd;
 use super::pool::AddressSpace;
@@ -33,7 +34,10 @@ impl Plugin {
         let result = timeout(self.time_limit, work)
             .await
             .unwrap_or_else(|_| Err(PluginError::Timeout { call: call.to_owned(), limit: self.time_limit }));
-        if let Err(PluginError::Timeout { .. } | PluginError::NoAddress { .. }) = result {
+        if let Err(
+            PluginError::Timeout { .. } | PluginError::NoAddress { .. } | PluginError::Router(CallError::Silent { .. }),
+        ) = result
+        {
             self.router_timed_out.store(true, Ordering::Relaxed);
         }
         match result {

@@ -439,6 +439,19 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
     dockerd.ok("IpamDriver.RequestAddress", gateway(pool, "")).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_call_is_short_after_the_client_has_given_up_on_the_router() {
+    let folder = TempDir::new().unwrap();
+    let socket = folder.path().join("weft.sock");
+    let _mute = UnixListener::bind(&socket).unwrap();
+    // With this time limit, the client's own ends first.
+    let dockerd = Dockerd(Plugin::with_timeout(Client::new(&socket), Role::Host, Duration::from_secs(20)));
+    for why in ["does not answer within", "does not answer, in 2s"] {
+        let message = dockerd.refused("NetworkDriver.CreateNetwork", network()).await;
+        assert!(message.contains(why), "{message}");
+    }
+}
+
 #[tokio::test]
 async fn a_router_that_responds_again_clears_the_timeout_state() {
     let router = FakeRouter::start();
