@@ -37,9 +37,10 @@ const MAX_ATTACH_COST: u32 = 50;
 
 const DRAINS: usize = 5;
 const IDLE_TIME: Duration = Duration::from_secs(20);
-const ATTACHES: usize = 20;
+/// The number of attaches. One review of the backends more or fewer costs as much as several of them.
+const ATTACHES: u32 = 100;
 /// The time that each attach has to reach host1 before the next one starts.
-const ATTACH_INTERVAL: Duration = Duration::from_millis(750);
+const ATTACH_INTERVAL: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(100);
 /// The address of the service whose only backend is drained.
 const DRAINED: &str = "10.47.0.1";
@@ -128,19 +129,19 @@ fn policy(n: u16) -> Value {
     })
 }
 
-/// Measures the milliseconds of processor time that host1 spends for an attach on host2. Every few seconds it also reads
-/// the sockets of its backends, which costs as much as several attaches, so only the middle half of the samples counts.
+/// Measures the milliseconds of processor time that host1 spends for each attach on host2, beyond what it spends when
+/// idle. Only totals can be compared, because an attach also brings routine checks forward.
 fn attach_cost(lab: &Lab) -> f64 {
-    let mut before = processor_time_once_idle(lab);
-    let mut costs: [f64; ATTACHES] = std::array::from_fn(|n| {
+    let before = processor_time_once_idle(lab);
+    let started = Instant::now();
+    for n in 0..ATTACHES {
         lab.sh("host2", &format!("ip netns add new{n} && weft attach --label app=new netns:new{n}"));
         sleep(ATTACH_INTERVAL);
-        let after = processor_time(lab);
-        after - std::mem::replace(&mut before, after)
-    });
-    costs.sort_by(f64::total_cmp);
-    let middle = &costs[ATTACHES / 4..ATTACHES * 3 / 4];
-    middle.iter().sum::<f64>() / middle.len() as f64
+    }
+    let after = processor_time(lab);
+    sleep(started.elapsed());
+    let idle = processor_time(lab) - after;
+    (after - before - idle).max(0.0) / f64::from(ATTACHES)
 }
 
 /// Drains the backend on host2. Returns the seconds until that is in force in all containers of host1, and the
