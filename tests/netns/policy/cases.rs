@@ -24,9 +24,10 @@ fn attach(lab: &Lab, place: &Workload) -> Vec<String> {
 /// disagree.
 fn probe_all(probers: &mut [Helper], addresses: &[Vec<String>]) -> Result<BTreeSet<String>, String> {
     probers.iter_mut().for_each(Helper::start_round);
+    // Answers that a failed round left unread would be taken for those of the next.
+    let all_answers: Vec<_> = probers.iter().map(|helper| helper.lines_until("done")).collect();
     let mut reached = BTreeSet::new();
-    for (from, helper) in WORKLOADS.iter().zip(probers) {
-        let answers = helper.lines_until("done");
+    for (from, answers) in WORKLOADS.iter().zip(all_answers) {
         for (to, addresses) in WORKLOADS.iter().zip(addresses) {
             let open_at = |addr: &String| -> BTreeSet<String> {
                 let ports = answers.iter().filter_map(|line| line.strip_prefix(addr)?.strip_prefix(' '));
