@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::iter::{once, once_with};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -13,19 +14,25 @@ use crate::net::netns::NetNs;
 use crate::system::process::pids;
 use crate::{Netlink, NetlinkError};
 
-/// The path and inode of a network namespace. The namespace is not held open, or its interfaces would outlive the
+/// The paths and inode of a network namespace. The namespace is not held open, or its interfaces would outlive the
 /// container.
 #[derive(Debug, Clone)]
 pub(crate) struct Location {
     pub(crate) path: PathBuf,
+    /// The paths of the further processes in a namespace without a name, since any process may end before the others.
+    other_paths: Vec<PathBuf>,
     inode: u64,
 }
 
 impl Location {
-    /// Opens the namespace, if the path still leads to it.
+    fn at(path: PathBuf) -> Option<Self> {
+        Some(Self { inode: fs::metadata(&path).ok()?.ino(), path, other_paths: Vec::new() })
+    }
+
+    /// Opens the namespace, if one of the paths still leads to it.
     pub(crate) fn open(&self) -> Option<NetNs> {
-        let ns = NetNs::open(&self.path).ok()?;
-        (ns.inode().ok()? == self.inode).then_some(ns)
+        let mut namespaces = once(&self.path).chain(&self.other_paths).filter_map(|path| NetNs::open(path).ok());
+        namespaces.find(|ns| ns.inode().is_ok_and(|inode| inode == self.inode))
     }
 }
 
@@ -51,7 +58,7 @@ pub(crate) async fn behind(
 }
 
 /// Finds the namespaces with these ids, leaving out those that cannot be found. Paths in `taken` are tried last and the
-/// newest processes first, so a new container is found after a few requests, however many others there are.
+/// newest namespaces first, so a new container is found after a few requests, however many others there are.
 pub(crate) async fn locate(
     netlink: &Netlink,
     mut ids: BTreeSet<i32>,
@@ -59,21 +66,17 @@ pub(crate) async fn locate(
 ) -> Result<BTreeMap<i32, Location>, NetlinkError> {
     let named = NAMESPACE_DIRS.iter().flat_map(|folder| entries(folder));
     let (late, early): (Vec<_>, Vec<_>) = named.partition(|path| taken.contains(path.as_path()));
+    let [early, late] = [early, late].map(|paths| paths.into_iter().filter_map(Location::at));
     // `/proc` is read only if the names are not enough.
-    let newest = std::iter::once_with(|| pids().collect::<Vec<_>>().into_iter().rev());
-    let of_process = newest.flatten().map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
-    let mut paths = early.into_iter().chain(of_process).chain(late);
+    let mut locations = early.chain(once_with(of_processes).flatten()).chain(late);
 
     let mut seen = BTreeSet::new();
     let mut found = BTreeMap::new();
     while !ids.is_empty() {
-        let Some(path) = paths.next() else { break };
-        let Ok(metadata) = fs::metadata(&path) else { continue };
-        let inode = metadata.ino();
-        if !seen.insert(inode) {
+        let Some(location) = locations.next() else { break };
+        if !seen.insert(location.inode) {
             continue;
         }
-        let location = Location { path, inode };
         let Some(ns) = location.open() else { continue };
         let Some(id) = netlink.namespace_id(&ns).await? else { continue };
         if ids.remove(&id) {
@@ -81,6 +84,18 @@ pub(crate) async fn locate(
         }
     }
     Ok(found)
+}
+
+/// Returns the namespaces of all processes, the newest namespace first.
+fn of_processes() -> impl Iterator<Item = Location> {
+    let mut namespaces = Vec::<Location>::new();
+    for found in pids().filter_map(|pid| Location::at(format!("/proc/{pid}/ns/net").into())) {
+        match namespaces.iter_mut().find(|known| known.inode == found.inode) {
+            Some(known) => known.other_paths.push(found.path),
+            None => namespaces.push(found),
+        }
+    }
+    namespaces.into_iter().rev()
 }
 
 fn entries(folder: &str) -> Vec<PathBuf> {

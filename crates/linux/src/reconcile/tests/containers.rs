@@ -198,6 +198,22 @@ fn a_containers_interface_is_restored_and_its_own_addresses_are_kept() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_deleted_interface_is_restored_although_the_first_and_the_last_process_of_its_container_have_ended() {
+    in_namespace(async |netlink, _| {
+        let mut host = Host::start().await;
+        let first = Guest::new();
+        let [guest, last] = [(); 2].map(|()| Guest::in_namespace(NetNs::of_pid(first.process.id()).unwrap()));
+        attach(&guest.ns, &full_spec()).await.unwrap();
+        set_ports(&mut host, &[CONTAINER_PORT], None).await;
+        until("checked", async || !host.ports().restorable.is_empty()).await;
+        drop((first, last));
+        netlink.del_link(CONTAINER_PORT).await.unwrap();
+        until("restored", async || guest.sh("ip -o addr show dev ethwe").contains("10.32.0.1/12")).await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_docker_interface_is_restored_only_after_docker_has_configured_it() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;

@@ -155,7 +155,10 @@ struct Guest {
 
 impl Guest {
     fn new() -> Self {
-        let ns = NetNs::create().unwrap();
+        Self::in_namespace(NetNs::create().unwrap())
+    }
+
+    fn in_namespace(ns: NetNs) -> Self {
         let process = run_in(&ns, || Command::new("sleep").arg("300").spawn());
         Self { process: process.unwrap().unwrap(), ns }
     }
