@@ -123,8 +123,9 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = Zeroizing::new(text.replace(is_paste_noise, ""));
         let (_, text) = text.split_once(PREFIX).ok_or(TokenError::NoToken)?;
-        // Words that follow cannot be told from a wrapped line, so the checksum finds the end.
-        let mut candidates = (1..=text.len().min(MAX_TOKEN_LEN)).filter_map(|end| text.get(..end));
+        // Words that follow cannot be told from a wrapped line, so the checksum finds the end. The longest
+        // match counts, because an address may happen to hold the checksum of what precedes it.
+        let mut candidates = (1..=text.len().min(MAX_TOKEN_LEN)).rev().filter_map(|end| text.get(..end));
         candidates.find_map(|candidate| Self::read(candidate).ok()).ok_or(TokenError::Altered)
     }
 }
@@ -171,6 +172,21 @@ mod tests {
             assert_eq!(pasted.parse(), Ok(token()));
         }
         assert_eq!("host1".parse::<Token>(), Err(TokenError::NoToken));
+    }
+
+    #[test]
+    fn a_token_is_read_whole_although_its_beginning_is_a_token_too() {
+        let longer = (0..).find_map(|expires| {
+            // With this address the token fills whole groups of base64, so more bytes leave its text as it is.
+            let short = Token { expires, addresses: vec!["host:6783".to_owned()], ..token() };
+            let bytes = decode(&short.reveal()[PREFIX.len()..]).unwrap();
+            let sum = std::str::from_utf8(bytes.last_chunk::<4>().unwrap()).ok().filter(|sum| !sum.contains(','))?;
+            let longer = Token { addresses: vec![format!("host:6783{sum}")], ..short.clone() };
+            assert!(longer.reveal().starts_with(&short.reveal()));
+            Some(longer)
+        });
+        let longer = longer.unwrap();
+        assert_eq!(longer.reveal().parse(), Ok(longer));
     }
 
     proptest! {
