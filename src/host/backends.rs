@@ -1,7 +1,7 @@
 //! Finds the local backends that do not listen on their services' target ports, or are paused.
 //!
-//! Nothing connects to a backend: its sockets are read from the kernel. That walks a table of the whole machine, so
-//! only a few backends are read in each review.
+//! Nothing connects to a backend: its sockets are read from the kernel. That may walk a table of the whole machine,
+//! so only a few backends are read in each review.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

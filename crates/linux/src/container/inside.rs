@@ -14,6 +14,7 @@ use crate::Netlink;
 use crate::container::netns_lookup;
 use crate::net::links::{name_of, peer_namespace_of};
 use crate::net::netns::{NetNs, run_in};
+use crate::net::sock_diag;
 use crate::system::process::pids;
 
 /// The maximum number of sockets that are read for each address family: a container can open any number.
@@ -57,6 +58,13 @@ pub fn listeners(ns: &NetNs, protocol: Protocol) -> io::Result<Vec<SocketAddr>> 
 
 /// Returns the addresses on which the sockets of this thread's namespace listen.
 pub(crate) fn own_listeners(protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
+    match protocol {
+        Protocol::Tcp => sock_diag::tcp_listeners(MAX_SOCKETS).or_else(|_| read_socket_tables(protocol)),
+        Protocol::Udp => read_socket_tables(protocol),
+    }
+}
+
+fn read_socket_tables(protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
     let mut listeners = read_socket_table(protocol, "")?;
     // A kernel without IPv6 has no such table.
     listeners.extend(read_socket_table(protocol, "6").unwrap_or_default());
@@ -141,6 +149,23 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn sock_diag_lists_the_same_listeners_as_proc() {
+        crate::testing::in_namespace(async |_, _| {
+            // So many sockets take several datagrams.
+            let addresses = ["0.0.0.0:0", "127.0.0.2:0", "[::]:0", "[::1]:0", "[::ffff:127.0.0.3]:0"].repeat(40);
+            let servers = Vec::from_iter(addresses.iter().map(|address| TcpListener::bind(address).unwrap()));
+            let _client = TcpStream::connect(servers[1].local_addr().unwrap()).unwrap();
+            let mut listed = sock_diag::tcp_listeners(MAX_SOCKETS).unwrap();
+            let mut read = read_socket_tables(Protocol::Tcp).unwrap();
+            listed.sort();
+            read.sort();
+            assert_eq!((listed.len(), listed), (servers.len(), read));
+            assert_eq!(sock_diag::tcp_listeners(3).unwrap().len(), 6);
+        });
+    }
 
     #[test]
     #[ignore = "needs root"]

@@ -12,8 +12,9 @@ use weft_desired::flows::{Flow, Stage};
 use weft_desired::nft::protocol::TCP;
 
 use super::error::{Feature, lacks_nftables};
-use super::message::{ACK, Attributes, DUMP, Message, Messages};
+use super::message::{ACK, Attributes, DUMP, Messages};
 use super::socket::Socket;
+use crate::net::message::Message;
 
 const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
 const GET: u16 = SUBSYSTEM | 1;

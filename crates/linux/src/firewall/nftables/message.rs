@@ -5,8 +5,8 @@ use std::iter;
 use nix::libc;
 use weft_desired::nft::Family;
 
-/// The length of `struct nlmsghdr` in bytes.
-const HEADER_LEN: usize = 16;
+use crate::net::message::{HEADER_LEN, Message, array};
+
 /// The length of `struct nfgenmsg`, which follows the netlink header, in bytes.
 const NFGENMSG_LEN: usize = 4;
 
@@ -105,40 +105,8 @@ impl Writer<'_> {
     }
 }
 
-/// A message from the kernel.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Message<'a> {
-    pub(super) kind: u16,
-    pub(super) flags: u16,
-    pub(super) sequence: u32,
-    /// The netlink port id; in a notification, that of the socket that requested the change.
-    pub(super) port: u32,
-    payload: &'a [u8],
-}
-
+/// The parts of a message that belong to netfilter.
 impl<'a> Message<'a> {
-    /// Returns the messages in a datagram. The last may be truncated.
-    pub(super) fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Self> {
-        iter::from_fn(move || {
-            let length = u32::from_ne_bytes(array(bytes, 0)?) as usize;
-            let message = Self {
-                kind: u16::from_ne_bytes(array(bytes, 4)?),
-                flags: u16::from_ne_bytes(array(bytes, 6)?),
-                sequence: u32::from_ne_bytes(array(bytes, 8)?),
-                port: u32::from_ne_bytes(array(bytes, 12)?),
-                payload: bytes.get(HEADER_LEN..length.min(bytes.len()))?,
-            };
-            bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-            Some(message)
-        })
-    }
-
-    /// Returns the error number of a message that ends a reply, or 0 for success; `None` for any other message.
-    pub(super) fn status(self) -> Option<i32> {
-        let is_last = matches!(self.kind.into(), libc::NLMSG_ERROR | libc::NLMSG_DONE);
-        is_last.then(|| array(self.payload, 0).map_or(0, i32::from_ne_bytes).saturating_neg())
-    }
-
     pub(super) fn family(self) -> u8 {
         self.payload.first().copied().unwrap_or_default()
     }
@@ -187,8 +155,4 @@ impl<'a> Attributes<'a> {
 pub(super) fn text(bytes: &[u8]) -> String {
     let text = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
     String::from_utf8_lossy(text).into_owned()
-}
-
-fn array<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
-    bytes.get(offset..)?.first_chunk().copied()
 }

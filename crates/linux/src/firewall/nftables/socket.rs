@@ -12,7 +12,8 @@ use nix::sys::socket::{
     sendmsg, setsockopt, socket, sockopt,
 };
 
-use super::message::{Message, Messages, batch_delimiters};
+use super::message::{Messages, batch_delimiters};
+use crate::net::message::Message;
 
 /// The size of the receive buffer: more than the kernel puts into one datagram of a listing.
 const MAX_DATAGRAM_LEN: usize = 40 * 1024;

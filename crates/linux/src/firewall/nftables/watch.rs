@@ -11,8 +11,9 @@ use tokio::io::unix::AsyncFd;
 use weft_desired::nft::TableId;
 
 use super::batch::TABLE;
-use super::message::{Message, family_number, nft};
+use super::message::{family_number, nft};
 use super::socket::Socket;
+use crate::net::message::Message;
 
 /// The bit of `NFNLGRP_NFTABLES`, which is group 7.
 const NFTABLES_GROUP: u32 = 1 << 6;
