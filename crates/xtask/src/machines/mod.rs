@@ -383,8 +383,9 @@ const MIN_THROUGHPUT_SHARE: f64 = 0.025;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time that a service may take to start once its machine accepts commands.
 const SERVICE_START_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time after a step during which streams may still be too slow.
-const THROUGHPUT_SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time after a step during which streams may still be too slow. On busy machines the ratio scatters widely, and
+/// one pair of streams takes 20 s or more.
+const THROUGHPUT_SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const REQUIRED_PACKAGES: &[(&str, &str)] = &[
     ("qemu-system-x86_64", "qemu-system-x86"),
