@@ -19,6 +19,7 @@ FIREWALL is one of these:
 import ctypes
 import json
 import os
+import re
 import select
 import socket
 import subprocess
@@ -147,6 +148,7 @@ SETTINGS = r"""
 cd /proc/sys/net
 grep . ipv4/conf/*/forwarding ipv6/conf/*/forwarding ipv4/conf/all/accept_redirects \
   netfilter/nf_conntrack_tcp_timeout_close_wait netfilter/nf_conntrack_tcp_be_liberal | grep -v /weftpl
+echo "links of the resolver: $(ip -br link | grep -c ^weftdns)"
 ip rule; ip -6 rule; ip route show table all | grep -v -e 'table local'
 nft -s list ruleset 2>/dev/null
 """
@@ -173,7 +175,7 @@ class Host:
 
     firewall: str
     baseline: set[Connection] = field(default_factory=set)
-    settings: str = ""
+    settings: set[str] = field(default_factory=set)
 
     def features(self) -> list[Feature]:
         """The features in the order in which they are tried."""
@@ -224,7 +226,7 @@ class Host:
     def expect_untouched(self, when: str) -> None:
         """Waits until the host is as it was before any feature."""
         deadline = time.monotonic() + DEADLINE
-        while changed := set(sh(SETTINGS).splitlines()) ^ set(self.settings.splitlines()):
+        while changed := read_settings() ^ self.settings:
             if time.monotonic() > deadline:
                 sys.exit(f"{when}, these settings differ: {sorted(changed)}")
             time.sleep(0.3)
@@ -245,11 +247,11 @@ def main() -> None:
             sys.exit(f"without weft, {client} does not reach the host")
     if ("vm1", "vm2") not in host.baseline:
         sys.exit("without weft, the virtual machines do not reach each other")
-    without_weft = sh(SETTINGS)
+    without_weft = read_settings()
 
     sh(JOIN)
     expect("with a router", host.baseline)
-    host.settings = sh(SETTINGS)
+    host.settings = read_settings()
     features = host.features()
     for feature in features:
         host.try_feature(feature)
@@ -265,6 +267,14 @@ def main() -> None:
     host.settings = without_weft
     host.expect_untouched("after a reset")
     print(f"edge: {len(features)} passed, 0 failed")
+
+
+def read_settings() -> set[str]:
+    """Reads the host's settings, without the numbers of the resolver's links.
+
+    The router recreates such a link, under any free number, if it checks the link between the VPN's two rules.
+    """
+    return set(re.sub(r"weftdns\d+", "weftdns", sh(SETTINGS)).splitlines())
 
 
 def expect(when: str, expected: set[Connection]) -> None:
