@@ -124,10 +124,12 @@ impl<'a> Injector<'a> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use std::net::{Ipv4Addr, UdpSocket};
     use std::process::Command;
     use std::sync::atomic::Ordering::Relaxed;
+    use std::thread;
+    use std::time::{Duration, Instant};
 
     use weft_linux::sockets::tap::HEADER_LEN;
     use weft_router::frames::offload::super_frame_header;
@@ -173,7 +175,7 @@ pub(super) mod tests {
     }
 
     /// Bridges the router's TAP to a new TAP, and returns the new one.
-    pub(crate) fn far_end() -> Tap {
+    fn far_end() -> Tap {
         let far = Tap::attach("far").unwrap();
         let script = "ip link add weft up type bridge nf_call_iptables 0 mcast_snooping 0
             ip link set weft-tap master weft up
@@ -183,18 +185,27 @@ pub(super) mod tests {
         far
     }
 
-    /// Lists the TCP packets that have arrived, each as its flow and the numbers of its super-frames: `1:01`.
-    fn arrived(far: &Tap) -> String {
+    /// Asserts which TCP packets arrive next, each given as its flow and the numbers of its super-frames: `1:01`.
+    ///
+    /// A packet can arrive after its write has returned: a processor that is sending one of the kernel's own frames to
+    /// the TAP takes over what is queued meanwhile.
+    #[track_caller]
+    fn assert_arrivals(far: &Tap, expected: &str) {
+        let deadline = Instant::now() + Duration::from_secs(10);
         let mut buffer = vec![0; 1 << 16];
         let mut packets = Vec::new();
-        while let Some(len) = far.queue().recv_now(&mut buffer).unwrap() {
-            let frame = &buffer[HEADER_LEN..len];
-            if frame.starts_with(&MAC) {
-                let numbers: String = frame[HEADERS..].iter().step_by(PAYLOAD.into()).map(u8::to_string).collect();
-                packets.push(format!("{}:{numbers}", frame[14 + 20 + 1]));
+        loop {
+            match far.queue().recv_now(&mut buffer).unwrap().map(|len| &buffer[HEADER_LEN..len]) {
+                Some(frame) if frame.starts_with(&MAC) => {
+                    let numbers: String = frame[HEADERS..].iter().step_by(PAYLOAD.into()).map(u8::to_string).collect();
+                    packets.push(format!("{}:{numbers}", frame[14 + 20 + 1]));
+                }
+                Some(_) => {}
+                None if packets.len() >= expected.split(' ').count() || deadline < Instant::now() => break,
+                None => thread::sleep(Duration::from_millis(1)),
             }
         }
-        packets.join(" ")
+        assert_eq!(packets.join(" "), expected);
     }
 
     #[test]
@@ -216,7 +227,7 @@ pub(super) mod tests {
                 (&[(1, 1, 0), (2, 2, 0), (2, 2, 1)], "1:0 2:0 2:1"),
             ] {
                 receive(&mut injector, frames);
-                assert_eq!(arrived(&far), expected);
+                assert_arrivals(&far, expected);
             }
             assert_eq!(shared.counters.own().frames_injected.load(Relaxed), 2 * 22);
         });
@@ -236,10 +247,10 @@ pub(super) mod tests {
             let far = far_end();
             for _ in 0..BIG_TCP_PAUSE_PACKETS {
                 receive(&mut injector, &frames);
-                assert_eq!(arrived(&far), "1:0 1:1");
+                assert_arrivals(&far, "1:0 1:1");
             }
             receive(&mut injector, &frames);
-            assert_eq!(arrived(&far), "1:01");
+            assert_arrivals(&far, "1:01");
         });
     }
 }
