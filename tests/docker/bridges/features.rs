@@ -2,7 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use support::bed::{Bed, INTERNET};
+use support::bed::{Bed, INTERNET, PROPAGATION_TIMEOUT};
+use support::{ensure, eventually};
 
 use super::{SERVER, address, create_line, inside, isolate, joined_hosts, serve};
 use crate::groups::{Member, assert_each_receives_only_its_own_network};
@@ -85,11 +86,18 @@ fn multicast_and_broadcast_stay_within_a_network_and_a_storm_is_limited() {
     assert_each_receives_only_its_own_network(&members, Ipv4Addr::BROADCAST);
 
     let counter = "docker exec shop cat /sys/class/net/eth0/statistics/rx_packets";
-    let before: u64 = bed.sh("node02", counter).trim().parse().unwrap();
+    let received = || bed.sh("node02", counter).trim().parse::<u64>().unwrap();
     let storm = "import socket, time\ns = socket.socket(type=socket.SOCK_DGRAM)\n\
         s.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)\nstart = time.time()\n\
         for _ in range(50000): s.sendto(b\"x\", (\"255.255.255.255\", 9))\nprint(int(time.time() - start))";
-    let seconds: u64 = bed.sh("node01", &format!("{} python3 -c '{storm}'", inside("shop"))).trim().parse().unwrap();
-    let arrived = bed.sh("node02", counter).trim().parse::<u64>().unwrap() - before;
-    assert!(arrived < (seconds + 3) * 1000, "{arrived} frames have arrived in {seconds} s");
+    let storm = format!("{} python3 -c '{storm}'", inside("shop"));
+    // The router sets the limit once it has seen a storm, so the first one may pass.
+    eventually("a storm is limited", PROPAGATION_TIMEOUT, || {
+        let before = received();
+        let seconds: u64 = bed.sh("node01", &storm).trim().parse().unwrap();
+        let arrived = received() - before;
+        ensure(arrived < (seconds + 3) * 1000, format!("{arrived} frames have arrived in {seconds} s"))?;
+        let report = bed.on("node01", &["weft", "check", "--json"]).stdout;
+        ensure(report.contains("floods_throttled"), report)
+    });
 }
