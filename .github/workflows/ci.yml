@@ -16,12 +16,12 @@ jobs:
     timeout-minutes: 90
     strategy:
       matrix:
-        stage: [lint, readme, namespaces, engines, msrv, simulation]
+        stage: [lint, readme, namespaces, engines, simulation]
     # The tasks take their tools from Debian. The tests create namespaces and cgroups and run Docker daemons, whose
     # storage cannot lie on the container's own overlay file system.
     container:
-      # A newer compiler brings new lints, which would fail a change that has nothing to do with them.
-      image: rust:1.95-bookworm
+      # This is `rust-version`. A newer compiler brings new lints, which would fail an unrelated change.
+      image: rust:1.100-bookworm
       options: --privileged --cgroupns=host --volume /tmp --volume /lib/modules:/lib/modules:ro
     steps:
       - uses: actions/checkout@v4

@@ -1,10 +1,10 @@
-//! `cargo xtask lint` and `cargo xtask msrv`: the checks that run none of the project's code.
+//! `cargo xtask lint`: the checks that run none of the project's code.
 
 use std::fs;
 use std::path::Path;
 
 use crate::step::{Step, cargo};
-use crate::{chart, conda, debian, install_packages, is_installed, project_root, write_file};
+use crate::{chart, conda, install_packages, is_installed, project_root, write_file};
 
 /// Runs all linters, and stops at the first that fails.
 pub(crate) fn run() -> Result<(), String> {
@@ -50,16 +50,6 @@ fn lint_scripts() -> Result<(), String> {
     Step::new("workflows", actionlint).run()?;
     Step::new("Python scripts", "pyflakes3").args(PYTHON_FOLDERS).run()?;
     Step::new("their types", "/usr/bin/mypy").args(["--strict", "--cache-dir=target/mypy"]).args(PYTHON_FOLDERS).run()
-}
-
-/// Checks the program, its tests and these tasks with Debian 13's compiler. Dependencies do not always declare that they need a newer one.
-pub(crate) fn msrv() -> Result<(), String> {
-    const RUSTC: &str = "usr/bin/rustc";
-    let root = debian::cache("rustc-trixie")?;
-    debian::unpack_with_dependencies("trixie", &["rustc"], &root)?;
-    debian::use_unpacked_libraries(&root, RUSTC)?;
-    let args = "check --workspace --all-targets --keep-going --locked --target-dir target/msrv";
-    cargo("msrv", args).env("RUSTC", root.join(RUSTC)).run()
 }
 
 /// Verifies the systemd unit, without needing a running systemd. weft need not be installed either: the verified copy

@@ -17,7 +17,6 @@ use crate::{built, command, failed_at, own_program, released};
 pub(crate) const PARTS: &[&str] = &[
     "page",
     "lint",
-    "msrv",
     "test --long",
     "sim --optimised",
     "sim --optimised --break each",

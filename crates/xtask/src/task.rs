@@ -79,8 +79,6 @@ pub(crate) enum Task {
     Image,
     /// Lint the code, its documentation and dependencies, the scripts, the unit for systemd and the Helm chart
     Lint,
-    /// Check the program and its tests with the oldest supported compiler, that of Debian 13
-    Msrv,
     /// Time each stage of the data path, or compare weft with other overlays
     Bench(bench::Options),
     /// Run each fuzz target under libFuzzer
@@ -116,7 +114,6 @@ impl Task {
             Self::Rpm => package::rpm(&static_program()?).map(drop),
             Self::Image => image::router(&static_program()?).map(drop),
             Self::Lint => lint::run(),
-            Self::Msrv => lint::msrv(),
             Self::Bench(options) => bench::run(&options),
             Self::Fuzz { seconds } => fuzz::fuzz(seconds),
         }

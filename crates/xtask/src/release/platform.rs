@@ -3,8 +3,8 @@
 use std::env::consts::ARCH;
 use std::path::PathBuf;
 
-use crate::step::cargo;
-use crate::{built, conda, install_packages};
+use crate::step::{Step, cargo};
+use crate::{built, install_packages};
 
 /// A processor architecture that weft is released for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,9 +23,6 @@ pub(crate) struct Program {
     pub(crate) platform: Platform,
     pub(crate) file: PathBuf,
 }
-
-/// The release of Rust that builds for other platforms.
-const CROSS_RUST: &str = "1.94";
 
 impl Platform {
     pub(super) const ALL: [Self; 2] = [
@@ -63,14 +60,9 @@ impl Platform {
             let gcc = format!("{}-linux-gnu-gcc", self.machine);
             let libc = format!("/usr/{}-linux-gnu/lib/libc.a", self.machine);
             install_packages(&[(&gcc, self.cross[0]), (&libc, self.cross[1])])?;
-            let packages =
-                ["rust".to_owned(), format!("rust-std-{target}"), format!("rust-std-{ARCH}-unknown-linux-gnu")];
-            let [rust, target_std, host_std] = packages.map(|package| format!("{package}={CROSS_RUST}"));
-            // `--no-deps` leaves out conda's own C compiler.
-            let programs =
-                conda::programs(&format!("rust-{}", self.machine), &["--no-deps", &rust, &target_std, &host_std])?;
+            Step::new("the standard library", "rustup").args(["target", "add", &target]).run()?;
             let linker = format!("CARGO_TARGET_{}_LINKER", target.to_uppercase().replace('-', "_"));
-            build = build.env("RUSTC", programs.join("rustc")).env(&linker, gcc);
+            build = build.env(&linker, gcc);
         }
         build.run()?;
         println!("dist: target/{target}/release/weft");
