@@ -97,12 +97,12 @@ fn explain_invalid_form(text: &str) -> String {
     if listed(text).count() > 1 {
         return format!("{text:?} is more than one address: give each as a word of its own");
     }
-    if let Some((addr, mask)) = text.split_once('/') {
-        if let Ok(mask) = mask.trim().parse::<Ipv4Addr>() {
-            let prefix = mask.to_bits().leading_ones();
-            if prefix == mask.to_bits().count_ones() {
-                return format!("{mask} is a netmask: write {}/{prefix}", addr.trim());
-            }
+    if let Some((addr, mask)) = text.split_once('/')
+        && let Ok(mask) = mask.trim().parse::<Ipv4Addr>()
+    {
+        let prefix = mask.to_bits().leading_ones();
+        if prefix == mask.to_bits().count_ones() {
+            return format!("{mask} is a netmask: write {}/{prefix}", addr.trim());
         }
     }
     format!("{text:?} is not an address with a prefix length, such as 10.32.0.7/12")

@@ -44,7 +44,7 @@ fn decode_windows_1252(byte: u8) -> char {
 }
 
 fn decode_utf16(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> String {
-    let units = bytes.chunks_exact(2).map(|pair| read_unit([pair[0], pair[1]]));
+    let units = bytes.as_chunks::<2>().0.iter().copied().map(read_unit);
     char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
 }
 
@@ -57,10 +57,10 @@ pub fn trimmed(text: &str) -> &str {
 pub fn unquoted(text: &str) -> &str {
     let text = trimmed(text);
     for quote in ['"', '\''] {
-        if let Some(inner) = text.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {
-            if !inner.contains(quote) {
-                return trimmed(inner);
-            }
+        if let Some(inner) = text.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote))
+            && !inner.contains(quote)
+        {
+            return trimmed(inner);
         }
     }
     text

@@ -29,10 +29,10 @@ pub(crate) fn proxy_arguments() -> impl Iterator<Item = Arg> {
 pub(crate) fn from_command_line(matches: &ArgMatches) -> Flags {
     let mut flags = Flags::new();
     for definition in table::definitions() {
-        if let Ok(Some(values)) = matches.try_get_raw(definition.name) {
-            if matches.value_source(definition.name) == Some(ValueSource::CommandLine) {
-                flags.insert(definition.name, values.map(OsString::from).collect());
-            }
+        if let Ok(Some(values)) = matches.try_get_raw(definition.name)
+            && matches.value_source(definition.name) == Some(ValueSource::CommandLine)
+        {
+            flags.insert(definition.name, values.map(OsString::from).collect());
         }
     }
     flags

@@ -188,11 +188,11 @@ fn clean(
         if by_variable {
             place = arg.get_env().map(|name| name.to_string_lossy().into_owned());
         }
-        if values.is_empty() {
-            if let Some((texts, source)) = arg.get_long().and_then(|key| file.get(key)) {
-                values = cleaned(arg, texts.iter().map(OsString::as_os_str))?;
-                place = source.place();
-            }
+        if values.is_empty()
+            && let Some((texts, source)) = arg.get_long().and_then(|key| file.get(key))
+        {
+            values = cleaned(arg, texts.iter().map(OsString::as_os_str))?;
+            place = source.place();
         }
 
         let flag = match arg.get_long() {

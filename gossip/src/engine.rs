@@ -378,7 +378,7 @@ impl Gossip {
         }
 
         let turn = self.ticks % CHECKSUM_ROUND_TICKS;
-        let includes_metered = self.ticks / CHECKSUM_ROUND_TICKS % METERED_CHECKSUM_ROUNDS == 0;
+        let includes_metered = (self.ticks / CHECKSUM_ROUND_TICKS).is_multiple_of(METERED_CHECKSUM_ROUNDS);
         let due: Vec<PeerName> = self
             .neighbours
             .iter()

@@ -215,11 +215,9 @@ impl Gossip {
         if left_out > 0 {
             self.count_refused(left_out);
         }
-        if more {
-            if let Some(neighbour) = self.neighbours.get_mut(&from) {
-                // The other requested runs are not coming: they did not fit.
-                neighbour.requested.clear();
-            }
+        if more && let Some(neighbour) = self.neighbours.get_mut(&from) {
+            // The other requested runs are not coming: they did not fit.
+            neighbour.requested.clear();
         }
 
         if let Some(partial) = self.partial_of(from) {

@@ -283,11 +283,11 @@ impl View {
                     to_visit.push(other);
                 }
             }
-            if let Some(peer) = self.peers.get_mut(&name) {
-                if unreachable.remove(&name) {
-                    to_report.insert(name);
-                    reachable_again.extend(peer.mark_reachable());
-                }
+            if let Some(peer) = self.peers.get_mut(&name)
+                && unreachable.remove(&name)
+            {
+                to_report.insert(name);
+                reachable_again.extend(peer.mark_reachable());
             }
         }
     }
@@ -467,10 +467,8 @@ impl ReportedPeer {
         update.ignored += (state.len() - current.len()) as u64;
         self.entries.retain(|key, value| {
             let keep = current.contains_key(key);
-            if !keep {
-                if let Some(entry) = parse_entry(key, value) {
-                    update.changes.push(Change::Withdrawn { peer, entry });
-                }
+            if !keep && let Some(entry) = parse_entry(key, value) {
+                update.changes.push(Change::Withdrawn { peer, entry });
             }
             keep
         });

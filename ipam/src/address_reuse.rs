@@ -40,10 +40,10 @@ impl FreedAddresses {
         self.sequence_by_addr.insert(addr, self.last_sequence);
         self.addr_by_sequence.insert(self.last_sequence, addr);
 
-        if self.sequence_by_addr.len() > MAX_FREED_ADDRESSES {
-            if let Some((_, oldest)) = self.addr_by_sequence.pop_first() {
-                self.sequence_by_addr.remove(&oldest);
-            }
+        if self.sequence_by_addr.len() > MAX_FREED_ADDRESSES
+            && let Some((_, oldest)) = self.addr_by_sequence.pop_first()
+        {
+            self.sequence_by_addr.remove(&oldest);
         }
     }
 

@@ -100,10 +100,10 @@ impl RingSync {
 
     /// Handles a reply which shows that a peer has the same ring as ours.
     pub(crate) fn handle_answer(&mut self, peer: PeerName, nonce: u32) {
-        if let Some(barrier) = self.neighbours.get_mut(&peer) {
-            if matches!(barrier, Barrier::Asking { nonce: asked, .. } if *asked == nonce) {
-                *barrier = Barrier::Merged;
-            }
+        if let Some(barrier) = self.neighbours.get_mut(&peer)
+            && matches!(barrier, Barrier::Asking { nonce: asked, .. } if *asked == nonce)
+        {
+            *barrier = Barrier::Merged;
         }
         self.forget_divergent(peer);
     }

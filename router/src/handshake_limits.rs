@@ -80,11 +80,11 @@ impl HandshakeLimits {
     pub(crate) fn accept(&mut self, from: IpAddr, now: Instant) -> Result<Option<IpAddr>, HandshakeRefusal> {
         let busiest = if self.unfinished >= MAX_HANDSHAKES { self.busiest() } else { None };
         let state = self.state_of(from, now);
-        if let Some(lockout) = &mut state.lockout {
-            if now < lockout.until {
-                let first = !std::mem::replace(&mut lockout.reported, true);
-                return Err(HandshakeRefusal::LockedOut { first });
-            }
+        if let Some(lockout) = &mut state.lockout
+            && now < lockout.until
+        {
+            let first = !std::mem::replace(&mut lockout.reported, true);
+            return Err(HandshakeRefusal::LockedOut { first });
         }
 
         state.refill(now);

@@ -93,10 +93,10 @@ fn truncate_fields(line: &[u8]) -> Vec<u8> {
     // Anything that does not parse was not written by us and may be dropped.
     let mut fields = serde_json::from_slice::<Map<String, Value>>(line).unwrap_or_default();
     for field in fields.values_mut() {
-        if let Value::String(text) = field {
-            if text.len() > MAX_LINE_LEN {
-                *text = truncate(text.as_bytes());
-            }
+        if let Value::String(text) = field
+            && text.len() > MAX_LINE_LEN
+        {
+            *text = truncate(text.as_bytes());
         }
     }
     format!("{}\n", Value::Object(fields)).into_bytes()

@@ -165,20 +165,20 @@ impl Listeners {
     async fn reconcile(&mut self, clients: &ClientNetworks) -> Vec<String> {
         let context = &self.context;
         let mut faults = Vec::new();
-        if self.plugin.is_empty() && !clients.bridges.is_empty() {
-            if let Err(error) = context.service.serve_plugin(*context.listen.ip(), &mut self.plugin) {
-                let name = plugin::name(*context.listen.ip());
-                faults
-                    .push(format!("containers on Docker's networks cannot ask for names: the socket @{name}: {error}"));
-            }
+        if self.plugin.is_empty()
+            && !clients.bridges.is_empty()
+            && let Err(error) = context.service.serve_plugin(*context.listen.ip(), &mut self.plugin)
+        {
+            let name = plugin::name(*context.listen.ip());
+            faults.push(format!("containers on Docker's networks cannot ask for names: the socket @{name}: {error}"));
         }
-        if let ListenMode::Stations(_) = self.mode {
-            if context.host_has_address().await.unwrap_or(false) {
-                // As when a host gets its address after weft has started.
-                match context.listen_as_host() {
-                    Ok(mode) => self.mode = mode,
-                    Err(error) => faults.push(error.to_string()),
-                }
+        if let ListenMode::Stations(_) = self.mode
+            && context.host_has_address().await.unwrap_or(false)
+        {
+            // As when a host gets its address after weft has started.
+            match context.listen_as_host() {
+                Ok(mode) => self.mode = mode,
+                Err(error) => faults.push(error.to_string()),
             }
         }
         faults.extend(match &mut self.mode {

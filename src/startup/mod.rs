@@ -157,10 +157,10 @@ fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
     let runtime = executor::new()?;
     // The router of a pod or a container is replaced by a second one, whose password may be newer.
     let replaces_container = settings.takeover && !settings.detached && !is_service();
-    if replaces_container || settings.takeover && settings.kubernetes {
-        if let Some(password) = password {
-            runtime.block_on(announce_password(socket, password));
-        }
+    if (replaces_container || settings.takeover && settings.kubernetes)
+        && let Some(password) = password
+    {
+        runtime.block_on(announce_password(socket, password));
     }
 
     let end = Starter { launch, psk }.run(&runtime);

@@ -137,10 +137,10 @@ async fn recreate_missing_files(
         if is_missing(&list) {
             result = result.and_then(|()| bridge_link::symlink_list(&list, &state_dir));
         }
-        if let Err(error) = &result {
-            if !has_failed {
-                warn!(%error, "cannot restore the control socket or a file next to it");
-            }
+        if let Err(error) = &result
+            && !has_failed
+        {
+            warn!(%error, "cannot restore the control socket or a file next to it");
         }
         has_failed = result.is_err();
     }

@@ -47,10 +47,10 @@ pub(super) fn write(state: &State, nicknames: &Nicknames, leave_out: LeaveOut) -
         if let Ok(saved) = pool.saved() {
             pool.saved = PoolForm::Readable(Box::new(Pool::new(saved)));
         }
-        if leave_out >= LeaveOut::Promises {
-            if let PoolForm::Readable(pool) = &mut pool.saved {
-                pool.promises = None;
-            }
+        if leave_out >= LeaveOut::Promises
+            && let PoolForm::Readable(pool) = &mut pool.saved
+        {
+            pool.promises = None;
         }
     }
     if leave_out >= LeaveOut::Secrets {
@@ -139,19 +139,18 @@ fn fill_in(state: &mut State, before: &State) {
         }
     }
     for (id, password) in &mut state.passwords {
-        if password.key.as_deref() == Some(HIDDEN) {
-            if let Some(known) = before.passwords.get(id) {
-                password.key.clone_from(&known.key);
-            }
+        if password.key.as_deref() == Some(HIDDEN)
+            && let Some(known) = before.passwords.get(id)
+        {
+            password.key.clone_from(&known.key);
         }
     }
     for (range, pool) in &mut state.pools {
-        if let PoolForm::Readable(pool) = &mut pool.saved {
-            if pool.promises.is_none() {
-                if let Some(Ok(saved)) = before.pools.get(range).map(PoolState::saved) {
-                    pool.promises = Pool::new(saved).promises;
-                }
-            }
+        if let PoolForm::Readable(pool) = &mut pool.saved
+            && pool.promises.is_none()
+            && let Some(Ok(saved)) = before.pools.get(range).map(PoolState::saved)
+        {
+            pool.promises = Pool::new(saved).promises;
         }
     }
 }

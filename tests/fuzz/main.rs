@@ -1,12 +1,7 @@
 //! Runs every fuzz target on its corpus and on seeded mutations of it, so that each test run is a short
 //! fuzz run too. What `cargo xtask fuzz` finds goes into the corpus of its target as a test.
 
-#[expect(
-    unreachable_pub,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "the fuzz crate uses these from outside; a target fails by panicking"
-)]
+#[expect(unreachable_pub, reason = "the fuzz crate uses these from outside")]
 mod targets;
 
 use rand_chacha::ChaCha20Rng;

@@ -86,7 +86,9 @@ fn lifetimes(cluster: &Cluster, node: &str, program: &str) -> Vec<f32> {
     let records = fs::read(cluster.path(node, "run/acct")).unwrap();
     // `struct acct_v3`: `ac_etime`, in whole hundredths of a second, is at 28 and `ac_comm` at 48.
     records
-        .chunks_exact(64)
+        .as_chunks::<64>()
+        .0
+        .iter()
         .filter(|record| record[48..].starts_with(program.as_bytes()))
         .map(|record| f32::from_ne_bytes(record[28..32].try_into().unwrap()))
         .map(|hundredths| (hundredths + 1.0) * 10.0)

@@ -1,7 +1,5 @@
 //! Checks the rules that the compiler does not: which crate may use which, and the conventions of source and manual.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot read the project fails")]
-
 mod circles;
 
 use std::collections::BTreeMap;

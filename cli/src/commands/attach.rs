@@ -382,11 +382,11 @@ async fn with_holder(caller: &Caller, error: anyhow::Error, requested: &[Address
         return error;
     }
     for spec in requested {
-        if let AddressSpec::Exact(cidr) = spec {
-            if let Some(holder) = holder(&caller.client, *cidr).await {
-                let text = format!("{error}: {holder}");
-                return error.context(text);
-            }
+        if let AddressSpec::Exact(cidr) = spec
+            && let Some(holder) = holder(&caller.client, *cidr).await
+        {
+            let text = format!("{error}: {holder}");
+            return error.context(text);
         }
     }
     error

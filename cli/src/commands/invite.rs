@@ -84,10 +84,8 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult 
     if client.roster().await.is_ok_and(|roster| roster.is_clock_behind) {
         caller.output.note("this host's clock is behind, so the invitation may expire early: set the clock");
     }
-    if is_scoped {
-        if let Err(error) = super::admin::note_unenforced_scopes(caller).await {
-            caller.output.note(&format!("cannot tell whether all hosts enforce scopes: {error}"));
-        }
+    if is_scoped && let Err(error) = super::admin::note_unenforced_scopes(caller).await {
+        caller.output.note(&format!("cannot tell whether all hosts enforce scopes: {error}"));
     }
     if is_first {
         caller.output.note(

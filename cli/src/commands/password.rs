@@ -114,10 +114,10 @@ async fn list(caller: &mut Caller) -> CommandResult {
         }
         missed_suffix = format!("; {summary}");
     }
-    if passwords.passwords.len() > 1 {
-        if let Some(oldest) = passwords.passwords.iter().min_by_key(|password| password.since) {
-            caller.output.note(&format!("{} is the oldest", oldest.id));
-        }
+    if passwords.passwords.len() > 1
+        && let Some(oldest) = passwords.passwords.iter().min_by_key(|password| password.since)
+    {
+        caller.output.note(&format!("{} is the oldest", oldest.id));
     }
 
     let hosts = passwords.hosts + missed.down();

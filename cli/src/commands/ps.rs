@@ -73,10 +73,11 @@ pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> CommandResult {
         list_this_host(caller, &args.targets).await?;
     }
     let is_for_people = caller.output.is_terminal() && !caller.output.is_json() && !weave::is_called_as_weave();
-    if is_for_people && args.targets.is_empty() {
-        if let Some(services) = caller.client.compose_services().await.ok().filter(|all| !all.is_empty()) {
-            caller.show(&services, |services| format!("\n{}", project_table(services).text(true)))?;
-        }
+    if is_for_people
+        && args.targets.is_empty()
+        && let Some(services) = caller.client.compose_services().await.ok().filter(|all| !all.is_empty())
+    {
+        caller.show(&services, |services| format!("\n{}", project_table(services).text(true)))?;
     }
     Ok(())
 }

@@ -71,10 +71,10 @@ fn env_file_and_arguments(words: &[OsString]) -> Option<(PathBuf, &[OsString])> 
     if command != "launch" {
         return None;
     }
-    if let [first, others @ ..] = arguments {
-        if let Some(path) = first.to_str().and_then(|word| word.strip_prefix(ENV_FILE_FLAG)) {
-            return Some((path.into(), others));
-        }
+    if let [first, others @ ..] = arguments
+        && let Some(path) = first.to_str().and_then(|word| word.strip_prefix(ENV_FILE_FLAG))
+    {
+        return Some((path.into(), others));
     }
     // A unit of an earlier release, or a drop-in with an `ExecStart` of its own, does not name the file.
     if env::var_os(SOURCES).is_none() && is_weft_service() {

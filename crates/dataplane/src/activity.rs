@@ -145,7 +145,7 @@ impl Activity {
     /// to report. Each call is one check.
     pub fn take(&self) -> Option<Usage> {
         for checks in [&self.lossy_checks_left, &self.all_groups_checks_left] {
-            let _ = checks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            let _ = checks.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         }
 
         let received = self.received.swap(false, Ordering::Relaxed);

@@ -187,10 +187,10 @@ pub(crate) fn answer(
     now: Now,
 ) {
     let mut answer = header(ANSWER, requester.number);
-    if serde_json::to_writer(&mut answer, &SurveyAnswer { host, details }).is_ok() {
-        if let Err(error) = mesh.router.send(requester.peer, answer, now.instant) {
-            debug!(peer = %requester.peer, %error, "cannot answer a peer's survey question");
-        }
+    if serde_json::to_writer(&mut answer, &SurveyAnswer { host, details }).is_ok()
+        && let Err(error) = mesh.router.send(requester.peer, answer, now.instant)
+    {
+        debug!(peer = %requester.peer, %error, "cannot answer a peer's survey question");
     }
 }
 

@@ -305,7 +305,7 @@ impl Switch {
         self.messages += 1;
         self.bytes += bytes.len();
         self.random_state = self.random_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        if self.loss > 0 && (self.random_state >> 33) % self.loss == 0 {
+        if self.loss > 0 && (self.random_state >> 33).is_multiple_of(self.loss) {
             return;
         }
         let now = self.now;

@@ -148,10 +148,10 @@ impl Allocator {
         if let Some(peer) = ring.claimants(addr).find(|peer| self.replica.is_live(*peer)) {
             return Some(Err(RequestError::InUse { addr, peer }));
         }
-        if ring.owner_of(addr) == Some(us) {
-            if let Some(peer) = self.replica.allocations.quarantines.reserved_for_other(addr, us) {
-                return Some(Err(RequestError::InUse { addr, peer }));
-            }
+        if ring.owner_of(addr) == Some(us)
+            && let Some(peer) = self.replica.allocations.quarantines.reserved_for_other(addr, us)
+        {
+            return Some(Err(RequestError::InUse { addr, peer }));
         }
 
         let is_usable = pass.usable.iter().any(|span| span.contains(addr)) || self.released.contains(addr);

@@ -313,10 +313,10 @@ impl Lease {
     }
 
     pub(crate) fn handle_refused(&mut self, from: PeerName, nonce: u32) {
-        if let Some(state) = self.electors.get_mut(&from) {
-            if state.asked.as_ref().is_some_and(|asked| asked.nonce == nonce) {
-                state.refused = true;
-            }
+        if let Some(state) = self.electors.get_mut(&from)
+            && state.asked.as_ref().is_some_and(|asked| asked.nonce == nonce)
+        {
+            state.refused = true;
         }
     }
 

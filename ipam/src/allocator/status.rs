@@ -573,10 +573,10 @@ mod tests {
 
     fn first_prepared_ballot(allocator: &mut Allocator) -> Option<crate::Ballot> {
         while let Some(event) = allocator.poll_event() {
-            if let Event::Send { bytes, .. } = event {
-                if let Ok(Message::Prepare { ballot }) = Message::parse(&bytes, POOL.parse().unwrap()) {
-                    return Some(ballot);
-                }
+            if let Event::Send { bytes, .. } = event
+                && let Ok(Message::Prepare { ballot }) = Message::parse(&bytes, POOL.parse().unwrap())
+            {
+                return Some(ballot);
             }
         }
         None

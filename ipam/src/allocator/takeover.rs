@@ -411,11 +411,11 @@ impl TakeoverConsensus {
             let used = renewals.used_by(&decision.taken).into_iter().take(MAX_ADDRS_PER_MESSAGE).collect();
             let message = ElectorMessage::Accepted { number, ballot, used };
             replica.send(from, &Message::Elector { ring, message });
-        } else if let Some(promised) = self.votes.acceptor.promised {
-            if promised > ballot {
-                let message = ElectorMessage::Outbid { number, ballot, promised };
-                replica.send(from, &Message::Elector { ring, message });
-            }
+        } else if let Some(promised) = self.votes.acceptor.promised
+            && promised > ballot
+        {
+            let message = ElectorMessage::Outbid { number, ballot, promised };
+            replica.send(from, &Message::Elector { ring, message });
         }
     }
 }

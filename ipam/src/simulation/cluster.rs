@@ -294,7 +294,7 @@ impl Cluster {
             self.publish_topology(false);
         }
         self.deliver();
-        if self.steps % GOSSIP_STEPS == 0 {
+        if self.steps.is_multiple_of(GOSSIP_STEPS) {
             self.gossip();
         }
 

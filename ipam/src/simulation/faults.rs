@@ -49,10 +49,10 @@ pub(super) fn random_operation(cluster: &mut Cluster, containers: &mut u64) {
 pub(super) fn cut_or_heal(cluster: &mut Cluster) {
     let count = cluster.peers.len();
     let all: Vec<_> = (0..count).collect();
-    if cluster.rng.next_u64() % 2 == 0 {
+    if cluster.rng.next_u64().is_multiple_of(2) {
         cluster.link_all(&all);
     } else {
-        let side: BTreeSet<_> = all.into_iter().filter(|_| cluster.rng.next_u64() % 2 == 0).collect();
+        let side: BTreeSet<_> = all.into_iter().filter(|_| cluster.rng.next_u64().is_multiple_of(2)).collect();
         cluster.cut(&side);
     }
 }

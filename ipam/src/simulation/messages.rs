@@ -109,10 +109,10 @@ fn hold(allocator: &mut Allocator, container: &str, addr: Addr) {
 /// Returns the nonce of the last ring request sent to a peer.
 fn last_sync_nonce(events: &[Event], peer: usize) -> Option<u32> {
     for (to, message) in sent(events).into_iter().rev() {
-        if let Message::Sync { nonce, .. } = message {
-            if to == name(peer) {
-                return Some(nonce);
-            }
+        if let Message::Sync { nonce, .. } = message
+            && to == name(peer)
+        {
+            return Some(nonce);
         }
     }
     None

@@ -253,14 +253,14 @@ fn one_against_two(seed: u64) {
     cluster.link_all(&[0, 3, 4]);
     run_busy(&mut cluster, &mut containers, 20);
     // An elector may restart while its silence timer runs.
-    let restarted = cluster.rng.next_u64() % 2 == 0;
+    let restarted = cluster.rng.next_u64().is_multiple_of(2);
     if restarted {
         cluster.stop(1);
         cluster.start_all();
     }
     run_busy(&mut cluster, &mut containers, 60);
     // Peer 0 may be restored from its old disk: it has been taken over since, but has not voted.
-    if cluster.rng.next_u64() % 2 == 0 {
+    if cluster.rng.next_u64().is_multiple_of(2) {
         cluster.restore(0, old_disk);
         run_busy(&mut cluster, &mut containers, 5);
     }
@@ -296,7 +296,7 @@ fn at_random(seed: u64) {
         let n = usize::try_from(cluster.rng.next_u64() % 5).unwrap();
         match cluster.rng.next_u64() % 8 {
             0 | 1 => {
-                let side: BTreeSet<usize> = (0..5).filter(|_| cluster.rng.next_u64() % 2 == 0).collect();
+                let side: BTreeSet<usize> = (0..5).filter(|_| cluster.rng.next_u64().is_multiple_of(2)).collect();
                 cluster.cut(&side);
             }
             2 => cluster.cut(&BTreeSet::from([n])),

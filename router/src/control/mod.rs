@@ -214,10 +214,10 @@ impl Channel {
             let Some(theirs) = self.inbox.preamble() else {
                 return Ok(None);
             };
-            if self.side == Side::Responder {
-                if let Some(ticket) = Ticket::parse_opening(&theirs) {
-                    return Ok(Some(Step::DataStream(ticket)));
-                }
+            if self.side == Side::Responder
+                && let Some(ticket) = Ticket::parse_opening(&theirs)
+            {
+                return Ok(Some(Step::DataStream(ticket)));
             }
             self.read_preamble(theirs)?;
         }

@@ -94,10 +94,10 @@ impl Discovery {
         discovered.addresses = usable_addresses(&info.addresses, MAX_ADDRESSES);
         discovered.datagrams = usable_addresses(&info.datagrams, MAX_DATAGRAM_ADDRESSES);
         discovered.interfaces = usable_addresses(&info.interfaces, MAX_ADDRESSES);
-        if let Some(conn) = connected {
-            if !discovered.seeks_direct {
-                discovered.dial.connected(conn);
-            }
+        if let Some(conn) = connected
+            && !discovered.seeks_direct
+        {
+            discovered.dial.connected(conn);
         }
     }
 

@@ -290,20 +290,20 @@ impl FastDatapath {
             self.admitted = Some(addr);
             self.effects.push_back(Effect::Admit(addr));
         }
-        if let Some(probes) = &mut self.probes {
-            if !matches!(probes.our_offer, Some(Offer::Open(_))) {
-                let mut key = [0; 32];
-                rng.fill_bytes(&mut key);
-                probes.our_offer = Some(Offer::Open(ProbeKey::new(key)));
-                probes.newest = 0;
-                let open = FastDatapathMessage::Open { port, key };
-                self.effects.push_back(Effect::Send(probes.conn, open));
-                self.why_sealed = match &probes.refused {
-                    Some(why) => WhySealed::Refused(why.clone()),
-                    None => WhySealed::Waiting,
-                };
-                probes.restart(now);
-            }
+        if let Some(probes) = &mut self.probes
+            && !matches!(probes.our_offer, Some(Offer::Open(_)))
+        {
+            let mut key = [0; 32];
+            rng.fill_bytes(&mut key);
+            probes.our_offer = Some(Offer::Open(ProbeKey::new(key)));
+            probes.newest = 0;
+            let open = FastDatapathMessage::Open { port, key };
+            self.effects.push_back(Effect::Send(probes.conn, open));
+            self.why_sealed = match &probes.refused {
+                Some(why) => WhySealed::Refused(why.clone()),
+                None => WhySealed::Waiting,
+            };
+            probes.restart(now);
         }
     }
 

@@ -201,14 +201,12 @@ impl Router {
         }
 
         let is_same_network = handed.membership == self.membership();
-        if is_same_network {
-            if let Some(secret) = handed.tunnel_key.and_then(|key| key.key()) {
-                self.trust.tunnels.add_key(Identity::from_secret(secret.into()));
-                for windows in &handed.tunnel_windows {
-                    self.trust.tunnels.set_peer(windows.peer, None);
-                }
-                self.trust.tunnels.resume(&handed.tunnel_windows);
+        if is_same_network && let Some(secret) = handed.tunnel_key.and_then(|key| key.key()) {
+            self.trust.tunnels.add_key(Identity::from_secret(secret.into()));
+            for windows in &handed.tunnel_windows {
+                self.trust.tunnels.set_peer(windows.peer, None);
             }
+            self.trust.tunnels.resume(&handed.tunnel_windows);
         }
 
         handed.terms.capabilities.insert(PATH_OPTIONS);

@@ -522,10 +522,11 @@ impl Router {
                 link.reads_introductions = ciphers::reads_introductions(&codes);
 
                 let side = link.side;
-                if link.reads_introductions && invitation.is_none() {
-                    if let Some(introduction) = self.settings.introduction(self.trust.member()) {
-                        self.send_control(conn, &Control::Introduction(introduction), now);
-                    }
+                if link.reads_introductions
+                    && invitation.is_none()
+                    && let Some(introduction) = self.settings.introduction(self.trust.member())
+                {
+                    self.send_control(conn, &Control::Introduction(introduction), now);
                 }
                 // The accepting side answers when it has decided, so that nobody is connected at
                 // one end and refused at the other.

@@ -167,10 +167,10 @@ impl Router {
             self.finish(now);
         }
         // The peer may have been at its connection limit when it was last dialled.
-        if self.selection.handle_demand(peer, now) {
-            if let Some(dial) = self.discovery.dial(peer) {
-                dial.make_due(now);
-            }
+        if self.selection.handle_demand(peer, now)
+            && let Some(dial) = self.discovery.dial(peer)
+        {
+            dial.make_due(now);
         }
     }
 
@@ -205,10 +205,10 @@ impl Router {
 
         for peer in new_ring_neighbours {
             // An earlier failure may be over.
-            if let Some(dial) = self.discovery.dial(peer) {
-                if dial.error().is_some() {
-                    dial.make_due(now);
-                }
+            if let Some(dial) = self.discovery.dial(peer)
+                && dial.error().is_some()
+            {
+                dial.make_due(now);
             }
         }
         self.discovery.wake(|peer| self.selection.wants(peer), &mut self.rng, now);

@@ -49,11 +49,11 @@ impl Router {
             self.relayed_dropped += 1;
         } else if relayed.destination == self.config.name {
             self.handle_piece(from, relayed, now);
-        } else if let Some(onward) = self.onward(from, relayed.source, relayed.destination) {
-            if let Some(hops) = relayed.hops.checked_sub(1) {
-                let message = Control::Relayed(Relayed { hops, ..relayed });
-                self.send_control(onward, &message, now);
-            }
+        } else if let Some(onward) = self.onward(from, relayed.source, relayed.destination)
+            && let Some(hops) = relayed.hops.checked_sub(1)
+        {
+            let message = Control::Relayed(Relayed { hops, ..relayed });
+            self.send_control(onward, &message, now);
         }
     }
 

@@ -114,10 +114,10 @@ impl Router {
         if !is_in_segments {
             return bytes;
         }
-        if let Some(up) = link.up_mut() {
-            if up.segments.send(&bytes).is_ok() {
-                self.events.extend(up.due_segments(conn, now));
-            }
+        if let Some(up) = link.up_mut()
+            && up.segments.send(&bytes).is_ok()
+        {
+            self.events.extend(up.due_segments(conn, now));
         }
         bytes
     }

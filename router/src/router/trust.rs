@@ -143,10 +143,10 @@ impl Trust {
         let Some(member) = self.member() else {
             return body;
         };
-        if self.tunnels.carries_messages(to) {
-            if let Some(sealed) = self.tunnels.seal_message(us, to, &body) {
-                return [vec![SEALED], sealed].concat();
-            }
+        if self.tunnels.carries_messages(to)
+            && let Some(sealed) = self.tunnels.seal_message(us, to, &body)
+        {
+            return [vec![SEALED], sealed].concat();
         }
         let signature = member.key.sign(&digest(us, to, &body));
         [&[SIGNED], signature.emit().as_slice(), &body].concat()

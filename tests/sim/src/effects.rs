@@ -86,7 +86,7 @@ impl World {
         let now = self.now_at(n);
         let driver = &mut self.up(n).driver;
         driver.rounds += 1;
-        if has_reconciled || driver.rounds % ROUNDS_PER_CHECK == 0 {
+        if has_reconciled || driver.rounds.is_multiple_of(ROUNDS_PER_CHECK) {
             let differences = self.up(n).derive_in_full(now);
             assert!(
                 differences.is_empty(),

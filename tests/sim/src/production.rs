@@ -99,7 +99,7 @@ impl Network {
     fn attach(&mut self, host: usize, container: usize, health: &str) {
         let [high, low] = u16::try_from(container).unwrap().to_be_bytes();
         let mut request = Attach::new(NetworkKey::Default, vec![AddressSpec::DefaultSubnet]);
-        if container % CONTAINERS_PER_NAME == 0 {
+        if container.is_multiple_of(CONTAINERS_PER_NAME) {
             request.names = Names::Chosen(format!("c{container}"));
         }
         request.interface = Some(Interface::new(

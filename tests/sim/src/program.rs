@@ -131,12 +131,11 @@ fn exit_code(is_success: bool) -> ExitCode {
 /// Runs the simulated part of `cargo xtask scale`, and prints a row for each number of peers. Each row is measured
 /// in a process of its own, so that its memory figure is independent of the others.
 fn measure_all(counts: &[String]) -> ExitCode {
-    if let [mode, count] = counts {
-        if mode == "alone" {
-            if let Ok(count) = count.parse() {
-                return measure(count);
-            }
-        }
+    if let [mode, count] = counts
+        && mode == "alone"
+        && let Ok(count) = count.parse()
+    {
+        return measure(count);
     }
     let counts: Result<Vec<usize>, _> = counts.iter().map(|count| count.parse()).collect();
     let Some(counts) = counts.ok().filter(|all| all.iter().all(|n| (3..=2000).contains(n))) else {

@@ -98,10 +98,10 @@ async fn bind(
     }
 
     let mut engine = request.labels.engine.clone();
-    if id.is_cni() {
-        if let Some(labels) = &mut engine {
-            CniSettings::new(request.ports.clone(), &request.ignored_keys).write(labels);
-        }
+    if id.is_cni()
+        && let Some(labels) = &mut engine
+    {
+        CniSettings::new(request.ports.clone(), &request.ignored_keys).write(labels);
     }
     let former = client.set_labels(id, engine, request.labels.operator.clone()).await;
     let context = "cannot attach a container until its labels are stored and any policies apply";
@@ -186,10 +186,10 @@ pub(super) fn endpoints(report: Report) -> Endpoints {
         let endpoint = find_or_add_record(&mut records, &holder.container);
         endpoint.addresses.push(holder.cidr);
         let mac = report.router.macs.iter().find(|mac| mac.addresses.contains(&holder.cidr.addr()));
-        if let Some(mac) = mac {
-            if endpoint.interfaces.iter().all(|interface| interface.mac != mac.mac) {
-                endpoint.interfaces.push(Interface::new(mac.mac, String::new(), mac.addresses.clone()));
-            }
+        if let Some(mac) = mac
+            && endpoint.interfaces.iter().all(|interface| interface.mac != mac.mac)
+        {
+            endpoint.interfaces.push(Interface::new(mac.mac, String::new(), mac.addresses.clone()));
         }
     }
 

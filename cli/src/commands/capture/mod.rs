@@ -138,7 +138,7 @@ fn involves(frame: &[u8], wanted: Option<&BTreeSet<MacAddr>>) -> bool {
     };
     let is_group = frame.first().is_some_and(|first| first & 1 == 1);
     // A frame begins with its destination and its source.
-    let mut macs = frame.chunks_exact(6).take(2).flat_map(<[u8; 6]>::try_from);
+    let mut macs = frame.as_chunks().0.iter().take(2).copied();
     is_group || macs.any(|mac| wanted.contains(&MacAddr::from_bytes(mac)))
 }
 

@@ -59,8 +59,7 @@ fn inside(args: &RunAsArgs) -> Result<()> {
     if args.node == Node::Lan {
         lan::exit_with_parent();
     }
-    sandbox::reap_for_ever().context("cannot wait for children")?;
-    Ok(())
+    match sandbox::reap_for_ever().context("cannot wait for children")? {}
 }
 
 fn set_up(node: Node, layout: Layout) -> Result<()> {

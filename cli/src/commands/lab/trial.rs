@@ -95,11 +95,11 @@ pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result
         return Ok(ExitCode::from(ALREADY_UP));
     };
     let shown = demonstrate(&starting, options, json);
-    if let Ok(matrix) = &shown {
-        if !matrix.is_full() {
-            report_failures(matrix);
-            say::progress(starting.lab.router_logs().trim_end());
-        }
+    if let Ok(matrix) = &shown
+        && !matrix.is_full()
+    {
+        report_failures(matrix);
+        say::progress(starting.lab.router_logs().trim_end());
     }
     starting.take_down()?;
     let matrix = shown?;

@@ -48,14 +48,14 @@ pub(super) fn start(socket: &Path, settings: &Settings, password: Option<&Passwo
 
     let started = Instant::now();
     while started.elapsed() < ROUTER_START_TIMEOUT {
-        if is_router(router.id(), socket) {
-            if let Some(report) = running(socket) {
-                if crash::is_restart_enabled(settings) {
-                    crash::spawn_watcher(router.id(), password)
-                        .context("the router runs, but will not be started again after a crash")?;
-                }
-                return Ok(report);
+        if is_router(router.id(), socket)
+            && let Some(report) = running(socket)
+        {
+            if crash::is_restart_enabled(settings) {
+                crash::spawn_watcher(router.id(), password)
+                    .context("the router runs, but will not be started again after a crash")?;
             }
+            return Ok(report);
         }
         if let Some(code) = router.ended()? {
             return Err(startup_error(code, &path, from));
@@ -64,10 +64,10 @@ pub(super) fn start(socket: &Path, settings: &Settings, password: Option<&Passwo
     }
 
     // Routers with sockets in the same directory share a PID file.
-    if !settings.takeover {
-        if let Some(report) = running(socket) {
-            return Ok(report);
-        }
+    if !settings.takeover
+        && let Some(report) = running(socket)
+    {
+        return Ok(report);
     }
     give_up(&router, &path)
 }

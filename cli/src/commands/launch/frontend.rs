@@ -45,10 +45,10 @@ impl Frontend for Commands {
     fn watch_flows<'a>(&self, router: &'a Client, show: &'a dyn Fn(Box<RawValue>)) -> Watch<'a> {
         let show_flow = move |flow: &FlowRecord| {
             // Every connection by name begins with a query, so those would crowd out the rest.
-            if !flow.is_answered_query() {
-                if let Ok(json) = to_raw_value(flow) {
-                    show(json);
-                }
+            if !flow.is_answered_query()
+                && let Ok(json) = to_raw_value(flow)
+            {
+                show(json);
             }
             true
         };

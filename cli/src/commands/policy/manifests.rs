@@ -17,11 +17,11 @@ pub(super) fn policies(documents: &[Document]) -> anyhow::Result<(Vec<Policy>, V
     }
     let policies =
         admit(manifests.iter().map(|manifest| &manifest.value)).map_err(|rejected| refusal(&manifests, &rejected))?;
-    if let Some(kindless) = manifests.iter().find(|manifest| kind(&manifest.value).is_none()) {
-        if documents.iter().any(|document| kind(&document.value).is_some()) {
-            let location = kindless.location(&[]);
-            bail!("{location}: this document has no kind, unlike the others: add `kind: {KIND}`");
-        }
+    if let Some(kindless) = manifests.iter().find(|manifest| kind(&manifest.value).is_none())
+        && documents.iter().any(|document| kind(&document.value).is_some())
+    {
+        let location = kindless.location(&[]);
+        bail!("{location}: this document has no kind, unlike the others: add `kind: {KIND}`");
     }
 
     let mut notes = Vec::new();

@@ -85,11 +85,12 @@ pub struct ResetArgs {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> CommandResult {
-    if is_interactive() && !args.force {
-        if let Some(attached) = attached(&caller.client).await {
-            caller.output.note(&format!("these containers lose the network: {attached}"));
-            caller.confirm()?;
-        }
+    if is_interactive()
+        && !args.force
+        && let Some(attached) = attached(&caller.client).await
+    {
+        caller.output.note(&format!("these containers lose the network: {attached}"));
+        caller.confirm()?;
     }
     confirm_departure(caller, args).await?;
     let notes = reset(&caller.client, args).await?;

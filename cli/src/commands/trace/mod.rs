@@ -209,10 +209,10 @@ impl<'a> Trace<'a> {
             Ok(Resolved::Host(..)) => Err(anyhow::anyhow!(host_instead_of_container_message(target))),
             Err(error) => Err(error),
         };
-        if on_weft.is_err() {
-            if let Some(found) = outside_by_name(self.outside, self.names, target) {
-                return blocked(&found.host, &found.problem);
-            }
+        if on_weft.is_err()
+            && let Some(found) = outside_by_name(self.outside, self.names, target)
+        {
+            return blocked(&found.host, &found.problem);
         }
         // A container would not look up `netns:` and `pid:` names.
         if target.contains(':') {
@@ -413,10 +413,10 @@ impl<'a> Trace<'a> {
             Ok(pong) => pong,
             Err(error) => {
                 // A TCP connection shows where the packets are lost.
-                if error.is::<LostBetweenHosts>() {
-                    if let Some(port) = self.port_of(Protocol::Tcp) {
-                        return self.connect(from, (to, port).into(), host).await;
-                    }
+                if error.is::<LostBetweenHosts>()
+                    && let Some(port) = self.port_of(Protocol::Tcp)
+                {
+                    return self.connect(from, (to, port).into(), host).await;
                 }
                 let is_path = place.reachable == Reach::Unreachable;
                 return blocked(if is_path { self.this_host } else { host }, with_causes(&error));

@@ -187,11 +187,11 @@ async fn explain(client: Client, names: Arc<Names>, flow: Flow, mut seen: FlowRe
 async fn addresses_of(names: &Names, who: &[String]) -> anyhow::Result<Vec<IpAddr>> {
     let mut all = Vec::new();
     for who in who {
-        if who == RESOLVER {
-            if let Some(resolver) = names.report.network.dns {
-                all.push(resolver.into());
-                continue;
-            }
+        if who == RESOLVER
+            && let Some(resolver) = names.report.network.dns
+        {
+            all.push(resolver.into());
+            continue;
         }
         match names.find(&[], who).await? {
             Resolved::Addresses(addresses) => all.extend(addresses),

@@ -111,12 +111,10 @@ impl HostSettings {
         };
         let is_local = LOCAL_COMMANDS.iter().any(|word| first == word);
         let options = ClientOptions::of(|name| Some(non_empty(variable(name))?.to_string_lossy().into_owned()));
-        if !is_local {
-            if let Some(context) = &options.context {
-                return Err(format!(
-                    "the Docker context {context} may be another machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
-                ));
-            }
+        if !is_local && let Some(context) = &options.context {
+            return Err(format!(
+                "the Docker context {context} may be another machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
+            ));
         }
         let Some((source, value)) = options.host else {
             return Ok(Self::default());

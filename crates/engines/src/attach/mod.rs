@@ -172,10 +172,11 @@ pub async fn attach_found(
         remove_stale_ports(&container.id, ns).await;
     }
 
-    if let Some(name) = &options.name {
-        if options.dns && network.domain.is_none() {
-            return Err(AttachError::NoDns(name.clone()));
-        }
+    if let Some(name) = &options.name
+        && options.dns
+        && network.domain.is_none()
+    {
+        return Err(AttachError::NoDns(name.clone()));
     }
     if !options.labels.is_empty() && has_plugin_interface(ns).await {
         return label_plugin_container(client, target, ns, &options.labels).await;

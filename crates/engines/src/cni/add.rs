@@ -82,12 +82,12 @@ pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Res
         warn(text);
     }
     let mut dns = config.dns;
-    if dns.nameservers.is_empty() {
-        if let (Some(resolver), Some(domain)) = (attached.network.dns, &attached.network.domain) {
-            dns.nameservers.push(resolver.into());
-            if dns.search.is_empty() {
-                dns.search.push(domain.clone());
-            }
+    if dns.nameservers.is_empty()
+        && let (Some(resolver), Some(domain)) = (attached.network.dns, &attached.network.domain)
+    {
+        dns.nameservers.push(resolver.into());
+        if dns.search.is_empty() {
+            dns.search.push(domain.clone());
         }
     }
     Ok(AddResult {

@@ -54,10 +54,10 @@ pub(super) fn enable_bridge_netfilter(addresses: &[Cidr]) {
             IpAddr::V4(_) => "bridge-nf-call-iptables",
             IpAddr::V6(_) => "bridge-nf-call-ip6tables",
         });
-        if fs::read(&sysctl).is_ok_and(|value| value.starts_with(b"0")) {
-            if let Err(error) = fs::write(&sysctl, "1") {
-                warn(&format!("pods reach no service ({}): {error}", sysctl.display()));
-            }
+        if fs::read(&sysctl).is_ok_and(|value| value.starts_with(b"0"))
+            && let Err(error) = fs::write(&sysctl, "1")
+        {
+            warn(&format!("pods reach no service ({}): {error}", sysctl.display()));
         }
     }
 }

@@ -238,10 +238,10 @@ impl Attempt {
         }
         self.create_pair(bridge).await?;
         let result = self.configure_new().await;
-        if result.is_err() {
-            if let Err(error) = host.del_link(&self.spec.host_ifname).await {
-                warn!(link = self.spec.host_ifname, %error, "cannot remove a partly configured interface");
-            }
+        if result.is_err()
+            && let Err(error) = host.del_link(&self.spec.host_ifname).await
+        {
+            warn!(link = self.spec.host_ifname, %error, "cannot remove a partly configured interface");
         }
         result
     }

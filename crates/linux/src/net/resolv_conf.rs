@@ -59,10 +59,10 @@ fn server(word: &str) -> Option<SocketAddr> {
         return word.parse().ok();
     };
     // An address is never looked up, only its link is; that one may be missing now and there later.
-    if plain != word {
-        if let Some(scoped) = (word, PORT).to_socket_addrs().ok().and_then(|mut addrs| addrs.next()) {
-            return Some(scoped);
-        }
+    if plain != word
+        && let Some(scoped) = (word, PORT).to_socket_addrs().ok().and_then(|mut addrs| addrs.next())
+    {
+        return Some(scoped);
     }
     // An IPv4-mapped IPv6 address counts as its IPv4 address.
     Some(SocketAddr::new(IpAddr::V6(addr).to_canonical(), PORT))

@@ -88,11 +88,9 @@ impl Reconcile for FastDatapath {
         }
         let wanted = self.wanted(spec, &switches);
         let is_first = self.published.borrow().version() == 0;
-        if is_first {
-            if let Err(error) = self.adopt(wanted.get(&NetworkKey::Default).filter(|_| spec.is_enabled)).await {
-                info!("the VXLANs of an earlier run are removed: {error}");
-                self.close().await;
-            }
+        if is_first && let Err(error) = self.adopt(wanted.get(&NetworkKey::Default).filter(|_| spec.is_enabled)).await {
+            info!("the VXLANs of an earlier run are removed: {error}");
+            self.close().await;
         }
 
         let now = Instant::now();

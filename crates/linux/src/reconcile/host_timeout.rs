@@ -14,10 +14,10 @@ pub const HOST_TIMEOUT_FILE: &str = "close_wait";
 
 /// Raises the host's timeout for half-closed connections, and records its original value in `file`.
 pub(super) fn raise(file: &Path) {
-    if let Some(before) = conntrack::raise_half_closed_timeout() {
-        if let Err(error) = fs::write(file, before.to_string()) {
-            debug!(%error, "the timeout of half-closed connections will not be restored");
-        }
+    if let Some(before) = conntrack::raise_half_closed_timeout()
+        && let Err(error) = fs::write(file, before.to_string())
+    {
+        debug!(%error, "the timeout of half-closed connections will not be restored");
     }
 }
 

@@ -38,10 +38,10 @@ impl ResolverTable {
         };
         self.writer = Some(writer);
 
-        if let Err(error) = &result {
-            if self.last_error.as_ref() != Some(error) {
-                warn!("{}: {error}", self.consequence);
-            }
+        if let Err(error) = &result
+            && self.last_error.as_ref() != Some(error)
+        {
+            warn!("{}: {error}", self.consequence);
         }
         self.last_error = result.err();
     }

@@ -78,13 +78,13 @@ impl From<SocketAddr> for UdpPath {
 /// offload, the datagrams are sent one by one.
 pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, path: UdpPath) -> SendOutcome {
     let count = train.len().div_ceil(size.max(1));
-    if count > 1 {
-        if let Ok(size) = u16::try_from(size) {
-            match send_message(socket, train, Some(size), path) {
-                Ok(()) => return SendOutcome { datagrams: count, ..SendOutcome::default() },
-                Err(error) if is_buffer_full(&error) => return SendOutcome::default(),
-                Err(_) => {}
-            }
+    if count > 1
+        && let Ok(size) = u16::try_from(size)
+    {
+        match send_message(socket, train, Some(size), path) {
+            Ok(()) => return SendOutcome { datagrams: count, ..SendOutcome::default() },
+            Err(error) if is_buffer_full(&error) => return SendOutcome::default(),
+            Err(_) => {}
         }
     }
 

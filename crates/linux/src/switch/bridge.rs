@@ -234,11 +234,11 @@ pub async fn add_address(netlink: &Netlink, bridge: &str, cidr: Cidr) -> Result<
 /// Enables IPv6 on a bridge even if the host disables it for all links.
 pub(crate) fn allow_ipv6(bridge: &str) {
     let setting = format!("/proc/sys/net/ipv6/conf/{bridge}/disable_ipv6");
-    if fs::read(&setting).is_ok_and(|value| value.trim_ascii() != b"0") {
-        if let Err(error) = fs::write(&setting, "0") {
-            // The kernel refuses the address then.
-            debug!(bridge, %error, "cannot enable IPv6 on the bridge");
-        }
+    if fs::read(&setting).is_ok_and(|value| value.trim_ascii() != b"0")
+        && let Err(error) = fs::write(&setting, "0")
+    {
+        // The kernel refuses the address then.
+        debug!(bridge, %error, "cannot enable IPv6 on the bridge");
     }
 }
 

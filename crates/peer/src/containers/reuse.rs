@@ -181,10 +181,10 @@ impl Quarantines {
 
     /// Records that a host has confirmed the request with this number.
     pub(crate) fn handle_confirmation(&mut self, host: PeerName, addr: IpAddr, number: u64) {
-        if let Some(quarantine) = self.open.get_mut(&addr) {
-            if (quarantine.first_request..=self.requests).contains(&number) {
-                quarantine.confirmed.insert(host);
-            }
+        if let Some(quarantine) = self.open.get_mut(&addr)
+            && (quarantine.first_request..=self.requests).contains(&number)
+        {
+            quarantine.confirmed.insert(host);
         }
     }
 

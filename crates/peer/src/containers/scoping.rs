@@ -241,10 +241,10 @@ impl Scoping {
 
         let mut container = published.clone();
         container.addresses.retain(|addr| !is_taken(addr));
-        if let Some(scope) = scope {
-            if config.is_rule_enabled(Rule::Scopes) {
-                container.labels = container.labels.and_then(|labels| scope.admit(labels));
-            }
+        if let Some(scope) = scope
+            && config.is_rule_enabled(Rule::Scopes)
+        {
+            container.labels = container.labels.and_then(|labels| scope.admit(labels));
         }
         if let Some(labels) = container.labels.as_mut().filter(|labels| self.refuses_service(host, labels, config)) {
             labels.remove(NAME_LABEL);

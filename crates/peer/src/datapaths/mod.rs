@@ -113,19 +113,19 @@ impl Datapaths {
         let location = table.lookup(number, mac);
         let is_pinned = table.is_registered(number, mac);
 
-        if let (Some(Location::Peer(peer)), Some(network)) = (location, network) {
-            if let Some(&to) = self.kernel.get(&peer).filter(|_| self.networks.is_shared(network, peer)) {
-                self.placed.insert(key, peer);
-                return Some(Placement::Vxlan { to, is_pinned });
-            }
+        if let (Some(Location::Peer(peer)), Some(network)) = (location, network)
+            && let Some(&to) = self.kernel.get(&peer).filter(|_| self.networks.is_shared(network, peer))
+        {
+            self.placed.insert(key, peer);
+            return Some(Placement::Vxlan { to, is_pinned });
         }
         // A dead router publishes neither MACs nor networks, but its kernel still forwards their frames.
         if let Some(owner) =
             self.placed.get(&key).filter(|owner| location.is_none_or(|at| at == Location::Peer(**owner)))
+            && self.kernel.contains_key(owner)
+            && !mesh.router().connected().contains(owner)
         {
-            if self.kernel.contains_key(owner) && !mesh.router().connected().contains(owner) {
-                return None;
-            }
+            return None;
         }
         self.placed.remove(&key);
 

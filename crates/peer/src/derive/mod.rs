@@ -265,10 +265,10 @@ impl Peer {
             if can_save {
                 Registrar::reconcile(&self.trust, &mut self.objects, &self.mesh, &self.config, now);
             }
-            if admission == Admission::Password {
-                if let Some(warning) = self.membership(now).finish_rejoining() {
-                    self.warnings.add(warning);
-                }
+            if admission == Admission::Password
+                && let Some(warning) = self.membership(now).finish_rejoining()
+            {
+                self.warnings.add(warning);
             }
         }
     }

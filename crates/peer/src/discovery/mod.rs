@@ -92,11 +92,11 @@ impl Discovery {
     }
 
     pub(crate) fn handle_page(&mut self, from: PeerName, text: &[u8]) -> serde_json::Result<()> {
-        if let Some(source) = self.reader.as_mut().and_then(|reader| reader.sources.get_mut(&from)) {
-            if serde_json::from_slice::<Option<Page>>(text)?.is_none_or(|page| source.mirror.apply(page)) {
-                self.version += 1;
-                self.ask_again(from);
-            }
+        if let Some(source) = self.reader.as_mut().and_then(|reader| reader.sources.get_mut(&from))
+            && serde_json::from_slice::<Option<Page>>(text)?.is_none_or(|page| source.mirror.apply(page))
+        {
+            self.version += 1;
+            self.ask_again(from);
         }
         Ok(())
     }

@@ -206,10 +206,10 @@ impl EndpointCommands<'_> {
                 self.advance(attach);
             }
             (_, Ok(answer)) => {
-                if let ReplyData::Address(cidr) = answer {
-                    if !attach.registered.addresses.contains(&cidr) {
-                        attach.registered.addresses.push(cidr);
-                    }
+                if let ReplyData::Address(cidr) = answer
+                    && !attach.registered.addresses.contains(&cidr)
+                {
+                    attach.registered.addresses.push(cidr);
                 }
                 self.advance(attach);
             }
@@ -235,10 +235,10 @@ impl EndpointCommands<'_> {
             None
         };
         attach.registered.former_labels = self.relabel(&container, request.labels.clone(), cni).operator;
-        if request.labels.operator.is_some() {
-            if let Some(reservation) = self.reservation(attach) {
-                reservation.labels = Some(attach.registered.former_labels.clone());
-            }
+        if request.labels.operator.is_some()
+            && let Some(reservation) = self.reservation(attach)
+        {
+            reservation.labels = Some(attach.registered.former_labels.clone());
         }
 
         self.register_names(attach)?;

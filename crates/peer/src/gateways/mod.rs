@@ -282,13 +282,13 @@ impl Gateways {
             errors.extend(self.candidate_errors(gateway, active, mesh).into_iter().take(MAX_NAMED_HOSTS));
         }
 
-        if let Some(address) = spec.address {
-            if self.status.get(&spec.name).is_some_and(|status| status.is_contested) {
-                errors.push(format!(
+        if let Some(address) = spec.address
+            && self.status.get(&spec.name).is_some_and(|status| status.is_contested)
+        {
+            errors.push(format!(
                     "another machine answers for {address} beside {}, so connections may fail: `arping {address}` from a third one shows its MAC",
                     mesh.nickname(mesh.name())
                 ));
-            }
         }
         errors.extend(missing_hosts(&spec.hosts, mesh));
         errors

@@ -232,10 +232,10 @@ impl Cluster {
                 });
             }
         }
-        if let Ok(server) = view.server.parse::<SocketAddr>() {
-            if let Some(range) = config.ipam.pools.iter().find(|range| range.contains(server.ip().into())) {
-                warnings.push(Warning::KubernetesRange { range: range.to_string(), server: server.ip() });
-            }
+        if let Ok(server) = view.server.parse::<SocketAddr>()
+            && let Some(range) = config.ipam.pools.iter().find(|range| range.contains(server.ip().into()))
+        {
+            warnings.push(Warning::KubernetesRange { range: range.to_string(), server: server.ip() });
         }
         warnings.extend(self.nodes.warning(view, mesh));
         warnings.extend(self.lost_pods.warnings(now.instant));

@@ -196,10 +196,10 @@ impl PasswordTable {
         if self.is_contested {
             let tables = self.published.values().chain([&self.all]);
             let valid = tables.flatten().filter(|(id, password)| password.key.is_some() && self.knows(id));
-            if let Some((id, password)) = valid.min_by_key(|(id, _)| *id) {
-                if changes.remove(id).is_none() {
-                    changes.insert(id.clone(), password.clone());
-                }
+            if let Some((id, password)) = valid.min_by_key(|(id, _)| *id)
+                && changes.remove(id).is_none()
+            {
+                changes.insert(id.clone(), password.clone());
             }
         }
         let has_changed = !changes.is_empty();

@@ -27,10 +27,10 @@ const REFUSALS: [Code; 6] = [
 const OF_FULL_LINES: [Code; 3] = [Code::Lossy, Code::UdpBlocked, Code::HeartbeatLost];
 
 pub(super) fn problems(hosts: &[&Host], survey: &SurveyWithCodes) -> Vec<Problem> {
-    if let [only] = hosts {
-        if only.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::InvalidCertificate) {
-            return Vec::new();
-        }
+    if let [only] = hosts
+        && only.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::InvalidCertificate)
+    {
+        return Vec::new();
     }
     let surveyed = hosts.iter().map(|host| host.name).chain(survey.silent.iter().map(|host| host.name));
     let known: BTreeSet<PeerName> = surveyed.chain(survey.remedies.keys().copied()).collect();

@@ -145,10 +145,10 @@ impl ServiceView {
         for (addr, health) in balanced.unhealthy.iter().take(MAX_LISTED_UNHEALTHY) {
             errors.push(format!("{addr} gets no new connections: its weft.health is {health}"));
         }
-        if service.publication().is_some() {
-            if let Some(addr) = balanced.backends.iter().find(|addr| self.beyond_published_ports.contains(addr)) {
-                errors.push(format!("{addr} gets no connections from outside: it is not on the default network"));
-            }
+        if service.publication().is_some()
+            && let Some(addr) = balanced.backends.iter().find(|addr| self.beyond_published_ports.contains(addr))
+        {
+            errors.push(format!("{addr} gets no connections from outside: it is not on the default network"));
         }
         errors.extend_from_slice(&state.errors);
         errors.extend_from_slice(&self.errors);

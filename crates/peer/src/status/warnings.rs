@@ -187,10 +187,10 @@ impl Status<'_> {
     fn replaced_addresses(&self) -> Vec<String> {
         let mut addresses = Vec::new();
         for connection in self.mesh.router().connections() {
-            if let Some(Reason::OtherPeer(found)) = connection.reason {
-                if self.mesh.reach(found) != Reach::Unreachable {
-                    addresses.extend(connection.target.map(|target| target.to_string()));
-                }
+            if let Some(Reason::OtherPeer(found)) = connection.reason
+                && self.mesh.reach(found) != Reach::Unreachable
+            {
+                addresses.extend(connection.target.map(|target| target.to_string()));
             }
         }
         addresses

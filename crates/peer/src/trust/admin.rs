@@ -148,10 +148,11 @@ impl Trust {
         }
 
         // Remove a leaked invitation from the host's record, or the admins would revoke the host again.
-        if let Some(record) = objects.get::<HostRecord>(&host.to_string()) {
-            if self.is_revoked(host) && super::invitations::has_leaked(record.invitation, objects) {
-                edits.push(objects.apply(&[HostRecord { invitation: None, ..HostRecord::clone(&record) }], now)?);
-            }
+        if let Some(record) = objects.get::<HostRecord>(&host.to_string())
+            && self.is_revoked(host)
+            && super::invitations::has_leaked(record.invitation, objects)
+        {
+            edits.push(objects.apply(&[HostRecord { invitation: None, ..HostRecord::clone(&record) }], now)?);
         }
         Ok(edits)
     }

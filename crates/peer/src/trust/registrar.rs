@@ -203,10 +203,11 @@ impl<'a> AdminView<'a> {
         if state.is_ephemeral() || self.authority.revoked.contains(&subject.name) {
             return Ok(edits);
         }
-        if network_key.is_some() && !self.authority.is_admin(subject.name) {
-            if let Some(key) = self.trust.network_key(state) {
-                edits.push(self.objects.apply(&[Decree::Certificate(key.certify(subject, Role::Admin))], self.now)?);
-            }
+        if network_key.is_some()
+            && !self.authority.is_admin(subject.name)
+            && let Some(key) = self.trust.network_key(state)
+        {
+            edits.push(self.objects.apply(&[Decree::Certificate(key.certify(subject, Role::Admin))], self.now)?);
         }
         if let Some(record) = self.confirmed_record(subject.name).filter(|record| record.network_key != network_key) {
             edits.push(self.objects.apply(&[HostRecord { network_key, ..record }], self.now)?);

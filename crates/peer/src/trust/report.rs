@@ -115,10 +115,11 @@ impl TrustReport<'_> {
         if !self.may_have_admin(authority) {
             let removed = self.describe_hosts(authority.admins());
             warnings.push(Warning::NoAdmin { removed: removed.into_iter().map(|host| host.nickname).collect() });
-        } else if let Some(holder) = self.only_key_holder() {
-            if self.known.get(&holder).is_some_and(|known| known.is_removed) && !self.mesh.is_present(holder) {
-                warnings.push(Warning::KeyLost { host: self.trust.roster.display_name(holder, self.mesh) });
-            }
+        } else if let Some(holder) = self.only_key_holder()
+            && self.known.get(&holder).is_some_and(|known| known.is_removed)
+            && !self.mesh.is_present(holder)
+        {
+            warnings.push(Warning::KeyLost { host: self.trust.roster.display_name(holder, self.mesh) });
         }
         warnings
     }

@@ -52,11 +52,11 @@ impl Election {
         out: &mut Outbox,
         now: Instant,
     ) -> Option<Decree> {
-        if self.proposer.is_due(now) {
-            if let Some(ballot) = self.proposer.prepare(participants.us, &mut self.acceptor, rng, now) {
-                for peer in participants.reachable {
-                    out.push((*peer, Message::Prepare { ballot }));
-                }
+        if self.proposer.is_due(now)
+            && let Some(ballot) = self.proposer.prepare(participants.us, &mut self.acceptor, rng, now)
+        {
+            for peer in participants.reachable {
+                out.push((*peer, Message::Prepare { ballot }));
             }
         }
         self.propose(participants, rng, out, now)

@@ -125,7 +125,7 @@ impl World {
         assert!(hmac::verify(&key, &probe.signed(), &tag).is_ok());
         assert_eq!(probe.sender, US);
         self.sent += 1;
-        let lost = self.loses_every.is_some_and(|every| self.sent % every == 0);
+        let lost = self.loses_every.is_some_and(|every| self.sent.is_multiple_of(every));
         if self.probes_pass && !lost {
             self.acks.push_back((self.now + Duration::from_millis(10), probe.number));
         }

@@ -144,10 +144,11 @@ impl MacTable {
             return LearnOutcome::Known;
         }
         let claim = self.claim_of(key, location);
-        if let Some(at) = before {
-            if claim != Some(ClaimKind::Registered) && self.is_registered(network, mac) {
-                return LearnOutcome::Kept { at };
-            }
+        if let Some(at) = before
+            && claim != Some(ClaimKind::Registered)
+            && self.is_registered(network, mac)
+        {
+            return LearnOutcome::Kept { at };
         }
         let is_over_quota = claim.is_none() && count_of(&self.unclaimed_counts, location) >= MAX_MACS_PER_LOCATION;
         if is_over_quota || (before.is_none() && self.len() >= MAX_MACS) {

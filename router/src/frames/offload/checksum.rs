@@ -12,18 +12,18 @@ impl Sum {
     /// Adds bytes. If their number is odd they must be the last.
     pub(super) fn add_bytes(self, bytes: &[u8]) -> Self {
         let mut lanes = [0_u64; 8];
-        let mut blocks = bytes.chunks_exact(32);
-        for block in &mut blocks {
-            for (lane, word) in lanes.iter_mut().zip(block.chunks_exact(4)) {
-                *lane += u64::from(u32::from_ne_bytes([word[0], word[1], word[2], word[3]]));
+        let (blocks, rest) = bytes.as_chunks::<32>();
+        for block in blocks {
+            for (lane, word) in lanes.iter_mut().zip(block.as_chunks().0) {
+                *lane += u64::from(u32::from_ne_bytes(*word));
             }
         }
         let mut sum = fold_once(lanes.into_iter().fold(0, |sum, lane| sum + fold_once(lane)));
-        let mut pairs = blocks.remainder().chunks_exact(2);
-        for pair in &mut pairs {
-            sum += u64::from(u16::from_ne_bytes([pair[0], pair[1]]));
+        let (pairs, rest) = rest.as_chunks();
+        for pair in pairs {
+            sum += u64::from(u16::from_ne_bytes(*pair));
         }
-        if let [last] = pairs.remainder() {
+        if let [last] = rest {
             sum += u64::from(u16::from_ne_bytes([*last, 0]));
         }
         Self(fold_once(self.0 + sum))

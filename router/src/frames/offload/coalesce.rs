@@ -70,14 +70,15 @@ impl Coalescer {
             return;
         };
 
-        if let Some(run) = &mut self.run {
-            if run.unfinished == unfinished && run.is_continued_by(&self.buffer, frame, &layout) {
-                let more_may_follow = run.add(&mut self.buffer, frame);
-                if !more_may_follow {
-                    self.flush(sink);
-                }
-                return;
+        if let Some(run) = &mut self.run
+            && run.unfinished == unfinished
+            && run.is_continued_by(&self.buffer, frame, &layout)
+        {
+            let more_may_follow = run.add(&mut self.buffer, frame);
+            if !more_may_follow {
+                self.flush(sink);
             }
+            return;
         }
 
         self.flush(&mut sink);

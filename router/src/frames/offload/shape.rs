@@ -41,7 +41,7 @@ impl Shape {
 
     /// Returns whether the last segment of a super-frame of this length is as long as the others.
     pub(super) fn ends_with_full_segment(self, len: usize) -> bool {
-        (len - self.layout.payload) % self.size == 0
+        (len - self.layout.payload).is_multiple_of(self.size)
     }
 
     /// Returns whether the segments of `next` follow those of `frame`, in the same flow and with the same headers. Both

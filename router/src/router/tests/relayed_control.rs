@@ -64,20 +64,20 @@ fn failed_hole_punching_is_not_announced_and_is_retried_later() {
         // An attempt sends few and short datagrams, so that a forged address cannot cause a flood to a third party.
         let mut attempts = BTreeSet::new();
         for event in &node.log {
-            if let Event::InstallSend { conn, peer, .. } = event {
-                if *peer == name {
-                    attempts.insert(*conn);
-                }
+            if let Event::InstallSend { conn, peer, .. } = event
+                && *peer == name
+            {
+                attempts.insert(*conn);
             }
         }
         let mut heartbeats = BTreeMap::new();
         for event in &node.log {
             if let Event::SendProbe { conn, .. } = event {
                 assert!(!attempts.contains(conn));
-            } else if let Event::SendHeartbeat { conn, via: Via::Udp(to), .. } = event {
-                if attempts.contains(conn) {
-                    *heartbeats.entry((*conn, *to)).or_insert(0) += 1;
-                }
+            } else if let Event::SendHeartbeat { conn, via: Via::Udp(to), .. } = event
+                && attempts.contains(conn)
+            {
+                *heartbeats.entry((*conn, *to)).or_insert(0) += 1;
             }
         }
         assert!(heartbeats.values().all(|count| *count <= 25), "{heartbeats:?}");

@@ -113,7 +113,7 @@ impl Packet {
     fn segment_size(&self, version: Version, headers: usize, segments: usize, rng: &mut ChaCha20Rng) -> usize {
         let ip_header_len = if version == Version::V4 { V4_LEN } else { V6_LEN };
         let max_size = (self.capacity - ip_header_len - headers).min(60_000 / segments);
-        if rng.next_u32() % 2 == 0 { max_size } else { 100 + below(max_size - 99, rng) }
+        if rng.next_u32().is_multiple_of(2) { max_size } else { 100 + below(max_size - 99, rng) }
     }
 
     fn push_network_header(&mut self, version: Version, protocol: u8, len: usize, flags: u8) {

@@ -155,10 +155,8 @@ async fn move_host(caller: &mut Caller, first: &str, dry_run: bool) -> CommandRe
     let has_finished = first.as_ref().is_ok_and(|first| first.has_finished);
     let mut plan =
         Plan::of(&installation, &settings, if has_finished { Phase::Final } else { Phase::BeforeFinish }).await?;
-    if dry_run {
-        if let Err(error) = &first {
-            plan.add_unreachable_first_host(&with_causes(error));
-        }
+    if dry_run && let Err(error) = &first {
+        plan.add_unreachable_first_host(&with_causes(error));
     }
     if !announce(caller, &plan, dry_run)? {
         return Ok(());

@@ -127,10 +127,10 @@ impl Plugin {
             return Err(PluginError::AmbiguousStart);
         }
         let released = lock(&self.released).take(pool, |addr| choice.rank_of_released(addr), Instant::now());
-        if let Some(addr) = released {
-            if let Some(held) = self.hold_again(router, pool, addr).await? {
-                return Ok(held);
-            }
+        if let Some(addr) = released
+            && let Some(held) = self.hold_again(router, pool, addr).await?
+        {
+            return Ok(held);
         }
         let is_unclaimed = |holder: &ContainerId, addr| pool.has_allocated(holder) && choice.book.get(addr).is_none();
         match self.reclaim(|holder, addr| is_unclaimed(holder, addr).then_some(())).await? {

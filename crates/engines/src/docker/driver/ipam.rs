@@ -134,10 +134,8 @@ impl Plugin {
         let router = self.router().await?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
         router.add_pool(pool.subnet).await?;
-        if !shared {
-            if let Some(held) = self.reclaim_exactly(addr).await? {
-                return Ok(held);
-            }
+        if !shared && let Some(held) = self.reclaim_exactly(addr).await? {
+            return Ok(held);
         }
         let record = self.reserved_addresses.mark_in_flight(new_holder(owner(pool, shared))?);
         // The router says why it has no answer, if it gives up before this call does.

@@ -31,10 +31,10 @@ impl Plugin {
         let options = NetworkOptions::from_request(&request.options)?;
         let router = self.router().await?;
         let default = router.network().await?;
-        if let Some(asked) = options.mtu.clone() {
-            if asked != default.mtu.to_string() {
-                return Err(PluginError::Mtu { asked, ours: default.mtu });
-            }
+        if let Some(asked) = options.mtu.clone()
+            && asked != default.mtu.to_string()
+        {
+            return Err(PluginError::Mtu { asked, ours: default.mtu });
         }
         for data in request.subnets().filter(|data| data.address_space.parse::<AddressSpace>().is_err()) {
             self.check_foreign_subnet(&data.pool, &options).await?;
@@ -149,10 +149,8 @@ impl Plugin {
         let UsedNetwork { network, multicast } = self.network_of(&request.network).await?;
         let is_first = !has_other_endpoint && others.is_empty();
         veth.expect_routes(is_first && multicast, network.dns.filter(|_| is_first), is_of_project).await?;
-        if is_of_project {
-            if let Some(sandbox) = veth.sandbox().await? {
-                own_address::adopt_address_when_routed(sandbox);
-            }
+        if is_of_project && let Some(sandbox) = veth.sandbox().await? {
+            own_address::adopt_address_when_routed(sandbox);
         }
         let mut routes = Vec::new();
         if is_first {

@@ -62,9 +62,9 @@ async fn adopt_address_later(sandbox: &Sandbox) -> anyhow::Result<()> {
 
 /// Takes an endpoint's address off the default route, which the kernel would delete with it.
 pub(super) async fn give_up_address(sandbox: Sandbox) {
-    if let Some(ns) = sandbox.open().await {
-        if let Err(error) = own_address::set(&ns, sandbox.alias.addresses, Duration::ZERO).await {
-            warn!(sandbox = sandbox.alias.key, %error, "the container may lose its default route");
-        }
+    if let Some(ns) = sandbox.open().await
+        && let Err(error) = own_address::set(&ns, sandbox.alias.addresses, Duration::ZERO).await
+    {
+        warn!(sandbox = sandbox.alias.key, %error, "the container may lose its default route");
     }
 }

@@ -94,10 +94,10 @@ pub(super) fn rewrite_hosts_before_start(bundle: &Path, id: &str) {
         return;
     };
     let addresses: Vec<_> = addresses.split(' ').filter_map(|word| word.parse().ok()).collect();
-    if let Ok(bundle) = Bundle::open(bundle) {
-        if let Some(record) = Record::of(Some(&bundle), id) {
-            add_own_name_to_hosts(&bundle, &record, &addresses);
-        }
+    if let Ok(bundle) = Bundle::open(bundle)
+        && let Some(record) = Record::of(Some(&bundle), id)
+    {
+        add_own_name_to_hosts(&bundle, &record, &addresses);
     }
 }
 

@@ -107,7 +107,7 @@ fn read(path: &Path) -> io::Result<Option<String>> {
 }
 
 fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| to_unit([pair[0], pair[1]])).collect();
+    let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().copied().map(to_unit).collect();
     String::from_utf16(&units).ok()
 }
 

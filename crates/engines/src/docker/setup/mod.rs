@@ -150,11 +150,11 @@ pub fn install(config: &Path, wanted: DaemonSettings<'_>, flags: &[String]) -> a
     }
     let done = file.replace(json)?;
     let installed = Installed { file, resolver_record, done };
-    if let Some(added) = &added {
-        if let Err(error) = installed.resolver_record.write(Some(added)) {
-            installed.roll_back()?;
-            return Err(error);
-        }
+    if let Some(added) = &added
+        && let Err(error) = installed.resolver_record.write(Some(added))
+    {
+        installed.roll_back()?;
+        return Err(error);
     }
     Ok(installed)
 }

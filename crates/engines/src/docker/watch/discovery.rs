@@ -25,11 +25,11 @@ impl Reported {
         for id in before.keys().chain(current.keys()).filter(|id| before.get(*id) != current.get(*id)) {
             report.changes.insert(id.clone(), current.get(id).cloned());
         }
-        if report != Report::default() {
-            if let Err(error) = router.report_for_discovery(&report).await {
-                debug!(%error, "the containers cannot be reported for discovery");
-                return;
-            }
+        if report != Report::default()
+            && let Err(error) = router.report_for_discovery(&report).await
+        {
+            debug!(%error, "the containers cannot be reported for discovery");
+            return;
         }
         self.0 = Some(current);
     }

@@ -53,11 +53,11 @@ impl Labelling {
                 ids.push(container.id.clone());
             }
             for id in ids {
-                if before.get(&id) != Some(&labels) || unlabelled.contains(&id) {
-                    if let Err(error) = router.set_labels(&id, Some(labels.clone()), None).await {
-                        warn!(container = %id, %error, "the labels of a container cannot be registered");
-                        continue;
-                    }
+                if (before.get(&id) != Some(&labels) || unlabelled.contains(&id))
+                    && let Err(error) = router.set_labels(&id, Some(labels.clone()), None).await
+                {
+                    warn!(container = %id, %error, "the labels of a container cannot be registered");
+                    continue;
                 }
                 self.reported.insert(id, labels.clone());
             }
@@ -79,10 +79,10 @@ impl Labelling {
 /// worse.
 fn add_guest(labels: &mut Labels, mut guest: Labels) {
     guest.remove(PAUSED_LABEL);
-    if let Some(health) = guest.remove(HEALTH_LABEL).filter(|health| health != ONE_OFF) {
-        if labels.get(HEALTH_LABEL).is_none_or(|own| own == HEALTHY) {
-            labels.insert(HEALTH_LABEL.to_owned(), health);
-        }
+    if let Some(health) = guest.remove(HEALTH_LABEL).filter(|health| health != ONE_OFF)
+        && labels.get(HEALTH_LABEL).is_none_or(|own| own == HEALTHY)
+    {
+        labels.insert(HEALTH_LABEL.to_owned(), health);
     }
     let mut conflicts = Vec::from_iter(labels.remove(CONFLICTS_LABEL));
     for (key, value) in guest {

@@ -199,10 +199,11 @@ impl CompiledRule {
         match test {
             Test::Equal(value) => {
                 self.compare(operator, &encode(kind, value)?);
-                if field == Field::L4proto && !is_negated {
-                    if let Value::Number(number) = value {
-                        self.transport = u8::try_from(*number).ok();
-                    }
+                if field == Field::L4proto
+                    && !is_negated
+                    && let Value::Number(number) = value
+                {
+                    self.transport = u8::try_from(*number).ok();
                 }
             }
             // Only as many bytes are compared as are given.

@@ -145,10 +145,11 @@ impl TableWriter {
         if flags.is_none() {
             outcome = Some(context.commit(context.batches.between(None, table)));
         } else if can_stay {
-            if context.is_verified && self.written.is_some() {
-                if let Ok(transactions) = context.commit(context.batches.between(self.written.as_ref(), table)) {
-                    outcome = Some(Ok(transactions));
-                }
+            if context.is_verified
+                && self.written.is_some()
+                && let Ok(transactions) = context.commit(context.batches.between(self.written.as_ref(), table))
+            {
+                outcome = Some(Ok(transactions));
             }
             if outcome.is_none() {
                 let listing = Listing::read(context.socket, self.id).map_err(|errno| self.unreadable(errno))?;
@@ -170,10 +171,10 @@ impl TableWriter {
         let transactions = committed.map_err(|cause| Error::new(self.id, cause))?;
 
         let generation = context.generation.wrapping_add(transactions);
-        if transactions > 0 {
-            if let Some(watch) = &mut self.watch {
-                watch.skip_own(context.socket, || listing::generation(context.socket) == Ok(generation));
-            }
+        if transactions > 0
+            && let Some(watch) = &mut self.watch
+        {
+            watch.skip_own(context.socket, || listing::generation(context.socket) == Ok(generation));
         }
         self.written = Some(table.clone());
         self.verified_at = Some(generation);

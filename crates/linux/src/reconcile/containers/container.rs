@@ -292,10 +292,10 @@ impl Container {
             if let Ok(links) = other_links(&tour.host, &tour.home, &inside).await {
                 self.other_links = links;
             }
-            if let Some((_, index)) = self.port.peer {
-                if let Ok(Some(link)) = inside.link_by_index(index).await {
-                    self.membership = Membership::of(&link);
-                }
+            if let Some((_, index)) = self.port.peer
+                && let Ok(Some(link)) = inside.link_by_index(index).await
+            {
+                self.membership = Membership::of(&link);
             }
         }
         self.write_routes(&inside, batches).await;

@@ -99,10 +99,10 @@ impl Reconcile for Containers {
         self.plan_announcers(spec, &mut visits);
         self.locate(&visits).await;
         let mut is_unfinished = self.visit(&visits);
-        if let Some(rules) = &spec.services {
-            if self.containers.values().any(|container| container.is_table_refused) {
-                is_unfinished |= self.tables.close_refused(rules);
-            }
+        if let Some(rules) = &spec.services
+            && self.containers.values().any(|container| container.is_table_refused)
+        {
+            is_unfinished |= self.tables.close_refused(rules);
         }
 
         for (name, _) in visits.iter().filter(|(_, visit)| visit.interface) {
@@ -197,10 +197,10 @@ impl Containers {
         let (Some(bridge), Some(port)) = (bridge, spec.ports.get(name)) else {
             return;
         };
-        if let Ok(None | Some(EntryKind::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await {
-            if let Err(error) = fdb::fdb_pin(&self.netlink, port.mac, name).await {
-                debug!(mac = %port.mac, %error, "frames for a silent container are flooded");
-            }
+        if let Ok(None | Some(EntryKind::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await
+            && let Err(error) = fdb::fdb_pin(&self.netlink, port.mac, name).await
+        {
+            debug!(mac = %port.mac, %error, "frames for a silent container are flooded");
         }
     }
 
@@ -418,12 +418,12 @@ impl Containers {
     fn setting_errors(&self, first_port: &str, namespace: &Namespace) -> Vec<ReconcileFault> {
         let mut errors = Vec::new();
         let container = self.containers.get(first_port);
-        if namespace.return_routes.as_ref().is_some_and(|routes| !routes.is_empty()) {
-            if let Some(error) = container.and_then(|container| container.return_routes.error()) {
-                let message =
-                    format!("the container behind {first_port} cannot answer the clients of published ports: {error}");
-                errors.push(error_for(Subject::Host, &message));
-            }
+        if namespace.return_routes.as_ref().is_some_and(|routes| !routes.is_empty())
+            && let Some(error) = container.and_then(|container| container.return_routes.error())
+        {
+            let message =
+                format!("the container behind {first_port} cannot answer the clients of published ports: {error}");
+            errors.push(error_for(Subject::Host, &message));
         }
 
         let (routes_error, services_error) = match container.filter(|container| container.is_present()) {

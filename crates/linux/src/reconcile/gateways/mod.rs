@@ -314,10 +314,10 @@ impl Gateways {
                 Err(_) if instance.elsewhere.values().any(|bridge| bridge == link) => continue,
                 added => added.map_err(|error| error.to_string())?,
             }
-            if is_new || instance.announces {
-                if let Err(error) = self.announce(link, addr).await {
-                    warn!(%addr, link, %error, "a gateway's address is not announced to the LAN");
-                }
+            if (is_new || instance.announces)
+                && let Err(error) = self.announce(link, addr).await
+            {
+                warn!(%addr, link, %error, "a gateway's address is not announced to the LAN");
             }
             temporary.insert(address);
         }

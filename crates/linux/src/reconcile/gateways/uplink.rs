@@ -118,12 +118,12 @@ impl HostRoutes {
                     "packets to {to} would leave by {name}, and not by {pinned}: check that link and its routes"
                 ));
             }
-            if let Some(hop) = matched.next_hop {
-                if neighbours.probe(&self.netlink, (link.header.index, hop)).await == Presence::Silent {
-                    return Err(format!(
-                        "the next hop to {to}, {hop}, does not answer on {name}: check that router and the path to it"
-                    ));
-                }
+            if let Some(hop) = matched.next_hop
+                && neighbours.probe(&self.netlink, (link.header.index, hop)).await == Presence::Silent
+            {
+                return Err(format!(
+                    "the next hop to {to}, {hop}, does not answer on {name}: check that router and the path to it"
+                ));
             }
         }
         Ok(Uplink { link: outer?, ..uplink })

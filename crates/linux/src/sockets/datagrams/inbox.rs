@@ -123,8 +123,8 @@ impl Inbox {
 
     /// Prepares the buffers for the next trains.
     fn prepare_buffers(&mut self) {
-        let buffers = self.buffers.chunks_exact_mut(TRAIN_BUFFER_SIZE);
-        let slots = buffers.zip(&mut self.slots).take(self.max_trains);
+        let (buffers, _) = self.buffers.as_chunks_mut::<TRAIN_BUFFER_SIZE>();
+        let slots = buffers.iter_mut().zip(&mut self.slots).take(self.max_trains);
         for ((buffer, slot), message) in slots.zip(&mut self.messages) {
             slot.iovec.iov_base = buffer.as_mut_ptr().cast();
             slot.iovec.iov_len = buffer.len();
@@ -140,7 +140,7 @@ impl Inbox {
 
     /// Returns the received trains in order of arrival, each with its consecutive datagrams.
     pub fn trains(&mut self) -> impl ExactSizeIterator<Item = (ReceivedTrain, &mut [u8])> {
-        let buffers = self.buffers.chunks_exact_mut(TRAIN_BUFFER_SIZE);
+        let (buffers, _) = self.buffers.as_chunks_mut::<TRAIN_BUFFER_SIZE>();
         let trains = self.received.iter().zip(buffers);
         trains.map(|(train, buffer)| (*train, buffer.get_mut(..train.len).unwrap_or_default()))
     }

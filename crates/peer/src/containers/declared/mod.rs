@@ -148,10 +148,11 @@ impl DeclaredServices {
                 }
                 running.insert(name.clone(), record);
             }
-            if let Some(why) = problem {
-                if is_local && self.warnings.len() < MAX_DECLARATION_WARNINGS {
-                    self.warnings.push(Warning::DeclaredService { name: name.clone(), why });
-                }
+            if let Some(why) = problem
+                && is_local
+                && self.warnings.len() < MAX_DECLARATION_WARNINGS
+            {
+                self.warnings.push(Warning::DeclaredService { name: name.clone(), why });
             }
         }
         running

@@ -103,14 +103,12 @@ impl GatewayBridge {
     /// Prepares the bridge for a container that Docker is about to put on it. `docker` is `None` while it answers no
     /// questions. Fails if the container would not be kept apart.
     pub(super) async fn prepare(&self, docker: Option<&Docker>, has_ipv6: bool) -> Result<(), PluginError> {
-        if let Some(docker) = docker {
-            if has_ipv6 || !is_used().await? {
-                if let Ok(Ok(plan)) = timeout(LIST_TIMEOUT, self.read_plan(docker)).await {
-                    if let Err(error) = self.renew(docker, &plan).await {
-                        debug!(%error, "the gateway bridge stays as it is");
-                    }
-                }
-            }
+        if let Some(docker) = docker
+            && (has_ipv6 || !is_used().await?)
+            && let Ok(Ok(plan)) = timeout(LIST_TIMEOUT, self.read_plan(docker)).await
+            && let Err(error) = self.renew(docker, &plan).await
+        {
+            debug!(%error, "the gateway bridge stays as it is");
         }
         self.history.lock().await.last_join = Some(Instant::now());
 
