@@ -326,11 +326,11 @@ mod tests {
     #[test]
     fn lookup_ignores_case_and_the_reply_keeps_the_clients_spelling() {
         let reply = resolve("wEb.WEFT.local.", RecordType::A);
-        assert_eq!(reply.queries()[0].name().to_string(), "wEb.WEFT.local.");
-        assert!(reply.authoritative() && reply.recursion_available() && !reply.truncated());
-        assert_eq!((reply.id(), reply.message_type(), reply.recursion_desired()), (7, MessageType::Response, true));
+        assert_eq!(reply.queries[0].name().to_string(), "wEb.WEFT.local.");
+        assert!(reply.authoritative && reply.recursion_available && !reply.truncation);
+        assert_eq!((reply.id, reply.message_type, reply.recursion_desired), (7, MessageType::Response, true));
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
-        assert!(reply.answers().iter().all(|r| r.ttl() == 1 && r.name().to_string() == "wEb.WEFT.local."));
+        assert!(reply.answers.iter().all(|r| r.ttl == 1 && r.name.to_string() == "wEb.WEFT.local."));
         assert_eq!(addresses_in(&resolve("web.weft.local.", RecordType::AAAA)), set(["fd00::1"]));
     }
 
@@ -338,9 +338,9 @@ mod tests {
     fn a_bare_label_is_looked_up_in_the_domain_and_echoed_unchanged() {
         let reply = resolve("WEB.", RecordType::A);
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
-        assert_eq!(reply.answers()[0].name().to_string(), "WEB.");
+        assert_eq!(reply.answers[0].name.to_string(), "WEB.");
         let unknown = resolve("nobody.", RecordType::A);
-        assert_eq!(unknown.response_code(), ResponseCode::NXDomain, "and is not sent upstream");
+        assert_eq!(unknown.response_code, ResponseCode::NXDomain, "and is not sent upstream");
     }
 
     #[test]
@@ -362,10 +362,10 @@ mod tests {
             assert_eq!(addresses_in(&resolve(name, RecordType::A)), set(["127.0.0.1"]));
             assert_eq!(addresses_in(&resolve(name, RecordType::AAAA)), set(["::1"]));
             let other = resolve(name, RecordType::NS);
-            assert_eq!((other.response_code(), other.answers().len()), (ResponseCode::NoError, 0));
+            assert_eq!((other.response_code, other.answers.len()), (ResponseCode::NoError, 0));
         }
         let ours = resolve("localhost.weft.local.", RecordType::A);
-        assert_eq!(ours.response_code(), ResponseCode::NXDomain);
+        assert_eq!(ours.response_code, ResponseCode::NXDomain);
     }
 
     #[test]
@@ -379,7 +379,7 @@ mod tests {
             ("1.0.32.10.in-addr.arpa.", RecordType::A, "0.32.10.in-addr.arpa."),
         ] {
             let reply = resolve(name, kind);
-            assert_eq!(reply.name_servers()[0].name().to_string(), zone, "{name}");
+            assert_eq!(reply.authorities[0].name.to_string(), zone, "{name}");
         }
     }
 
@@ -450,9 +450,9 @@ mod tests {
             ("1.0.32.10.in-addr.arpa.", RecordType::A),
         ] {
             let reply = resolve(name, kind);
-            assert_eq!((reply.response_code(), reply.answers().len()), (ResponseCode::NoError, 0), "{name}");
-            assert_eq!(reply.name_servers()[0].record_type(), RecordType::SOA, "{name}");
-            assert!(reply.authoritative(), "{name}");
+            assert_eq!((reply.response_code, reply.answers.len()), (ResponseCode::NoError, 0), "{name}");
+            assert_eq!(reply.authorities[0].record_type(), RecordType::SOA, "{name}");
+            assert!(reply.authoritative, "{name}");
         }
     }
 
@@ -460,10 +460,10 @@ mod tests {
     fn an_unknown_name_in_the_domain_gets_nxdomain_with_a_negative_ttl() {
         for name in ["nobody.weft.local.", "x.web.weft.local.", "*.weft.local.", "example.com.weft.local."] {
             let reply = resolve(name, RecordType::A);
-            assert_eq!(reply.response_code(), ResponseCode::NXDomain, "{name}");
-            let RData::SOA(soa) = reply.name_servers()[0].data() else { panic!("{reply:?}") };
-            assert_eq!((soa.minimum(), reply.name_servers()[0].ttl()), (1, 1));
-            assert_eq!(reply.name_servers()[0].name().to_string(), "weft.local.");
+            assert_eq!(reply.response_code, ResponseCode::NXDomain, "{name}");
+            let RData::SOA(soa) = &reply.authorities[0].data else { panic!("{reply:?}") };
+            assert_eq!((soa.minimum, reply.authorities[0].ttl), (1, 1));
+            assert_eq!(reply.authorities[0].name.to_string(), "weft.local.");
         }
     }
 
@@ -471,16 +471,16 @@ mod tests {
     fn a_label_with_a_dot_inside_is_not_taken_for_two_labels() {
         let name = rr::Name::from_labels([&b"a.sub"[..], b"weft", b"local"]).unwrap();
         let reply = answered(&bytes(&message(name, RecordType::A)), Transport::Udp);
-        assert_eq!(reply.response_code(), ResponseCode::NXDomain);
+        assert_eq!(reply.response_code, ResponseCode::NXDomain);
     }
 
     #[test]
     fn the_reverse_of_a_known_address_gives_its_names() {
         let reply = resolve("1.0.32.10.IN-ADDR.arpa.", RecordType::PTR);
-        let names: Vec<String> = reply.answers().iter().map(|r| r.data().to_string()).collect();
+        let names: Vec<String> = reply.answers.iter().map(|r| r.data.to_string()).collect();
         assert_eq!(names, ["web.weft.local.", "db.weft.local."], "the name that was added first comes first");
         let six = format!("1.{}0.0.d.f.ip6.arpa.", "0.".repeat(27));
-        assert_eq!(resolve(&six, RecordType::PTR).answers()[0].data().to_string(), "web.weft.local.");
+        assert_eq!(resolve(&six, RecordType::PTR).answers[0].data.to_string(), "web.weft.local.");
     }
 
     #[test]
@@ -503,36 +503,36 @@ mod tests {
     #[test]
     fn an_any_query_gets_a_single_hinfo_record() {
         let reply = resolve("web.weft.local.", RecordType::ANY);
-        assert_eq!(reply.answers().len(), 1);
-        assert_eq!(reply.answers()[0].record_type(), RecordType::HINFO);
-        assert_eq!(resolve("nobody.weft.local.", RecordType::ANY).response_code(), ResponseCode::NXDomain);
+        assert_eq!(reply.answers.len(), 1);
+        assert_eq!(reply.answers[0].record_type(), RecordType::HINFO);
+        assert_eq!(resolve("nobody.weft.local.", RecordType::ANY).response_code, ResponseCode::NXDomain);
     }
 
     #[test]
     fn the_domain_itself_has_an_soa_record() {
         let reply = resolve("weft.local.", RecordType::SOA);
-        assert_eq!(reply.answers()[0].record_type(), RecordType::SOA);
+        assert_eq!(reply.answers[0].record_type(), RecordType::SOA);
     }
 
     #[test]
     fn zone_transfers_and_other_classes_are_refused() {
-        assert_eq!(resolve("weft.local.", RecordType::AXFR).response_code(), ResponseCode::Refused);
-        assert_eq!(resolve("example.com.", RecordType::IXFR).response_code(), ResponseCode::Refused);
+        assert_eq!(resolve("weft.local.", RecordType::AXFR).response_code, ResponseCode::Refused);
+        assert_eq!(resolve("example.com.", RecordType::IXFR).response_code, ResponseCode::Refused);
         let mut chaos = question("web.weft.local.", RecordType::TXT);
-        chaos.queries_mut()[0].set_query_class(DNSClass::CH);
+        chaos.queries[0].set_query_class(DNSClass::CH);
         let reply = answered(&bytes(&chaos), Transport::Udp);
-        assert_eq!((reply.response_code(), reply.authoritative()), (ResponseCode::Refused, false));
+        assert_eq!((reply.response_code, reply.authoritative), (ResponseCode::Refused, false));
     }
 
     #[test]
     fn a_query_with_no_question_or_two_is_malformed() {
         let mut two = question("web.weft.local.", RecordType::A);
-        two.add_query(two.queries()[0].clone());
+        two.add_query(two.queries[0].clone());
         let mut none = two.clone();
-        none.queries_mut().clear();
+        none.queries.clear();
         for message in [two, none] {
             let reply = answered(&bytes(&message), Transport::Udp);
-            assert_eq!((reply.response_code(), reply.id()), (ResponseCode::FormErr, 7));
+            assert_eq!((reply.response_code, reply.id), (ResponseCode::FormErr, 7));
         }
     }
 
@@ -540,9 +540,9 @@ mod tests {
     fn other_opcodes_get_notimp() {
         for code in [OpCode::Status, OpCode::Notify, OpCode::Update, OpCode::Unknown(9)] {
             let mut message = question("web.weft.local.", RecordType::A);
-            message.set_op_code(code);
+            message.metadata.op_code = code;
             let reply = answered(&bytes(&message), Transport::Udp);
-            assert_eq!((reply.response_code(), reply.op_code()), (ResponseCode::NotImp, code));
+            assert_eq!((reply.response_code, reply.op_code), (ResponseCode::NotImp, code));
         }
     }
 
@@ -559,19 +559,15 @@ mod tests {
 
     #[test]
     fn an_edns_query_gets_an_edns_reply_and_an_unknown_version_gets_badvers() {
-        assert!(resolve("web.weft.local.", RecordType::A).extensions().is_none());
+        assert!(resolve("web.weft.local.", RecordType::A).edns.is_none());
         let mut query = question("web.weft.local.", RecordType::A);
         query.set_edns(edns(4096));
         let reply = answered(&bytes(&query), Transport::Udp);
-        let ours = reply.extensions().clone().unwrap();
+        let ours = reply.edns.clone().unwrap();
         assert_eq!((ours.version(), ours.max_payload(), ours.flags().dnssec_ok), (0, 1232, true));
-        query.extensions_mut().as_mut().unwrap().set_version(1);
+        query.edns.as_mut().unwrap().set_version(1);
         let reply = answered(&bytes(&query), Transport::Udp);
-        assert_eq!(
-            (u16::from(reply.response_code()), reply.extensions().clone().unwrap().version()),
-            (16, 0),
-            "BADVERS"
-        );
+        assert_eq!((u16::from(reply.response_code), reply.edns.clone().unwrap().version()), (16, 0), "BADVERS");
     }
 
     #[test]
@@ -581,7 +577,7 @@ mod tests {
         for seed in 0..600 {
             let QueryAction::Reply { bytes, .. } = run(&query, Transport::Udp, seed) else { panic!("no reply") };
             let reply = Message::from_vec(&bytes).unwrap();
-            *orders.entry(reply.answers().iter().map(|r| r.data().to_string()).collect()).or_default() += 1;
+            *orders.entry(reply.answers.iter().map(|r| r.data.to_string()).collect()).or_default() += 1;
         }
         assert_eq!(orders.len(), 6);
         assert!(orders.values().all(|count| (60..140).contains(count)), "{orders:?}");
@@ -593,14 +589,14 @@ mod tests {
         let over_udp = reply_to(&query, Transport::Udp);
         assert!(over_udp.len() <= 512 && over_udp.len() > 512 - 16, "{}", over_udp.len());
         let cut = Message::from_vec(&over_udp).unwrap();
-        assert!(cut.truncated());
-        assert_eq!(cut.answers().len(), (512 - 12 - 22) / 16);
+        assert!(cut.truncation);
+        assert_eq!(cut.answers.len(), (512 - 12 - 22) / 16);
         let whole = answered(&query, Transport::Tcp);
-        assert_eq!((whole.truncated(), addresses_in(&whole).len()), (false, 50));
+        assert_eq!((whole.truncation, addresses_in(&whole).len()), (false, 50));
         let mut large = question("fifty.weft.local.", RecordType::A);
         large.set_edns(edns(1232));
         let whole = answered(&bytes(&large), Transport::Udp);
-        assert_eq!((whole.truncated(), whole.answers().len(), whole.extensions().is_some()), (false, 50, true));
+        assert_eq!((whole.truncation, whole.answers.len(), whole.edns.is_some()), (false, 50, true));
     }
 
     #[test]
@@ -617,7 +613,7 @@ mod tests {
                 panic!()
             };
             let reply = Message::from_vec(&bytes).unwrap();
-            assert!(reply.truncated() && addresses_in(&reply).len() == reply.answers().len());
+            assert!(reply.truncation && addresses_in(&reply).len() == reply.answers.len());
             assert!((limit - 40..=limit).contains(&bytes.len()), "{}", bytes.len());
         }
     }
@@ -638,7 +634,7 @@ mod tests {
                 panic!()
             };
             let reply = Message::from_vec(&bytes).unwrap();
-            assert_eq!((reply.answers().len(), reply.truncated()), (answers, false));
+            assert_eq!((reply.answers.len(), reply.truncation), (answers, false));
             assert!(bytes.len() <= 512);
         }
     }
@@ -650,7 +646,7 @@ mod tests {
         let long = [bytes(&query), vec![0; 1000]].concat();
         assert_eq!(truncate_for_udp(short.clone(), &bytes(&query)), short);
         let cut = Message::from_vec(&truncate_for_udp(long.clone(), &bytes(&query))).unwrap();
-        assert!(cut.truncated() && cut.id() == 7 && cut.queries() == query.queries());
+        assert!(cut.truncation && cut.id == 7 && cut.queries == query.queries);
         query.set_edns(edns(1232));
         assert_eq!(truncate_for_udp(long.clone(), &bytes(&query)), long);
     }
@@ -659,9 +655,9 @@ mod tests {
     fn a_servfail_reply_repeats_the_question() {
         let query = bytes(&question("example.com.", RecordType::A));
         let reply = Message::from_vec(&servfail_reply(&query).unwrap()).unwrap();
-        assert_eq!((reply.response_code(), reply.id()), (ResponseCode::ServFail, 7));
-        assert_eq!(reply.queries()[0].name().to_string(), "example.com.");
-        assert!(reply.recursion_available() && !reply.authoritative());
+        assert_eq!((reply.response_code, reply.id), (ResponseCode::ServFail, 7));
+        assert_eq!(reply.queries[0].name().to_string(), "example.com.");
+        assert!(reply.recursion_available && !reply.authoritative);
     }
 
     proptest! {
@@ -699,7 +695,7 @@ mod tests {
                 prop_assert_eq!(&bytes[..2], &query[..2]);
                 prop_assert!(over_tcp || bytes.len() <= 1232);
                 let reply = Message::from_vec(&bytes);
-                prop_assert!(reply.is_ok_and(|r| r.message_type() == MessageType::Response));
+                prop_assert!(reply.is_ok_and(|r| r.message_type == MessageType::Response));
                 prop_assert!(failed.is_some());
             }
             QueryAction::Forward => {
@@ -763,9 +759,8 @@ mod tests {
     }
 
     fn message(name: rr::Name, kind: RecordType) -> Message {
-        let mut message = Message::new();
-        message.set_id(7);
-        message.set_recursion_desired(true);
+        let mut message = Message::new(7, MessageType::Query, OpCode::Query);
+        message.metadata.recursion_desired = true;
         message.add_query(op::Query::query(name, kind));
         message
     }
@@ -781,7 +776,7 @@ mod tests {
     }
 
     fn addresses_in(reply: &Message) -> BTreeSet<String> {
-        reply.answers().iter().map(|record| record.data().to_string()).collect()
+        reply.answers.iter().map(|record| record.data.to_string()).collect()
     }
 
     fn set<const N: usize>(texts: [&str; N]) -> BTreeSet<String> {

@@ -284,7 +284,7 @@ mod tests {
         });
         let origin = Origin { endpoints: endpoints.collect(), transport: Transport::Udp, forwards: false };
 
-        let mut query = Message::new();
+        let mut query = Message::new(0, op::MessageType::Query, op::OpCode::Query);
         query.add_query(op::Query::query(rr::Name::from_ascii(name).unwrap(), RecordType::A));
         let action = answer(&query.to_vec().unwrap(), &origin, &view, network_of, &mut ChaCha20Rng::seed_from_u64(0));
         let QueryAction::Reply { bytes, .. } = action else { panic!("{action:?}") };

@@ -170,7 +170,7 @@ mod tests {
             addresses in proptest::collection::vec(any::<(IpAddr, u32)>(), 0..9),
         ) {
             let reply = reply_with(&query("web.", RecordType::A), Transport::Tcp, &addresses).unwrap();
-            prop_assert_eq!(Message::from_vec(&reply).unwrap().answers().len(), addresses.len());
+            prop_assert_eq!(Message::from_vec(&reply).unwrap().answers.len(), addresses.len());
             prop_assert_eq!(Outcome::of(&reply), Outcome::Addresses(addresses));
             for length in 0..reply.len() {
                 prop_assert_eq!(Outcome::of(&reply[..length]), Outcome::Failed);
@@ -183,7 +183,7 @@ mod tests {
     }
 
     fn query(name: &str, kind: RecordType) -> Vec<u8> {
-        let mut message = Message::new();
+        let mut message = Message::new(0, op::MessageType::Query, op::OpCode::Query);
         message.add_query(op::Query::query(rr::Name::from_ascii(name).unwrap(), kind));
         message.to_vec().unwrap()
     }

@@ -245,9 +245,9 @@ mod tests {
             let bytes = reply.finish();
             prop_assert!(bytes.len() <= usize::from(limit));
             let read = Message::from_vec(&bytes).unwrap();
-            prop_assert_eq!(read.truncated(), written.len() < names.len());
-            prop_assert!(read.answers().iter().all(|record| record.name().to_string() == asked));
-            let read: Vec<String> = read.answers().iter().map(|record| record.data().to_string()).collect();
+            prop_assert_eq!(read.truncation, written.len() < names.len());
+            prop_assert!(read.answers.iter().all(|record| record.name.to_string() == asked));
+            let read: Vec<String> = read.answers.iter().map(|record| record.data.to_string()).collect();
             prop_assert_eq!(read, written);
         }
     }
